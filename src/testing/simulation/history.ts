@@ -85,6 +85,9 @@ export type Fact =
       readonly call: string
       readonly program: Program
       readonly waits: boolean
+      readonly waitMs?: number
+      /** How fast the faster clock of the process runs, relative to true time. Default: 1. */
+      readonly clockRate?: number
     }
   /** The caller has received a lease, and considers itself the holder while `lease.held` is true. */
   | (OfLease & {
@@ -176,6 +179,8 @@ export interface History {
   readonly shared?: boolean
   /** Whether the faults affect only a minority of a quorum's nodes. `gapMsMax` then applies during the faults too. */
   readonly minorityDown?: boolean
+  /** Whether calls start in rounds that find their keys free, while all nodes respond and no process crashes. */
+  readonly inRounds?: boolean
 }
 
 /**

@@ -110,7 +110,8 @@ export class Node {
     this.open.set(call, task)
     const keys = program === 'hold' ? this.#world.keyList(this) : undefined
     const waits = program !== 'tryHold' && task.waitMs > 0 && keys === undefined
-    this.#record({ is: 'asked', ...this.#ofCall(key, call), program, waits })
+    const { clockRate } = this.process
+    this.#record({ is: 'asked', ...this.#ofCall(key, call), program, waits, waitMs: task.waitMs, clockRate })
     this.#world.reached(this, 'asked')
     try {
       let outcome: string

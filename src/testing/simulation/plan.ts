@@ -151,11 +151,12 @@ function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, nam
   const renew = draws.chance(0.75)
   const isLong = draws.chance(scenario.longWork)
   const minHoldMs = draws.chance(0.06) ? draws.between(0.2, 2) * Math.min(ttlMs, 2_000) : 0
+  // Some tasks start after the faults have stopped.
+  const atMs = draws.between(0, safetyMs + scenario.lateMs)
   return {
     is: 'task',
     name,
-    // Some tasks start after the faults have stopped.
-    atMs: draws.between(0, safetyMs + scenario.lateMs),
+    atMs: scenario.roundMs === undefined ? atMs : atMs - (atMs % scenario.roundMs),
     slot: draws.whole(0, slots - 1),
     program,
     key,

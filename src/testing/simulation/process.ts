@@ -59,6 +59,11 @@ export class SimulatedProcess {
     }
   }
 
+  /** How fast a client's time passes here: it advances with the faster clock. */
+  get clockRate(): number {
+    return Math.max(this.#rates.mono, this.#rates.wall)
+  }
+
   /** Whether a timer is set that would keep a real process alive. */
   get keepsAlive(): boolean {
     return [...this.#timers].some(({ alive }) => alive)

@@ -69,6 +69,8 @@ export interface Scenario {
   readonly processes?: number
   /** Passed to `quorumStore`: the timeout of one request to a node. Default: 150. */
   readonly nodeTimeoutMs?: number
+  /** If set, calls start in rounds at this interval, like jobs of cron. Each round must find its keys free. */
+  readonly roundMs?: number
 }
 
 const basic: Scenario = {
@@ -342,6 +344,21 @@ export const scenarios = {
   'quorum-one-of-three': scenario('one of three nodes is hung or dead, and the others keep granting', {
     ...MINORITY_DOWN,
     nodes: 3,
+  }),
+  'quorum-split': scenario('processes call tryHold at the same moment, and all nodes respond, some of them late', {
+    ...QUORUM,
+    nodes: 3,
+    nodeTimeoutMs: 500,
+    programs: { tryHold: 1 },
+    tasks: 200,
+    crowds: 0,
+    aborts: 0,
+    longWork: 0,
+    ttls: [30_000],
+    roundMs: 20_000,
+    safetyMs: [400_000, 400_000],
+    lateMs: 0,
+    weather: { ...CALM, late: 0.1, replyLate: 0.3, lateMsMax: 180 },
   }),
 } as const satisfies Record<string, Scenario>
 

@@ -32,11 +32,11 @@ export async function carryOut(plan: Plan): Promise<History> {
   } finally {
     host?.off('unhandledRejection', onRejection)
   }
-  const { allows, gapMsMax, limits, keyLists, minorityDown }: Scenario = scenarios[plan.scenario]
+  const { allows, gapMsMax, limits, keyLists, minorityDown, roundMs }: Scenario = scenarios[plan.scenario]
   const { decides, rates } = world.stores
   const shared = limits !== undefined || keyLists === true
   const quorum = rates === undefined ? {} : { nodeRates: rates, minorityDown: minorityDown === true }
-  return { facts: world.facts, allows, gapMsMax, decides, shared, ...quorum }
+  return { facts: world.facts, allows, gapMsMax, decides, shared, inRounds: roundMs !== undefined, ...quorum }
 }
 
 class World implements Surroundings {

@@ -68,6 +68,38 @@ it.each<[string, number, { process?: string; atMs?: number; steppedMs?: number }
   expect(checkers.order({ facts, allows: {}, gapMsMax: 0, decides: 'store' })?.guarantee).toBe(guarantee)
 })
 
+it.each<[string, Partial<Fact>, 'settled' | 'crash', string | undefined]>([
+  ['gave up before the grant, by a fast clock', { clockRate: 1.3 }, 'settled', undefined],
+  ['waited on after the grant, by a slow clock', { clockRate: 0.7 }, 'settled', 'G8'],
+  ['gave up before the grant, and crashed before its call ended', { waitMs: 800 }, 'crash', undefined],
+  ['waited on after the grant, and crashed', { waitMs: 1_000 }, 'crash', 'G8'],
+])('the checker of the order judges an overtaken caller that %s', (_, first, end, guarantee) => {
+  const facts: Fact[] = [
+    { ...asked, ...first } as Fact,
+    { ...asked, call: 'two' },
+    { is: 'holds', ...lease, atMs: 900, call: 'two', minHoldMs: 0, marginMs: 0, listens: false },
+    end === 'crash'
+      ? { is: 'fault', fault: 'crash', about: '', process: 'A', atMs: 950 }
+      : { is: 'settled', ...at, atMs: 3_000, call: 'one', ending: 'held', outcome: '', waitedMs: 1_000 },
+  ]
+  expect(checkers.order({ facts, allows: {}, gapMsMax: 0, decides: 'store' })?.guarantee).toBe(guarantee)
+})
+
+it.each([
+  ['ended just before the grant', 14_000, 14_001, undefined],
+  ['ended long before the grant', 5_000, 14_001, 'G8'],
+  ['waited for longer than an answer may take', 30_000, 30_001, 'G8'],
+])('the checker of waiting judges a waiter behind a release that %s', (_, releasedMs, grantedMs, guarantee) => {
+  const facts: Fact[] = [
+    worked('one'),
+    { ...asked, call: 'two' },
+    { is: 'phase', atMs: 1, phase: 'liveness' },
+    { ...settled('returned one'), atMs: releasedMs },
+    { ...granted(2), atMs: grantedMs },
+  ]
+  expect(checkers.waiting({ facts, allows: {}, gapMsMax: 8_000, decides: 'store' })?.guarantee).toBe(guarantee)
+})
+
 it('a loop without a delay ends the run with an error', async () => {
   const schedule = new Schedule()
   const again = (): void => void schedule.after(0, again, true)

@@ -12,6 +12,7 @@ import { orphans } from './orphans.js'
 import { outcomes } from './outcomes.js'
 import { quiet } from './quiet.js'
 import { majority, progress, rising, turns } from './quorum.js'
+import { refusals } from './refusals.js'
 import { repeats } from './repeats.js'
 import { signals } from './signals.js'
 import { tokens } from './tokens.js'
@@ -35,6 +36,7 @@ const all = {
   turns,
   rising,
   progress,
+  refusals,
   limits,
 } as const
 
@@ -68,6 +70,7 @@ const OVER_ANY_STORE: readonly (keyof typeof checkers)[] = [
   'turns',
   'rising',
   'progress',
+  'refusals',
   'limits',
 ]
 

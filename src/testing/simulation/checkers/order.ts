@@ -4,24 +4,19 @@ import type { Fact, History, Violation } from '../history.js'
 type Asked = Extract<Fact, { is: 'asked' }>
 
 /**
- * When a caller's `waitMs` is over, the caller leaves the queue at once. The client then inspects the key, and only
- * afterwards throws LeaseHeldError. This is the longest time that the inspection may take.
+ * When a caller's `waitMs` is over, the caller leaves the queue at once. The client then inspects the key before it
+ * throws LeaseHeldError, and the process may freeze or crash meanwhile. So the end of the call does not show when the
+ * caller left. The length of its wait does, once it is converted from the clocks of its process to true time.
  */
-const INSPECT_MS = 250
-
 function hasGivenUp(asked: Asked, facts: readonly Fact[], atMs: number): boolean {
   const end = facts.find(
     (fact) =>
       (fact.is === 'settled' && fact.call === asked.call) ||
       (fact.is === 'fault' && fact.fault === 'crash' && fact.process === asked.process),
   )
-  const endsSoon = end !== undefined && end.atMs - atMs <= INSPECT_MS
-  if (end?.is !== 'settled') return endsSoon
-  if (end.waitedMs === undefined) return false
-  // The history does not record when the caller left the queue. There are two ways to estimate that time, and both can
-  // fail: `waitedMs` is too long if the process's clock runs fast, and `endsSoon` is wrong if the process was frozen.
-  // The caller has given up if either estimate says so.
-  return endsSoon || asked.atMs + end.waitedMs - jumpedForwardMs(asked, facts, atMs) <= atMs
+  const waitedMs = end?.is === 'fault' ? asked.waitMs : end?.is === 'settled' ? end.waitedMs : undefined
+  if (waitedMs === undefined) return false
+  return asked.atMs + (waitedMs - jumpedForwardMs(asked, facts, atMs)) / (asked.clockRate ?? 1) <= atMs
 }
 
 /** A client counts a forward jump of its wall clock as time that it has waited, although no time has passed. */

@@ -27,15 +27,16 @@ export function orphans({ facts, allows }: History): Violation | undefined {
   const open = new Map<string, Set<string>>()
   const newest = new Map<string, string>()
   const known = new Set<string>()
+  const reportedRevoked = new Set<string>()
   const acquiringUntil = new Map<string, number>()
   const isAcquiring = ({ process, key, claim }: Hold) =>
     newest.get(`${process} ${key}`) === claim && (open.get(`${process} ${key}`)?.size ?? 0) > 0
 
   const judge = (hold: Hold | undefined, endMs: number, second: Fact): Violation | undefined => {
     if (hold === undefined || hold.byCopy || excused.has(hold.process) || allows.ghostsStay === true) return undefined
-    // A grant whose reply has not reached the waiting caller yet is not an orphan, unless it was revoked. After a
-    // revocation the caller switches to a new claim, and the old claim must be withdrawn.
-    if (!wanted.has(hold.claim) && isAcquiring(hold) && !hold.revoked) return undefined
+    // A grant whose reply has not reached the waiting caller yet is not an orphan, unless the store has told the caller
+    // that it was revoked. The caller then switches to a new claim, and the old claim must be withdrawn.
+    if (!wanted.has(hold.claim) && isAcquiring(hold) && !reportedRevoked.has(hold.claim)) return undefined
     const fromMs = Math.max(
       healedMs,
       wanted.get(hold.claim) ?? Math.max(hold.extended.atMs, acquiringUntil.get(hold.claim) ?? 0),
@@ -67,6 +68,7 @@ export function orphans({ facts, allows }: History): Violation | undefined {
     }
     if (fact.is === 'phase' && fact.phase === 'end') return lastHolds(ends, view, fact, judge)
     if (fact.is !== 'served') return undefined
+    if (fact.answer && 'because' in fact.answer && fact.answer.because === 'revoked') reportedRevoked.add(fact.claim)
     if (isGrant(fact)) {
       const end = view.endOf(fact.key, fact.claim, fact.storeMs)
       if (end !== undefined)

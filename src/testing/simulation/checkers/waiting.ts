@@ -2,8 +2,12 @@
 // scenario's `gapMsMax`. The bound is not zero, because a wake-up may be lost or the first waiter may have crashed. The
 // next grant then comes one or two poll intervals late.
 import { getOrInsert } from '../../../core/maps.js'
+import { lateMsOf } from '../../../core/repeats.js'
 import type { History, Violation } from '../history.js'
 import { firstOf, isGrant } from './store-view.js'
+
+/** How long a release or a single attempt waits for an answer that a fault has dropped. */
+const ANSWER_MS_MAX = lateMsOf(Number.POSITIVE_INFINITY, 0)
 
 export function waiting({ facts, gapMsMax }: History): Violation | undefined {
   let healedMs = Number.POSITIVE_INFINITY
@@ -15,6 +19,12 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
    * key.
    */
   const passed = new Set<string>()
+  /**
+   * The calls that began a release or a single attempt during the faults. The waiters of the same process are queued
+   * behind such a call, so their wait counts from its end. `unblockedMs` has that time for each process and key.
+   */
+  const blocking = new Set<string>()
+  const unblockedMs = new Map<string, number>()
   const leave = (key: string, call: string) => queues.get(key)?.delete(call)
 
   return firstOf(facts, (fact, view) => {
@@ -24,6 +34,9 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
       const queue = getOrInsert(queues, fact.key, () => new Map())
       queue.set(fact.call, { process: fact.process, sinceMs: fact.atMs })
     }
+    if ((fact.is === 'worked' || (fact.is === 'asked' && !fact.waits)) && fact.atMs < healedMs) blocking.add(fact.call)
+    if (fact.is === 'settled' && blocking.has(fact.call))
+      unblockedMs.set(`${fact.process} ${fact.key}`, Math.min(fact.atMs, healedMs + ANSWER_MS_MAX))
     if (fact.is === 'passed') passed.add(`${fact.process} ${fact.key}`)
     if (fact.is === 'settled' || fact.is === 'holds') leave(fact.key, fact.call)
     if (fact.is === 'fault' && fact.fault === 'crash')
@@ -37,7 +50,8 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
     )
     if (oldest === undefined || last?.claim === fact.claim) return undefined
     const freeMs = last === undefined ? 0 : (last.ended?.atMs ?? last.untilMs)
-    const gapMs = fact.atMs - Math.max(freeMs, oldest.sinceMs, healedMs)
+    const sinceMs = Math.max(oldest.sinceMs, unblockedMs.get(`${oldest.process} ${fact.key}`) ?? 0)
+    const gapMs = fact.atMs - Math.max(freeMs, sinceMs, healedMs)
     if (gapMs <= gapMsMax) return undefined
     return {
       guarantee: 'G8',

@@ -75,4 +75,14 @@ export const quorum: readonly Mutation[] = [
     seeds: 30,
     expects: ['G8'],
   },
+  {
+    name: 'refusal-ignores-pending-votes',
+    guard: 'a refusal waits for the pending votes, unless another claim shows a majority',
+    file: vote,
+    find: '&& !isHeldByAnother(votes, majority);\n        return mustWait',
+    replace: '&& refusals < enough;\n        return mustWait',
+    scenario: 'quorum-split',
+    seeds: 100,
+    expects: ['G8'],
+  },
 ]
