@@ -160,8 +160,14 @@ describe('clients that ask at the same moment', () => {
     for (const [i, { proxies }] of rivals.entries())
       for (const [index, proxy] of proxies.entries()) if (!parts[i]?.includes(index)) proxy.slow(60, 'toServer')
     const key = fresh()
-    const answers = await Promise.all(rivals.map(({ store }, i) => ask(store, key, `c${i}`)))
-    return { key, answers, rivals }
+    // Whether the first round has a winner depends on timing. refusals.test.ts checks that in virtual time.
+    const winners = await waitUntil('a winner', async () => {
+      const claims = rivals.map(() => fresh('claim'))
+      const answers = await Promise.all(rivals.map(({ store }, i) => ask(store, key, claims[i] ?? '')))
+      const granted = claims.filter((_, i) => isGranted(answers[i] as Answer))
+      return granted.length > 0 ? granted : undefined
+    })
+    return { key, winners, rivals }
   }
 
   it.each([
@@ -176,9 +182,9 @@ describe('clients that ask at the same moment', () => {
     ['one of three nodes each', 3, [[0], [1], [2]]],
     ['two, two and one of five nodes', 5, [[0, 1], [2, 3], [4]]],
   ] as const)('%s: one client is granted, and the votes of the others are undone', async (_, masters, parts) => {
-    const { key, answers, rivals } = await split(masters, parts)
-    expect(answers.filter(isGranted)).toHaveLength(1)
-    const winner = `c${answers.findIndex(isGranted)}`
+    const { key, winners, rivals } = await split(masters, parts)
+    expect(winners).toHaveLength(1)
+    const [winner] = winners
     await waitUntil('one claim at a majority', async () => {
       const claims = await claimsOf(rivals[0]?.nodes ?? [], key)
       return claims.every((claim) => claim === undefined || claim === winner)

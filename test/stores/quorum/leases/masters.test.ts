@@ -1,7 +1,8 @@
 // Five real Redis masters, of which some hang, restart empty or are cut off while processes compete for a key. Their
 // history is checked afterwards: overlapping leases, the order of tokens, and the writes to a fenced register.
+// faults.test.ts checks in virtual time how long calls take while nodes hang.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases, LeaseLostError, type LeaseStore, StaleTokenError, systemClock } from '../../../../src/index.js'
+import { createLeases, LeaseLostError, type LeaseStore, StaleTokenError } from '../../../../src/index.js'
 import { cli, pass, waitUntil } from '../../../servers/redis.js'
 import { fresh, grantOf, HOUR_MS, request } from '../../redis/harness.js'
 import { claimsOf, expectSound, granted, Quorums, Registers, type Work, workOn } from '../harness.js'
@@ -60,7 +61,7 @@ describe('five masters', () => {
     return work
   }
 
-  it.each([1, 2])('%i hung: clients continue without waiting, and no lease is left there afterwards', async (count) => {
+  it.each([1, 2])('%i hung: clients continue, and no lease is left there afterwards', async (count) => {
     const hung = [1, 3].slice(0, count)
     const key = fresh()
     const { store } = await quorums.reach({ nodeTimeoutMs: 20_000 })
@@ -71,13 +72,11 @@ describe('five masters', () => {
     await waitUntil('the release on every node', async () => (await kept(key)).every((claim) => claim === undefined))
     await freeze(...hung)
     try {
-      const startMs = systemClock.monoMs()
       const token = await granted(store, key, 'a')
       expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'held', holder: 'holder of a' })
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       expect(await store.inspect(key)).toMatchObject({ claim: 'a', token })
       expect(await store.release(grantOf(key, 'a', token))).toEqual({ is: 'released' })
-      expect(systemClock.monoMs() - startMs).toBeLessThan(15_000) // not one node timeout
       const contended = fresh()
       await expectSound(contended, await contend(contended, () => pass(1_000)), registers)
     } finally {
@@ -86,17 +85,15 @@ describe('five masters', () => {
     await waitUntil('no claim on any node', async () => (await kept(key)).every((claim) => claim === undefined))
   })
 
-  it('3 hung: an acquire gets StoreError within the timeout, and the holder loses the lease at its deadline', async () => {
+  it('3 hung: an acquire gets StoreError, and the holder loses the lease at its deadline', async () => {
     const key = fresh()
     const { store } = await quorums.reach({ nodeTimeoutMs: 300 })
     const leases = createLeases({ store, closeStore: false, ttlMs: 2_000 })
     const lease = await leases.acquire(key)
     await freeze(0, 1, 2)
     try {
-      const startMs = systemClock.monoMs()
       expect(await failure(store.acquire(request(key, 'b')))).toMatchObject({ code: 'STORE_ERROR' })
       expect(await failure(store.acquire(request(fresh(), 'b')))).toMatchObject({ code: 'STORE_ERROR' })
-      expect(systemClock.monoMs() - startMs).toBeLessThan(10_000)
       expect(await failure(leases.acquire(fresh(), { waitMs: 500 }))).toMatchObject({ code: 'STORE_ERROR' })
       await waitUntil('the loss', () => lease.signal.aborted)
       expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })

@@ -30,6 +30,23 @@ it.each<[string, Fault, Fault]>([
   for (let seed = 1; seed <= 10; seed++) expect(await splitVote(acquire, release, seed), `seed ${seed}`).toBe(1)
 })
 
+it.each([[[0, 0, 1, 1]], [[0, 1, 2]], [[0, 0, 1, 1, 2]]])(
+  'when the nodes are nearest to the clients %j, the first round of a split vote has one winner',
+  async (nearest) => {
+    const { clock, client, holders } = world(nearest.length, undefined, { nodeTimeoutMs: 5_000 })
+    const asked = [...new Set(nearest)].map((i) => {
+      const one = client()
+      for (const [index, node] of one.to.entries())
+        if (nearest[index] !== i) node.always('acquire', { delayBeforeMs: 60 })
+      return one.store.acquire(one.request(`c${i}`))
+    })
+    const answers = await clock.advanceUntil(Promise.all(asked))
+    const winners = answers.flatMap(({ is }, i) => (is === 'granted' ? [`c${i}`] : []))
+    expect(winners).toHaveLength(1)
+    expect([...new Set(await holders())].filter(Boolean)).toEqual(winners)
+  },
+)
+
 /** Each node has the vote of the named rival, and all rivals have the same old token. `hung` nodes never respond. */
 async function blocked(votes: readonly string[]) {
   const { clock, client, servers, holders } = world(votes.length)
