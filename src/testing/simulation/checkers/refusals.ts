@@ -14,7 +14,7 @@ export function refusals({ facts, inRounds }: History): Violation | undefined {
   const rounds = new Map<string, Round>()
   for (const fact of facts) {
     if (fact.is !== 'asked' && fact.is !== 'settled') continue
-    const round = getOrInsert(rounds, fact.key, () => ({ first: fact, open: new Set(), areAllRefused: true }))
+    const round = getOrInsert(rounds, fact.key, () => ({ first: fact, open: new Set<string>(), areAllRefused: true }))
     if (fact.is === 'asked') {
       round.open.add(fact.call)
       continue
