@@ -41,6 +41,8 @@ export interface Guarded extends Executor {
   readonly isSafe: string
   /** Whether the server's last response showed an open transaction. Only pg 8.21 and later can tell. */
   isOpen?(): boolean
+  /** A pool commits each statement by itself, unless it has one connection and the application has sent `begin`. */
+  readonly isPool?: boolean
 }
 
 const listenedClients = new WeakSet<object>()
@@ -55,7 +57,7 @@ export async function guard(tx: unknown): Promise<Guarded> {
   const client = Object(orm === undefined ? tx : (tx as { session?: { client?: unknown } }).session?.client)
   const executor = executorOf(tx)
   if (typeof client === 'function' && 'unsafe' in client) {
-    return { ...executor, isSafe: String(await guardInPlace(client as PostgresJsTransaction)) }
+    return { ...executor, isPool: 'end' in client, isSafe: String(await guardInPlace(client as PostgresJsTransaction)) }
   }
   if (!hasMethods(client, 'query') && hasMethods(client, 'unsafe')) return { ...executor, isSafe: 'false' }
   // A client of pg emits `error` when its connection closes. Without a listener, that would end the process.
@@ -64,7 +66,12 @@ export async function guard(tx: unknown): Promise<Guarded> {
     client.on('error', () => {})
   }
   const isOpen = () => client.getTransactionStatus?.() === 'T'
-  return { ...executor, isOpen, isSafe: "current_setting('application_name') <> 'postgres.js'" }
+  return {
+    ...executor,
+    isOpen,
+    isPool: 'totalCount' in client,
+    isSafe: "current_setting('application_name') <> 'postgres.js'",
+  }
 }
 
 /** Like `guard`, but rejects with InvalidArgumentError unless the statements of `tx` share one transaction. */

@@ -53,7 +53,8 @@ export class FenceChecks {
       const asked = [resource, grant.token, grant.claim]
       const wasOpen = tx.isOpen?.()
       const firstStep = this.sql.uncontended(tx.isSafe, check, wasOpen ? "''" : TRANSACTION_ID)
-      const [raised] = (await tx.query(firstStep, asked)).rows
+      // Released programs rely on `admit(pool, …)` to reject without raising the token.
+      const [raised] = tx.isPool ? [] : (await tx.query(firstStep, asked)).rows
       if (raised !== undefined) {
         const isOpen = wasOpen ? tx.isOpen?.() : raised[0] === (await tx.query(READ_ID)).rows[0]?.[0]
         return { rows: isOpen ? undefined : [], lock: 'exclusive', missesCommits: false }
@@ -83,7 +84,10 @@ export class FenceChecks {
     const values = [resource, grant.token, isConcurrent ? 'shared' : 'exclusive']
     const row = (await tx.query(this.sql.attempt(tx.isSafe), values)).rows[0] ?? []
     const [transaction, state, lock, isSafe, lockMs, statementMs, firstStepFailed] = row
-    const [wasBlocked, isHandover] = [firstStepFailed === 'true' || state !== 'locked', row.at(-1) === 'true']
+    const [wasBlocked, isHandover] = [
+      (firstStepFailed === 'true' && !tx.isPool) || state !== 'locked',
+      row.at(-1) === 'true',
+    ]
     const limits = { lockMs: Number(lockMs) || Infinity, statementMs: Number(statementMs) || Infinity }
     return { transaction, state, lock, isSafe, isHandover, wasBlocked, limits } as Attempt
   }

@@ -174,3 +174,9 @@ it.each(['PgBouncer', 'Pgpool-II'])('behind %s, transactions are fenced and can 
   await expect(write(1)).rejects.toThrow(StaleTokenError)
   await expect(fence.admit(pool, grantOf(fresh(), 'a'))).rejects.toThrow(InvalidArgumentError)
 })
+
+it('admit on a pool rejects, and leaves the token unchanged', async () => {
+  const [key, pool] = [fresh(), bench.pool()]
+  await expect(fence.admit(pool, grantOf(key, 'b', 9))).rejects.toThrow(InvalidArgumentError)
+  expect(await fence.transaction(pool, grantOf(key, 'a', 6), () => 'admitted')).toBe('admitted')
+})
