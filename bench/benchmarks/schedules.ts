@@ -11,7 +11,7 @@ import type { Scheduler } from '../workers/scheduler.js'
 const TENANTS = 10_000
 const PROCESSES = 3
 /** For the processes to add the schedules, and to store the record of each. */
-const SETUP_MS = 55_000
+const SETUP_MS = 70_000
 /** The measurement of the heap must be over before the runs are due. */
 const HEAP_MS = 3_000
 const LATE_MS_MAX = 90_000
