@@ -6,22 +6,22 @@ import { build } from 'esbuild'
 
 const RELATIVE_IMPORT = /(?:\bfrom |\bimport ?\(?)['"](\.\.?\/[^'"]+)\.js['"]/g
 
-export async function buildCommonJs(root) {
+export async function buildCommonJs(root, modules) {
   const dist = join(root, 'dist')
   const commonjs = join(dist, 'commonjs')
   const { exports } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'))
   const entries = Object.values(exports).filter((entry) => entry.require !== undefined)
-  const filesOf = (condition, extension) =>
+  const filesOf = (folder, condition, extension) =>
     reachedFrom(
-      entries.map((entry) => join(root, entry[condition])),
+      entries.map((entry) => join(folder, relative('dist', entry[condition]))),
       extension,
     )
 
   rmSync(commonjs, { recursive: true, force: true })
   // One file for each module, so that all entries share the modules' state.
   await build({
-    entryPoints: filesOf('default', '.js'),
-    outbase: dist,
+    entryPoints: filesOf(modules, 'default', '.js'),
+    outbase: modules,
     outdir: commonjs,
     format: 'cjs',
     platform: 'node',
@@ -30,7 +30,7 @@ export async function buildCommonJs(root) {
     logOverride: { 'empty-import-meta': 'error' },
   })
   // Before 5.8, and in `module: node16`, TypeScript refuses the declarations of ES modules in CommonJS.
-  for (const file of filesOf('types', '.d.ts')) cpSync(file, join(commonjs, relative(dist, file)))
+  for (const file of filesOf(dist, 'types', '.d.ts')) cpSync(file, join(commonjs, relative(dist, file)))
   writeFileSync(join(commonjs, 'package.json'), '{ "type": "commonjs" }\n')
 }
 

@@ -1,8 +1,8 @@
 // Builds the package. npm runs this after `npm ci`, before `npm pack`, and when another project installs this one from git or from a
 // folder; so it first installs the compiler if that is missing. Types are checked by `npm run types`.
-// Nothing is bundled, so that stack traces name the source files.
+// build/modules has one file for each source file. It is not shipped: the simulation and its mutants use it.
 import { spawnSync } from 'node:child_process'
-import { realpathSync } from 'node:fs'
+import { cpSync, realpathSync, rmSync } from 'node:fs'
 import { createRequire } from 'node:module'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -17,9 +17,14 @@ if (folderOf('typescript') === undefined || folderOf('esbuild') === undefined) {
   run('npm', ['ci', '--ignore-scripts', '--include=dev', '--no-global', '--no-dry-run', '--no-audit', '--no-fund'])
 }
 run(process.execPath, [join(folderOf('typescript'), 'bin/tsc'), '-p', 'tsconfig.build.json', '--noCheck'])
-// This module needs a package that may just have been installed.
+// These modules need a package that may just have been installed.
+const { buildChunks } = await import('./build-chunks.mjs')
 const { buildCommonJs } = await import('./build-commonjs.mjs')
-await buildCommonJs(root)
+const [modules, dist] = [join(root, 'build/modules'), join(root, 'dist')]
+rmSync(dist, { recursive: true, force: true })
+cpSync(modules, dist, { recursive: true, filter: (path) => !path.endsWith('.js') })
+await buildChunks(root, modules)
+await buildCommonJs(root, modules)
 
 function folderOf(name) {
   try {

@@ -29,7 +29,7 @@ const { values: flags } = parseArgs({
   },
 })
 Error.stackTraceLimit = 0 // Most errors of a run are expected answers, and their stacks cost more than the run.
-const dist = new URL(flags.dist ?? '../dist/', import.meta.url)
+const dist = new URL(flags.dist ?? '../build/modules/', import.meta.url)
 const load = (path) => import(new URL(`testing/simulation/${path}`, dist).href)
 const { scenarioNames, scenarios, shrink, simulate } = await load('index.js')
 const { describeFact, fingerprint } = await load('report.js')

@@ -19,6 +19,7 @@ import { addShow } from './commands/show.js'
 import { addUi } from './commands/ui.js'
 import { addWatch } from './commands/watch.js'
 import { EXIT, usageError } from './exit.js'
+import { cliFile } from './files.js'
 import { SCHEMES } from './stores/index.js'
 import { log } from './text.js'
 
@@ -29,7 +30,7 @@ The store is taken from --store URL, then HOLDFAST_STORE, then { "store": "URL" 
 A failure prints one line; HOLDFAST_DEBUG=1 adds the stack trace. See also: holdfast COMMAND --help`
 
 function program(): Command {
-  const { version } = JSON.parse(readFileSync(new URL('../../package.json', import.meta.url), 'utf8')) as {
+  const { version } = JSON.parse(readFileSync(cliFile('../../package.json'), 'utf8')) as {
     version: string
   }
   const root = new Command('holdfast')

@@ -53,7 +53,8 @@ export class HoldfastError extends Error {
 
   static override [Symbol.hasInstance](value: unknown): boolean {
     if (typeof value !== 'object' || value === null || !(BRAND in value)) return false
-    if (this === HoldfastError) return true
+    // A bundler renames a class that mentions itself, and the name of an error is that of its class.
+    if (Object.getPrototypeOf(this) === Error) return true
     const code = CODES.get(this)
     if (code !== undefined) return (value as unknown as HoldfastError).code === code
     return Function.prototype[Symbol.hasInstance].call(this, value) // a subclass defined by the application

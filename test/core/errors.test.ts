@@ -41,7 +41,7 @@ const made = [
 
 /** A copy of the built package: another query, another module, with classes of its own. */
 const copy = (n: number): Promise<typeof holdfast> =>
-  import(`${new URL('../../dist/core/errors.js', import.meta.url).href}?copy=${n}`)
+  import(`${new URL('../../build/modules/core/errors.js', import.meta.url).href}?copy=${n}`)
 
 describe('errors', () => {
   it.each(made)(
@@ -56,7 +56,7 @@ describe('errors', () => {
   )
 
   it('another copy of the package recognises the errors', async () => {
-    expect(existsSync(fileURLToPath(new URL('../../dist/core/errors.js', import.meta.url)))).toBe(true)
+    expect(existsSync(fileURLToPath(new URL('../../build/modules/core/errors.js', import.meta.url)))).toBe(true)
     const [one, two] = await Promise.all([copy(1), copy(2)])
     expect(one.HoldfastError).not.toBe(two.HoldfastError)
     for (const { of, make } of made) {

@@ -96,7 +96,7 @@ function reachedFrom(file: string): Set<string> {
   for (const path of reached) {
     for (const [, target = ''] of read(path).matchAll(IMPORT)) {
       const module = join(dirname(path), target).replace(/\.js$/, '.ts')
-      if (!/^(src|dist)\/|node_modules/.test(module) && existsSync(join(ROOT, module))) reached.add(module)
+      if (!/^(src|dist|build)\/|node_modules/.test(module) && existsSync(join(ROOT, module))) reached.add(module)
     }
   }
   return reached

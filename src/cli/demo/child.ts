@@ -2,12 +2,12 @@
 
 import { type ChildProcess, fork } from 'node:child_process'
 import { readFileSync } from 'node:fs'
-import { fileURLToPath } from 'node:url'
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { withTimeLimit } from '../../core/time-limit.js'
 import { scriptsBeside } from '../clients.js'
 import { CliError, EXIT } from '../exit.js'
+import { cliFile } from '../files.js'
 import type { DatabaseInstruction, Instruction, Reply, Setup } from './messages.js'
 
 const START_MS = 15_000
@@ -22,7 +22,7 @@ export class Child {
 
   constructor(name: string, file: string) {
     this.name = name
-    this.#process = fork(fileURLToPath(new URL(file, import.meta.url)), scriptsBeside(), {
+    this.#process = fork(cliFile(`demo/${file}`), scriptsBeside(), {
       execArgv: ['--no-warnings'],
       stdio: ['ignore', 'ignore', 'inherit', 'ipc'],
     })

@@ -3,10 +3,10 @@
 // deadline. If the watchdog is killed, this code stops the command itself.
 
 import { type ChildProcess, fork } from 'node:child_process'
-import { fileURLToPath } from 'node:url'
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { CliError, EXIT } from '../exit.js'
+import { cliFile } from '../files.js'
 import { stdioWith } from './files.js'
 import { isGroupGone, signalGroup, terminateGroup } from './group.js'
 import { type Instant, later, now, untilMs } from './instants.js'
@@ -57,7 +57,7 @@ export class Guard {
     const stdio = stdioWith(options.files)
     const free = stdio.indexOf('ignore')
     stdio[free === -1 ? stdio.length : free] = 'ipc'
-    const watchdog = fork(fileURLToPath(new URL('./watchdog.js', import.meta.url)), [], {
+    const watchdog = fork(cliFile('run/watchdog.js'), [], {
       detached: true,
       execArgv: [],
       stdio,

@@ -5,13 +5,13 @@ import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { THRESHOLDS, type Thresholds } from '../../tasks/health/problems.js'
+import { cliFile } from '../files.js'
 import { sqliteUrl } from '../stores/sqlite/url.js'
 
 export const DEMO_THRESHOLDS: Thresholds = { ...THRESHOLDS, stuckMs: 4_000, noLeaderMs: 5_000 }
 
-const PROGRAM = fileURLToPath(new URL('./demo-process.js', import.meta.url))
+const PROGRAM = cliFile('ui/demo-process.js')
 const NAMES = ['web-1', 'web-2', 'web-3', 'worker-1']
 /** How long the first leader runs before it is killed. This is long enough for one renewal of its lease. */
 const FIRST_TERM_MS = 2_000

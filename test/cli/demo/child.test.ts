@@ -1,6 +1,6 @@
 // How the demo reports a child process that fails.
 import { expect, it, onTestFinished } from 'vitest'
-import { Child } from '../../../dist/cli/demo/child.js'
+import { Child } from '../../../build/modules/cli/demo/child.js'
 import '../harness.js'
 
 function client(): Child {

@@ -2,7 +2,7 @@
 import { execFileSync, spawn } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
-import { Guard } from '../../../dist/cli/run/guard.js'
+import { Guard } from '../../../build/modules/cli/run/guard.js'
 import { isGroupGone, signalGroup } from '../../../src/cli/run/group.js'
 import { earlier, type Instant, later, now, untilMs } from '../../../src/cli/run/instants.js'
 import { threadStates } from '../../servers/ps.js'

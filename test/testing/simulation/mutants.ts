@@ -6,7 +6,7 @@ import { fileURLToPath, pathToFileURL } from 'node:url'
 import type { Mutation } from './mutations.js'
 
 const root = join(dirname(fileURLToPath(import.meta.url)), '../../..')
-const dist = join(root, 'dist')
+const modules = join(root, 'build/modules')
 const mutants = join(root, '.cache/mutants')
 
 /** The result of a mutant's simulation. */
@@ -24,7 +24,7 @@ type Patches = Pick<Mutation, 'name' | 'file' | 'find' | 'replace' | 'also'>
 export function patchedFiles({ name, file, find, replace, also }: Patches): Map<string, string> {
   const files = new Map<string, string>()
   for (const patch of [{ file, find, replace }, ...(also === undefined ? [] : [also])]) {
-    const parts = (files.get(patch.file) ?? readFileSync(join(dist, patch.file), 'utf8')).split(patch.find)
+    const parts = (files.get(patch.file) ?? readFileSync(join(modules, patch.file), 'utf8')).split(patch.find)
     if (parts.length !== 2) throw new Error(`${name}: its text occurs ${parts.length - 1} times in ${patch.file}`)
     files.set(patch.file, parts.join(patch.replace))
   }
@@ -36,7 +36,7 @@ export function makeMutant(mutation: Patches): string {
   const folder = join(mutants, mutation.name)
   rmSync(folder, { recursive: true, force: true })
   mkdirSync(folder, { recursive: true })
-  cpSync(dist, folder, { recursive: true, filter: (path) => !/\.(map|d\.ts|tsbuildinfo)$/.test(path) })
+  cpSync(modules, folder, { recursive: true })
   for (const [file, text] of patchedFiles(mutation)) writeFileSync(join(folder, file), text)
   return folder
 }

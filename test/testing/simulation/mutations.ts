@@ -15,7 +15,7 @@ export interface Mutation {
   readonly name: string
   /** What the guard is for. */
   readonly guard: string
-  /** The built file, below `dist/`. */
+  /** The built file, below `build/modules/`. */
   readonly file: string
   /** Occurs exactly once in the file. */
   readonly find: string

@@ -1,0 +1,31 @@
+// The built package is bundled into chunks. Its entries must behave like the modules that they were made from.
+import { existsSync, readdirSync, readFileSync } from 'node:fs'
+import { createRequire } from 'node:module'
+import { expect, it } from 'vitest'
+
+const load = createRequire(import.meta.url)
+const url = (path: string) => new URL(`../${path}`, import.meta.url)
+const { exports } = JSON.parse(readFileSync(url('package.json'), 'utf8'))
+const entries = Object.values<{ default?: string }>(exports)
+  .flatMap((entry) => entry.default ?? [])
+  .filter((path) => !path.includes('otel')) // Loading it changes the process.
+
+const namesIn = (path: string) =>
+  Object.entries(load(`../${path}`)).map(([name, value]) => [name, typeof value === 'function' && value.name])
+
+it.each(entries)('the functions and classes of %s keep their names', (entry) => {
+  expect(namesIn(entry)).toEqual(namesIn(entry.replace('dist', 'build/modules')))
+})
+
+it('each module is in one built file, so that all entries share its state', () => {
+  const modules = readdirSync(url('dist'), { recursive: true, encoding: 'utf8' })
+    .filter((path) => path.endsWith('.js') && !path.startsWith('commonjs'))
+    .flatMap((path) => [...new Set(readFileSync(url(`dist/${path}`), 'utf8').match(/^\/\/ [\w/-]+\.js$/gm))])
+  expect(modules).toContain('// core/telemetry.js')
+  expect(modules.filter((module, i) => modules.indexOf(module) !== i)).toEqual([])
+})
+
+it('every source file has a declaration file of its own', () => {
+  const sources = readdirSync(url('src'), { recursive: true, encoding: 'utf8' }).filter((path) => path.endsWith('.ts'))
+  expect(sources.filter((path) => !existsSync(url(`dist/${path.replace(/ts$/, 'd.ts')}`)))).toEqual([])
+})
