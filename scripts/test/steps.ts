@@ -65,7 +65,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         run: (job) => installPrograms(job, ESSENTIAL_PROGRAMS),
       },
       { name: 'programs', about: 'installs all missing servers and tools', run: (job) => installPrograms(job) },
-      { name: 'node', about: `installs Node ${CI_NODE} from conda-forge into .cache/node`, run: installNode },
+      { name: 'node', about: `installs Node ${CI_NODE} from conda-forge, for .ci/run`, run: installNode },
     ],
     [
       { name: 'build', about: 'builds the package', ...checks('npm', 'run', '--silent', 'build') },
