@@ -1,8 +1,11 @@
-// The cost of a free key in a Redis Cluster. The keys are spread over its three nodes.
+// The cost of a free key in a Redis Cluster. The keys are spread over its three nodes, unless the prefix has a
+// hash tag.
 import { once } from 'node:events'
+import { redisStore } from 'holdfast/redis'
 import { Cluster, type Redis } from 'ioredis5'
 import { RedisCluster } from '../../test/servers/redis.js'
-import type { Rates } from '../harness/benchmark.js'
+import { HOLDFAST, MANY, ONE, type Rates } from '../harness/benchmark.js'
+import { acquiring } from '../measure/locks.js'
 import type { Connect } from '../measure/redis.js'
 import { redisLocks } from '../measure/redis-locks.js'
 
@@ -17,8 +20,13 @@ const connect: Connect = async (defer) => {
   return client as unknown as Redis
 }
 
+const tagged = acquiring(
+  async (defer) => redisStore(await connect(defer), { prefix: '{holdfast}:' }),
+  `${HOLDFAST}, hash tag`,
+)
+
 export default {
   title: 'Acquire and release in a Redis Cluster of three nodes',
   seconds: 0.32,
-  comparisons: [redisLocks(connect)],
+  comparisons: [redisLocks(connect, [ONE, MANY], [tagged])],
 } satisfies Rates

@@ -20,12 +20,8 @@ function subject(name: string, openStore: OpenStore, callOf: (leases: LeaseClien
   }
 }
 
-export const acquiring = (openStore: OpenStore): RateSubject =>
-  subject(
-    HOLDFAST,
-    openStore,
-    (leases) => async (worker, n) => (await leases.acquire(keyOf('own', worker, n))).release(),
-  )
+export const acquiring = (openStore: OpenStore, name = HOLDFAST): RateSubject =>
+  subject(name, openStore, (leases) => async (worker, n) => (await leases.acquire(keyOf('own', worker, n))).release())
 
 const noWork = () => {}
 

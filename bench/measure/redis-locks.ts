@@ -13,7 +13,8 @@ import { type Unlocking, withUnlock } from './unlock.js'
 /** On one server, redlock-universal has a faster mode than its default. */
 const fastest = peers.map((peer) => (peer === redlockUniversal ? redlockUniversalLean : peer))
 
-export function redisLocks(connect: Connect, columns = [ONE, MANY]): Comparison {
+/** `variants` are further rows of Holdfast. */
+export function redisLocks(connect: Connect, columns = [ONE, MANY], variants: readonly RateSubject[] = []): Comparison {
   const openStore = async (defer: Defer) => redisStore(await connect(defer))
   return {
     columns,
@@ -21,6 +22,7 @@ export function redisLocks(connect: Connect, columns = [ONE, MANY]): Comparison 
     subjects: [
       acquiring(openStore),
       holding(openStore),
+      ...variants,
       ...fastest.map((peer, i) => peerSubject(peer, i, async (defer) => [await connect(defer)])),
     ],
   }
