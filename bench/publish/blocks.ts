@@ -1,23 +1,13 @@
 // The generated parts of a page. Each stands between `<!--bench:NAME-->` and `<!--/bench-->`.
-import { HOLDFAST } from '../harness/benchmark.js'
-import type { Figure, Result } from '../harness/result.js'
-import { markdown, ratio, table } from '../harness/table.js'
+import type { Result } from '../harness/result.js'
+import { table } from '../harness/table.js'
 import { CHART_TITLE, chart } from './chart.js'
 import { comparison } from './comparison.js'
+import { headlines } from './headlines.js'
 
 export const CHART_FILE = 'benchmarks.svg'
 const BLOCK = /(<!--bench:([a-z-]+)-->\n)[\s\S]*?(<!--\/bench-->)/g
 const NO_RESULT = 'Not measured.'
-const IN_FLIGHT = ' in flight'
-
-/** The README's rows, by the names of their benchmarks. */
-const HEADLINES = {
-  'redis-distant': 'A lock in Redis, 1 ms away',
-  redis: 'A lock in Redis',
-  'redis-cluster': 'A lock in a Redis Cluster',
-  postgres: 'A lock in Postgres',
-  'cache-redis': 'A cache hit in Redis',
-}
 
 export const blockNames = (text: string): string[] => [...text.matchAll(BLOCK)].map(([, , name = '']) => name)
 
@@ -45,23 +35,4 @@ function machines(results: readonly Result[]): string | undefined {
   const [most, ...others] = [...benchesAt].sort(([, a], [, b]) => b.length - a.length)
   const exceptions = others.map(([place, benches]) => ` ${benches.join(', ')}: on ${place}.`)
   return most && `Measured on ${most[0]}.${exceptions.join('')}`
-}
-
-function headlines(results: readonly Result[]): string | undefined {
-  const lines = Object.entries(HEADLINES).flatMap(([name, title]) => {
-    const figures = results.find(({ bench }) => bench === name)?.figures ?? []
-    const columns = [...new Set(figures.map(({ column }) => column))].filter((column) => column.endsWith(IN_FLIGHT))
-    return columns.map((column, i) => [
-      i === 0 ? title : '',
-      column.replace(IN_FLIGHT, ''),
-      ...ownAndBest(figures.filter((figure) => figure.column === column)),
-    ])
-  })
-  return lines.length === 0 ? undefined : markdown(['', 'concurrent callers', HOLDFAST, 'best alternative'], lines)
-}
-
-function ownAndBest(figures: readonly Figure[]): string[] {
-  const own = figures.find(({ row }) => row === HOLDFAST)
-  const [best] = figures.filter(({ isAhead }) => isAhead !== undefined).sort((a, b) => b.median - a.median)
-  return [own ? `${ratio(own.median)}×` : '', best ? `${ratio(best.median)}× (${best.row})` : '']
 }

@@ -14,16 +14,25 @@ function cellsUnder(page: string, heading: string): string[][] {
   )
 }
 
+/** Counts only the tests that apply to the library. */
+function score(results: readonly (string | undefined)[]): { passed: number; applied: number } {
+  return {
+    passed: results.filter((result) => result === 'yes').length,
+    applied: results.filter((result) => result !== 'n/a').length,
+  }
+}
+
 /** Holdfast is the first column of the table of locks, and the first row of the table of caches. */
 export function comparison(page: string): string | undefined {
   const faults = cellsUnder(page, 'Locks')
-  const [own, ...others] = (faults[0] ?? []).map((_, i) => faults.filter((row) => row[i] === 'yes').length)
-  if (own === undefined) return undefined
+  const [own, ...others] = (faults[0] ?? []).map((_, i) => score(faults.map((row) => row[i])))
+  const [best] = [...others].sort((a, b) => b.passed / b.applied - a.passed / a.applied)
+  if (own === undefined || best === undefined) return undefined
   const [, ...caches] = cellsUnder(page, 'Caches')
   const stale = caches.filter((races) => races.includes('old'))
   return (
-    `Holdfast passes ${own} of [${faults.length} fault tests](${COMPARISON_PAGE}#locks), such as a lost response or a hung server. ` +
-    `The best of ${others.length} other lock libraries passes ${Math.max(...others)}.\n` +
+    `Holdfast passes ${own.passed} of [${own.applied} fault tests](${COMPARISON_PAGE}#locks), such as a lost response or a hung server. ` +
+    `The best of ${others.length} other lock libraries passes ${best.passed} of the ${best.applied} that apply to it.\n` +
     `When a slow load races a delete, ${stale.length} of ${caches.length} other caches [return a stale value](${COMPARISON_PAGE}#caches).`
   )
 }

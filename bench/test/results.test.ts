@@ -7,6 +7,7 @@ import type { Figure, Result } from '../harness/result.js'
 import { digits, table } from '../harness/table.js'
 import { COMPARISON_PAGE, comparison } from '../publish/comparison.js'
 import { PAGE, publish, rendered } from '../publish/files.js'
+import { HEADLINES, headlines } from '../publish/headlines.js'
 
 const machine = { cpu: 'Z80', cores: 2, memory: 2 ** 33, os: 'Linux', node: 'v20' }
 
@@ -64,6 +65,40 @@ describe('two runs', () => {
   })
 })
 
+describe("the README's table", () => {
+  const rowsOf = (text = '') =>
+    text
+      .split('\n')
+      .filter((line) => line.startsWith('|'))
+      .slice(2)
+      .map((line) => line.split(/ *\| */).slice(2, -1))
+  const rowsFor = (bench: string, figures: Figure[]) => rowsOf(headlines([{ ...result(bench, 1), figures }]))
+
+  it('shows the fastest alternative, also if it beats Holdfast', () => {
+    const others = [figure('slow', 0.4, { isAhead: false }), figure('fast', 4, { isAhead: true })]
+    const figures = [figure('raw', 2_000, { unit: '/s' }), figure('Holdfast', 0.5), ...others]
+    expect(rowsFor('postgres', figures)).toEqual([['1', '0.50×', '4.00× (fast)']])
+  })
+
+  it('shows a fence beside its baseline, and waits in ms', () => {
+    const fences = [
+      figure('Postgres, by hand', 1_100, { column: 'new token', unit: '/s' }),
+      figure('Postgres, admit', 0.3, { column: 'new token' }),
+      figure('Postgres, transaction', 0.4, { column: 'new token' }),
+    ]
+    expect(rowsFor('fence', fences)).toEqual([['1', '0.40×', '1.00× (Postgres, by hand)']])
+    const wait = (row: string, ms: number) => figure(row, ms, { column: 'p99 wait, ms', unit: '' })
+    expect(
+      rowsFor('redis-contention', [wait('Holdfast', 24.68), wait('BLPOP', 20), wait('redis-semaphore', 180)]),
+    ).toEqual([['16', '24.7 ms', '20 ms (BLPOP), 180 ms (redis-semaphore)']])
+  })
+
+  it('finds Holdfast and an alternative in bench/results for every row', async () => {
+    const [, text] = /bench:headlines-->([\s\S]*?)<!--/.exec((await rendered()).get('README.md') ?? '') ?? []
+    expect(rowsOf(text).filter((cells) => !cells.includes(''))).toHaveLength(HEADLINES.length)
+  })
+})
+
 describe('publishing', () => {
   it('rewrites the table of one benchmark, the headlines and the chart, and keeps all other text', async () => {
     const root = await mkdtemp(join(tmpdir(), 'holdfast-publish-'))
@@ -71,34 +106,35 @@ describe('publishing', () => {
     const read = (path: string) => readFile(join(root, path), 'utf8')
     const block = (name: string, text = '') => `Before ${name}.\n<!--bench:${name}-->\n${text}<!--/bench-->\nAfter.\n`
     await mkdir(dirname(join(root, PAGE)), { recursive: true })
-    await writeFile(join(root, PAGE), ['machine', 'redis', 'etcd', 'nats'].map((name) => block(name)).join(''))
+    await writeFile(join(root, PAGE), ['machine', 'redis', 'postgres', 'nats'].map((name) => block(name)).join(''))
     await writeFile(join(root, 'README.md'), block('headlines'))
     await writeFile(join(root, COMPARISON_PAGE), '')
 
     await publish(result('redis', 0.5), root)
-    await publish(result('etcd', 0.6), root)
+    await publish(result('postgres', 0.4), root)
     await publish({ ...result('redis', 0.7), when: '2031-05-06T00:00:00Z' }, root)
 
     const place = 'with 2 cores (Z80), 8 GiB, Linux and Node v20'
     expect(await read(PAGE)).toBe(
       block('machine', `\nMeasured on 2030-01-02, ${place}. \`redis\`: on 2031-05-06, ${place}.\n\n`) +
         block('redis', `\n${table(result('redis', 0.7))}\n\n`) +
-        block('etcd', `\n${table(result('etcd', 0.6))}\n\n`) +
+        block('postgres', `\n${table(result('postgres', 0.4))}\n\n`) +
         block('nats', '\nNot measured.\n\n'),
     )
-    expect(await read('README.md')).toMatch(/\| A lock in Redis \| 1 +\| 0\.70× +\| 0\.90× \(peer\) /)
+    expect(await read('README.md')).toMatch(/\| A lock in Postgres \| 1 +\| 0\.40× +\| 0\.90× \(peer\) /)
     const bars = (await read('docs/reference/benchmarks.svg')).matchAll(/<rect class="(own|other)".* width="(\d+)"/g)
     expect([...bars].map(([, kind, width]) => `${kind} ${width}`)).toEqual(['own 189', 'other 243'])
   })
 
-  it('counts the passed fault tests and the stale caches from the tables of the comparison', () => {
+  it('counts the stale caches, and the passed fault tests among those that apply to a library', () => {
     const page = `## Locks
 
 | | Holdfast | a | b |
 | --- | --- | --- | --- |
 | one | yes | in part | yes |
 | two | yes | **no** | n/a |
-| three | **no** | n/a | **no** |
+| three | **no** | yes | n/a |
+| four | n/a | yes | n/a |
 
 ## Caches
 
@@ -109,7 +145,7 @@ describe('publishing', () => {
 | d | new |
 `
     expect(comparison(page)?.replaceAll(/\[|\]\(.*?\)/g, '')).toMatch(
-      /^Holdfast passes 2 of 3 fault tests.* best of 2 other lock libraries passes 1\.\n.* 1 of 2 other caches/,
+      /^Holdfast passes 2 of 3 fault tests.* best of 2 other lock libraries passes 1 of the 1 that apply to it\.\n.* 1 of 2 other caches/,
     )
   })
 

@@ -1,0 +1,67 @@
+// The README's table: a few figures of Holdfast, each beside its alternative.
+import { HOLDFAST, MANY, ONE } from '../harness/benchmark.js'
+import type { Figure, Result } from '../harness/result.js'
+import { digits, markdown, ratio } from '../harness/table.js'
+
+interface Headline {
+  readonly title: string
+  readonly callers: number
+  readonly bench: string
+  /** A column of ratios, or of times in ms. */
+  readonly column: string
+  /** Holdfast's row, if it has another name. */
+  readonly own?: string
+  /** The rows of the alternatives. Default: the one with the highest throughput. */
+  readonly others?: readonly string[]
+}
+
+const one = { callers: ONE.inFlight, column: ONE.title }
+const many = { callers: MANY.inFlight, column: MANY.title }
+
+export const HEADLINES: readonly Headline[] = [
+  { title: 'A lock in Redis, 1 ms away', bench: 'redis-distant', ...one },
+  { title: '', bench: 'redis-distant', ...many },
+  { title: 'A cache hit in Redis, 1 ms away', bench: 'cache-distant', ...many },
+  { title: 'A lock in a Redis Cluster', bench: 'redis-cluster', ...many },
+  { title: 'A lock in Postgres', bench: 'postgres', ...one },
+  { title: '', bench: 'postgres', ...many },
+  {
+    title: 'A fenced Postgres transaction, new token',
+    callers: 1,
+    bench: 'fence',
+    column: 'new token',
+    own: 'Postgres, transaction',
+    others: ['Postgres, by hand'],
+  },
+  {
+    title: 'Longest waits for one Redis key (p99)',
+    callers: 16,
+    bench: 'redis-contention',
+    column: 'p99 wait, ms',
+    others: ['BLPOP', 'redis-semaphore'],
+  },
+]
+
+/** Leaves out the rows that have no result. */
+export function headlines(results: readonly Result[]): string | undefined {
+  const lines = HEADLINES.flatMap(({ title, callers, bench, column, own = HOLDFAST, others }) => {
+    const figures = results.find((result) => result.bench === bench)?.figures.filter((at) => at.column === column) ?? []
+    const ownFigure = figures.find(({ row }) => row === own)
+    if (ownFigure === undefined) return []
+    const alternatives = others === undefined ? fastest(figures) : figures.filter(({ row }) => others.includes(row))
+    const named = alternatives.map((figure) => `${shown(figure)} (${figure.row})`)
+    return [[title, String(callers), shown(ownFigure), named.join(', ')]]
+  })
+  return lines.length === 0 ? undefined : markdown(['', 'callers', HOLDFAST, 'best alternative'], lines)
+}
+
+const fastest = (figures: readonly Figure[]): Figure[] =>
+  figures
+    .filter(({ isAhead }) => isAhead !== undefined)
+    .sort((a, b) => b.median - a.median)
+    .slice(0, 1)
+
+/** The baseline's own rate is shown as the ratio 1. */
+function shown({ median, unit }: Figure): string {
+  return unit === '' ? `${digits(median)} ms` : `${ratio(unit === '/s' ? 1 : median)}×`
+}
