@@ -1,4 +1,5 @@
 // The methods of a namespace. They check their arguments and dispatch by the namespace's consistency level.
+import { AbortHub } from '../core/abort-hub.js'
 import { checkBoolean, checkFunction } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { chunks, listOf } from '../core/lists.js'
@@ -261,29 +262,13 @@ function untilAborted<Result>(options: GetOptions, read: () => Promise<Result>):
     const { signal } = options
     if (signal !== undefined) checkFunction('signal.throwIfAborted', signal?.throwIfAborted)
     signal?.throwIfAborted()
-    const stop = signal && onAbort(signal, () => reject(signal.reason))
+    const stop = signal && aborts.on(signal, () => reject(signal.reason))
     void read().then(resolve, reject).then(stop)
   })
 }
 
 /** The reads of one signal share a listener, because Node warns about more than ten. */
-const waitingReads = new WeakMap<AbortSignal, { readonly callbacks: Set<() => void>; listener(): void }>()
-
-/** Returns a function that removes the callback. */
-function onAbort(signal: AbortSignal, callback: () => void): () => void {
-  const reads = waitingReads.get(signal) ?? {
-    callbacks: new Set<() => void>(),
-    listener(): void {
-      for (const one of reads.callbacks) one()
-    },
-  }
-  waitingReads.set(signal, reads)
-  if (reads.callbacks.add(callback).size === 1) signal.addEventListener('abort', reads.listener)
-  return () => {
-    reads.callbacks.delete(callback)
-    if (reads.callbacks.size === 0) signal.removeEventListener('abort', reads.listener)
-  }
-}
+const aborts = new AbortHub()
 
 const namesOf = (changes: readonly Change[]): string[] => changes.map(({ invalidation }) => invalidation.name)
 

@@ -2,7 +2,7 @@
 // members of a group. The first member to get the key runs its work for the whole group. A caller that arrives during
 // the run starts a new group, because the run may have missed a change that this caller has just made.
 
-import type { AbortHub } from './abort-hub.js'
+import type { AbortHub } from '../core/abort-hub.js'
 import type { LeaseHandle } from './lease-handle.js'
 
 interface Group {

@@ -1,5 +1,6 @@
 // The state that all parts of one client share: its store, clock, events and background work.
 
+import { AbortHub } from '../core/abort-hub.js'
 import { checkFunction, checkInteger, checkMethods } from '../core/checks.js'
 import { systemClock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
@@ -12,7 +13,6 @@ import { addReadable, type Reading, type StoreReading } from '../core/telemetry.
 import { Timeline } from '../core/timeline.js'
 import { Alarms } from '../core/timers.js'
 import type { LeaseStore } from '../protocol/contract.js'
-import { AbortHub } from './abort-hub.js'
 import { HeldLeases } from './held-leases.js'
 import { type ClientOptions, holderLabel } from './options.js'
 import { Renewals } from './renewals.js'

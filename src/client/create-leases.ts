@@ -53,22 +53,7 @@ export interface ClientInternals {
   settings(options: AcquireOptions | undefined): LeaseSettings
 }
 
-/**
- * A client for leases with fencing tokens over one store.
- *
- * @example
- * ```ts
- * const leases = createLeases({ store: memoryStore(), prefix: 'billing/' })
- * await leases.hold('invoice:42', { ttlMs: 30_000, waitMs: 5_000 }, async ({ signal, grant }) => {
- *   await pay(grant, signal)
- * })
- * await leases.close()
- * ```
- */
-export function createLeases(options: ClientOptions): LockClient {
-  return new Client(options)
-}
-
+/** The lock client. `createLeases` adds tasks to it. */
 export class Client implements LockClient {
   readonly #context: Context
   readonly #queues: LocalQueues

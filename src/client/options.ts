@@ -108,23 +108,23 @@ export interface ClientOptions extends LeaseOptions {
   random?: Random | undefined
 }
 
-/**
- * The option names that a call accepts. `tryAcquire` accepts `waitMs` and `retry` but ignores them, so that an
- * application can pass the same options object to `acquire` and to `tryAcquire`.
- */
-export const LEASE_OPTIONS = [
+/** The lease options that tasks accept. The wait options are missing, because each task controls its own waiting. */
+export const TASK_OPTIONS = [
   'ttlMs',
-  'waitMs',
-  'signal',
-  'retry',
+  'meta',
   'renew',
   'renewEveryMs',
   'marginMs',
   'callTimeoutMs',
   'maxHoldMs',
   'minHoldMs',
-  'meta',
 ] as const
+
+/**
+ * The option names that a call accepts. `tryAcquire` accepts `waitMs` and `retry` but ignores them, so that an
+ * application can pass the same options object to `acquire` and to `tryAcquire`.
+ */
+const LEASE_OPTIONS = [...TASK_OPTIONS, 'waitMs', 'signal', 'retry'] as const
 
 /** `limit` is not a client option: as a default, it would silently turn every lock into a semaphore. */
 export const CALL_OPTIONS = [...LEASE_OPTIONS, 'limit'] as const

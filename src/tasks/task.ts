@@ -38,18 +38,6 @@ export interface TaskHost extends ClientInternals {
   inspect(key: string): Promise<LeaseInfo>
 }
 
-/** The lease options that tasks accept. The wait options are missing, because each task controls its own waiting. */
-export const TASK_OPTIONS = [
-  'ttlMs',
-  'meta',
-  'renew',
-  'renewEveryMs',
-  'marginMs',
-  'callTimeoutMs',
-  'maxHoldMs',
-  'minHoldMs',
-] as const
-
 /** The error of the application's function. It is wrapped, because `undefined` can be thrown too. */
 export interface Failure {
   readonly cause: unknown

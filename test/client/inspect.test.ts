@@ -1,6 +1,6 @@
 // `inspect` and `list` show the store's records without the client's prefix and without claims.
 import { expect, it } from 'vitest'
-import { createLeases } from '../../src/client/create-leases.js'
+import { Client } from '../../src/client/create-leases.js'
 import type { LeaseInfo } from '../../src/index.js'
 import { setUp, track } from './world.js'
 
@@ -92,7 +92,7 @@ it('inspect, list and revoke refuse wrong arguments, and a client that has close
 
 it('the client without tasks inspects and lists its keys until it has closed', async () => {
   const { clock, memory } = setUp()
-  const leases = createLeases({ store: memory, clock, holder: 'a', prefix: 'app/' })
+  const leases = new Client({ store: memory, clock, holder: 'a', prefix: 'app/' })
   const lease = await leases.acquire('k')
   expect(await leases.inspect('k')).toMatchObject({ key: 'k', holders: [{ holder: 'a', token: lease.token }] })
   expect(await keysOf(leases.list())).toEqual(['k'])

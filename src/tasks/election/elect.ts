@@ -2,7 +2,7 @@
 
 import type { Lease } from '../../client/lease.js'
 import type { LeaseHandle } from '../../client/lease-handle.js'
-import type { LeaseOptions } from '../../client/options.js'
+import { type LeaseOptions, TASK_OPTIONS } from '../../client/options.js'
 import type { RetryPolicy } from '../../client/retry.js'
 import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
@@ -11,7 +11,7 @@ import { sleep } from '../../core/sleep.js'
 import { mayHaveBeenApplied } from '../../core/store-call.js'
 import type { Alarm } from '../../core/timers.js'
 import { Backoff, PAUSE_MS_MAX, PAUSE_MS_MIN } from '../backoff.js'
-import { BackgroundTask, type Failure, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
+import { BackgroundTask, type Failure, type Task, type TaskHost } from '../task.js'
 import { type EndTerm, TermLog } from './term-log.js'
 
 /** The function of a leader or of a partition's owner. It runs until `lease.signal` aborts. */

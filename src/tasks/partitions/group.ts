@@ -1,13 +1,13 @@
 // The checked settings of one `leases.partition` call, which the other files of this folder share.
 
-import type { LeaseOptions } from '../../client/options.js'
+import { type LeaseOptions, TASK_OPTIONS } from '../../client/options.js'
 import { checkBoolean, checkDuration, checkFunction, checkInteger } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { CasRegister } from '../cas-register.js'
 import type { LeaderWork } from '../election/elect.js'
 import { TermLog } from '../election/term-log.js'
-import { TASK_OPTIONS, type TaskHost } from '../task.js'
+import type { TaskHost } from '../task.js'
 import { PARTITIONS_MAX } from './plan.js'
 import type { PartitionLease, PartitionOptions } from './types.js'
 

@@ -1,8 +1,9 @@
 // `leases.schedule`: the checks and defaults of its arguments.
+import { TASK_OPTIONS } from '../../client/options.js'
 import { checkBoolean, checkDuration, checkFunction } from '../../core/checks.js'
 import { checkOptions } from '../../core/options.js'
 import { CasRegister } from '../cas-register.js'
-import { BackgroundTask, TASK_OPTIONS, type Task, type TaskHost } from '../task.js'
+import { BackgroundTask, type Task, type TaskHost } from '../task.js'
 import { isCron, parseCron, problemsOf, timetableOf } from './cron.js'
 import { descriptionOf } from './description.js'
 import { PROGRESS_SUFFIX } from './progress.js'

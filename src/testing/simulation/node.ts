@@ -1,7 +1,7 @@
 // A `Node` is one simulated process, from its start until it crashes or closes. It has a client, runs the callers that
 // use the client, and records in the history what those callers see. It is unrelated to the nodes of a quorum.
 
-import { createLeases, type LockClient } from '../../client/create-leases.js'
+import { Client, type LockClient } from '../../client/create-leases.js'
 import type { Lease, LeaseSet } from '../../client/lease.js'
 import type { AcquireOptions } from '../../client/options.js'
 import { ClosedError, LeaseHeldError, LeaseLostError, StoreError } from '../../core/errors.js'
@@ -52,7 +52,7 @@ export class Node {
     this.process = process
     this.#world = world
     this.store = world.storeFor(process, (key, claim) => this.#onRenewal(key, claim))
-    this.leases = createLeases({
+    this.leases = new Client({
       store: this.store,
       clock: process.clock,
       random: seededRandom(mixedHash(`${world.seed} ${process.name}`)),

@@ -3,10 +3,10 @@
 //
 // An "etcd lease" is the server's own ttl object. When an etcd lease expires, etcd deletes the keys attached to it.
 
+import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import type { Timeline } from '../../../core/timeline.js'
 import type { RenewRequest } from '../../../protocol/contract.js'
-import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import type { Deadline } from '../driver/deadline.js'
 import type { Gateway } from '../driver/gateway.js'
 import type { TxnBatcher } from './batches.js'

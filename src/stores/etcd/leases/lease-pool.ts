@@ -6,10 +6,10 @@
 // clock is unsuitable, because it may stand still during sleep. A holder could then wake up and keep working although
 // its lease has expired (guarantee G5).
 
+import { BoundedMap } from '../../../core/bounded-map.js'
 import { StoreError } from '../../../core/errors.js'
 import type { Timeline } from '../../../core/timeline.js'
 import { DAY_MS } from '../../shared/common.js'
-import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import type { Deadline } from '../driver/deadline.js'
 import { refused, withOutcome } from '../driver/failure.js'
 import type { Gateway } from '../driver/gateway.js'

@@ -2,9 +2,9 @@
 // even to a valid account, until it has loaded accounts and roles. So these errors are treated as temporary at first,
 // and as permanent once they have lasted for START_MS.
 
+import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock } from '../../../core/clock.js'
 import type { StoreError } from '../../../core/errors.js'
-import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { type ApiRequest, refusesAccount, toStoreError } from './failure.js'
 
 /** How long 401 and 403 count as temporary: three times the delay reported in kubernetes/kubernetes#65785. */

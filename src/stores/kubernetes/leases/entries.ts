@@ -4,13 +4,13 @@
 // The first grant of a key takes two writes. The first write creates the Lease without a holder. A second later,
 // another write sets the holder. The pause keeps fencing tokens unique: see SECOND_MS.
 
+import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
 import { giveUpMsOf } from '../../../core/store-call.js'
 import { withTimeLimit } from '../../../core/time-limit.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
 import { dateHeaderMs } from '../../shared/date-header.js'
-import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { EMPTY_RECORD, NotYet, type VersionedRecords } from '../../shared/versioned/entries.js'
 import type { KubernetesCall, KubernetesLease, KubernetesLeases } from '../driver/client.js'
 import { type ApiRequest, isConflict, isNotFound, retryAfterMs } from '../driver/failure.js'

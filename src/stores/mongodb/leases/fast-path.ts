@@ -1,4 +1,6 @@
 // Acquires, renews and releases an uncontended key with one write each, instead of two.
+
+import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Random } from '../../../core/random.js'
 import type {
   AcquireRequest,
@@ -9,7 +11,6 @@ import type {
   RenewRequest,
 } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
-import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { Documents, type Snapshot, UPSERT } from '../driver/documents.js'
 import type { MongodbDriver, Request } from '../driver/driver.js'
 import { codeOf, DUPLICATE_KEY } from '../driver/failure.js'

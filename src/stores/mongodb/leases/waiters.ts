@@ -1,11 +1,12 @@
 // Keeps waiting cheap. A queued client repeats its acquire every second, and its process polls the key in between.
 // Both use the last document that this process has read: a poll returns only the documents that have changed, and the
 // repeated acquires of many keys share one write.
+
+import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Random } from '../../../core/random.js'
 import type { AcquireRequest, CallOptions, Refused } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
 import { Batcher } from '../../shared/batcher.js'
-import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import type { Documents, Snapshot } from '../driver/documents.js'
 import { PRIMARY_ONLY } from '../driver/driver.js'
 import { RULES, storing } from './layout.js'

@@ -1,5 +1,6 @@
 // Remembers the tokens that this process has admitted. With `concurrent`, a lock may be shared only if the fence already
 // has the grant's token. Reading that token without a lock would fix the transaction's snapshot too early.
+import { BoundedMap } from '../../../core/bounded-map.js'
 import { systemClock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
 
@@ -52,7 +53,7 @@ export class RaisedToken {
 }
 
 /** Shared by all fences of the process, since an application may create a fence for each call. */
-const byRow = new Map<string, RaisedToken>()
+const byRow = new BoundedMap<RaisedToken>(RESOURCES_MAX)
 
 /** `row` identifies the resource's row: its server, table and key. */
 export function raisedTokenOf(row: string, token: number): RaisedToken {
@@ -60,9 +61,6 @@ export function raisedTokenOf(row: string, token: number): RaisedToken {
   if (known?.token === token) return known
   const raised = new RaisedToken(token)
   if (known !== undefined && known.token > token) return raised
-  byRow.delete(row)
   byRow.set(row, raised)
-  const [oldest = ''] = byRow.keys()
-  if (byRow.size > RESOURCES_MAX) byRow.delete(oldest)
   return raised
 }

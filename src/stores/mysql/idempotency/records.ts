@@ -1,9 +1,8 @@
 // Idempotency records in MySQL and MariaDB. `once` reads and writes them through the application's pool.
 // `onceInTransaction` uses the application's transaction instead. The server's clock decides when a record expires.
 
-import { type Clock, systemClock } from '../../../core/clock.js'
+import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
-import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Random } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
@@ -25,6 +24,7 @@ import { Database } from '../../shared/sql/database.js'
 import type { Value } from '../../shared/sql/driver.js'
 import type { OrmObject } from '../../shared/sql/orms.js'
 import { ATTEMPTS_MAX, keptChangingError, rounded, STATE_OF } from '../../shared/sql/record-rows.js'
+import { SQL_RECORDS_CAPABILITIES, type SqlRecordsOptions } from '../../shared/sql/records.js'
 import { missingTablesError, type Schema } from '../../shared/sql/schema.js'
 import type { MysqlTransaction } from '../driver/application.js'
 import { inspectMarked } from '../driver/catalog.js'
@@ -42,11 +42,7 @@ import {
 } from './sql.js'
 
 /** The options of `mysqlRecords`. */
-export interface MysqlRecordsOptions extends MysqlRecordsNames {
-  /** Whether a missing table is created on first use. Default true. With false, run the SQL of `mysqlRecordsSchema`. */
-  readonly migrate?: boolean
-  /** For timeouts. Default: the system clock. */
-  readonly clock?: Clock
+export interface MysqlRecordsOptions extends MysqlRecordsNames, SqlRecordsOptions {
   /** For jitter. Default: the platform's generator. */
   readonly random?: Random
 }
@@ -58,11 +54,7 @@ export interface MysqlRecords extends Records, TransactionRecords<MysqlTransacti
 }
 
 /** What idempotency records in MySQL support. */
-export const mysqlRecordsCapabilities: RecordsCapabilities = {
-  clock: 'server',
-  survives: ['client restart', 'store restart', 'power loss'],
-  keyBytesMax: KEY_BYTES_MAX,
-}
+export const mysqlRecordsCapabilities: RecordsCapabilities = SQL_RECORDS_CAPABILITIES
 
 /**
  * How long a transaction waits for the creation of the table. The wait is limited because the transaction may hold the

@@ -2,9 +2,8 @@
 // the application's transaction. Expiry is measured by the server's clock. No state is kept in a database session, so
 // the records work behind any proxy.
 
-import { type Clock, systemClock } from '../../../core/clock.js'
+import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { FenceWaits } from '../../../fence/waits.js'
 import type {
@@ -33,6 +32,7 @@ import {
   rounded,
   STATE_OF,
 } from '../../shared/sql/record-rows.js'
+import { SQL_RECORDS_CAPABILITIES, type SqlRecordsOptions } from '../../shared/sql/records.js'
 import type { Schema } from '../../shared/sql/schema.js'
 import { executorOf, guard, outsideTransaction, type PostgresTransaction, warnIfUnsafe } from '../driver/application.js'
 import { INSTALL_CALL, inspectTables, migrateOnce, schemaCommand } from '../driver/catalog.js'
@@ -50,17 +50,11 @@ import {
 } from './sql.js'
 
 /** The options of `postgresRecords`. */
-export interface PostgresRecordsOptions extends PostgresRecordsNames {
-  /**
-   * Whether a missing table is created on first use. Default true. With false, run the SQL of `postgresRecordsSchema`.
-   */
-  readonly migrate?: boolean
+export interface PostgresRecordsOptions extends PostgresRecordsNames, SqlRecordsOptions {
   /**
    * Whether named prepared statements are used. Default true. They are disabled automatically if a proxy rejects them.
    */
   readonly prepare?: boolean
-  /** For timeouts. Default: the system clock. */
-  readonly clock?: Clock
 }
 
 /** Idempotency records in Postgres. */
@@ -70,12 +64,7 @@ export interface PostgresRecords extends Records, TransactionRecords<PostgresTra
 }
 
 /** What idempotency records in Postgres support. They survive a failover if the standby is synchronous. */
-export const postgresRecordsCapabilities: RecordsCapabilities = {
-  clock: 'server',
-  survives: ['client restart', 'store restart', 'power loss'],
-  keyBytesMax: KEY_BYTES_MAX,
-  batches: true,
-}
+export const postgresRecordsCapabilities: RecordsCapabilities = { ...SQL_RECORDS_CAPABILITIES, batches: true }
 
 /**
  * Idempotency records for `once` and `onceInTransaction`, through the application's own pool (of pg or postgres.js).

@@ -1,8 +1,9 @@
 // The state of this process's claims. A claim's token is kept so that a repeated acquire returns the same token (G3),
 // and so that the lease can be copied to a node that lacks it. Unanswered acquires are counted so that a release can
 // wait for them. An acquire that reached a node after the release would leave an orphaned lease there (G6).
+
+import { BoundedMap } from '../../../core/bounded-map.js'
 import type { AcquireRequest, Json } from '../../../protocol/contract.js'
-import { BoundedMap } from '../../shared/versioned/bounded-map.js'
 import { isUnknown, type Reply } from '../driver/node.js'
 
 /** One claim, as this process knows it. */

@@ -11,7 +11,7 @@ import type { Begun, Records, RecordsCapabilities, RecordView, StoredEnd } from 
 import { recordsClosedError } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { Server } from '../driver/server.js'
-import { Batcher, type ScriptCall } from '../leases/batches.js'
+import { ScriptBatcher, type ScriptCall } from '../leases/batches.js'
 import { isForeign } from '../leases/reply.js'
 import { recordScripts } from './lua.js'
 
@@ -74,7 +74,7 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
   const server = new Server({ client, driver, replicas, replicasTimeoutMs })
   let closed = false
 
-  const batcher = new Batcher(server)
+  const batcher = new ScriptBatcher(server)
   let large = 0
 
   /**

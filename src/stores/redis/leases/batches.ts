@@ -57,7 +57,7 @@ type BatchServer = Pick<Server, 'run' | 'ready' | 'idle' | 'clustered'>
 const sharedArgs = ({ args, argOfSlot }: ScriptCall, key: string): string[] =>
   argOfSlot === undefined ? [...args] : [...args, argOfSlot(key)]
 
-export class Batcher {
+export class ScriptBatcher {
   readonly #server: BatchServer
   #waiting: Operation[] = []
   /** The number of operations in the batches that are in flight. */

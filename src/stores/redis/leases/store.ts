@@ -12,7 +12,7 @@ import { closedError, renewEach } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { serverIdOf, uptimeMs } from '../driver/identity.js'
 import { Server } from '../driver/server.js'
-import { Batcher } from './batches.js'
+import { ScriptBatcher } from './batches.js'
 import { LeaseCalls, rareOfAcquire, rareOfRenewal } from './calls.js'
 import { list, prune } from './list.js'
 import { checkNotForeign, readAcquire, readRecord, readRelease, readRenew, readSecondRelease } from './reply.js'
@@ -130,7 +130,7 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     if (closed) throw closedError('redis')
   }
 
-  const batcher = new Batcher(server)
+  const batcher = new ScriptBatcher(server)
   const calls = new LeaseCalls(retentionMs, inbox, (name) => floorOf(prefix, name, server.clustered))
 
   return checkingOptions({

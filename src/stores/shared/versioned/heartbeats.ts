@@ -2,8 +2,8 @@
 // is a write that grants or renews a lease. The process counts a lease as expired one ttl after it first saw the
 // heartbeat. So a process that has just started waits a whole ttl, even if the holder died long ago.
 
+import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock } from '../../../core/clock.js'
-import { BoundedMap } from './bounded-map.js'
 
 /** Evicting a key is safe: its ttl is then counted from the next read. */
 const KEYS_MAX = 20_000

@@ -9,6 +9,7 @@
 // the server. It cannot overwrite a newer record, because its version check would fail.
 
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
+import { BoundedMap } from '../../../core/bounded-map.js'
 import { messageOf } from '../../../core/causes.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -29,7 +30,6 @@ import * as protocol from '../../../protocol/protocol.js'
 import { checkingOptions } from '../call-options.js'
 import { closedError } from '../common.js'
 import { Closing } from '../watches/closing.js'
-import { BoundedMap } from './bounded-map.js'
 import { NotYet, type Versioned, type VersionedRecords, type WriteKind } from './entries.js'
 import { Heartbeats } from './heartbeats.js'
 import { inParallel } from './parallel.js'

@@ -7,7 +7,9 @@
 // - `!<claim>` says that this claim may acquire its key.
 // - `*<key>` says that the key is free. This message is for waiters that are not in the queue.
 // - `?<id>` is a probe.
+
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
+import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
 import type { AcquireRequest, Granted, Refused } from '../../../protocol/contract.js'
@@ -84,12 +86,12 @@ export class PushedWatches {
    * sent. If the claim's channel has a higher generation, the channel was subscribed after the acquire was sent. A
    * wake-up may have been missed in between.
    */
-  readonly #queued = new Map<string, number>()
+  readonly #queued = new BoundedMap<number>(QUEUED_MAX)
   /**
    * Claims whose wake-up arrived before the answer to their acquire. That can happen because wake-ups and answers use
    * different connections.
    */
-  readonly #early = new Set<string>()
+  readonly #early = new BoundedMap<true>(EARLY_MAX)
   #connection: Promise<PushConnection> | undefined
   #hasReceived = false
   #generations = 0
@@ -119,7 +121,6 @@ export class PushedWatches {
     if (answer.is === 'granted') this.unqueued(claim)
     if (answer.is === 'granted' || answer.because === 'ended') return
     this.#queued.set(claim, generation)
-    trim(this.#queued, QUEUED_MAX)
     // Queued claims can have a different channel than other claims. A watch that began before its claim joined the
     // queue must listen on that channel too.
     for (const watcher of this.#watchers.ofClaim(claim)) if (watcher.key === key) this.#listen(watcher)
@@ -237,7 +238,7 @@ export class PushedWatches {
     else if (message.startsWith('*')) for (const watcher of this.#watchers.ofKey(subject)) this.#catchUp(watcher)
     else if (message.startsWith('!')) {
       const watchers = this.#watchers.ofClaim(subject)
-      if (watchers.length === 0) trim(this.#early.add(subject), EARLY_MAX)
+      if (watchers.length === 0) this.#early.set(subject, true)
       for (const watcher of watchers) watcher.wake()
     }
   }
@@ -281,9 +282,4 @@ export class PushedWatches {
     timer.keepAlive(false)
     return timer
   }
-}
-
-/** Removes the oldest entry if there are more than `max`. */
-function trim(entries: Map<string, unknown> | Set<string>, max: number): void {
-  if (entries.size > max) entries.delete(entries.keys().next().value as string)
 }

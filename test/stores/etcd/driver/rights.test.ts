@@ -1,6 +1,6 @@
 // etcd with authentication: refusals come with advice, and permanent ones end a wait.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
+import { createLeases } from '../../../../src/index.js'
 import { type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { askForUsers, EtcdServer, voidTokens } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'

@@ -1,7 +1,7 @@
 // etcd that demands certificates of its clients, through a `fetch` that brings them; and certificates together with
 // users.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
+import { createLeases } from '../../../../src/index.js'
 import { type EtcdStoreOptions, etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { Authority } from '../../../servers/certificates.js'
 import { EtcdServer, enableUsers, waitUntil } from '../../../servers/etcd.js'

@@ -1,7 +1,7 @@
 // Common faults of locks on etcd. Holdfast passes each test, and a naive lock fails it.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
 import { StoreError } from '../../../../src/core/errors.js'
+import { createLeases } from '../../../../src/index.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { EtcdServer, enableUsers, post, waitUntil } from '../../../servers/etcd.js'

@@ -1,7 +1,7 @@
 // Leases in a cluster whose members die, hang, and return with old data.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
 import { LeaseHeldError, StaleTokenError, StoreError } from '../../../../src/core/errors.js'
+import { createLeases } from '../../../../src/index.js'
 import { etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdCluster, EtcdServer, etcdctl, waitUntil } from '../../../servers/etcd.js'
 import { useFirstEndpoint } from '../first-endpoint.js'

@@ -1,7 +1,7 @@
 // An etcd leader is paused while another is elected. On waking it briefly acts as leader: it revokes etcd leases that
 // were kept alive at the new leader, and accepts keep-alives that the new leader never receives.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
+import { createLeases } from '../../../../src/index.js'
 import type { CallOptions } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdCluster, type EtcdServer, pass, post, waitUntil } from '../../../servers/etcd.js'

@@ -1,8 +1,8 @@
 // Faults of one etcd server behind a proxy: lost responses, expiry under a hung holder, and broken watches.
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
 import { systemClock } from '../../../../src/core/clock.js'
 import { LeaseLostError, StoreError } from '../../../../src/core/errors.js'
+import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { Gateway } from '../../../../src/stores/etcd/driver/gateway.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'

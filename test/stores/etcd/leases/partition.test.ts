@@ -1,7 +1,7 @@
 // Partitions of a three-member cluster. An isolated member still serves clients, and must give no stale answers.
 import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
 import { StoreError } from '../../../../src/core/errors.js'
+import { createLeases } from '../../../../src/index.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdCluster, waitUntil } from '../../../servers/etcd.js'
 import { useFirstEndpoint } from '../first-endpoint.js'

@@ -1,6 +1,6 @@
 // Keys that share an etcd lease must still expire, and be released and revoked, independently.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
+import { createLeases } from '../../../../src/index.js'
 import type { RenewRequest } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'

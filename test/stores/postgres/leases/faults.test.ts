@@ -3,8 +3,8 @@
 
 import { type AddressInfo, connect, createServer } from 'node:net'
 import { beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
 import { LeaseLostError, StoreError } from '../../../../src/core/errors.js'
+import { createLeases } from '../../../../src/index.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { pass, waitUntil } from '../../../servers/postgres.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'

@@ -4,8 +4,8 @@
 import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
 import { InvalidArgumentError, StoreError } from '../../../../src/core/errors.js'
+import { createLeases } from '../../../../src/index.js'
 import {
   type PostgresStore,
   type PostgresStoreOptions,

@@ -2,8 +2,8 @@
 // and that nothing was applied, and never a LeaseHeldError.
 import { rmSync } from 'node:fs'
 import { afterEach, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
 import { LeaseHeldError, StoreError } from '../../../../src/core/errors.js'
+import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { failure } from '../../../../src/stores/redis/driver/failure.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'

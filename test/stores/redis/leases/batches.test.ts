@@ -1,6 +1,6 @@
 // How operations are grouped into calls of their script. The calls are recorded instead of being sent.
 import { expect, it, vi } from 'vitest'
-import { BATCH_MAX, Batcher, type ScriptCall } from '../../../../src/stores/redis/leases/batches.js'
+import { BATCH_MAX, ScriptBatcher, type ScriptCall } from '../../../../src/stores/redis/leases/batches.js'
 
 function setUp(more: Partial<ScriptCall> = {}) {
   const sent: string[] = []
@@ -17,7 +17,7 @@ function setUp(more: Partial<ScriptCall> = {}) {
       return keys.length === 1 ? keys[0] : keys
     },
   }
-  const batcher = new Batcher(server)
+  const batcher = new ScriptBatcher(server)
   /** Keys with the same first letter have the same call. */
   const one = (key: string, rare?: string) =>
     batcher.run(

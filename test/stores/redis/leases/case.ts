@@ -1,6 +1,6 @@
 // Known pitfalls of Redis locks, as data. Each case runs on a real server of its own: Holdfast must pass it, and a lock
 // as people write it themselves (naive.ts) must fail it for the reason that the case names.
-import { createLeases } from '../../../../src/client/create-leases.js'
+import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'

@@ -1,6 +1,6 @@
 // Faults of a server during a hold, as data: the fault, and whether two clients can consider themselves the holder
 // afterwards. They can when the server has lost the record of the lease.
-import { createLeases, type Leases } from '../../../../src/client/create-leases.js'
+import { createLeases, type Leases } from '../../../../src/index.js'
 import { type RedisStore, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { cli, pass, RedisServer, waitUntil } from '../../../servers/redis.js'

@@ -3,8 +3,8 @@
 
 import { Redis } from 'ioredis'
 import { describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
 import { LeaseHeldError, LeaseLostError, StoreError } from '../../../../src/core/errors.js'
+import { createLeases } from '../../../../src/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { cli, pass, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'

@@ -2,7 +2,7 @@
 // down.
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases } from '../../../../src/client/create-leases.js'
+import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { driverOf } from '../../../../src/stores/redis/driver/client.js'
 import { slotOf } from '../../../../src/stores/redis/driver/slot.js'

@@ -1,10 +1,10 @@
 // Adds only one listener to a user's signal, however many calls use it. Otherwise a program with one shutdown signal
 // and a thousand waiters would get Node's warning about a listener leak (G9).
 
-import { getOrInsert } from '../core/maps.js'
+import { getOrInsert } from './maps.js'
 
 export class AbortHub {
-  readonly #listening = new Map<AbortSignal, Set<() => void>>()
+  readonly #listening = new WeakMap<AbortSignal, Set<() => void>>()
 
   /** Calls `fn` when the signal aborts. Returns a function that unregisters `fn`. */
   on(signal: AbortSignal, fn: () => void): () => void {

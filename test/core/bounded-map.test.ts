@@ -1,5 +1,5 @@
 import { expect, it } from 'vitest'
-import { BoundedMap } from '../../../../src/stores/shared/versioned/bounded-map.js'
+import { BoundedMap } from '../../src/core/bounded-map.js'
 
 it('a full map evicts the entry that was set longest ago', () => {
   const map = new BoundedMap<number>(2)
