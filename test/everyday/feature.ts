@@ -51,6 +51,8 @@ export interface Evidence extends Scene {
   readonly pool: pg.Pool
   /** Whether the store had lost data or had two primaries at this time, or less than a ttl before. */
   storeWasUnsafe(at: number): boolean
+  /** Whether the machine has stalled a process. Bounds of time, and silence about delays, then do not apply. */
+  readonly hasStalled: boolean
 }
 
 export interface Feature {

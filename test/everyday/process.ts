@@ -5,12 +5,13 @@ import { createInterface } from 'node:readline'
 import type { Readable } from 'node:stream'
 import { expect } from 'vitest'
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
+import { fastStart } from '../runner/fast-start.js'
 import { waitUntil } from '../servers/waiting.js'
 import type { Line, StoreKind } from './feature.js'
 import { type Server, type Servers, urlOf } from './servers.js'
 
 /** Long enough for a busy machine. A test that passes never waits this long. */
-export const WITHIN_MS = 60_000
+export const WITHIN_MS = 120_000
 
 /** How one process differs from the others. Each feature decides what `release`, `hangs` and `scale` mean for it. */
 export interface Settings {
@@ -47,6 +48,8 @@ export class Process {
   readonly settings: Launch
   readonly lines: Line[] = []
   stderr = ''
+  /** Whether the machine has kept this process from running for half a second. */
+  hasStalled = false
   readonly #proxies = new Map<Server, TcpProxy>()
   #child!: ChildProcess
   #hasEnded = false
@@ -70,12 +73,15 @@ export class Process {
       storeUrls: members.map((member) => url(store, member)),
     }
     const argument = JSON.stringify({ ...this.settings, ...urls })
-    const child = fork(new URL('application/main.mjs', import.meta.url), [argument], { execArgv: [], silent: true })
+    const options = { execArgv: [], silent: true, env: { ...process.env, ...fastStart() } }
+    const child = fork(new URL('application/main.mjs', import.meta.url), [argument], options)
     this.#child = child
     child.stderr?.on('data', (text) => (this.stderr += text))
-    createInterface(child.stdout as Readable).on('line', (text) =>
-      this.lines.push({ ...JSON.parse(text), process: name, tenant }),
-    )
+    createInterface(child.stdout as Readable).on('line', (text) => {
+      const line = { ...JSON.parse(text), process: name, tenant }
+      if (line.type === 'stalled') this.hasStalled = true
+      else this.lines.push(line)
+    })
     const closed = once(child, 'close').then(() => (this.#hasEnded = true))
     const started = await Promise.race([once(child, 'message'), closed])
     expect(started, this.stderr).toEqual(['started', undefined])

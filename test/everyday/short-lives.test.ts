@@ -10,7 +10,7 @@ everyday(
   'processes that make one call each get the work done',
   storesOf(['postgres', 'redis', 'mysql', 'etcd', 'nats', 'kubernetes'], ['mongodb']),
   async (stage) => {
-    const live = async (isAlone = false) => (await stage.start({ shortLife: true, ttlMs: 30_000, isAlone })).exited()
+    const live = async (isAlone = false) => (await stage.start({ shortLife: true, isAlone })).exited()
     await Promise.all([live(), live()])
     const since = now()
     await live(true)
@@ -32,8 +32,12 @@ everydayOf(
     const holder = await stage.start()
     await stage.goesOn()
     expect(await live()).toBe(0)
-    await holder.kill()
-    await pass(2 * stage.ttlMs)
+    await holder.stop()
+    const ttlMs = 3_000
+    const crashing = await stage.start({ ttlMs })
+    await stage.goesOn()
+    await crashing.kill()
+    await pass(2 * ttlMs)
     expect(await live()).toBe(1)
   },
 )

@@ -38,7 +38,7 @@ everydayOf(
     expect(new Set(imports.map(({ token }) => token)).size).toBe(1)
     // On MySQL, a call that opens a connection takes four round trips, so its retries can time out for over 5 seconds.
     const allowed = stage.scene.store === 'mysql' ? /^.*\[HOLDFAST_STORE_FAILING\].*\n(\(Use .*\n)?/gm : ''
-    expect([holder.stderr.replace(allowed, ''), brief.stderr]).toEqual(['', ''])
+    if (!stage.hasStalled) expect([holder.stderr.replace(allowed, ''), brief.stderr]).toEqual(['', ''])
     holder.proxyTo(stage.server).heal()
     await holder.stop()
   },

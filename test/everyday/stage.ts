@@ -8,21 +8,37 @@ import { type EventName, type Feature, type Line, now, type Scene, type StoreKin
 import { Process, type Settings, WITHIN_MS } from './process.js'
 import { type Server, type Servers, startServers } from './servers.js'
 
-/** The ttl in events that wait for leases to expire, and in which a lost lease is an expected warning. */
+/** The TTL in events that wait for leases to expire, and in which a lost lease is an expected warning. */
 const SHORT_TTL_MS = 4_000
+/** The default TTL, for events in which no lease has to expire. */
+const LONG_TTL_MS = 30_000
 
-/** In these events a lost lease fails the test. A lease survives a stall of 40 % of its ttl. */
+/** In these events a lost lease fails the test. Those with 6 seconds also wait for a TTL to pass. */
 const LONGER_TTLS_MS: Partial<Record<EventName, number>> = {
   'busy-database': 6_000,
   'crash-loop': 6_000,
-  'short-lives': 6_000,
+  'full-server': 6_000,
   'silent-member': 6_000,
-  'changed-code': 10_000,
-  neighbours: 10_000,
-  'rolling-deploy': 10_000,
-  'ten-times': 10_000,
-  'wrong-clock': 10_000,
+  'changed-code': LONG_TTL_MS,
+  neighbours: LONG_TTL_MS,
+  'rolling-deploy': LONG_TTL_MS,
+  'short-lives': LONG_TTL_MS,
+  'ten-times': LONG_TTL_MS,
+  'wrong-clock': LONG_TTL_MS,
 }
+
+/** The warnings that a delay alone can cause. They are right in any event once the machine has stalled a process. */
+const ABOUT_DELAYS = [
+  'HOLDFAST_CACHE_DOWN',
+  'HOLDFAST_FENCE_BLOCKED',
+  'HOLDFAST_FOLLOW_FAILING',
+  'HOLDFAST_INVALIDATION_DELAYED',
+  'HOLDFAST_LEASE_LOST',
+  'HOLDFAST_LOAD_FAILED',
+  'HOLDFAST_MOVE_BLOCKED',
+  'HOLDFAST_RUN_INTERRUPTED',
+  'HOLDFAST_STORE_FAILING',
+]
 
 /** Three members of MongoDB on one machine are slow. With this ttl, calls have their default timeout. */
 export const ON_REPLICA_SET = { ttlMs: 16_000 }
@@ -110,6 +126,10 @@ export class Stage {
     return this.processes.flatMap(({ lines }) => lines)
   }
 
+  get hasStalled(): boolean {
+    return this.processes.some(({ hasStalled }) => hasStalled)
+  }
+
   async prepare(): Promise<void> {
     for (const [, feature] of this.#features) await feature.prepare?.(this.pool)
   }
@@ -182,10 +202,12 @@ export class Stage {
     await this.saysSo()
     await Promise.all(running.map((process) => process.stop()))
     const storeWasUnsafe = (at: number) => this.#unsafe.some(({ from, to }) => at >= from && at <= to)
+    const { pool, hasStalled } = this
+    if (hasStalled) console.log(`${this.scene.event} on ${this.scene.store}: a stall excuses warnings about delays`)
     for (const [name, feature] of this.#features) {
       for (const tenant of tenants) {
         const lines = this.lines.filter((line) => line.feature === name && line.tenant === tenant)
-        await feature.assertSafe({ ...this.scene, lines, tenant, pool: this.pool, storeWasUnsafe })
+        await feature.assertSafe({ ...this.scene, lines, tenant, pool, storeWasUnsafe, hasStalled })
       }
     }
     for (const process of this.processes) this.#assertQuiet(process)
@@ -200,6 +222,7 @@ export class Stage {
   /** A process prints only warnings that a feature expects, and none of them twice. */
   #assertQuiet({ stderr }: Process): void {
     const expected = this.#features.flatMap(([, feature]) => Object.values(feature.warnings(this.scene)).flat())
+    if (this.hasStalled) expected.push(...ABOUT_DELAYS)
     const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '')
     const unexpected = printed.filter((text) => !expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? ''))
     expect(unexpected).toEqual([])

@@ -4,6 +4,7 @@ import { setMaxListeners } from 'node:events'
 import { createLeases } from 'holdfast'
 import { Redis } from 'ioredis'
 import pg from 'pg'
+import { watchStalls } from './stalls.mjs'
 import { openStore } from './store.mjs'
 
 const settings = JSON.parse(process.argv[2])
@@ -17,6 +18,7 @@ Date.now = () => realNow() + clockOffsetMs
 
 /** In ms, on a clock that all processes of the machine share. */
 const now = () => Number(process.hrtime.bigint()) / 1e6
+watchStalls(now, (ms) => console.log(JSON.stringify({ type: 'stalled', at: now(), ms })))
 const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
 const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5 }).on('error', () => {})

@@ -23,7 +23,7 @@ export default {
 
   jobs: ['backup'],
 
-  assertSafe({ lines, event, storeWasUnsafe }) {
+  assertSafe({ lines, event, storeWasUnsafe, hasStalled }) {
     const answers = lines.filter(({ type, at }) => type === 'done' && !storeWasUnsafe(at))
     for (const answer of answers) {
       const rival = answers.find(
@@ -35,7 +35,8 @@ export default {
     const ends = lines.filter(({ type }) => type === 'ended')
     for (const { code, signal, stderr } of ends) {
       const isOrderly = code === EXIT.ok || code === STOPPED || signal === 'SIGTERM'
-      if (!OUTAGES.includes(event)) expect({ isOrderly, stderr }).toEqual({ isOrderly: true, stderr: '' })
+      if (!hasStalled && !OUTAGES.includes(event))
+        expect({ isOrderly, stderr }).toEqual({ isOrderly: true, stderr: '' })
       else if (!isOrderly) expect(`${code} ${stderr}`).toMatch(/^(69|79) holdfast: \S/)
     }
     if (event === 'server-restart') expect(ends.map(({ code }) => code)).toContain(EXIT.lost)

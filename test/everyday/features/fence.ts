@@ -17,5 +17,11 @@ export default {
     }
   },
 
-  warnings: (scene) => ({ may: Object.values(lock.warnings(scene)).flat() }),
+  warnings: (scene) => ({
+    may: [
+      ...Object.values(lock.warnings(scene)).flat(),
+      // A transaction of three slow round trips keeps the next holder waiting for over 5 seconds.
+      ...(scene.event === 'slow-server' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
+    ],
+  }),
 } satisfies Feature

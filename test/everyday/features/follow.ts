@@ -17,12 +17,12 @@ export default {
 
   jobs: ['memory', 'redis'],
 
-  assertSafe({ lines, event, storeWasUnsafe }) {
+  assertSafe({ lines, event, storeWasUnsafe, hasStalled }) {
     const stale = lines.filter(
       ({ type, job, at, committedAt }) =>
         type === 'stale' &&
         !(storeWasUnsafe(committedAt) || storeWasUnsafe(at)) &&
-        !(job === 'redis' && OUTAGES.includes(event)),
+        !(job === 'redis' && (hasStalled || OUTAGES.includes(event))),
     )
     expect(stale).toEqual([])
   },

@@ -22,8 +22,9 @@ async function holdfast({ settings, log, now, stopping }, job, options = {}) {
   const { name, tenant, ttlMs, release, clockOffsetMs } = settings
   const flags = ['--wait', 'forever', '--ttl', `${ttlMs * release}ms`, '--holder', name, '--quiet']
   const NODE_OPTIONS = script(`const real = Date.now; Date.now = () => real() + ${clockOffsetMs}`)
+  const { PATH, NODE_COMPILE_CACHE } = process.env
   const child = spawn(process.execPath, [DIES_WITH_PARENT, MAIN, 'run', `${tenant}/backup`, ...flags, '--', ...job], {
-    env: { PATH: process.env.PATH, HOLDFAST_STORE: urlOf(settings), NODE_OPTIONS },
+    env: { PATH, NODE_COMPILE_CACHE, HOLDFAST_STORE: urlOf(settings), NODE_OPTIONS },
     stdio: ['pipe', 'pipe', 'pipe', 'ipc'],
     ...options,
   })
