@@ -18,6 +18,9 @@ import { HOUR_MS, request } from '../redis/harness.js'
 import { connectAll, Masters } from './masters.js'
 import type { MakeQuorum } from './world.js'
 
+/** Options of a client whose TTL and timeouts never pass during a test. */
+export const PATIENT = { closeStore: false, ttlMs: HOUR_MS, callTimeoutMs: 60_000 } as const
+
 /** The connections of one process: a proxy and a store for each node. */
 export interface Reach {
   readonly store: LeaseStore
@@ -126,6 +129,8 @@ export class Registers {
 export interface Work {
   readonly periods: Period[]
   readonly grants: Granting[]
+  /** The tokens of leases that ended before their write was answered. Only the fence orders such a write. */
+  readonly lateTokens: number[]
 }
 
 /** Acquires the key repeatedly until the signal aborts, writes under it, and notes when the lease was valid. */
@@ -147,14 +152,15 @@ export async function workOn(
       const { token } = lease
       work.grants.push({ granted: key, token, holder, askedUs, answeredUs: nowUs() })
       const fromUs = nowUs()
-      await registers.write(lease.grant)
+      await registers.write(lease.grant).finally(() => lease.held || work.lateTokens.push(token))
       const untilMs = systemClock.monoMs() + options.holdMs
-      let untilUs = fromUs
-      while (lease.held && systemClock.monoMs() < untilMs) {
-        untilUs = nowUs()
+      let untilUs: number | undefined
+      // The time is read first, so that a stall cannot extend the period beyond the lease.
+      for (let atUs = nowUs(); lease.held && atUs < untilMs * 1_000; atUs = nowUs()) {
+        untilUs = atUs
         await pass(1)
       }
-      work.periods.push({ token, holder, fromUs, untilUs })
+      if (untilUs !== undefined) work.periods.push({ token, holder, fromUs, untilUs })
       await lease.release()
     } catch (error) {
       if (!(error instanceof HoldfastError) && !signal.aborted) throw error
@@ -164,11 +170,14 @@ export async function workOn(
 }
 
 /** Checks that leases did not overlap, that tokens rose, and that the fence admitted no smaller token. */
-export async function expectSound(key: string, { periods, grants }: Work, registers: Registers): Promise<void> {
+export async function expectSound(key: string, work: Work, registers: Registers): Promise<void> {
+  const { periods, grants, lateTokens } = work
   expect(overlappingHolders(periods)).toEqual([])
   expect(tokensThatFell(grants)).toEqual([])
   const written = await registers.written(key)
-  for (const register of ['fenced', 'plain']) expect(overwritten(written, register), register).toEqual([])
+  expect(overwritten(written, 'fenced')).toEqual([])
+  const inTime = written.filter(({ token }) => !lateTokens.includes(token))
+  expect(overwritten(inTime, 'plain')).toEqual([])
 }
 
 /** Acquires a key that must be free. Gives the token. */

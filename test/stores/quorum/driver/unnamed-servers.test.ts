@@ -29,15 +29,17 @@ function without(fields: readonly string[], port: number): Redis {
   }
   return client
 }
-const storesWithout = (fields: readonly string[], indexes: readonly number[]) =>
-  indexes.map((index) => redisStore(without(fields, masters.at(index).port)))
+function quorumWithout(fields: readonly string[], indexes: readonly number[], waitAfterLossMs = 0) {
+  const stores = indexes.map((index) => redisStore(without(fields, masters.at(index).port)))
+  return quorumStore(stores, { nodeTimeoutMs: 20_000, waitAfterLossMs })
+}
 
 describe.each([
   ['master_replid', ['master_replid']],
   ['master_replid and run_id', ['master_replid', 'run_id']],
 ])('servers whose INFO lacks %s', (_, fields) => {
   it('three such servers grant a lease as a quorum', async () => {
-    const [one, two] = [0, 0].map(() => quorumStore(storesWithout(fields, [0, 1, 2])))
+    const [one, two] = [0, 0].map(() => quorumWithout(fields, [0, 1, 2]))
     if (one === undefined || two === undefined) throw new Error('two clients')
     const key = fresh()
     const token = await granted(one, key, 'a')
@@ -47,12 +49,12 @@ describe.each([
 })
 
 it('a server that is listed twice is refused by its run_id where INFO lacks master_replid', async () => {
-  const store = quorumStore(storesWithout(['master_replid'], [0, 0, 0]))
+  const store = quorumWithout(['master_replid'], [0, 0, 0])
   await expect(store.acquire(request(fresh(), 'a'))).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
 })
 
 it('waitAfterLossMs with servers whose INFO lacks uptime_in_seconds fails with a message that names the field', async () => {
-  const store = quorumStore(storesWithout(['uptime_in_seconds'], [0, 1, 2]), { waitAfterLossMs: 1_000 })
+  const store = quorumWithout(['uptime_in_seconds'], [0, 1, 2], 1_000)
   await expect(store.acquire(request(fresh(), 'a'))).rejects.toMatchObject({
     permanent: true,
     message: expect.stringMatching(/uptime_in_seconds.*waitAfterLossMs/),

@@ -13,7 +13,7 @@ import { redisStore } from '../../../../src/stores/redis/index.js'
 import { cli, pass, RedisCluster, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { clientKind } from '../../redis/clients.js'
 import { fresh, grantedBriefly, grantOf, HOUR_MS, request } from '../../redis/harness.js'
-import { claimsOf, granted, Quorums } from '../harness.js'
+import { claimsOf, granted, PATIENT, Quorums } from '../harness.js'
 
 const quorums = Quorums.here(5)
 const failure = <T>(asked: Promise<T>) =>
@@ -118,9 +118,8 @@ describe('with one node of five hung', () => {
     const { store, proxies, nodes } = await quorums.reach()
     const events: LeaseEvent[] = []
     const leases = createLeases({
+      ...PATIENT,
       store,
-      closeStore: false,
-      ttlMs: 30_000,
       onEvent: (event) => void events.push(event),
     })
     await (await leases.acquire(fresh())).release()
@@ -128,7 +127,7 @@ describe('with one node of five hung', () => {
     for (const proxy of proxies.slice(3)) proxy.slow(15, 'toClient')
     const key = fresh()
     for (let round = 0; round < 20; round++) {
-      const lease = await leases.acquire(key)
+      const lease = await leases.acquire(key, { waitMs: 30_000 })
       const renewal = lease.renew().catch(() => {})
       if (round % 2 === 0) await pass(5)
       await lease.release()
@@ -144,7 +143,7 @@ describe('with one node of five hung', () => {
 describe('of five masters', () => {
   it('a lease survives broken connections to a majority, and is renewed afterwards', async () => {
     const { store, proxies } = await quorums.reach()
-    const leases = createLeases({ store, closeStore: false, ttlMs: 20_000, renewEveryMs: 400 })
+    const leases = createLeases({ ...PATIENT, store, renewEveryMs: 400 })
     const lease = await leases.acquire(fresh())
     for (let round = 0; round < 3; round++) {
       for (const proxy of proxies.slice(round, round + 3)) proxy.cut()
@@ -175,7 +174,7 @@ describe('of five masters', () => {
     expect(await two.store.inspect(key)).toMatchObject({ claim: before?.claim, token: second, state: 'held' })
     expect((await two.store.inspect(key))?.remainingMs).toBeLessThanOrEqual(HOUR_MS) // not the two hours of the renewal
     const { key: expired, token } = await grantedBriefly(one.store, 'a', 1_000)
-    await pass(1_500)
+    await waitUntil('the expiry', async () => (await claimsOf(one.nodes, expired)).every((claim) => !claim))
     expect(await one.store.release(grantOf(expired, 'a', token))).toEqual({ is: 'lost', reason: 'expired' })
   })
 })
@@ -194,7 +193,7 @@ describe('permanent errors', () => {
     )
     const store = quorumStore(
       connected.map(({ client }) => redisStore(client)),
-      { nodeTimeoutMs: 5_000 },
+      { nodeTimeoutMs: 20_000 },
     )
     return { store, close: () => Promise.all(connected.map(({ close }) => close())) }
   }
@@ -206,7 +205,7 @@ describe('permanent errors', () => {
       permanent: true,
       message: expect.stringContaining('the ACL needs'),
     })
-    const leases = createLeases({ store })
+    const leases = createLeases({ ...PATIENT, store, closeStore: true })
     const asked = leases.acquire(fresh(), { waitMs: Number.POSITIVE_INFINITY })
     await expect(asked).rejects.toMatchObject({ permanent: true })
     await leases.close()

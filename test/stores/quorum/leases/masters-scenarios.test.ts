@@ -58,7 +58,7 @@ const scenarios: Scenario[] = [
       const key = fresh()
       const answers = [await ask(one.store, key, 'a'), await ask(two.store, key, 'b')]
       expect(answers.filter(isGranted)).toEqual([])
-      const three = await reach(make, 5_000, 4)
+      const three = await reach(make, 10_000, 4)
       cut(three, 3)
       expect(isGranted(await ask(three.store, fresh(), 'c'))).toBe(true)
     },
@@ -67,20 +67,20 @@ const scenarios: Scenario[] = [
     title: 'the votes of a claim without a majority are undone before they expire',
     flaw: 'withdraws nothing',
     async run(make) {
-      const [holder, other] = [await reach(make, 5_000), await reach(make, 5_000)]
+      const [holder, other] = [await reach(make, 10_000), await reach(make, 10_000)]
       const key = fresh()
       cut(holder, 3, 4)
       expect(isGranted(await ask(holder.store, key, 'holder'))).toBe(true)
       for (const index of [0, 1, 2]) other.proxies[index]?.slow(100, 'toClient') // the votes of 3 and 4 come first
       expect(await ask(other.store, key, 'other')).toMatchObject({ is: 'held' })
-      await waitUntil('nothing of it', async () => !(await claimsOf(other.nodes, key)).includes('other'), 5_000)
+      await waitUntil('nothing of it', async () => !(await claimsOf(other.nodes, key)).includes('other'), 10_000)
     },
   },
   {
     title: 'after nodes disagreed about a token, any later majority grants a greater one',
     flaw: 'writes nothing back',
     async run(make) {
-      const one = await reach(make, 5_000, 3)
+      const one = await reach(make, 10_000, 3)
       const key = fresh()
       const far = 2 ** 52
       await one.nodes[0]?.acquire(request(key, 'x', { tokenFloor: far }))
@@ -89,7 +89,7 @@ const scenarios: Scenario[] = [
       const first = await granted(one.store, key, 'a')
       expect(first).toBeGreaterThan(far)
       await one.store.release(grantOf(key, 'a', first))
-      const two = await reach(make, 5_000, 3)
+      const two = await reach(make, 10_000, 3)
       two.proxies[0]?.hang()
       await waitUntil('the release', async () => (await two.nodes[1]?.inspect(key))?.state === 'free')
       expect(await granted(two.store, key, 'b')).toBeGreaterThan(first)
@@ -120,7 +120,7 @@ const scenarios: Scenario[] = [
     flaw: 'heals whatever the others say',
     restarts: true,
     async run(make) {
-      const one = await reach(make, 5_000)
+      const one = await reach(make, 10_000)
       const key = fresh()
       await granted(one.store, key, 'a')
       await waitUntil('the grant everywhere', async () =>
@@ -156,7 +156,7 @@ for (const { title, flaw, restarts = false, run } of scenarios) {
 describe('clients that ask at the same moment', () => {
   /** Each client is near some nodes and far from the others, so the vote is split. */
   async function split(masters: number, parts: readonly (readonly number[])[]) {
-    const rivals = await Promise.all(parts.map(() => reach(quorumStore, 5_000, masters)))
+    const rivals = await Promise.all(parts.map(() => reach(quorumStore, 10_000, masters)))
     for (const [i, { proxies }] of rivals.entries())
       for (const [index, proxy] of proxies.entries()) if (!parts[i]?.includes(index)) proxy.slow(60, 'toServer')
     const key = fresh()

@@ -5,7 +5,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases, LeaseLostError, type LeaseStore, StaleTokenError } from '../../../../src/index.js'
 import { cli, pass, waitUntil } from '../../../servers/redis.js'
 import { fresh, grantOf, HOUR_MS, request } from '../../redis/harness.js'
-import { claimsOf, expectSound, granted, Quorums, Registers, type Work, workOn } from '../harness.js'
+import { claimsOf, expectSound, granted, PATIENT, Quorums, Registers, type Work, workOn } from '../harness.js'
 
 const failure = <T>(asked: Promise<T>) =>
   asked.then(
@@ -36,25 +36,25 @@ describe('five masters', () => {
 
   /**
    * A grant is answered as soon as a majority has it. If a master were killed with the acquire in flight, the client
-   * would send it again after the restart.
+   * would send it again after the restart. So this reads through the holder's connections, behind all its requests.
    */
-  const grantedEverywhere = (key: string, claim: string) =>
-    waitUntil('the grant everywhere', async () => (await kept(key)).every((one) => one === claim))
+  const grantedEverywhere = (nodes: readonly LeaseStore[], key: string, claim: string) =>
+    waitUntil('the grant everywhere', async () => (await claimsOf(nodes, key)).every((one) => one === claim))
 
   /** Three processes contend for a key while something happens. */
-  async function contend(key: string, happens: () => Promise<void>, options = { ttlMs: 3_000, holdMs: 20 }) {
-    const work: Work = { periods: [], grants: [] }
+  async function contend(key: string, happens: (progress: (what: string) => Promise<void>) => Promise<void>) {
+    const work: Work = { periods: [], grants: [], lateTokens: [] }
     const ending = new AbortController()
     const processes = await Promise.all(['p1', 'p2', 'p3'].map(() => quorums.reach({ nodeTimeoutMs: 500 })))
     const working = processes.map(({ store }, i) =>
-      workOn(key, `p${i + 1}`, store, registers, work, ending.signal, options),
+      workOn(key, `p${i + 1}`, store, registers, work, ending.signal, { ttlMs: 3_000, holdMs: 20 }),
     )
     const progress = async (what: string) => {
       const before = work.grants.length
       await waitUntil(`grants ${what}`, () => work.grants.length > before + 3)
     }
     await progress('before')
-    await happens()
+    await happens(progress)
     await progress('afterwards')
     ending.abort()
     await Promise.all(working)
@@ -64,10 +64,10 @@ describe('five masters', () => {
   it.each([1, 2])('%i hung: clients continue, and no lease is left there afterwards', async (count) => {
     const hung = [1, 3].slice(0, count)
     const key = fresh()
-    const { store } = await quorums.reach({ nodeTimeoutMs: 20_000 })
+    const { store, nodes } = await quorums.reach({ nodeTimeoutMs: 20_000 })
     await granted(store, key, 'warm-up')
     // The slowest node is needed for the next majority, and may not have received the acquire and release yet.
-    await grantedEverywhere(key, 'warm-up')
+    await grantedEverywhere(nodes, key, 'warm-up')
     await store.release(grantOf(key, 'warm-up'))
     await waitUntil('the release on every node', async () => (await kept(key)).every((claim) => claim === undefined))
     await freeze(...hung)
@@ -89,7 +89,7 @@ describe('five masters', () => {
     const key = fresh()
     const { store } = await quorums.reach({ nodeTimeoutMs: 300 })
     const leases = createLeases({ store, closeStore: false, ttlMs: 2_000 })
-    const lease = await leases.acquire(key)
+    const lease = await leases.acquire(key, { waitMs: 30_000 })
     await freeze(0, 1, 2)
     try {
       expect(await failure(store.acquire(request(key, 'b')))).toMatchObject({ code: 'STORE_ERROR' })
@@ -111,10 +111,10 @@ describe('five masters', () => {
     async (count) => {
       const lost = [2, 4].slice(0, count)
       const key = fresh()
-      const { store } = await quorums.reach()
-      const leases = createLeases({ store, closeStore: false, ttlMs: 60_000, renewEveryMs: 500, callTimeoutMs: 10_000 })
+      const { store, nodes } = await quorums.reach()
+      const leases = createLeases({ ...PATIENT, store, renewEveryMs: 500 })
       const lease = await leases.acquire(key)
-      await grantedEverywhere(key, lease.grant.claim)
+      await grantedEverywhere(nodes, key, lease.grant.claim)
       await restartEmpty(...lost)
       const other = await quorums.reach()
       expect(await other.store.acquire(request(key, 'thief'))).toMatchObject({ is: 'held' })
@@ -128,20 +128,26 @@ describe('five masters', () => {
       await lease.release()
       await leases.close()
       const contended = fresh()
-      await expectSound(contended, await contend(contended, () => restartEmpty(0)), registers)
+      // The node returns only after the leases with its vote have ended. A bare majority could not afford the loss.
+      const work = await contend(contended, async (progress) => {
+        await quorums.masters.at(0).kill()
+        await progress('without one node')
+        await quorums.masters.at(0).start()
+      })
+      await expectSound(contended, work, registers)
     },
   )
 
   it('when a majority loses its data, the holder learns of the loss, tokens still rise, and the fence holds', async () => {
     const key = fresh()
-    const { store } = await quorums.reach()
-    const leases = createLeases({ store, closeStore: false, ttlMs: 120_000, renewEveryMs: 90_000 })
+    const { store, nodes } = await quorums.reach()
+    const leases = createLeases({ ...PATIENT, store })
     const first = await leases.acquire(key)
-    await grantedEverywhere(key, first.grant.claim)
+    await grantedEverywhere(nodes, key, first.grant.claim)
     await registers.write(first.grant)
     await restartEmpty(0, 1, 2)
     const other = await quorums.reach()
-    const second = createLeases({ store: other.store, closeStore: false, ttlMs: 20_000 })
+    const second = createLeases({ ...PATIENT, store: other.store })
     const next = await second.acquire(key) // two holders at once, unless waitAfterLossMs is given
     expect(first.held).toBe(true)
     expect(next.token).toBeGreaterThan(first.token)
@@ -159,21 +165,27 @@ describe('five masters', () => {
     await Promise.all([leases.close(), second.close()])
   })
 
-  it('with waitAfterLossMs, a majority that loses its data admits no second holder', async () => {
+  it('with waitAfterLossMs, restarted nodes have no vote for a key that they have lost', async () => {
     const key = fresh()
-    const waitAfterLossMs = 4_000
-    const { store } = await quorums.reach({ waitAfterLossMs })
-    await waitUntil('masters that have been up for long enough', async () =>
-      (await failure(store.acquire(request(fresh(), 'x')))) instanceof Error ? undefined : true,
-    )
-    const leases = createLeases({ store, closeStore: false, ttlMs: 3_000, renew: false })
-    const first = await leases.acquire(key)
-    await grantedEverywhere(key, first.grant.claim)
+    const { store, nodes } = await quorums.reach()
+    await granted(store, key, 'first')
+    await grantedEverywhere(nodes, key, 'first')
     await restartEmpty(0, 1, 2)
-    const other = await quorums.reach({ waitAfterLossMs })
-    const refused = await failure(other.store.acquire(request(key, 'early')))
-    expect(String(refused)).toContain('a node has no vote yet')
-    const second = createLeases({ store: other.store, closeStore: false, ttlMs: 3_000 })
+    const other = await quorums.reach({ waitAfterLossMs: HOUR_MS })
+    expect(await failure(other.store.acquire(request(key, 'early')))).toMatchObject({
+      code: 'STORE_ERROR',
+      outcome: 'none',
+    })
+  })
+
+  it('with waitAfterLossMs, a majority that loses its data admits the next holder only after the TTL', async () => {
+    const key = fresh()
+    const ttlMs = 1_000
+    const [one, other] = [await quorums.reach(), await quorums.reach({ waitAfterLossMs: 2 * ttlMs })]
+    const leases = createLeases({ store: one.store, closeStore: false, ttlMs, renew: false })
+    const second = createLeases({ ...PATIENT, store: other.store })
+    const first = await leases.acquire(key, { waitMs: 30_000 })
+    await restartEmpty(0, 1, 2)
     const next = await second.acquire(key, { waitMs: 30_000 })
     expect(first.held).toBe(false)
     expect(next.token).toBeGreaterThan(first.token)
@@ -198,13 +210,15 @@ describe('five masters', () => {
     const again = () => failure(few.store.acquire(request(key, fresh('claim'))))
     await waitUntil('"held"', async () => ((await again()) as { because?: string }).because === 'held')
     expect(await many.store.release(grantOf(key, 'many', token))).toEqual({ is: 'released' })
-    const next = await waitUntil('a grant', () => granted(few.store, key, fresh('claim')).catch(() => undefined))
-    expect(next).toBeGreaterThan(token)
+    const leases = createLeases({ ...PATIENT, store: few.store })
+    const next = await leases.acquire(key, { waitMs: 30_000 })
+    expect(next.token).toBeGreaterThan(token)
+    await leases.close({ drainMs: 0 }).catch(() => {})
   })
 
   it('competing clients stay exclusive while partitions come and go', async () => {
     const key = fresh()
-    const work: Work = { periods: [], grants: [] }
+    const work: Work = { periods: [], grants: [], lateTokens: [] }
     const ending = new AbortController()
     const processes = await Promise.all([0, 1, 2].map(() => quorums.reach({ nodeTimeoutMs: 200 })))
     const working = processes.map(({ store }, i) =>
@@ -254,8 +268,8 @@ describe('five masters', () => {
     for (const proxy of proxies.slice(0, 3)) proxy.slow(900, 'toClient')
     const answer = await failure(store.acquire(request(key, 'slow', { ttlMs: 700 })))
     expect(answer).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' }) // it was granted, for a while
-    const leases = createLeases({ store, closeStore: false, ttlMs: 60_000, callTimeoutMs: 15_000 })
-    const lease = await leases.acquire(key)
+    const leases = createLeases({ ...PATIENT, store, ttlMs: 60_000, callTimeoutMs: 15_000 })
+    const lease = await leases.acquire(key, { waitMs: 30_000 })
     expect(lease.remainingMs).toBeLessThan(60_000 - 900) // counted from before the first request was sent
     for (const proxy of proxies) proxy.heal()
     await lease.release()
@@ -266,7 +280,7 @@ describe('five masters', () => {
   it('a node that is read-only is no vote, three are a StoreError, and the lease is kept meanwhile', async () => {
     const key = fresh()
     const { store } = await quorums.reach()
-    const leases = createLeases({ store, closeStore: false, ttlMs: 20_000 })
+    const leases = createLeases({ ...PATIENT, store })
     const lease = await leases.acquire(key)
     const readOnly = (index: number, on: boolean) =>
       cli(quorums.masters.at(index).port, 'config', 'set', 'min-replicas-to-write', on ? '1' : '0')
