@@ -35,7 +35,7 @@ export async function historyIdOf(info: (section: string) => Promise<unknown>): 
   return (await Promise.all(FIELDS.toReversed().map(read))).join('')
 }
 
-/** How long the server has run. In a Cluster, the shortest uptime counts. */
+/** How long the server has run at least. In a Cluster, the shortest uptime counts. */
 export async function uptimeMs(server: Server): Promise<number> {
   const seconds = await server.info('server', 'uptime_in_seconds')
   if (seconds.includes(''))
@@ -43,5 +43,6 @@ export async function uptimeMs(server: Server): Promise<number> {
       'this server reports no uptime_in_seconds in INFO, so the quorum cannot detect its restarts: remove waitAfterLossMs',
       { outcome: 'none', permanent: true },
     )
-  return Math.min(...seconds.map(Number)) * 1_000
+  // Redis subtracts timestamps in whole seconds, so its uptime can be almost one second too long.
+  return Math.max(0, Math.min(...seconds.map(Number)) - 1) * 1_000
 }

@@ -55,7 +55,7 @@ export interface RedisStore extends LeaseStore {
    * it, the fallbacks are the server's run id, then a random id of this store.
    */
   serverId(): Promise<string>
-  /** The uptime of the server in ms; in a Cluster, the shortest one. A failover does not reset it. */
+  /** A lower bound for the server's uptime in ms; in a Cluster, the shortest one. A failover does not reset it. */
   keptForMs(): Promise<number>
   /** Yields when the key may be free for this claim. The server pushes these wake-ups. */
   watch(key: string, options: WatchOptions): AsyncIterable<void>
