@@ -10,8 +10,12 @@ const root = fileURLToPath(new URL('..', import.meta.url))
 const read = (path: string) => readFileSync(join(root, path), 'utf8')
 const page = 'docs/reference/client.md'
 
-/** `<!-- members: A B -C -->` starts a table of the members of the interfaces A and B, without those of C. */
-const MARK = /<!-- members: (.+) -->\n[\s\S]*?<!-- end -->/g
+/**
+ * `<!-- members: A B -C -->` starts a table of the members of the interfaces A and B, without those of C.
+ * The options in `ADVANCED` are listed only by `<!-- advanced members: A B -->`.
+ */
+const MARK = /<!-- (advanced )?members: (.+) -->\n[\s\S]*?<!-- end -->/g
+const ADVANCED = ['marginMs', 'renewEveryMs', 'callTimeoutMs', 'maxLocalWaiters', 'maxHandovers', 'clock', 'random']
 
 const parse = (path: string) => ts.createSourceFile(path, read(path), ts.ScriptTarget.Latest, true).statements
 const interfaces = readdirSync(join(root, 'src'), { recursive: true, encoding: 'utf8' })
@@ -20,7 +24,7 @@ const interfaces = readdirSync(join(root, 'src'), { recursive: true, encoding: '
 const exported = parse('src/index.ts')
   .filter(ts.isExportDeclaration)
   .flatMap(({ exportClause }) => (exportClause as ts.NamedExports).elements.map(({ name }) => name.text))
-const inTables = [...read(page).matchAll(MARK)].flatMap(([, names = '']) => names.match(/\w+/g) ?? [])
+const inTables = [...read(page).matchAll(MARK)].flatMap(([, , names = '']) => names.match(/\w+/g) ?? [])
 
 interface Member {
   readonly name: string
@@ -65,11 +69,8 @@ const cell = (text: string) => text.replaceAll('|', '\\|')
 
 function options(members: readonly Member[]): string {
   const rows = members.map(({ name, comment, isRequired }) => {
-    const [
-      ,
-      about = comment,
-      byDefault = isRequired ? 'required' : comment.startsWith('As for') ? 'see below' : 'none',
-    ] = /^(.*?) ?(?:Default:?|By default) (.*?)\.?$/.exec(comment) ?? []
+    const [, about = comment, byDefault = isRequired ? 'required' : 'none'] =
+      /^(.*?) ?(?:Default:?|By default) (.*?)\.?$/.exec(comment) ?? []
     return `| \`${name}\` | ${cell(about)} | ${cell(byDefault)} |\n`
   })
   return `| option | meaning | default |\n| --- | --- | --- |\n${rows.join('')}`
@@ -83,14 +84,25 @@ function methods(members: readonly Member[]): string {
 }
 
 it('the tables of the reference match the doc comments', async () => {
-  const written = read(page).replaceAll(MARK, (_, names: string) => {
+  const written = read(page).replaceAll(MARK, (_, advanced: string | undefined, names: string) => {
+    const isOptions = names.includes('Options')
     const [wanted = [], without = []] = names.split(' -').map((list) => list.split(' ').flatMap(membersOf))
-    const members = wanted.filter(({ name }) => !without.some((other) => other.name === name))
+    const members = wanted
+      .filter(({ name }) => !name.startsWith('[') && !without.some((other) => other.name === name))
+      .filter(({ name }) => (isOptions && ADVANCED.includes(name)) === (advanced !== undefined))
     expect(members.filter(({ comment }) => comment === '')).toEqual([])
-    const table = names.includes('Options') ? options(members) : methods(members)
-    return `<!-- members: ${names} -->\n\n${table}\n<!-- end -->`
+    const table = isOptions ? options(members) : methods(members)
+    return `<!-- ${advanced ?? ''}members: ${names} -->\n\n${table}\n<!-- end -->`
   })
   await expect(written).toMatchFileSnapshot(join(root, page))
+})
+
+it('the reference ends with the sections that an application rarely needs', () => {
+  expect(
+    read(page)
+      .match(/^## .+/gm)
+      ?.slice(-2),
+  ).toEqual(['## Advanced', '## For store authors'])
 })
 
 it('everything that holdfast exports is described', () => {

@@ -253,6 +253,18 @@ describe('packages', () => {
 })
 
 describe('docs', () => {
+  const pages = tracked.filter((path) => /^docs\/.*\.md$/.test(path))
+
+  it('every public function and class is on a page, or is deprecated', () => {
+    // Only code counts, because names such as `once` and `fixed` are also ordinary words.
+    const code = pages.flatMap((path) => read(path).match(/^```[\s\S]*?^```|`[^`]+`/gm) ?? [])
+    const names = new Set(code.join(' ').match(/\w+/g))
+    const missing = publicApi()
+      .filter(({ kind }) => kind === 'function' || kind === 'class')
+      .filter(({ name, isDeprecated }) => !isDeprecated && !names.has(name))
+    expect(missing.map(({ line }) => line)).toEqual([])
+  })
+
   it('every error code has its class and its row', () => {
     const codes = [...read('src/core/errors.ts').matchAll(/^ {2}\| '([A-Z_]+)'$/gm)].map(([, code]) => code)
     expect(codes.length).toBeGreaterThan(5)
@@ -325,7 +337,16 @@ function publicApi() {
   return known
 }
 
-function readPublicApi(): { line: string; kind: string; documented: boolean; hasExample: boolean }[] {
+interface PublicName {
+  readonly name: string
+  readonly line: string
+  readonly kind: string
+  readonly documented: boolean
+  readonly hasExample: boolean
+  readonly isDeprecated: boolean
+}
+
+function readPublicApi(): PublicName[] {
   const program = ts.createProgram(
     entries.map((entry) => join(root, sourceOf(entry.default))),
     {
@@ -354,10 +375,12 @@ function readPublicApi(): { line: string; kind: string; documented: boolean; has
                 : 'type'
         const entryName = entry.name === '.' ? 'holdfast' : entry.name.replace('./', 'holdfast/')
         return {
+          name: symbol.name,
           line: `${entryName} ${kind} ${symbol.name}`,
           kind,
           documented: target.getDocumentationComment(checker).length > 0,
           hasExample: target.getJsDocTags().some((tag) => tag.name === 'example'),
+          isDeprecated: target.getJsDocTags().some((tag) => tag.name === 'deprecated'),
         }
       })
       .sort((a, b) => (a.line < b.line ? -1 : 1))
