@@ -50,7 +50,7 @@ const JEST = ['jest@30.5.2', 'ts-jest@29.4.15', 'typescript@5.9.3']
 const NEWEST_NODE = 'node@26.10.0'
 const BUN = 'bun@1.5.0'
 
-/** The README's first example needs the SQLite of Node 22. */
+/** Has SQLite built in. With `--no-experimental-sqlite`, it needs an installed driver, as Node 20 does. */
 const NODE_22 = join(clients, 'node_modules/.bin/node')
 
 /** All entries that programs import, such as `holdfast/redis`: `holdfast/cli` is a program, and package.json is data. */
@@ -134,7 +134,7 @@ async function fromTarball(repository: string): Promise<void> {
   showsUsage(await run('npx @holdfast/cli --help', 'npx', ['--no', '--', '@holdfast/cli', '--help'], user))
   const lint = ['run', '--strict', '--level', 'warning', '--pack', 'false']
   await all([
-    quickStart('from the tarball', NODE_22, user),
+    quickStart('from the tarball, with an installed driver', NODE_22, user, '--no-experimental-sqlite'),
     withJest(packed('holdfast')),
     withBun(packed('holdfast')),
     ...Object.keys(COMPILERS).map((version) => compilePrograms(user, version)),
@@ -161,12 +161,12 @@ function checkContents(folder: string): void {
 }
 
 /** Runs the first example of the README that the project has installed. */
-async function quickStart(where: string, runtime: string, user: string): Promise<void> {
+async function quickStart(where: string, runtime: string, user: string, ...flags: string[]): Promise<void> {
   const readme = readFileSync(join(user, 'node_modules/holdfast/README.md'), 'utf8')
   const folder = join(user, 'quick-start')
   mkdirSync(folder)
   writeFileSync(join(folder, 'job.mjs'), /^```js\n([\s\S]*?)^```/m.exec(readme)?.[1] ?? '')
-  const output = await run(`the README's first example, ${where}`, runtime, ['job.mjs'], folder)
+  const output = await run(`the README's first example, ${where}`, runtime, [...flags, 'job.mjs'], folder)
   if (!output.includes('working')) throw new Error(`the README's first example did no work, ${where}:\n${output}`)
 }
 

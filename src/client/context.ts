@@ -2,7 +2,7 @@
 
 import { AbortHub } from '../core/abort-hub.js'
 import { checkFunction, checkInteger, checkMethods } from '../core/checks.js'
-import { systemClock } from '../core/clock.js'
+import { type Clock, systemClock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { Events } from '../core/events.js'
 import { checkKey } from '../core/keys.js'
@@ -28,6 +28,7 @@ export class Context {
   readonly holder: string
   readonly maxLocalWaiters: number
   readonly maxHandovers: number
+  readonly clock: Clock
   readonly timeline: Timeline
   readonly alarms: Alarms
   readonly random: Random
@@ -60,7 +61,7 @@ export class Context {
   constructor(options: ClientOptions) {
     const { store, prefix = '', clock = systemClock, random = systemRandom, onEvent } = options
     const { maxLocalWaiters = 10_000, maxHandovers = 16 } = options
-    const example = 'such as memoryStore() or sqliteStore({ path, Database })'
+    const example = 'such as memoryStore() or sqliteStore({ path })'
     checkMethods('store', store, STORE_METHODS, `must be a store, ${example}`)
     checkMethods('clock', clock, ['monoMs', 'wallMs', 'setTimer'], 'must be a Clock, such as systemClock')
     checkMethods('random', random, ['claim', 'unit'], 'must be a Random, such as systemRandom')
@@ -74,6 +75,7 @@ export class Context {
     this.maxLocalWaiters = checkInteger('maxLocalWaiters', maxLocalWaiters)
     this.maxHandovers = checkInteger('maxHandovers', maxHandovers)
     this.events = new Events(onEvent, clock, options.keepWarnings)
+    this.clock = clock
     this.timeline = new Timeline(clock)
     const onError = (cause: unknown) => this.events.emit({ type: 'callback-failed', callback: 'timer', cause })
     this.alarms = new Alarms(clock, this.timeline, onError)

@@ -5,6 +5,7 @@ import { dirname, join } from 'node:path'
 import { messageOf } from '../../../core/causes.js'
 import type { LeaseStore } from '../../../index.js'
 import { memoryStore } from '../../../stores/memory/index.js'
+import { SQLITE_PACKAGES } from '../../../stores/sqlite/driver/default-driver.js'
 import { type SqliteDatabaseClass, type SqliteStore, sqliteStore } from '../../../stores/sqlite/index.js'
 import { findLostTables } from '../../../stores/sqlite/leases/schema.js'
 import { importClient } from '../../clients.js'
@@ -34,7 +35,7 @@ export const open: Open = async (url, _openOther, { reads = false } = {}) => {
 
 /** Prefers the driver that is built into Node from 22.13 on. */
 async function importSqlite(): Promise<SqliteDatabaseClass> {
-  const names = ['node:sqlite', '@photostructure/sqlite', 'better-sqlite3', 'libsql'] as const
+  const names = ['node:sqlite', ...SQLITE_PACKAGES] as const
   const { module } = await importClient('before Node 22.13, a sqlite: URL', names)
   return 'DatabaseSync' in module ? module.DatabaseSync : module.default
 }

@@ -2,6 +2,7 @@
 // and libsql. Their own types are not imported, so that users install only the driver that they use.
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
+import { defaultDriver } from './default-driver.js'
 
 /** A parameter of a statement. */
 export type SqliteValue = null | number | string
@@ -48,25 +49,14 @@ export type SqliteDatabaseClass = new (path: string) => SqliteDatabase
 const EXPECTED =
   'must be the class of a synchronous SQLite driver: DatabaseSync of node:sqlite or @photostructure/sqlite, or the default export of better-sqlite3 or libsql'
 
-/** Checks and returns the given driver class. The default is the driver built into Node. */
+/** Checks and returns the given driver class. The default is Node's own driver, or else an installed one. */
 export function databaseClass(given: unknown): SqliteDatabaseClass {
-  const Database = given === undefined ? builtInDriver() : given
+  const Database = given === undefined ? defaultDriver() : given
   const prototype: unknown = typeof Database === 'function' ? Database.prototype : undefined
   if (hasMethods(Object(prototype), 'prepare', 'exec', 'close')) {
     return Database as SqliteDatabaseClass
   }
   throw new InvalidArgumentError('Database', Database, EXPECTED)
-}
-
-/** The driver of Node 22.13 and newer. */
-function builtInDriver(): unknown {
-  const sqlite = process.getBuiltinModule?.('node:sqlite') as { DatabaseSync?: unknown } | undefined
-  if (sqlite?.DatabaseSync !== undefined) return sqlite.DatabaseSync
-  throw new InvalidArgumentError(
-    'Database',
-    undefined,
-    'is required, because Node has no built-in SQLite before 22.13: install @photostructure/sqlite, and pass its DatabaseSync',
-  )
 }
 
 /** Refuses asynchronous drivers, which have the same method names. */

@@ -60,8 +60,7 @@ const RECORDS_PER_PASS = 512
  *
  * @example
  * ```ts
- * import { DatabaseSync as Database } from '@photostructure/sqlite'
- * const records = sqliteRecords({ path: 'records.db', Database })
+ * const records = sqliteRecords({ path: 'records.db' })
  * const options = { key: 'order-1', fingerprint: fingerprintOf({ amount: 100 }) }
  * const receipt = await once(records, options, () => charge(100))
  * await records.close()

@@ -43,7 +43,7 @@ export interface SqliteStoreOptions {
   path: string
   /**
    * The class of a driver: `DatabaseSync` of node:sqlite or @photostructure/sqlite, or the default export of
-   * better-sqlite3 or libsql. Default: node:sqlite (Node 22.13 or newer).
+   * better-sqlite3 or libsql. Default: node:sqlite, or before Node 22.13 the first of these packages that is installed.
    */
   Database?: SqliteDatabaseClass | undefined
   /**
@@ -104,8 +104,7 @@ const ROWS_PER_PAGE = 200
  *
  * @example
  * ```ts
- * import { DatabaseSync as Database } from '@photostructure/sqlite'
- * const leases = createLeases({ store: sqliteStore({ path: 'leases.db', Database }) })
+ * const leases = createLeases({ store: sqliteStore({ path: 'leases.db' }) })
  * await leases.hold('report', ({ signal }) => writeReport(signal))
  * ```
  */

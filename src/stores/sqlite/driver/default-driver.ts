@@ -1,0 +1,47 @@
+// Finds the driver for a store without the option `Database`. This is the only place where the library loads a package
+// that the application has not passed in. It does so without an import, so that bundlers do not look for the drivers.
+import { isAbsolute } from 'node:path'
+import { messageOf } from '../../../core/causes.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+
+/** The drivers for Node before 22.13, in the order of preference. */
+export const SQLITE_PACKAGES = ['@photostructure/sqlite', 'better-sqlite3', 'libsql'] as const
+
+export function defaultDriver(): unknown {
+  const builtIn = process.getBuiltinModule?.('node:sqlite') as { DatabaseSync?: unknown } | undefined
+  if (builtIn?.DatabaseSync !== undefined) return builtIn.DatabaseSync
+  let advice = `run npm install ${SQLITE_PACKAGES[0]}`
+  for (const load of applicationRequires()) {
+    for (const name of SQLITE_PACKAGES.filter((one) => resolved(load, one) !== undefined)) {
+      try {
+        const driver = load(name)
+        return driver.DatabaseSync ?? driver
+      } catch (error) {
+        advice = `reinstall ${name}, which cannot be loaded (${messageOf(error).split('\n')[0]})`
+      }
+    }
+  }
+  const expected = `is required, because Node has no built-in SQLite before 22.13: ${advice}, or pass a driver's class`
+  throw new InvalidArgumentError('Database', undefined, expected)
+}
+
+/**
+ * Packages are searched from the main script, and then from the working directory: the script may belong to a tool
+ * that is installed elsewhere, and `node -e` has none.
+ */
+function applicationRequires(): NodeJS.Require[] {
+  const modules = process.getBuiltinModule?.('node:module')
+  if (modules === undefined) return []
+  const inFolder = modules.createRequire(`${process.cwd()}/`)
+  const [, script = ''] = process.argv
+  const file = isAbsolute(script) ? resolved(inFolder, script) : undefined // Follows a symbolic link.
+  return file === undefined ? [inFolder] : [modules.createRequire(file), inFolder]
+}
+
+function resolved(load: NodeJS.Require, name: string): string | undefined {
+  try {
+    return load.resolve(name)
+  } catch {
+    return undefined
+  }
+}
