@@ -7,6 +7,17 @@ import { build } from 'esbuild'
 /** The programs that the command starts by their paths. */
 const FORKED = ['cli/run/watchdog.js', 'cli/demo/client.js', 'cli/demo/database.js', 'cli/ui/demo-process.js']
 
+/**
+ * Features that are used without their engine's lease store. As entries, they get chunks of their own: an application's
+ * bundler drops an unused chunk, but not the SQL or Lua that a store assembles at the top level of a chunk in use.
+ */
+const APART = [
+  'stores/mysql/idempotency/records.js',
+  'stores/mysql/fence/fence.js',
+  'stores/mysql/changes/changes.js',
+  'stores/redis/idempotency/records.js',
+]
+
 export async function buildChunks(root, modules) {
   const { exports, bin } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'))
   const entries = [...Object.values(exports).map((entry) => entry.default ?? entry), bin.holdfast]
@@ -14,7 +25,7 @@ export async function buildChunks(root, modules) {
     .map((path) => path.slice('./dist/'.length))
   await build({
     absWorkingDir: modules,
-    entryPoints: [...entries, ...FORKED],
+    entryPoints: [...entries, ...FORKED, ...APART],
     outbase: '.',
     outdir: join(root, 'dist'),
     chunkNames: 'chunks/[name]-[hash]',

@@ -1,6 +1,8 @@
 // The built package is bundled into chunks. Its entries must behave like the modules that they were made from.
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
+import { fileURLToPath } from 'node:url'
+import { buildSync } from 'esbuild'
 import { expect, it } from 'vitest'
 
 const load = createRequire(import.meta.url)
@@ -28,4 +30,26 @@ it('each module is in one built file, so that all entries share its state', () =
 it('every source file has a declaration file of its own', () => {
   const sources = readdirSync(url('src'), { recursive: true, encoding: 'utf8' }).filter((path) => path.endsWith('.ts'))
   expect(sources.filter((path) => !existsSync(url(`dist/${path.replace(/ts$/, 'd.ts')}`)))).toEqual([])
+})
+
+/** The bundle of an application. The package finds itself by its name, and so `sideEffects` of package.json applies. */
+const bundleOf = (contents: string) =>
+  buildSync({
+    stdin: { contents, resolveDir: fileURLToPath(url('')) },
+    bundle: true,
+    platform: 'node',
+    format: 'esm',
+    external: ['croner', '@opentelemetry/api'],
+    write: false,
+    logLevel: 'error',
+  }).outputFiles[0]?.text
+
+it.each(["import 'holdfast/otel'", "require('holdfast/otel')"])('a bundler keeps the effect of %s', (program) => {
+  expect(bundleOf(program)).toMatch(/telemetry\.observer \?\?= new /)
+})
+
+it('a bundler drops an unused entry, and the procedures of an unused MySQL store', () => {
+  expect(bundleOf("import 'holdfast/mysql'")).toBe('')
+  expect(bundleOf("export { mysqlStore } from 'holdfast/mysql'")).toContain('{procedure:acquire_one}')
+  expect(bundleOf("export { mysqlRecords } from 'holdfast/mysql'")).not.toContain('{procedure:acquire_one}')
 })
