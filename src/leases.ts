@@ -3,7 +3,7 @@ import type { Finishing } from './client/close.js'
 import { Client, type LockClient } from './client/create-leases.js'
 import { awaitRecord, infoOf, type LeaseInfo, type ListLeasesOptions, listRecords } from './client/inspect.js'
 import type { ClientOptions, LeaseOptions } from './client/options.js'
-import { checkBoolean } from './core/checks.js'
+import { checkBoolean, optionsAndWork } from './core/checks.js'
 import { ClosedError } from './core/errors.js'
 import { elect, type LeaderWork } from './tasks/election/elect.js'
 import { OwnFacts } from './tasks/health/own-facts.js'
@@ -169,5 +169,6 @@ class ClientWithTasks extends Client implements OperatorClient {
 }
 
 function withOptions<Options, Work>(rest: OptionsAndWork<Options, Work>): [Partial<Options>, Work] {
-  return rest.length === 1 ? [{}, rest[0]] : [rest[0] ?? {}, rest[1]]
+  const [options, work] = optionsAndWork(rest)
+  return [options ?? {}, work]
 }

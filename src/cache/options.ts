@@ -1,5 +1,5 @@
 // Checks the options of a cache and of a namespace.
-import { checkBoolean, checkDuration, checkFunction, checkInteger, type Range } from '../core/checks.js'
+import { checkBoolean, checkDuration, checkFunction, checkInteger, notString, type Range } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { CacheOptions, CacheTypes, NamespaceOptions } from './types.js'
@@ -42,7 +42,7 @@ export function checkCacheOptions(options: CacheOptions): void {
 
 function checkVerifyRate(rate: unknown): void {
   if (rate === undefined || (typeof rate === 'number' && rate >= 0 && rate <= 1)) return
-  throw new InvalidArgumentError('verifyRate', rate, 'must be a fraction from 0 to 1, such as 0.01')
+  throw new InvalidArgumentError('verifyRate', rate, `must be a fraction from 0 to 1, such as 0.01${notString(rate)}`)
 }
 
 function checkTypes(types: CacheTypes): void {

@@ -1,5 +1,6 @@
 // `adopt` makes a lease from a grant that was acquired elsewhere. One renewal proves that the grant still holds.
 
+import { notString } from '../core/checks.js'
 import { ClosedError, InvalidArgumentError, LeaseLostError, StoreError } from '../core/errors.js'
 import { checkHolder, checkKey } from '../core/keys.js'
 import type { CallOptions, Grant } from '../protocol/contract.js'
@@ -51,7 +52,8 @@ function checkGrant(grant: unknown, prefix: string): asserts grant is Grant {
   if (!key.startsWith(prefix))
     throw new InvalidArgumentError('grant.key', key, `must start with this client's prefix ${JSON.stringify(prefix)}`)
   if (key === prefix) throw new InvalidArgumentError('grant.key', key, "must contain a key after this client's prefix")
-  if (!Number.isSafeInteger(token)) throw new InvalidArgumentError('grant.token', token, 'must be a safe integer')
+  if (!Number.isSafeInteger(token))
+    throw new InvalidArgumentError('grant.token', token, `must be a safe integer${notString(token)}`)
   if (typeof claim !== 'string' || claim === '')
     throw new InvalidArgumentError('grant.claim', claim, 'must be a non-empty string')
   checkHolder(holder)

@@ -1,6 +1,6 @@
 // The client checks the arguments of each call, gets the lease from the key's local queue, and runs the work under it.
 
-import { checkBoolean, checkDuration, checkFunction } from '../core/checks.js'
+import { checkBoolean, checkDuration, checkFunction, optionsAndWork } from '../core/checks.js'
 import { ClosedError, InvalidArgumentError, type Outcome } from '../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
@@ -241,7 +241,7 @@ async function run<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>)
 type WorkArguments<T, Held = never> = [Work<T, Held>] | [AcquireOptions, Work<T, Held>]
 
 function split<T>(rest: WorkArguments<T>): [AcquireOptions | undefined, Work<T, never>] {
-  const [options, work] = rest.length === 1 ? [undefined, rest[0]] : rest
+  const [options, work] = optionsAndWork(rest)
   checkFunction('work', work)
   return [options, work]
 }

@@ -4,6 +4,7 @@
 // lease is over before it sends anything, even if no timer has fired yet (G5).
 
 import { LeaseLostError, type LostReason } from '../core/errors.js'
+import { warnOfArgument } from '../core/ignored-arguments.js'
 import { lateMsIfSlow } from '../core/repeats.js'
 import { type LeaseKind, telemetry } from '../core/telemetry.js'
 import type { Alarm } from '../core/timers.js'
@@ -113,7 +114,11 @@ export class LeaseHandle implements Lease {
     if (!this.held) throw this.endError
   }
 
-  async renew(): Promise<void> {
+  async renew(ttlMs?: unknown): Promise<void> {
+    if (ttlMs !== undefined && ttlMs !== this.settings.ttlMs) {
+      const summary = `renew() ignores its argument, and renews "${this.key}" for ${this.settings.ttlMs} ms`
+      warnOfArgument(this.#context.clock, 'renew', summary, 'Pass ttlMs when you acquire or adopt the lease')
+    }
     if (this.#revoked !== undefined) this.lose('revoked')
     this.assertHeld()
     this.#renewAt(NEVER)

@@ -2,7 +2,7 @@
 // number of attempts, the time, and the store's last answer.
 
 import { backoffMs } from '../core/backoff.js'
-import { checkDuration, checkInteger } from '../core/checks.js'
+import { checkDuration, checkInteger, notString } from '../core/checks.js'
 import { InvalidArgumentError, type StoreError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { QueueRequest } from '../protocol/contract.js'
@@ -73,7 +73,7 @@ export function exponential(
   checkDuration('maxMs', maxMs)
   if (maxMs < minMs) throw new InvalidArgumentError('maxMs', maxMs, `must not be below minMs (${minMs})`)
   if (typeof jitter !== 'number' || !(jitter >= 0 && jitter <= 1))
-    throw new InvalidArgumentError('jitter', jitter, 'must be a number from 0 to 1')
+    throw new InvalidArgumentError('jitter', jitter, `must be a number from 0 to 1${notString(jitter)}`)
   checkInteger('maxAttempts', maxAttempts, { min: 1, endless: true })
   return ({ attempt, random }) => (attempt >= maxAttempts ? null : backoffMs(attempt, { minMs, maxMs, jitter }, random))
 }

@@ -17,7 +17,11 @@ export interface Range {
 export function checkDuration(option: string, value: unknown, range?: Range): number {
   if (typeof value === 'number' && isInRange(value, Number.isFinite(value), range)) return value
   const finite = range?.endless === true || range?.max !== undefined ? '' : 'finite '
-  throw new InvalidArgumentError(option, value, `must be a ${finite}number of ms${describeRange(range)}`)
+  throw new InvalidArgumentError(
+    option,
+    value,
+    `must be a ${finite}number of ms${describeRange(range)}${notString(value)}`,
+  )
 }
 
 /** Returns `value` if it is a whole number in the range. */
@@ -25,7 +29,11 @@ export function checkInteger(option: string, value: unknown, range?: Range): num
   const isWhole = range?.endless === true ? Number.isInteger : Number.isSafeInteger
   if (typeof value === 'number' && isInRange(value, isWhole(value), range)) return value
   const unit = option.endsWith('Ms') ? ' of ms' : ''
-  throw new InvalidArgumentError(option, value, `must be a whole number${unit}${describeRange(range)}`)
+  throw new InvalidArgumentError(
+    option,
+    value,
+    `must be a whole number${unit}${describeRange(range)}${notString(value)}`,
+  )
 }
 
 /** Returns `value` if it is a boolean. */
@@ -38,6 +46,19 @@ export function checkFunction(option: string, value: unknown): void {
   if (typeof value !== 'function') throw new InvalidArgumentError(option, value, 'must be a function')
 }
 
+/** Throws if the caller has swapped the work and the options before it. */
+export function checkWorkIsLast(options: unknown, work: unknown): void {
+  if (typeof options !== 'function' || typeof work === 'function') return
+  throw new InvalidArgumentError('work', work, 'must be a function and the last argument: put the options before it')
+}
+
+/** Splits the last arguments of a call, which are a function with optional options before it. */
+export function optionsAndWork<Options, Work>(rest: [Work] | [Options, Work]): [Options | undefined, Work] {
+  if (rest.length === 1) return [undefined, rest[0]]
+  checkWorkIsLast(rest[0], rest[1])
+  return rest
+}
+
 /** Throws unless `value` is an object with all these methods. `expected` is the rule for the message. */
 export function checkMethods(option: string, value: unknown, methods: readonly string[], expected: string): void {
   if (typeof value === 'object' && value !== null && hasMethods(value, ...methods)) return
@@ -47,6 +68,9 @@ export function checkMethods(option: string, value: unknown, methods: readonly s
 /** Recognizes an object, such as a database client, by its methods, without importing its library. */
 export const hasMethods = (object: object, ...methods: readonly string[]): boolean =>
   methods.every((name) => typeof (object as Record<string, unknown>)[name] === 'function')
+
+/** Ends the rule for a number, since '5000' from an environment variable looks like one. */
+export const notString = (value: unknown): string => (typeof value === 'string' ? ', not a string' : '')
 
 function isInRange(value: number, isWellFormed: boolean, range: Range | undefined): boolean {
   if (value === Number.POSITIVE_INFINITY) return range?.endless === true

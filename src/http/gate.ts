@@ -4,6 +4,7 @@
 import { checkFunction, checkInteger } from '../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { InvalidArgumentError, LeaseLostError, StoreError } from '../core/errors.js'
+import { warnUnlessBoolean } from '../core/ignored-arguments.js'
 import { checkKey, KEY_BYTES_MAX, utf8Bytes } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
 import type { Records } from '../idempotency/contract.js'
@@ -174,6 +175,7 @@ export class Gate<Request> {
     this.#header = header
     this.#methods = new Set(methods)
     this.#clock = options.clock ?? systemClock
+    warnUnlessBoolean(this.#clock, 'required', options.required, true)
     onceSettingsOf(this.#onceOptions('key', 'fingerprint')) // reports bad options before the first request
   }
 

@@ -2,7 +2,7 @@
 // concurrent request with the same key waits for the lock on the record's row. If the first transaction commits, the
 // waiting request gets the recorded result. If the first transaction rolls back, the waiting request runs the work.
 
-import { checkFunction, checkMethods } from '../core/checks.js'
+import { checkFunction, checkMethods, checkWorkIsLast } from '../core/checks.js'
 import { InvalidArgumentError, LeaseLostError } from '../core/errors.js'
 import { systemRandom } from '../core/random.js'
 import { inOnceSpan } from '../core/telemetry.js'
@@ -76,6 +76,7 @@ function inSync<Transaction, T>(
   options: RecordOptions<T>,
   work: (run: TransactionRun) => T,
 ): T {
+  checkWorkIsLast(options, work)
   const settings = recordSettingsOf(options)
   checkFunction('work', work)
   const request = requestOf(settings)
@@ -107,6 +108,7 @@ async function inAsync<Transaction, T>(
     ['begin', 'finish'],
     'must be records that support transactions, such as postgresRecords(pool)',
   )
+  checkWorkIsLast(options, work)
   const settings = recordSettingsOf(options)
   checkFunction('work', work)
   const request = requestOf(settings)

@@ -3,7 +3,7 @@
 // reported as unknown.
 
 import { backoffMs } from '../core/backoff.js'
-import { checkFunction } from '../core/checks.js'
+import { checkFunction, checkWorkIsLast } from '../core/checks.js'
 import { HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core/errors.js'
 import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import { type CallTimes, Repeats } from '../core/repeats.js'
@@ -83,6 +83,7 @@ export async function onceResult<T>(
   work: (run: RunInfo) => T | Promise<T>,
 ): Promise<OnceResult<T>> {
   checkRecords(records)
+  checkWorkIsLast(options, work)
   const settings = onceSettingsOf(options)
   checkFunction('work', work)
   const { key, fingerprint, holder, ttlMs, retentionMs, signal, waitMs, onUnknown, random } = settings

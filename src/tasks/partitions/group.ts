@@ -1,7 +1,7 @@
 // The checked settings of one `leases.partition` call, which the other files of this folder share.
 
 import { type LeaseOptions, TASK_OPTIONS } from '../../client/options.js'
-import { checkBoolean, checkDuration, checkFunction, checkInteger } from '../../core/checks.js'
+import { checkBoolean, checkDuration, checkFunction, checkInteger, checkWorkIsLast } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { CasRegister } from '../cas-register.js'
@@ -38,6 +38,7 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
   host.checkKey(name)
   const membersKey = `${name}#members`
   host.checkKey(membersKey)
+  checkWorkIsLast(options, work)
   checkOptions(options, ['count', 'prepare', 'settleMs', 'forceMoves', ...TASK_OPTIONS])
   const { count, prepare, settleMs = 10_000, forceMoves = false, ...leaseOptions } = options
   checkInteger('count', count, { min: 1, max: PARTITIONS_MAX })

@@ -54,8 +54,9 @@ export class Term implements PartitionLease {
     this.#lease.assertHeld()
   }
 
-  renew(): Promise<void> {
-    return this.#lease.renew()
+  /** Passes arguments on, so that the lease warns of them. */
+  renew(...ignored: []): Promise<void> {
+    return this.#lease.renew(...ignored)
   }
 
   release(): Promise<Released> {

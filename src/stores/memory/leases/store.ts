@@ -1,7 +1,9 @@
 // A store for one process, which keeps the protocol's states in a Map. It is used in unit tests and in the simulation,
 // and is the reference for the other stores.
+
 import { checkDuration } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
+import { warnUnlessBoolean } from '../../../core/ignored-arguments.js'
 import { byText, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { systemRandom } from '../../../core/random.js'
@@ -72,7 +74,9 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
   checkOptions(options, ['clock', 'endedRetentionMs', 'retentionMs', 'localHandover', 'successors'])
   const clock = options.clock ?? systemClock
   const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { endless: true })
-  const localHandover = options.localHandover ?? options.successors ?? false
+  const givenHandover = options.localHandover ?? options.successors
+  warnUnlessBoolean(clock, 'localHandover', givenHandover)
+  const localHandover = Boolean(givenHandover)
   const states = new Map<string, protocol.KeyState>()
   const lastUseMs = new Map<string, number>()
   const watchers = new KeyWatchers()

@@ -3,6 +3,7 @@
 
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
+import { warnUnlessBoolean } from '../../../core/ignored-arguments.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Random } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
@@ -79,6 +80,7 @@ const INSTALL_WAIT_MS = 5_000
 export function mysqlRecords(pool: MysqlPool | MysqlCallbackPool, options: MysqlRecordsOptions = {}): MysqlRecords {
   checkOptions(options, RECORDS_OPTIONS)
   const { clock = systemClock, random, migrate = true, table: tableName = DEFAULT_TABLE } = options
+  warnUnlessBoolean(clock, 'migrate', migrate)
   const driver = new MysqlDriver(pool, clock)
   const sql = recordsSql(options)
   const schema: Schema = {

@@ -3,6 +3,7 @@
 import { checkInteger } from '../../../core/checks.js'
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
+import { warnUnlessBoolean } from '../../../core/ignored-arguments.js'
 import { checkOptions } from '../../../core/options.js'
 import { systemRandom } from '../../../core/random.js'
 import type {
@@ -100,6 +101,7 @@ const META_CHECK_ATTEMPT = 5
 export function mysqlStore(pool: MysqlPool | MysqlCallbackPool, options: MysqlStoreOptions = {}): MysqlStore {
   checkOptions(options, STORE_OPTIONS)
   const { clock = systemClock, random = systemRandom, migrate = true } = options
+  warnUnlessBoolean(clock, 'migrate', migrate)
   const driver = new MysqlDriver(pool, clock)
   const names = namesOf(options)
   const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)

@@ -4,6 +4,7 @@
 
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
+import { warnUnlessBoolean } from '../../../core/ignored-arguments.js'
 import { checkOptions } from '../../../core/options.js'
 import { FenceWaits } from '../../../fence/waits.js'
 import type {
@@ -84,6 +85,8 @@ export const postgresRecordsCapabilities: RecordsCapabilities = { ...SQL_RECORDS
 export function postgresRecords(client: PostgresClient, options: PostgresRecordsOptions = {}): PostgresRecords {
   checkOptions(options, RECORDS_OPTIONS)
   const { clock = systemClock, migrate = true, prepare = true } = options
+  warnUnlessBoolean(clock, 'migrate', migrate)
+  warnUnlessBoolean(clock, 'prepare', prepare)
   const sql = recordsSql(options)
   const driver = new PostgresDriver(client, clock, { prepare })
   const database = new Database(driver, recordsSchema(driver, sql, options), { migrate, clock })

@@ -2,6 +2,7 @@
 // store keeps no state in a session, so that it works through any pool or proxy.
 import { checkInteger } from '../../../core/checks.js'
 import { systemClock } from '../../../core/clock.js'
+import { warnUnlessBoolean } from '../../../core/ignored-arguments.js'
 import { checkOptions } from '../../../core/options.js'
 import { systemRandom } from '../../../core/random.js'
 import type {
@@ -89,6 +90,8 @@ export const postgresCapabilities: StoreCapabilities = sqlCapabilities('push')
 export function postgresStore(client: PostgresClient, options: PostgresStoreOptions = {}): PostgresStore {
   checkOptions(options, STORE_OPTIONS)
   const { clock = systemClock, random = systemRandom, migrate = true, prepare = true } = options
+  warnUnlessBoolean(clock, 'migrate', migrate)
+  warnUnlessBoolean(clock, 'prepare', prepare)
   const driver = new PostgresDriver(client, clock, { prepare })
   const names = namesOf(options)
   const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)

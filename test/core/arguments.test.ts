@@ -1,0 +1,119 @@
+// Mistakes that plain JavaScript allows: strings for booleans and numbers, swapped arguments, a TTL for `renew`.
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import Database from 'libsql'
+import { createPool } from 'mysql2/promise'
+import pg from 'pg'
+import { expect, it } from 'vitest'
+import { createCache } from '../../src/cache/index.js'
+import { idempotent } from '../../src/http/index.js'
+import { once, onceInTransaction } from '../../src/idempotency/index.js'
+import { createLeases, exponential } from '../../src/index.js'
+import { memoryRecords, memoryStore } from '../../src/stores/memory/index.js'
+import { mysqlRecords, mysqlStore } from '../../src/stores/mysql/index.js'
+import { postgresFence, postgresRecords, postgresStore } from '../../src/stores/postgres/index.js'
+import { sqliteTransactionRecords } from '../../src/stores/sqlite/index.js'
+import { VirtualClock } from '../../src/testing/index.js'
+import { printedWarnings } from './printed.js'
+
+// These pools never connect.
+const nowhere = join(tmpdir(), 'holdfast-no-socket')
+const pgPool = new pg.Pool({ host: nowhere })
+const mysqlPool = createPool({ socketPath: nowhere })
+
+function setUp() {
+  const clock = new VirtualClock()
+  return { clock, leases: createLeases({ store: memoryStore({ clock }), clock }) }
+}
+
+it.each<[string, string, (options: object) => unknown]>([
+  ['postgresStore', 'migrate', (options) => postgresStore(pgPool, options)],
+  ['postgresStore', 'prepare', (options) => postgresStore(pgPool, options)],
+  ['postgresRecords', 'migrate', (options) => postgresRecords(pgPool, options)],
+  ['postgresRecords', 'prepare', (options) => postgresRecords(pgPool, options)],
+  ['mysqlStore', 'migrate', (options) => mysqlStore(mysqlPool, options)],
+  ['mysqlRecords', 'migrate', (options) => mysqlRecords(mysqlPool, options)],
+  ['memoryStore', 'localHandover', (options) => memoryStore(options)],
+  ['idempotent', 'required', (options) => idempotent(memoryRecords(), { scope: String, ...options })],
+])('%s accepts a string for %s with a warning', (_, option, create) => {
+  const printed = printedWarnings()
+  for (const value of [true, false, undefined, 'false']) create({ [option]: value, clock: new VirtualClock() })
+  expect(printed).toEqual([
+    `HOLDFAST_ARGUMENT_IGNORED: ${option} is not a boolean, and counts as true. Pass true or false.`,
+  ])
+})
+
+it('a memory store that takes a string for true leaves room for the token of a local handover', async () => {
+  printedWarnings()
+  const store = memoryStore({ localHandover: 'true' as never, clock: new VirtualClock() })
+  const tokenOf = async (claim: string) => {
+    const answer = await store.acquire({ key: 'k', claim, holder: 'h', ttlMs: 1_000 })
+    await store.withdraw('k', claim)
+    return answer.is === 'granted' ? answer.token : Number.NaN
+  }
+  const first = await tokenOf('a')
+  expect(await tokenOf('b')).toBe(first + 2)
+})
+
+it('renew with another TTL renews for the TTL of the lease, and warns', async () => {
+  const printed = printedWarnings()
+  const { clock, leases } = setUp()
+  const lease = await leases.acquire('report', { ttlMs: 5_000, renew: false })
+  const renew: (ttlMs?: number) => Promise<void> = lease.renew.bind(lease)
+  await renew()
+  await renew(5_000)
+  expect(printed).toEqual([])
+  await clock.advance(2_000)
+  await renew(60_000)
+  expect((await leases.inspect('report')).holders).toMatchObject([{ remainingMs: 5_000 }])
+  expect(printed).toEqual([
+    'HOLDFAST_ARGUMENT_IGNORED: renew() ignores its argument, and renews "report" for 5000 ms. Pass ttlMs when you acquire or adopt the lease.',
+  ])
+})
+
+it('the lease of a partition warns of a TTL for renew too', async () => {
+  const printed = printedWarnings()
+  const { clock, leases } = setUp()
+  leases.partition('orders', { count: 1, settleMs: 0 }, async (lease) => {
+    await Reflect.apply(lease.renew, lease, [60_000])
+    await new Promise((resolve) => lease.signal.addEventListener('abort', resolve))
+  })
+  await clock.advance(30_000)
+  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_ARGUMENT_IGNORED: renew/)])
+})
+
+const { leases } = setUp()
+const work = (() => {}) as never
+const options = { ttlMs: 5_000 } as never
+
+it.each<[string, () => unknown]>([
+  ['hold', () => leases.hold('k', work, options)],
+  ['tryHold', () => leases.tryHold('k', work, options)],
+  ['coalesce', () => leases.coalesce('k', work, options)],
+  ['elect', () => leases.elect('k', work, options)],
+  ['schedule', () => leases.schedule('k', 1_000, work, options)],
+  ['partition', () => leases.partition('k', work, options)],
+  ['once', () => once(memoryRecords(), work, options)],
+  ['onceInTransaction', () => onceInTransaction({} as never, postgresRecords(pgPool), work, options)],
+  [
+    'a synchronous onceInTransaction',
+    () => onceInTransaction(new Database(':memory:'), sqliteTransactionRecords(), work, options),
+  ],
+])('%s says that the options go before the work', async (_, call) => {
+  await expect(async () => call()).rejects.toThrow(
+    'work must be a function and the last argument: put the options before it',
+  )
+})
+
+const grant = { key: 'k', claim: 'c', holder: 'h', token: '7' } as never
+
+it.each<[string, () => unknown]>([
+  ['ttlMs', () => leases.acquire('k', { ttlMs: '5000' as never })],
+  ['limit', () => leases.acquire('k', { limit: '3' as never })],
+  ['jitter', () => exponential({ minMs: 1, maxMs: 2, jitter: '0.5' as never })],
+  ['verifyRate', () => createCache({ verifyRate: '0.5' as never })],
+  ['the token for adopt', () => leases.adopt(grant)],
+  ['the token for a fence', () => postgresFence().statement(grant)],
+])('a number in a string for %s is called a string', async (_, call) => {
+  await expect(async () => call()).rejects.toThrow(', not a string; got "')
+})
