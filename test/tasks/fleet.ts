@@ -5,6 +5,7 @@ import { createInterface } from 'node:readline'
 import type { Readable } from 'node:stream'
 import type pg from 'pg'
 import { expect } from 'vitest'
+import { fastStart } from '../runner/fast-start.js'
 import { waitUntil } from '../servers/waiting.js'
 
 /** A line that a worker has printed. The fields after `type` depend on it. */
@@ -35,6 +36,7 @@ export class Fleet {
   async add(settings: object = {}): Promise<ChildProcess> {
     const argument = JSON.stringify({ ...this.#settings, ...settings })
     const worker = fork(new URL('programs/worker.mjs', import.meta.url), [argument], {
+      env: { ...process.env, ...fastStart() },
       execArgv: [],
       stdio: ['ignore', 'pipe', 'inherit', 'ipc'],
     })
@@ -61,6 +63,15 @@ export class Fleet {
   /** Waits until a later holder of the same key has written. */
   takeover({ key, token }: Line): Promise<Line> {
     return this.next('written', (line) => line.key === key && line.token > token)
+  }
+
+  /** Freezes a holder at any moment. Thaws it once a later holder has started, whose writes it may still block. */
+  async freezeHolder(): Promise<void> {
+    const { worker, key, token } = await this.next('written')
+    worker.kill('SIGSTOP')
+    const isLater = (line: Line) => line.type === 'started' && line.key === key && line.token > token
+    await waitUntil(`${this.#settings.name}: a later holder`, () => this.lines.findLast(isLater), WITHIN_MS)
+    worker.kill('SIGCONT')
   }
 
   /** Freezes a holder just before a write. Thaws it after a takeover, and waits for that write to have the result. */

@@ -6,6 +6,7 @@ import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it, type TestContext, vi } from 'vitest'
 import { ofPages, root } from '../../scripts/examples/found.js'
 import { createDatabase } from '../../scripts/examples/servers.js'
+import { fastStart } from '../runner/fast-start.js'
 import { freePort, PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
@@ -36,7 +37,7 @@ describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) =
     }
     const database = await createDatabase(postgres, page, `${example}-${signal}`)
     return async (): Promise<Running> => {
-      const env = { ...process.env, ...database, PORT: String(await freePort()) }
+      const env = { ...process.env, ...fastStart(), ...database, PORT: String(await freePort()) }
       const child = spawn(process.execPath, [`${example}.mjs`], { cwd, env, stdio: ['ignore', 'pipe', 'pipe'] })
       let errors = ''
       child.stderr.on('data', (text) => (errors += text))

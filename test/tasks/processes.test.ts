@@ -45,7 +45,7 @@ async function start(
   const defaults = { mode, storeUrl, databaseUrl: postgres.url, ttlMs: TTL_MS, everyMs: 50 }
   const fleet = new Fleet(pool, { name: `${mode}-${store}-${fleets.length}`, ...defaults, ...settings })
   fleets.push(fleet)
-  for (let i = 0; i < size; i++) await fleet.add()
+  await Promise.all(Array.from({ length: size }, () => fleet.add()))
   return fleet
 }
 
@@ -61,10 +61,7 @@ async function disturb(fleet: Fleet): Promise<void> {
   await fleet.end(killed.worker, 'SIGKILL')
   await Promise.all([fleet.add(), fleet.takeover(killed)])
   await fleet.freezeWriter('refused')
-  const { worker } = await fleet.next('written')
-  worker.kill('SIGSTOP')
-  await pass(2 * TTL_MS)
-  worker.kill('SIGCONT')
+  await fleet.freezeHolder()
   for (const old of [...fleet.workers]) {
     await fleet.add()
     await fleet.end(old, 'SIGTERM')
