@@ -1,6 +1,8 @@
 // The suites of leases, fences and records on a replica set of three members.
 import { describe } from 'vitest'
+import { SOAK } from '../../runner/soak.js'
 import { MongodbServer } from '../../servers/mongodb.js'
+import { casesWithoutExpiry } from '../../testing/conformance/on-server.js'
 import { fenceCases } from './fence/cases.js'
 import { useMongodb } from './harness.js'
 import { recordsCases } from './idempotency/cases.js'
@@ -11,6 +13,7 @@ const h = useMongodb(() =>
   MongodbServer.replicaSet([{}, { priority: 0 }, { priority: 0 }], { electionTimeoutMs: 60_000 }),
 )
 
-runMongodbConformance('MongoDB, three members', h)
+// Only the primary's clock decides an expiry, and leases/conformance.test.ts waits for those on one member.
+runMongodbConformance('MongoDB, three members', h, SOAK ? undefined : casesWithoutExpiry)
 describe('fenced transactions', () => fenceCases(h))
 recordsCases(h)

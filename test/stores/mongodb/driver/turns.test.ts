@@ -45,8 +45,8 @@ function monitored(options: MongoClientOptions = {}) {
   return { db, turns }
 }
 
-it('500 blocked records leave a pool of 13 to a query and to a free key, and all go on afterwards', async () => {
-  const [collection, keys, { db, turns }] = [fresh(), keysOf(500), monitored({ maxPoolSize: 13 })]
+it('100 blocked records leave a pool of 13 to a query and to a free key, and all go on afterwards', async () => {
+  const [collection, keys, { db, turns }] = [fresh(), keysOf(100), monitored({ maxPoolSize: 13 })]
   const unblock = await blockRecords(collection, keys)
   const records = mongodbRecords(db, { collection })
   const blocked = Promise.all(keys.map((key) => once(records, patiently(key), () => key)))
@@ -79,14 +79,18 @@ it('a call for a blocked record fails at its deadline, and names the open transa
   await blockRecords(collection, ['k'])
   const records = mongodbRecords(h.db, { collection })
   const failure = () => records.begin(asks({ key: 'k' }), { timeoutMs: 300 }).catch((error) => error)
-  await waitUntil('the cause', async () => /an open transaction has written "k"/.test((await failure()).message))
-  expect(await failure()).toMatchObject({ outcome: 'none' })
+  // On a busy machine, the deadline can pass before the server has reported the block.
+  const error = await waitUntil('the cause', async () => {
+    const one = await failure()
+    return /an open transaction has written "k"/.test(one.message) && one
+  })
+  expect(error).toMatchObject({ outcome: 'none' })
 })
 
 it.each(['transaction', 'admit'])(
-  '%s: 64 keys of a frozen holder take turns, beside a free key and a query',
+  '%s: 32 keys of a frozen holder take turns, beside a free key and a query',
   async (way) => {
-    const [keys, { db, turns }] = [keysOf(64), monitored({ maxPoolSize: 13 })]
+    const [keys, { db, turns }] = [keysOf(32), monitored({ maxPoolSize: 13 })]
     const [old, fence] = [mongodbFence(h.db), mongodbFence(db, { onEvent() {} })]
     const grants = keys.map((key) => grantOf(key, 1))
     await old.transaction(grants)

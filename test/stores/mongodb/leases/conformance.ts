@@ -1,11 +1,17 @@
 // Runs the conformance suite. Each case has a collection for itself, since pruning is for all keys.
 import { beforeAll, describe } from 'vitest'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
+import type { ConformanceCase } from '../../../../src/testing/index.js'
 import { pass } from '../../../servers/waiting.js'
 import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
+import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 import { type Harness, SIDE_BY_SIDE } from '../harness.js'
 
-export function runMongodbConformance(name: string, h: Harness): void {
+export function runMongodbConformance(
+  name: string,
+  h: Harness,
+  cases: readonly ConformanceCase[] = ownConformance,
+): void {
   describe('mongodb', () => {
     const collections = Array.from({ length: SIDE_BY_SIDE }, (_, n) => `case_${n}`)
     beforeAll(async () => {
@@ -14,6 +20,7 @@ export function runMongodbConformance(name: string, h: Harness): void {
     })
     conformanceOnServer({
       name,
+      cases,
       create() {
         const collection = collections.pop()
         if (collection === undefined) throw new Error('more cases side by side than collections')
