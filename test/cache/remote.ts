@@ -1,5 +1,6 @@
 // Calls the functions of a program that runs in another process, which can be frozen and killed.
 import { type ChildProcess, fork } from 'node:child_process'
+import { fastStart } from '../runner/fast-start.js'
 import { freeze } from '../servers/freezing.js'
 
 type Functions = Record<string, (...args: never[]) => unknown>
@@ -34,7 +35,7 @@ export class Remote<Served extends Functions> {
 
   /** `program` is a path from `bundled`. */
   constructor(program: string, args: readonly (string | number)[]) {
-    this.#child = fork(program, args.map(String), { execArgv: [] })
+    this.#child = fork(program, args.map(String), { env: { ...process.env, ...fastStart() }, execArgv: [] })
     this.#ready.catch(() => {}) // the first call reports it
     this.#child.on('message', (reply: Reply) => this.#waiting.get(reply.id)?.(reply))
     this.#child.on('exit', () => {

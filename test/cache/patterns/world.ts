@@ -40,6 +40,7 @@ export function useServers() {
       url,
       pool,
       client,
+      prefix: name,
       programArguments: [redis.port, url, name],
       newCache: () => openCache({ store: redisCacheStore(client, { prefix: name }) }),
       load: async (id: number | string): Promise<number | undefined> =>

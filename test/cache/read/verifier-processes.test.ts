@@ -2,7 +2,7 @@
 import { expect, it, onTestFinished } from 'vitest'
 import { bundled } from '../../bundled.js'
 import { RedisServer } from '../../servers/redis.js'
-import { pass, waitUntil } from '../../servers/waiting.js'
+import { waitUntil } from '../../servers/waiting.js'
 import { Remote } from '../remote.js'
 import type { Program } from './verifying-process.js'
 
@@ -22,13 +22,10 @@ it('100,000 verified reads beside correct writers report nothing, and a forgotte
   for (const writer of writers) await writer.call('stopWriting')
   expect(Math.min(...(await Promise.all(writes)))).toBeGreaterThan(10)
 
+  await reader.call('recheckAtOnce')
   // Its report comes after the second checks of all earlier differences.
   await writers[0].call('writeWithoutInvalidation', 499)
-  await waitUntil(
-    'a report',
-    () => pass(200).then(async () => (await reader.call('read', 499)).events.length > 0),
-    60_000,
-  )
+  await waitUntil('a report', async () => (await reader.call('read', 499)).events.length > 0, 60_000)
   expect(await reader.call('read', 499)).toEqual({
     value: 1,
     events: [{ type: 'stale-entry', namespace: 'counters', key: 499, ageMs: expect.any(Number) }],

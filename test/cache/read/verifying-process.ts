@@ -2,14 +2,23 @@
 import { type CacheEvent, createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
+import { skippingClock } from '../../servers/skipping-clock.js'
 import { pass } from '../../servers/waiting.js'
 import { serve } from '../remote.js'
 
 const IDS = Array.from({ length: 500 }, (_, id) => id)
+/** The pause before the second check of a difference. */
+const RECHECK_MS = 10_000
 const redis = new Redis(Number(process.argv[2]), '127.0.0.1')
 const events: CacheEvent[] = []
 const onEvent = (event: CacheEvent) => events.push(event)
-const cache = createCache({ store: redisCacheStore(redis), storeTimeoutMs: 60_000, verifyRate: 1, onEvent })
+const skipping = skippingClock()
+let recheckMs = RECHECK_MS
+const clock: typeof skipping = {
+  ...skipping,
+  setTimer: (delayMs, fn) => skipping.setTimer(delayMs === RECHECK_MS ? recheckMs : delayMs, fn),
+}
+const cache = createCache({ clock, store: redisCacheStore(redis), storeTimeoutMs: 60_000, verifyRate: 1, onEvent })
 let loadedKeys = 0
 const counters = cache.namespace('counters', {
   ttlMs: () => 600_000,
@@ -33,6 +42,11 @@ const functions = {
   },
   stopWriting() {
     isWriting = false
+  },
+  /** The pause only waits for invalidations that are under way, so it can end once all writers have stopped. */
+  recheckAtOnce() {
+    recheckMs = 0
+    clock.skip(RECHECK_MS)
   },
   writeWithoutInvalidation: increment,
   async readUntilVerified(count: number): Promise<void> {

@@ -8,11 +8,13 @@ import { type PostgresJournalOptions, postgresJournal } from '../../../src/store
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
 import { printedWarnings } from '../../core/printed.js'
+import { skippingClock } from '../../servers/skipping-clock.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { pgPool } from '../../stores/postgres/clients.js'
 import { Gate } from '../gate.js'
 import { openCache, range } from '../helpers.js'
 import { LASTING, useServers, type World } from '../patterns/world.js'
+import { patientCache } from './closing.js'
 
 const newWorld = useServers()
 const AT_CLOSE = 3_600_000
@@ -146,13 +148,15 @@ it('a locked row holds up its own key only, is printed, and is saved after its l
 
 it('close saves a row whose lock ends in time, and ends and reports behind a lock that lasts', async () => {
   const world = await newWorld()
-  const cache = world.newCache()
+  const cache = patientCache(world)
   const items = itemsOf(cache, world.pool, { everyMs: AT_CLOSE })
   const [brief] = [await lockRow(world, 1), await lockRow(world, 2)]
   await Promise.all(range(4).map((id) => items.set(id, 1)))
   const closing = cache.close()
   await waitUntil('the key behind the locked rows', () => world.load(3))
   await brief.query('commit')
+  await waitUntil('the row whose lock has ended', () => world.load(1))
+  await cache.endCloseTime()
   await closing
   expect([await world.load(1), await world.count('holdfast_journal')]).toEqual([1, 1])
   expect(cache.events).toContainEqual(expect.objectContaining({ type: 'save-failed', key: 2 }))
@@ -181,13 +185,15 @@ it.each(['pg', 'postgres.js'])(
   'with %s, a hung save holds up its own key only, and cannot write later',
   async (kind) => {
     const world = await newWorld()
-    const [cache, gate, sql] = [world.newCache(), new Gate(), postgresJs(world.url)]
+    const [clock, saveTimeoutMs] = [skippingClock(), 20_000]
+    const cache = openCache({ clock, store: redisCacheStore(world.client, { prefix: world.prefix }) })
+    const [gate, sql] = [new Gate(), postgresJs(world.url)]
     onTestFinished(() => sql.end({ timeout: 1 }))
     const lateWrites: Promise<unknown>[] = []
     let hangs = 0
     const writeBehind = postgresJournal((kind === 'pg' ? world.pool : sql) as Pool, {
       everyMs: 20,
-      saveTimeoutMs: 1_500,
+      saveTimeoutMs,
       async save(tx, entries: Entries) {
         const run = async (text: string) => (kind === 'pg' ? tx.query(text) : (tx as never as typeof sql).unsafe(text))
         if (entries.some(([id]) => id === 13) && ++hangs <= 2) {
@@ -199,6 +205,7 @@ it.each(['pg', 'postgres.js'])(
               ),
             ),
           )
+          clock.skip(saveTimeoutMs)
           await new Promise(() => {})
         }
         for (const [id, n] of entries) await run(`update items set n = ${n} where id = ${id}`)
@@ -216,9 +223,10 @@ it.each(['pg', 'postgres.js'])(
 
 it('close ends while save hangs, reports it, and leaves the value in the journal', async () => {
   const world = await newWorld()
-  const cache = world.newCache()
-  await itemsOf(cache, world.pool, { saveTimeoutMs: AT_CLOSE, save: () => new Promise(() => {}) }).set(1, 1)
-  await cache.close()
+  const [cache, gate] = [patientCache(world), new Gate()]
+  await itemsOf(cache, world.pool, { saveTimeoutMs: AT_CLOSE, save: gate.pass }).set(1, 1)
+  await gate.reached
+  await Promise.all([cache.close(), cache.endCloseTime()])
   expect(cache.events[0]).toMatchObject({ type: 'save-failed', cause: { message: expect.stringContaining('close()') } })
   expect(await world.count('holdfast_journal')).toBe(1)
 })

@@ -7,6 +7,7 @@ import { waitUntil } from '../../servers/waiting.js'
 import { Gate } from '../gate.js'
 import { openCache, range } from '../helpers.js'
 import { LASTING, useServers, type World } from '../patterns/world.js'
+import { patientCache } from './closing.js'
 
 const newWorld = useServers()
 
@@ -16,7 +17,7 @@ function open(
   options: { everyMs?: number; coalesce?: boolean; maxEntries?: number; saveTimeoutMs?: number } = {},
   gate?: Gate,
 ) {
-  const cache = world.newCache()
+  const cache = patientCache(world)
   const writeBehind = postgresJournal(world.pool, {
     everyMs: 3_600_000,
     ...options,
@@ -35,6 +36,9 @@ function open(
 
 const savedIn = async ({ pool }: World) =>
   (await pool.query('select n from saved order by place')).rows.map(({ n }) => n)
+
+const secondWaits = (world: World) =>
+  waitUntil('the second waits', () => world.count("pg_locks where locktype = 'advisory' and not granted"))
 
 it('every process reads a value before it is saved, also after Redis has lost it', async () => {
   const world = await newWorld()
@@ -144,7 +148,7 @@ it('close leaves the entries in the journal if another process is stuck in a bat
   onTestFinished(() => gate.open())
   await second.items.set(1, 1)
   await gate.reached
-  await second.cache.close()
+  await Promise.all([second.cache.close(), secondWaits(world).then(second.cache.endCloseTime)])
   expect([second.cache.types(), await world.count('holdfast_journal')]).toEqual([['save-failed'], 1])
   gate.open()
   await first.cache.close()
@@ -154,14 +158,14 @@ it('close leaves the entries in the journal if another process is stuck in a bat
 it('a second process does not save while the first is in a batch, and set does not wait', async () => {
   const world = await newWorld()
   const gate = new Gate()
-  const first = open(world, { everyMs: 10 }, gate)
+  const first = open(world, { everyMs: 10, saveTimeoutMs: 60_000 }, gate)
   onTestFinished(() => gate.open())
   await first.items.set(1, 1)
   await gate.reached
   const second = open(world)
   await second.items.set(1, 2)
   const closing = second.cache.close()
-  await waitUntil('the second waits', () => world.count("pg_locks where locktype = 'advisory' and not granted"))
+  await secondWaits(world)
   gate.open()
   await closing
   await first.cache.close()
