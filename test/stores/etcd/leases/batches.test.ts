@@ -3,14 +3,15 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { askForUsers, EtcdServer, post, voidTokens } from '../../../servers/etcd.js'
+import { askForUsers, EtcdServer, post, voidTokens, waitUntil } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
+import { skippingClock } from '../../../servers/skipping-clock.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 
 const HOUR_MS = 3_600_000
 const MANY = 64
-/** A timeout that runs out only after the batch was sent, also on a busy machine. */
-const SHORT_MS = 2_500
+/** A timeout that runs out only when the test skips it. */
+const SHORT_MS = 30_000
 /** More than the smaller of the servers takes. */
 const HUGE = 'x'.repeat(50_000)
 
@@ -54,8 +55,10 @@ describe.concurrent('etcd: batches of operations', () => {
   /** A store with a filled pool of etcd leases, and the bodies of the transactions that it sends. */
   async function open(options: Partial<EtcdStoreOptions> = {}) {
     const sent: string[] = []
+    const clock = skippingClock()
     const store = etcdStore({
       endpoints: [server.url],
+      clock,
       fetch: (url, init) => {
         if (url.endsWith('/txn')) sent.push(init.body)
         return fetch(url, init)
@@ -67,7 +70,11 @@ describe.concurrent('etcd: batches of operations', () => {
     await store.acquire(ask(key))
     await store.release(grant(key))
     sent.length = 0
-    return { store, sent }
+    const timeOutAfter = async (what: string, condition: () => unknown) => {
+      await waitUntil(what, condition)
+      clock.skip(SHORT_MS)
+    }
+    return { store, sent, timeOutAfter }
   }
 
   it('64 concurrent operations take a few requests and get separate answers; a single one is sent unbatched', async () => {
@@ -169,12 +176,13 @@ describe.concurrent('etcd: batches of operations', () => {
 
   it('a batch member with a short timeout fails alone, and the store switches endpoints', async () => {
     const { proxy, url } = await between()
-    const { store } = await open({ endpoints: [url, server.url] })
+    const { store, sent, timeOutAfter } = await open({ endpoints: [url, server.url] })
     const [short, long] = [fresh(), fresh()]
     proxy.hang()
-    const patient = reported(store.acquire(ask(long), { timeoutMs: 60_000 }))
-    const hasty = await reported(store.acquire(ask(short), { timeoutMs: SHORT_MS }))
-    expect(hasty).toMatchObject({ outcome: 'unknown', message: expect.stringMatching(/did not respond/) })
+    const patient = reported(store.acquire(ask(long), { timeoutMs: 600_000 }))
+    const hasty = reported(store.acquire(ask(short), { timeoutMs: SHORT_MS }))
+    await timeOutAfter('the batch', () => sent.length > 0)
+    expect(await hasty).toMatchObject({ outcome: 'unknown', message: expect.stringMatching(/did not respond/) })
     expect(await store.acquire(ask(fresh()), { timeoutMs: 20_000 })).toMatchObject({ is: 'granted' })
     proxy.heal()
     expect(await patient).toMatchObject({ is: 'granted' })
@@ -188,7 +196,7 @@ describe.concurrent('etcd: batches of operations', () => {
     const [short, long] = [fresh(), fresh()]
     const both = [
       reported(store.acquire(ask(short), { timeoutMs: 1_000 })),
-      reported(store.acquire(ask(long), { timeoutMs: 60_000 })),
+      reported(store.acquire(ask(long), { timeoutMs: 600_000 })),
     ]
     aheadMs = 2_000
     expect(await both[0]).toMatchObject({ outcome: 'none', message: expect.stringMatching(/not sent/) })
@@ -199,13 +207,14 @@ describe.concurrent('etcd: batches of operations', () => {
 
   it('G6: an operation that timed out is not resent with its batch', async () => {
     const { proxy, url } = await between(small)
-    const { store } = await open({ endpoints: [url] })
+    const { store, sent, timeOutAfter } = await open({ endpoints: [url] })
     const [short, long, huge] = [fresh(), fresh(), fresh()]
     proxy.hang()
     const hasty = reported(store.acquire(ask(short), { timeoutMs: SHORT_MS }))
     const others = [ask(long), ask(huge, 'a', { meta: HUGE })].map((one) =>
-      reported(store.acquire(one, { timeoutMs: 60_000 })),
+      reported(store.acquire(one, { timeoutMs: 600_000 })),
     )
+    await timeOutAfter('the batch', () => sent.length > 0)
     expect(await hasty).toMatchObject({ outcome: 'unknown' })
     proxy.heal()
     expect(await others[0]).toMatchObject({ is: 'granted' })
@@ -216,11 +225,13 @@ describe.concurrent('etcd: batches of operations', () => {
 
   it('a lost response is an unknown outcome for each batch member, and each retry finds its own result', async () => {
     const { proxy, url } = await between()
-    const { store, sent } = await open({ endpoints: [url] })
+    const { store, sent, timeOutAfter } = await open({ endpoints: [url] })
     const far = etcdStore({ endpoints: [server.url] })
     const many = Array.from({ length: 5 }, fresh)
     proxy.swallowReplies()
-    const lost = await Promise.all(many.map((key) => reported(store.acquire(ask(key), { timeoutMs: 3_000 }))))
+    const asked = Promise.all(many.map((key) => reported(store.acquire(ask(key), { timeoutMs: SHORT_MS }))))
+    await timeOutAfter('the lost response', () => proxy.counts.bytesSwallowed > 0)
+    const lost = await asked
     expect(lost).toEqual(lost.map(() => expect.objectContaining({ code: 'STORE_ERROR', outcome: 'unknown' })))
     expect(sent.length).toBe(1)
     proxy.heal()

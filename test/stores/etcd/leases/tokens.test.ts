@@ -52,7 +52,7 @@ describe.concurrent('etcd with users', () => {
   })
 
   /** A client, and how often it has logged in. */
-  function open(kind: string, fetch: EtcdFetch, ttlMs = 10_000) {
+  function open(kind: string, fetch: EtcdFetch) {
     const seen = { logins: 0, lost: [] as LeaseEvent[] }
     const store = etcdStore({
       endpoints: [servers[kind]?.url ?? ''],
@@ -66,7 +66,9 @@ describe.concurrent('etcd with users', () => {
     const onEvent = (event: LeaseEvent) => {
       if (event.type === 'lost') seen.lost.push(event)
     }
-    return { store, seen, client: createLeases({ store, ttlMs, renewEveryMs: 3_700, onEvent }) }
+    // etcd deletes expired tokens once a second, so each renewal finds its token gone.
+    const renewEveryMs = 1_000 * TOKEN_S + 1_500
+    return { store, seen, client: createLeases({ store, ttlMs: 600_000, renewEveryMs, onEvent }) }
   }
 
   it.each([
@@ -99,7 +101,7 @@ describe.concurrent('etcd with users', () => {
   )
 
   it('a jwt token that a change of users has made void is replaced at once', async () => {
-    const { client, seen } = open('lasting', fetch, 60_000)
+    const { client, seen } = open('lasting', fetch)
     const url = servers.lasting?.url ?? ''
     for (const name of ['one', 'two']) {
       const lease = await client.acquire(name)
