@@ -3,6 +3,7 @@
 import { mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { MAIN, type Place, place, type Running } from './harness.js'
+import { inProcess } from './in-process.js'
 
 const root = new URL('../../', import.meta.url)
 const guides = readdirSync(new URL('docs', root), { recursive: true, encoding: 'utf8' }).map((path) => `docs/${path}`)
@@ -14,7 +15,7 @@ const lines = ['README.md', 'packages/cli/README.md', ...guides.filter((path) =>
 /** How to tell that a command which keeps running has started. */
 const HAS_STARTED: Record<string, (at: Place, running: Running) => unknown> = {
   elect: (at) => at.read('started') !== '',
-  schedule: async (at) => (await at.holdfast('ls', '--json')).stdout.includes('"schedule"'),
+  schedule: async (at) => (await inProcess(at, 'ls', '--json')).stdout.includes('"schedule"'),
   ui: (_, running) => running.stdout().includes('http://localhost:'),
 }
 

@@ -174,10 +174,15 @@ export async function waitUntil<Value>(
 /** A watchdog reports the end of its command before it exits, so it can briefly outlive `holdfast`. */
 export const waitForNoProcess = (at: Place) => waitUntil('no process is left', () => at.processes().length === 0)
 
+/** Adds to the options of `fastStart`. */
+export function addNodeOption(at: Place, option: string): void {
+  at.env.NODE_OPTIONS = `${at.env.NODE_OPTIONS ?? ''} ${option}`
+}
+
 /** Makes each Node process that `at` starts from now on run `code` first. */
 export function preload(at: Place, code: string): void {
   writeFileSync(at.file('preload.cjs'), code)
-  at.env.NODE_OPTIONS = `--require "${at.file('preload.cjs')}"`
+  addNodeOption(at, `--require "${at.file('preload.cjs')}"`)
 }
 
 /** Starts a `run` that holds the key until `letGo`. */
@@ -192,11 +197,13 @@ export async function hold(at: Place, key: string, ...options: string[]): Promis
 export const letGo = (at: Place): void => writeFileSync(at.file('go'), '')
 
 export async function waitForWaiter(at: Place, key: string, holder: string): Promise<void> {
-  for (let attempt = 0; attempt < 200; attempt++) {
-    const { waiters }: { waiters: { holder: string }[] } = JSON.parse((await at.holdfast('show', key, '--json')).stdout)
-    if (waiters.some((waiter) => waiter.holder === holder)) return
-  }
-  throw new Error(`${holder} is not waiting`)
+  const watch = at.start('watch', key, '--json')
+  await waitUntil(`${holder} is waiting`, () => {
+    const record: { waiters: { holder: string }[] } | null = JSON.parse(watch.stdout().split('\n').at(-2) ?? 'null')
+    return record?.waiters.some((waiter) => waiter.holder === holder)
+  })
+  watch.kill('SIGKILL')
+  await watch.ended
 }
 
 /** Starts a line of shell on a real terminal, whose output is `stdout`. */
@@ -215,7 +222,7 @@ const processesOf = (folder: string): Process[] => processesWith(`HOLDFAST_TEST_
  */
 export function beating({ stubborn = false, busy = false } = {}): string[] {
   const trap = stubborn ? "trap '' TERM; " : ''
-  return ['sh', '-c', `${trap}while :; do echo "$HOLDFAST_TOKEN" >> beats; ${busy ? '' : 'sleep 0.01; '}done`]
+  return ['sh', '-c', `${trap}while :; do echo "$HOLDFAST_TOKEN" >> beats; ${busy ? '' : 'sleep 0.05; '}done`]
 }
 
 /** Returns the distinct tokens. Throws if a token follows a higher one, which means two holders at once. */

@@ -22,6 +22,7 @@ import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
 import { place } from './harness.js'
+import { inProcess } from './in-process.js'
 
 const PASSWORD = 'tulip4711'
 const loginAt = (port: number) => `app:${PASSWORD}@127.0.0.1:${port}`
@@ -69,20 +70,21 @@ const STORES: Record<string, () => Promise<Refusing>> = {
     mongodb: async () => refusing('mongodb', await MongodbServer.standalone(), '/test'),
     'Redis Sentinel': async () => refusing('redis+sentinel', await RedisServer.start(), '/main'),
     'Redis Cluster': async () => refusing('redis+cluster', await RedisServer.clustered()),
+    // The full run has this case in stores/kubernetes.test.ts, which has an API server.
+    async kubernetes() {
+      const server = await KubernetesServer.start()
+      const mount = serverFolder('mount')
+      for (const [file, text] of Object.entries({ token: PASSWORD, namespace: 'default', 'ca.crt': server.ca }))
+        writeFileSync(join(mount, file), text)
+      const service = { KUBERNETES_SERVICE_HOST: '127.0.0.1', KUBERNETES_SERVICE_PORT: String(server.port) }
+      const env = { ...service, HOLDFAST_KUBERNETES_MOUNT: mount }
+      return { url: 'kubernetes:', env, stop: () => server.stop().finally(() => removeFolder(mount)) }
+    },
   }),
   async etcd() {
     const server = await EtcdServer.start()
     await enableUsers(server.url)
     return refusing('etcd', server)
-  },
-  async kubernetes() {
-    const server = await KubernetesServer.start()
-    const mount = serverFolder('mount')
-    for (const [file, text] of Object.entries({ token: PASSWORD, namespace: 'default', 'ca.crt': server.ca }))
-      writeFileSync(join(mount, file), text)
-    const service = { KUBERNETES_SERVICE_HOST: '127.0.0.1', KUBERNETES_SERVICE_PORT: String(server.port) }
-    const env = { ...service, HOLDFAST_KUBERNETES_MOUNT: mount }
-    return { url: 'kubernetes:', env, stop: () => server.stop().finally(() => removeFolder(mount)) }
   },
 }
 
@@ -169,7 +171,7 @@ it.each([
   [['ls', '--store', `socket://app:${PASSWORD}/x@/nowhere?db=shop`]],
   [['ls', '--store', `sqlite://app:${PASSWORD}@db/shop`]],
 ])('a URL in the wrong place of the command line is shown without its password (%#)', async (args) => {
-  const { code, stdout, stderr } = await place().holdfast(...args)
+  const { code, stdout, stderr } = await inProcess(place(), ...args)
   expect(code).not.toBe(0)
   expect(stdout + stderr).not.toContain(PASSWORD)
 })

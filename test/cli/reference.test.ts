@@ -3,6 +3,7 @@ import { readFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { EXIT } from '../../src/cli/exit.js'
 import { place } from './harness.js'
+import { inProcess } from './in-process.js'
 
 const page = readFileSync(new URL('../../docs/reference/cli.md', import.meta.url), 'utf8')
 const COMMANDS = [
@@ -35,7 +36,7 @@ describe('the reference page', () => {
   })
 
   it.each(COMMANDS)('names every option of %s, and no other', async (command) => {
-    const { code, stdout, stderr } = await place().holdfast(command, '--help')
+    const { code, stdout, stderr } = await inProcess(place(), command, '--help')
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
     const options = [...stdout.matchAll(/^ {2}(?:-\w, )?(--[a-z-]+)/gm)]
       .map(([, option]) => option)
@@ -62,7 +63,7 @@ describe('--help of run says', () => {
     ['that there is no controlling terminal', /without a controlling terminal/],
     ['each code of its own', /64 .*69 .*70 .*75 .*79 .*126 .*127 /],
   ])('%s', async (_, text) => {
-    const { stdout } = await place().holdfast('run', '--help')
+    const { stdout } = await inProcess(place(), 'run', '--help')
     expect(stdout.replaceAll(/\s+/g, ' ')).toMatch(text)
   })
 })
@@ -79,7 +80,7 @@ describe('bad usage', () => {
     [['list'], /unknown command 'list' \(Did you mean ls\?\)/],
     [['ls', '--store', './leases.db'], /for a SQLite file write sqlite:\.\/leases\.db/],
   ])('%j exits with 64, in one line', async (args, message) => {
-    const { code, stdout, stderr } = await place().holdfast(...args)
+    const { code, stdout, stderr } = await inProcess(place(), ...args)
     expect(stderr).toMatch(message)
     expect(stderr).toMatch(/^holdfast: .*\n$/)
     expect({ code, stdout }).toEqual({ code: 64, stdout: '' })

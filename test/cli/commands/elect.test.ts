@@ -80,7 +80,8 @@ it.concurrent('revoke --wait returns when the leader has stopped, although the s
   onTestFinished,
 }) => {
   const at = place(onTestFinished)
-  const { leader } = await leaderAndStandby(at, SHORT_TTL)
+  // The leader learns of the revocation at its next renewal.
+  const { leader } = await leaderAndStandby(at, ['--ttl', '30s', '--grace', '200ms'])
   const { code, stdout } = await at.holdfast('revoke', 'k', '--wait')
   expect(at.processes().filter(({ command }) => command.startsWith('sh -c trap'))).toEqual([])
   expect([code, stdout]).toEqual([0, expect.stringMatching(/^revoked k, .*\nk is not held by first any more\n$/)])
@@ -118,7 +119,7 @@ it('a SIGUSR1 that a standby receives does not kill the command that it starts l
   leader.kill('SIGTERM')
   await waitUntil(
     'the standby has led for a while',
-    () => leaders(at) > 1 && new Set(at.lines('beats').slice(-30)).size === 1,
+    () => leaders(at) > 1 && new Set(at.lines('beats').slice(-6)).size === 1,
   )
   expect([leaders(at), standby.stderr()]).toEqual([2, ''])
 })

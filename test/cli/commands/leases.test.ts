@@ -5,6 +5,7 @@ import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
 import { openUrl } from '../../../src/cli/stores/index.js'
 import { hold, letGo, MAIN, place, waitForWaiter, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 describe('ls', () => {
   it('shows key, holder, token, remaining time, changes and waiters in aligned columns', async () => {
@@ -14,7 +15,7 @@ describe('ls', () => {
     await hold(at, 'longer/key', '--holder', 'x')
     const waiting = at.start('run', 'a', '--holder', 'second', '--wait', 'forever', '--', 'true')
     await waitForWaiter(at, 'a', 'second')
-    const { stdout, code } = await at.holdfast('ls')
+    const { stdout, code } = await inProcess(at, 'ls')
     expect(code).toBe(0)
     const [heading = '', ...rows] = stdout.trimEnd().split('\n')
     expect(heading).toMatch(/^KEY +HOLDER +TOKEN +LEFT +CHANGES +WAITING +HELD$/)
@@ -33,7 +34,7 @@ describe('ls', () => {
     await hold(at, 'jobs/one', '--holder', 'me')
     await at.holdfast('run', 'jobs/two', '--', 'true')
     const list = async (...args: string[]) =>
-      JSON.parse((await at.holdfast('ls', '--json', ...args)).stdout) as Record<string, unknown>[]
+      JSON.parse((await inProcess(at, 'ls', '--json', ...args)).stdout) as Record<string, unknown>[]
     const [record] = await list()
     expect(record).toMatchObject({
       key: 'jobs/one',
@@ -56,7 +57,7 @@ describe('ls', () => {
     const at = place()
     await hold(at, 'red \x1b[31m\u202e\n', '--holder', 'a\tb')
     await hold(at, 'red \\u{1b}')
-    const { stdout } = await at.holdfast('ls')
+    const { stdout } = await inProcess(at, 'ls')
     expect(stdout).not.toMatch(/[^\x20-\x7e\n]/)
     expect(stdout).toContain('red \\u{1b}[31m\\u{202e}\\u{a}')
     expect(stdout).toContain('a\\u{9}b')
@@ -69,14 +70,14 @@ describe('show', () => {
   it('shows a lease that is held, and one that is free', async () => {
     const at = place()
     const run = await hold(at, 'k', '--holder', 'me')
-    const held = await at.holdfast('show', 'k')
+    const held = await inProcess(at, 'show', 'k')
     expect(held.stdout).toMatch(
       /^key {10}k\nstate {8}held\nholder {7}me\ntoken {8}\d+\nleft {9}[\d.]+ s of 30 s\nheld for .*\nchanges {6}1\nwaiting {6}-\n$/,
     )
     letGo(at)
     await run.ended
-    expect((await at.holdfast('show', 'k')).stdout).toMatch(/state {8}free\nlast holder {2}me\n/)
-    expect(JSON.parse((await at.holdfast('show', 'k', '--json')).stdout)).toMatchObject({
+    expect((await inProcess(at, 'show', 'k')).stdout).toMatch(/state {8}free\nlast holder {2}me\n/)
+    expect(JSON.parse((await inProcess(at, 'show', 'k', '--json')).stdout)).toMatchObject({
       key: 'k',
       state: 'free',
       remainingMs: 0,
@@ -84,7 +85,7 @@ describe('show', () => {
   })
 
   it('exits with 1 for a key that the store does not know', async () => {
-    const { code, stdout, stderr } = await place().holdfast('show', 'no such key')
+    const { code, stdout, stderr } = await inProcess(place(), 'show', 'no such key')
     expect({ code, stdout, stderr }).toEqual({
       code: 1,
       stdout: '',
@@ -103,7 +104,7 @@ describe('watch', () => {
     await waitUntil('it shows the holder', () =>
       /k {2}held by me \(token \d+, 1 change, .* left\)\n/.test(watch.stdout()),
     )
-    await at.holdfast('revoke', 'k')
+    await inProcess(at, 'revoke', 'k')
     await waitUntil('it shows the revocation', () => /, revoked\)\n/.test(watch.stdout()))
     letGo(at)
     await run.ended
@@ -144,21 +145,21 @@ describe('revoke', () => {
   it('says when the lease expires, and keeps other processes out until then', async () => {
     const at = place()
     // The holder learns of the revocation at its renewal, which must come after all the checks.
-    const run = await hold(at, 'k', '--holder', 'me', '--ttl', '55s')
-    const { code, stdout, stderr } = await at.holdfast('revoke', 'k')
+    const run = await hold(at, 'k', '--holder', 'me', '--ttl', '1h')
+    const { code, stdout, stderr } = await inProcess(at, 'revoke', 'k')
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
     expect(stdout).toMatch(
-      /^revoked k, held by me with token \d+: it cannot be renewed any more, and expires in [\d.]+ s at the latest\n$/,
+      /^revoked k, held by me with token \d+: it cannot be renewed any more, and expires in [\d.]+ \w+ at the latest\n$/,
     )
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
-    expect((await at.holdfast('ls')).stdout).toContain('(revoked)')
+    expect((await inProcess(at, 'ls')).stdout).toContain('(revoked)')
     run.kill('SIGKILL')
   })
 
   it('--force frees the key at once, and warns that exclusion is broken', async () => {
     const at = place()
     await hold(at, 'k', '--holder', 'me')
-    const { code, stdout, stderr } = await at.holdfast('revoke', 'k', '--force')
+    const { code, stdout, stderr } = await inProcess(at, 'revoke', 'k', '--force')
     expect(code).toBe(0)
     expect(stdout).toMatch(/^freed k, held by me with token \d+\n$/)
     expect(stderr).toMatch(/^holdfast: warning: mutual exclusion is broken.*\n$/)
@@ -166,7 +167,7 @@ describe('revoke', () => {
   })
 
   it('exits with 1 when the key is not held', async () => {
-    expect(await place().holdfast('revoke', 'k')).toMatchObject({
+    expect(await inProcess(place(), 'revoke', 'k')).toMatchObject({
       code: 1,
       stdout: '',
       stderr: 'holdfast: "k" is not held: list the held keys with holdfast ls\n',

@@ -1,43 +1,20 @@
 // Commands that read change nothing, on any store: `holdfast ls` on the wrong database must not leave tables there.
+// The case of Kubernetes is in stores/kubernetes.test.ts, which has an API server.
 import { existsSync, readdirSync, statSync, writeFileSync } from 'node:fs'
 import { afterEach, describe, expect, it } from 'vitest'
 import { EtcdServer, etcdctl } from '../../servers/etcd.js'
-import { KubernetesServer } from '../../servers/kubernetes.js'
 import { MysqlServer } from '../../servers/mysql.js'
 import { NatsServer } from '../../servers/nats.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer, cli as redis } from '../../servers/redis.js'
-import { mount } from '../../stores/kubernetes/harness.js'
-import { type Place, place, waitUntil } from '../harness.js'
+import { type Place, place } from '../harness.js'
+import { inProcess } from '../in-process.js'
+import { readAll } from './read-all.js'
 
 const stops: (() => unknown)[] = []
 afterEach(async () => {
   for (const stop of stops.splice(0).reverse()) await stop()
 })
-
-/** Runs all commands that read on an empty store and on one with a lease. `contents`: everything in the store. */
-async function readAll(at: Place, contents: () => Promise<unknown>): Promise<void> {
-  const before = await contents()
-  expect(await at.holdfast('ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
-  expect(JSON.parse((await at.holdfast('ls', '--all', '--json')).stdout)).toEqual([])
-  expect((await at.holdfast('show', 'k')).code).toBe(1)
-  expect((await at.holdfast('revoke', 'k')).code).toBe(1)
-  expect(await at.holdfast('doctor')).toMatchObject({ code: 0, stderr: '' })
-  const watch = at.start('watch', 'k')
-  await waitUntil('it watches', () => watch.stdout().includes('unknown'))
-  expect(await contents()).toEqual(before)
-
-  expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
-  await waitUntil('the lease is seen', () => watch.stdout().split('\n').length > 2)
-  watch.kill('SIGINT')
-  expect((await watch.ended).code).toBe(0)
-  const used = await contents()
-  expect(used).not.toEqual(before)
-  for (const command of [['ls', '--all'], ['show', 'k'], ['doctor']]) {
-    expect(await at.holdfast(...command)).toMatchObject({ code: 0, stderr: '' })
-  }
-  expect(await contents()).toEqual(used)
-}
 
 function on(url: string): Place {
   const at = place()
@@ -59,8 +36,8 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
 
   it('in the home directory, where the default store would be', async () => {
     const at = on('')
-    expect((await at.holdfast('ls')).code).toBe(0)
-    expect((await at.holdfast('doctor')).code).toBe(0)
+    expect((await inProcess(at, 'ls')).code).toBe(0)
+    expect((await inProcess(at, 'doctor')).code).toBe(0)
     expect(existsSync(at.file('.local'))).toBe(false)
   })
 
@@ -112,20 +89,5 @@ describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing'
     await readAll(on(`etcd://127.0.0.1:${server.port}`), () =>
       etcdctl(server.url, 'get', '--prefix', '', '--keys-only'),
     )
-  })
-
-  it('on Kubernetes', async () => {
-    const server = await KubernetesServer.start()
-    stops.push(() => server.stop())
-    const jobs = await server.namespace('jobs')
-    const pod = mount(server, jobs)
-    stops.push(() => pod.remove())
-    const at = on('kubernetes:jobs')
-    Object.assign(at.env, {
-      KUBERNETES_SERVICE_HOST: '127.0.0.1',
-      KUBERNETES_SERVICE_PORT: String(server.port),
-      HOLDFAST_KUBERNETES_MOUNT: pod.folder,
-    })
-    await readAll(at, () => jobs.leases())
   })
 })

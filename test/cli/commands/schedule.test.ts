@@ -4,6 +4,7 @@ import { DatabaseSync } from '@photostructure/sqlite'
 import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
 import { lives, onTerminal, type Place, place, type Running, SHORT_TTL, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 import { freezeHolder } from '../store-lock.js'
 
 const RECORD = 'echo $HOLDFAST_SCHEDULED_FOR $HOLDFAST_TOKEN $$ >> runs'
@@ -35,7 +36,7 @@ it('three processes start each scheduled time once', async () => {
 
 it.each([false, true])('times that pass during a run are skipped and reported, unless --quiet: %s', async (quiet) => {
   const at = place()
-  const job = at.start('schedule', 'k', '--every', '200ms', ...(quiet ? ['--quiet'] : []), ...UNTIL_GO)
+  const job = at.start('schedule', 'k', '--every', '200ms', '--ttl', '1h', ...(quiet ? ['--quiet'] : []), ...UNTIL_GO)
   await nthRun(at, 0)
   const untilMs = Date.now() + 400
   await waitUntil('two more times have passed', () => Date.now() > untilMs)
@@ -148,7 +149,7 @@ it.each<[string[], RegExp]>([
   [['k'.repeat(508), '@daily'], /KEY must be at most 507 bytes/],
 ])('bad usage %# exits with 64 and one line, before the store is opened', async (args, message) => {
   const at = place()
-  const { code, stderr } = await at.holdfast('schedule', ...args, '--', 'true')
+  const { code, stderr } = await inProcess(at, 'schedule', ...args, '--', 'true')
   expect(stderr).toMatch(message)
   expect([code, stderr.split('\n').length, at.read('leases.db')]).toEqual([64, 2, ''])
 })

@@ -1,7 +1,9 @@
 // `holdfast demo` prints the same on every run, and leaves no process behind.
 import { readdirSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
+import { SOAK } from '../../runner/soak.js'
 import { lives, MAIN, onTerminal, place, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 const OUTPUT = `\
 a   takes the lease on "report" for 10 s: token 1
@@ -23,7 +25,7 @@ A fence that compares tokens at the write stops it: the fenced register still ha
 describe('demo', () => {
   it('prints the same on every run, without colours if there is no terminal', async () => {
     const at = place()
-    for (let run = 0; run < (process.env.HOLDFAST_SOAK === '1' ? 3 : 1); run++)
+    for (let run = 0; run < (SOAK ? 3 : 1); run++)
       expect(await at.holdfast('demo')).toEqual({ code: 0, signal: null, stdout: OUTPUT, stderr: '' })
     expect(at.processes()).toEqual([])
   })
@@ -63,7 +65,8 @@ describe('demo', () => {
     expect(at.processes()).toEqual([])
   })
 
-  it('uses HOLDFAST_STORE when --store has no URL', async () => {
+  // In the full run, the demos on Redis and Postgres get their store in this way.
+  it.runIf(SOAK)('uses HOLDFAST_STORE when --store has no URL', async () => {
     const at = place()
     expect((await at.holdfast('demo', '--store')).code).toBe(0)
     expect(at.read('leases.db')).not.toBe('')
@@ -71,7 +74,7 @@ describe('demo', () => {
 
   it('refuses an invalid store before it starts', async () => {
     const at = place()
-    expect(await at.holdfast('demo', '--store', 'redis://user:secret@host?prefx=1')).toEqual({
+    expect(await inProcess(at, 'demo', '--store', 'redis://user:secret@host?prefx=1')).toEqual({
       code: 64,
       signal: null,
       stdout: '',

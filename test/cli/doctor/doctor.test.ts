@@ -9,6 +9,7 @@ import { fileSystemOf } from '../../../src/cli/stores/sqlite/doctor.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { cli, RedisServer, waitUntil } from '../../servers/redis.js'
 import { place } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 let server: RedisServer
 beforeAll(async () => {
@@ -25,9 +26,8 @@ interface Report {
 }
 
 async function doctor(query = '', port = server.port, credentials = ''): Promise<Report> {
-  const { code, stdout, stderr } = await place().holdfast(
-    ...['doctor', '--json', '--store', `redis://${credentials}127.0.0.1:${port}${query}`],
-  )
+  const url = `redis://${credentials}127.0.0.1:${port}${query}`
+  const { code, stdout, stderr } = await inProcess(place(), 'doctor', '--json', '--store', url)
   expect(stderr).toBe('')
   const { findings, problems } = JSON.parse(stdout) as { findings: Finding[]; problems: number }
   expect(problems).toBe(findings.filter(({ level }) => level === 'problem').length)

@@ -13,9 +13,13 @@ interface Holding {
 }
 
 /** Starts a run whose command writes its token, and waits until it does. */
-async function hold(at: Place, how: { stubborn?: boolean; busy?: boolean } = {}): Promise<Holding> {
+async function hold(
+  at: Place,
+  how: { stubborn?: boolean; busy?: boolean },
+  ttl: readonly string[] = SHORT_TTL,
+): Promise<Holding> {
   const before = at.lines('beats').length
-  const run = at.start('run', 'k', ...SHORT_TTL, '--wait', '1m', '--', ...beating(how))
+  const run = at.start('run', 'k', ...ttl, '--wait', '1m', '--', ...beating(how))
   await waitUntil('it writes', () => at.lines('beats').length > before)
   const watchdog =
     at.processes().find(({ ppid, command }) => ppid === run.pid && command.includes('watchdog'))?.pid ?? 0
@@ -76,7 +80,7 @@ describe('no overlap', () => {
     },
   )
 
-  it.concurrent('when everything is frozen past the ttl: the command dies within a second of the thaw', async ({
+  it.concurrent('when everything is frozen past the ttl: the watchdog kills the command once it is thawed', async ({
     expect,
     onTestFinished,
   }) => {
@@ -86,7 +90,7 @@ describe('no overlap', () => {
     await freezeHolder(at, run.pid)
     expect((await next(at).ended).code).toBe(0) // the lease has expired in the store
     process.kill(watchdog, 'SIGCONT')
-    await waitUntil('the command has died', () => !lives(command), 5_000)
+    await waitUntil('the command has died', () => !lives(command))
     expect(tokensInTurn(at.lines('beats'))).toHaveLength(2)
     process.kill(run.pid, 'SIGCONT')
     expect((await run.ended).code).toBe(79)
@@ -97,7 +101,7 @@ describe('no overlap', () => {
     onTestFinished,
   }) => {
     const at = place(onTestFinished)
-    const { run, watchdog, command } = await hold(at, { stubborn: true })
+    const { run, watchdog, command } = await hold(at, { stubborn: true }, ['--ttl', '1h', '--grace', '200ms'])
     process.kill(watchdog, 'SIGKILL')
     const first = await run.ended
     expect(first.code).toBe(70)
@@ -130,18 +134,13 @@ describe('no overlap', () => {
     const run = at.start(
       'run',
       'k',
-      '--ttl',
-      '10s',
       '--',
       'sh',
       '-c',
-      'trap "exit 0" TERM; touch started; while :; do sleep 0.01; done',
+      'trap "exit 0" TERM; touch started; while :; do sleep 0.05; done',
     )
     await waitUntil('it runs', () => existsSync(at.file('started')))
-    const revoke = await at.holdfast('revoke', 'k')
-    expect(revoke.stdout).toMatch(
-      /^revoked k, held by .*: it cannot be renewed any more, and expires in .* at the latest\n$/,
-    )
+    expect((await at.holdfast('revoke', 'k')).code).toBe(0)
     const first = await run.ended
     expect(first.code).toBe(79)
     expect(first.stderr).toContain('an operator revoked it')

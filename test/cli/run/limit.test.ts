@@ -1,6 +1,7 @@
 // `run --limit`, and the commands that show and revoke a key with several holders.
 import { expect, it } from 'vitest'
 import { hold, place, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 it.concurrent('--limit 2 admits two commands, and a third only after the lease of a killed one has expired', async ({
   expect,
@@ -8,8 +9,11 @@ it.concurrent('--limit 2 admits two commands, and a third only after the lease o
 }) => {
   const at = place(onTestFinished)
   await hold(at, 'k', '--limit', '2')
-  const killed = await hold(at, 'k', '--limit', '2', '--ttl', '8s')
+  const second = await hold(at, 'k', '--limit', '2')
   expect((await at.holdfast('run', 'k', '--limit', '2', '--wait', '0s', '--', 'true')).code).toBe(75)
+  second.kill('SIGTERM')
+  await second.ended
+  const killed = await hold(at, 'k', '--limit', '2', '--ttl', '8s')
   killed.kill('SIGKILL')
   expect((await at.holdfast('run', 'k', '--limit', '2', '--wait', '1m', '--', 'true')).code).toBe(0)
   expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
@@ -17,8 +21,8 @@ it.concurrent('--limit 2 admits two commands, and a third only after the lease o
 
 it.concurrent('revoke --wait waits for all holders, which exit with 79', async ({ expect, onTestFinished }) => {
   const at = place(onTestFinished)
-  const first = await hold(at, 'k', '--limit', '2', '--ttl', '8s', '--holder', 'a')
-  const second = await hold(at, 'k', '--limit', '2', '--ttl', '12s', '--holder', 'b')
+  const first = await hold(at, 'k', '--limit', '2', '--ttl', '24s', '--holder', 'a')
+  const second = await hold(at, 'k', '--limit', '2', '--ttl', '30s', '--holder', 'b')
   expect((await at.holdfast('revoke', 'k', '--wait')).stdout).toContain('k is not held by a, b any more')
   expect(at.processes().filter(({ command }) => command.startsWith('sh'))).toEqual([])
   expect([(await first.ended).code, (await second.ended).code]).toEqual([79, 79])
@@ -28,9 +32,11 @@ it('ls, show and watch name every holder, and JSON has none of their claims', as
   const at = place()
   await hold(at, 'k', '--limit', 'Infinity', '--holder', 'a')
   const second = await hold(at, 'k', '--limit', '5', '--holder', 'b')
-  expect((await at.holdfast('ls')).stdout).toMatch(/\nk +a +\d+ .*\nk +b +\d+ .*\n$/)
-  expect((await at.holdfast('show', 'k')).stdout).toMatch(/holder +a \(token \d+, limit 1000, .*\nholder +b .*limit 5,/)
-  const { stdout } = await at.holdfast('ls', '--json')
+  expect((await inProcess(at, 'ls')).stdout).toMatch(/\nk +a +\d+ .*\nk +b +\d+ .*\n$/)
+  expect((await inProcess(at, 'show', 'k')).stdout).toMatch(
+    /holder +a \(token \d+, limit 1000, .*\nholder +b .*limit 5,/,
+  )
+  const { stdout } = await inProcess(at, 'ls', '--json')
   expect(JSON.parse(stdout)).toMatchObject([{ holder: 'a', holders: [{ holder: 'a' }, { holder: 'b', limit: 5 }] }])
   expect(stdout).not.toContain('claim')
   const watch = at.start('watch', 'k')
@@ -40,7 +46,7 @@ it('ls, show and watch name every holder, and JSON has none of their claims', as
 })
 
 it.each(['0', '1001', '1.5'])('--limit %s is refused', async (limit) => {
-  const { code, stderr } = await place().holdfast('run', 'k', '--limit', limit, '--', 'true')
+  const { code, stderr } = await inProcess(place(), 'run', 'k', '--limit', limit, '--', 'true')
   expect([code, stderr]).toEqual([64, expect.stringContaining('--limit must be a whole number from 1 to 1000')])
 })
 

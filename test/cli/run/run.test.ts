@@ -1,8 +1,9 @@
 // `holdfast run`: the environment of the command, exit codes, and messages for bad input.
-import { existsSync, mkdirSync } from 'node:fs'
+import { existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { requires } from '../../servers/programs.js'
 import { MAIN, place, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 describe('run', () => {
   it('gives the command its key, token and holder, its arguments and its streams', async () => {
@@ -90,7 +91,7 @@ describe('run', () => {
     expect(second.stderr).toMatch(/^holdfast: "k" is held by first.*\n$/)
     expect(existsSync(file('second'))).toBe(false)
     const third = start('run', 'k', '--wait', 'forever', '--', 'true')
-    await holdfast('run', 'other', '--', 'touch', 'go')
+    writeFileSync(file('go'), '')
     expect((await first.ended).code).toBe(0)
     expect((await third.ended).code).toBe(0)
   })
@@ -108,7 +109,7 @@ describe('run', () => {
     await waitUntil('it says so', () => run.stderr().includes('its background processes'))
     expect((await holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
     const next = start('run', 'k', '--wait', '1m', '--', 'sh', '-c', 'echo next >> order')
-    await holdfast('run', 'other', '--', 'touch', file('go'))
+    writeFileSync(file('go'), '')
     expect((await run.ended).code).toBe(3)
     expect((await next.ended).code).toBe(0)
     expect(lines('order')).toEqual(['left', 'next'])
@@ -166,14 +167,14 @@ describe('run refuses, before it asks any store, naming option and value', () =>
     ['an option in place of a value', ['--wait', '--ttl', '3s'], /--wait needs a value, but is followed by --ttl/],
     ['an unknown store', ['--store', 'couchdb://user:secret@host'], /unknown store scheme couchdb:/],
   ])('%s', async (_, options, message) => {
-    const { holdfast, file } = place()
-    const run = await holdfast('run', 'k', ...options, '--', 'touch', 'ran')
+    const at = place()
+    const run = await inProcess(at, 'run', 'k', ...options, '--', 'touch', 'ran')
     expect(run.stderr).toMatch(message)
     expect(run.stderr).not.toContain('secret')
     expect(run.stderr.trimEnd().split('\n')).toHaveLength(1)
     expect(run.code).toBe(64)
-    expect(existsSync(file('ran'))).toBe(false)
-    expect(existsSync(file('leases.db'))).toBe(false)
+    expect(existsSync(at.file('ran'))).toBe(false)
+    expect(existsSync(at.file('leases.db'))).toBe(false)
   })
 
   it.each<[string, string[], RegExp]>([
@@ -192,11 +193,11 @@ describe('run refuses, before it asks any store, naming option and value', () =>
     ],
     ['a key of several words', ['nightly', 'report', '--', 'touch', 'ran'], /only KEY .*"nightly" "report"/],
   ])('%s', async (_, args, message) => {
-    const { holdfast, file } = place()
-    const run = await holdfast('run', ...args)
+    const at = place()
+    const run = await inProcess(at, 'run', ...args)
     expect(run.stderr).toMatch(message)
     expect(run.code).toBe(64)
-    expect(existsSync(file('leases.db'))).toBe(false)
+    expect(existsSync(at.file('leases.db'))).toBe(false)
   })
 
   it('takes the smallest ttl with the biggest grace', async () => {

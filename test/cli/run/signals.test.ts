@@ -88,7 +88,7 @@ describe('signals', () => {
     await waitForWaiter(at, 'k', 'second')
     second.kill('SIGINT')
     expect((await second.ended).code).toBe(130)
-    await at.holdfast('run', 'other', '--', 'touch', 'go')
+    letGo(at)
     expect((await first.ended).code).toBe(0)
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
     expect(existsSync(at.file('ran'))).toBe(false)
@@ -134,7 +134,7 @@ describe('on a terminal', () => {
     const beats = at.lines('beats').length
     shell.write('fg\n')
     await waitUntil('it goes on', () => at.lines('beats').length > beats)
-    await at.holdfast('run', 'other', '--', 'touch', 'go')
+    letGo(at)
     shell.write('echo code is $?\n')
     await waitUntil('the shell says how it ended', () => shell.stdout().includes('code is 4'))
   })
@@ -142,7 +142,7 @@ describe('on a terminal', () => {
   it('a job that is stopped by Ctrl-Z past its ttl is ended, and fg says that the lease was lost', async () => {
     const at = place()
     const shell = terminal(at)
-    const script = 'echo $$ > pid; while :; do echo x >> beats; sleep 0.01; done'
+    const script = 'echo $$ > pid; while :; do echo x >> beats; sleep 0.05; done'
     shell.write(`${holdfast} run k ${SHORT_TTL.join(' ')} -- sh -c '${script}'\n`)
     await waitUntil('it runs', () => at.lines('beats').length > 0)
     shell.write('\x1a')

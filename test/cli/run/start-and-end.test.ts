@@ -3,6 +3,7 @@ import { existsSync } from 'node:fs'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
 import { hold, letGo, type Place, place, preload } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 const inWatchdog = (at: Place, code: string) => preload(at, `if (process.argv[1].endsWith('watchdog.js')) { ${code} }`)
 
@@ -23,7 +24,7 @@ describe('at the start', () => {
     const result = await at.holdfast('run', 'k', '--', 'touch', 'ran')
     expect(result).toMatchObject({ code, stderr: expect.stringMatching(message) })
     expect(existsSync(at.file('ran'))).toBe(false)
-    expect((await at.holdfast('ls', '--json')).stdout.trim()).toBe('[]')
+    expect((await inProcess(at, 'ls', '--json')).stdout.trim()).toBe('[]')
   })
 
   it('a signal that arrives while the command starts is passed on to it', async () => {

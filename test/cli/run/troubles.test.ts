@@ -2,9 +2,10 @@
 import { writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { type Place, place, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 const UNTIL_GO = 'echo start >> log; while [ ! -e go ]; do sleep 0.05; done'
-const lastRun = async (at: Place) => JSON.parse((await at.holdfast('show', 'k', '--json')).stdout).schedule.lastRun
+const lastRun = async (at: Place) => JSON.parse((await inProcess(at, 'show', 'k', '--json')).stdout).schedule.lastRun
 const started = (at: Place, count = 1) => waitUntil('the command runs', () => at.lines('log').length >= count)
 
 it('run --timeout kills a command that ignores SIGTERM, frees the key, and exits with 124', async () => {
@@ -70,7 +71,7 @@ it('with --finish-on-shutdown, a run does not get a request that comes as two si
   job.kill('SIGTERM')
   job.kill('SIGUSR2')
   await started(at, 2)
-  expect((await at.holdfast('show', 'k')).stdout).toMatch(/^outcome +running$/m)
+  expect((await inProcess(at, 'show', 'k')).stdout).toMatch(/^outcome +running$/m)
   writeFileSync(at.file('go'), '')
   expect((await job.ended).code).toBe(0)
   expect([at.lines('log'), (await lastRun(at)).outcome]).toEqual([['start', 'usr2'], 'ok'])

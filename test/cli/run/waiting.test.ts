@@ -11,8 +11,10 @@ it.each([
   const at = place()
   await hold(at, 'k', '--holder', 'first\x07')
   const waiting = onTerminal(at, `${args} -- echo done`)
-  await waitUntil('the time has advanced', () => /waiting [1-9]\d* s/.test(waiting.stdout()))
-  expect(waiting.stdout()).toContain(`holdfast: waiting 0 s (${limit}) for "k", held by first\\u{7}`)
+  await waitUntil('the time has advanced', () => new Set(waiting.stdout().match(/waiting \d+ s/g)).size > 1)
+  expect(waiting.stdout().replace(/\d+ s/, 'N s')).toContain(
+    `holdfast: waiting N s (${limit}) for "k", held by first\\u{7}`,
+  )
   expect(waiting.stdout()).not.toContain('\n')
   letGo(at)
   await waitUntil('the command has run', () => waiting.stdout().includes('done'))

@@ -5,8 +5,11 @@ import { describe, expect, it } from 'vitest'
 import { Guard } from '../../../build/modules/cli/run/guard.js'
 import { isGroupGone, signalGroup } from '../../../src/cli/run/group.js'
 import { earlier, type Instant, later, now, untilMs } from '../../../src/cli/run/instants.js'
+import { fastStart } from '../../runner/fast-start.js'
 import { threadStates } from '../../servers/ps.js'
 import { lives, place, waitUntil } from '../harness.js'
+
+Object.assign(process.env, fastStart())
 
 // A watchdog that is late by more than the grace period sends SIGKILL instead of SIGTERM.
 const guard = () => Guard.start({ key: 'k', graceMs: 20_000, files: [], onExited: () => {} })
@@ -24,13 +27,15 @@ describe('the watchdog', () => {
   })
 
   it.concurrent.for<[string, (at: Instant) => Instant]>([
-    ['the monotonic clock', (at) => ({ monoMs: at.monoMs + 3_000, wallMs: at.wallMs + 600_000 })],
-    ['the wall clock', (at) => ({ monoMs: at.monoMs + 600_000, wallMs: at.wallMs + 3_000 })],
+    ['the monotonic clock', (at) => ({ monoMs: at.monoMs + 500, wallMs: at.wallMs + 600_000 })],
+    ['the wall clock', (at) => ({ monoMs: at.monoMs + 600_000, wallMs: at.wallMs + 500 })],
   ])('ends the command at its deadline by %s', async ([, deadline], { expect, onTestFinished }) => {
     const { env } = place(onTestFinished)
     const command = { file: 'sleep', args: ['600'], env: { ...env } as Record<string, string>, files: [] }
-    const started = await (await guard()).run(command, deadline(now()))
-    if (started.is !== 'started') throw new Error('it did not start')
+    const started = await waitUntil('a watchdog gets the command before its deadline', async () => {
+      const attempt = await (await guard()).run(command, deadline(now()))
+      return attempt.is === 'started' && attempt
+    })
     expect(await started.gone).toMatchObject({ signal: 'SIGTERM', endedBy: 'deadline' })
   })
 

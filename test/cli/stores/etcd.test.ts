@@ -3,6 +3,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { askEtcd, doctorOfEtcd, leaderFinding, versionFinding } from '../../../src/cli/stores/etcd/doctor.js'
 import { EtcdServer, etcdctl } from '../../servers/etcd.js'
 import { type Place, place } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 describe('etcd:', () => {
   let server: EtcdServer
@@ -34,7 +35,7 @@ describe('etcd:', () => {
     const alarm = (action: string) =>
       askEtcd(server.url, '/v3/maintenance/alarm', { action, memberID, alarm: 'NOSPACE' })
     await alarm('ACTIVATE')
-    const { code, stdout } = await here().holdfast('doctor')
+    const { code, stdout } = await inProcess(here(), 'doctor')
     await alarm('DEACTIVATE')
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +alarms +NOSPACE/)
@@ -52,7 +53,7 @@ describe('etcd:', () => {
     ['etcd://me@db', /both a user and a password/],
     ['etcd://db?nothing=1', /no parameter/],
   ])('%s is refused', async (wrong, why) => {
-    const { code, stderr } = await place().holdfast('ls', '--store', wrong)
+    const { code, stderr } = await inProcess(place(), 'ls', '--store', wrong)
     expect(code).toBe(64)
     expect(stderr).toMatch(why)
     expect(stderr).not.toContain('secret')

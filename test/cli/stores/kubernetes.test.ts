@@ -3,11 +3,14 @@ import { symlinkSync, writeFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { readKubernetesUrl } from '../../../src/cli/stores/kubernetes/open.js'
+import { SOAK } from '../../runner/soak.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
 import { freePort } from '../../servers/ports.js'
 import { type Mounted, mount } from '../../stores/kubernetes/harness.js'
+import { readAll } from '../commands/read-all.js'
 import { type Place, place, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 const CLIENTS = fileURLToPath(new URL('../../clients/node_modules', import.meta.url))
 
@@ -45,13 +48,13 @@ function byKubeconfig(token = jobs.token): Place {
   return at
 }
 
-function inPod(): Place {
+function inPod({ folder } = pod, namespace = 'jobs'): Place {
   const at = place()
   Object.assign(at.env, {
     KUBERNETES_SERVICE_HOST: '127.0.0.1',
     KUBERNETES_SERVICE_PORT: String(server.port),
-    HOLDFAST_KUBERNETES_MOUNT: pod.folder,
-    HOLDFAST_STORE: 'kubernetes:jobs',
+    HOLDFAST_KUBERNETES_MOUNT: folder,
+    HOLDFAST_STORE: `kubernetes:${namespace}`,
   })
   return at
 }
@@ -63,24 +66,25 @@ describe.each([
   it('runs a command under a lease, shows, lists, watches and revokes it', async () => {
     const at = here()
     const key = way.replaceAll(' ', '-')
-    const held = at.start('run', key, '--ttl', '10s', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
+    const held = at.start('run', key, '--ttl', '10m', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
-    expect((await jobs.lease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 10 })
-    const shown = await at.holdfast('show', key, '--json')
+    expect((await jobs.lease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 600 })
+    const shown = await inProcess(at, 'show', key, '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ key, state: 'held', token: Number(held.stdout()) })
-    expect((await at.holdfast('ls')).stdout).toContain(key)
+    expect((await inProcess(at, 'ls')).stdout).toContain(key)
     const watching = at.start('watch', key)
     await waitUntil('it watches', () => watching.stdout().includes('held by'))
-    expect((await at.holdfast('revoke', key)).code).toBe(0)
-    // If the holder stops between two polls, `watch` sees only the release.
-    await waitUntil('watch shows the change', () => /revoked| free \(/.test(watching.stdout()))
+    expect((await inProcess(at, 'revoke', key)).code).toBe(0)
+    await waitUntil('watch shows the change', () => watching.stdout().includes('revoked'))
+    expect((await inProcess(at, 'revoke', key, '--force')).code).toBe(0)
+    held.endInput()
     expect((await held.ended).code).toBe(79)
     watching.kill('SIGINT')
     expect((await watching.ended).code).toBe(0)
   }, 60_000)
 
   // Each of the demo's four processes would load the large client for a kubeconfig.
-  it.runIf(here === inPod || process.env.HOLDFAST_SOAK === '1')(
+  it.runIf(here === inPod || SOAK)(
     'runs the demo, without a fence',
     async () => {
       const { code, stdout } = await here().holdfast('demo', '--json', '--store')
@@ -101,7 +105,7 @@ describe.each([
 
   it('doctor says which rights the account has', async () => {
     const { gitVersion } = await server.ask<{ gitVersion: string }>('GET', '/version')
-    const { code, stdout } = await here().holdfast('doctor')
+    const { code, stdout } = await inProcess(here(), 'doctor')
     expect(code).toBe(0)
     for (const what of [
       `Kubernetes ${gitVersion}`,
@@ -114,15 +118,36 @@ describe.each([
 })
 
 describe('kubernetes:', () => {
+  it('ls, show, watch, doctor, and revoke of an unknown key, change nothing', async ({ onTestFinished }) => {
+    const empty = await server.namespace('empty')
+    const mounted = mount(server, empty)
+    onTestFinished(() => mounted.remove())
+    await readAll(inPod(mounted, 'empty'), () => empty.leases())
+  })
+
+  it('run and doctor do not print a rejected token, also with HOLDFAST_DEBUG', async ({ onTestFinished }) => {
+    const mounted = mount(server, jobs)
+    onTestFinished(() => mounted.remove())
+    mounted.write('token', 'tulip4711')
+    const at = inPod(mounted)
+    at.env.HOLDFAST_DEBUG = '1'
+    for (const args of [['run', 'k', '--wait', '0s', '--', 'true'], ['doctor']]) {
+      const { code, stdout, stderr } = await at.holdfast(...args)
+      expect(code).not.toBe(0)
+      expect(stdout + stderr).toMatch(/401|Unauthorized/)
+      expect(stdout + stderr).not.toContain('tulip4711')
+    }
+  })
+
   it('doctor names each missing permission and the Role, or reports it as unknown', async () => {
     const some = await jobs.account(['get', 'update', 'list'])
-    const { code, stdout } = await byKubeconfig(some.token).holdfast('doctor')
+    const { code, stdout } = await inProcess(byKubeconfig(some.token), 'doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/right to create leases +no/)
     expect(stdout).toMatch(/right to watch leases +no/)
     expect(stdout).toMatch(/problem: right to create leases: .*kubectl create role holdfast -n jobs --verb=get,create,/)
     // Without a token the client is anonymous, and may not ask for its rights.
-    const unknown = await byKubeconfig('').holdfast('doctor')
+    const unknown = await inProcess(byKubeconfig(''), 'doctor')
     expect(unknown.stdout).toMatch(/right to get leases +unknown: this account may not ask/)
   }, 60_000)
 
@@ -137,21 +162,21 @@ describe('kubernetes:', () => {
   it('the URL selects a context and a kubeconfig, and missing ones are reported', async () => {
     const at = byKubeconfig()
     const file = encodeURIComponent(at.file('kubeconfig'))
-    const other = await at.holdfast('doctor', '--store', `kubernetes:?context=other&kubeconfig=${file}`)
+    const other = await inProcess(at, 'doctor', '--store', `kubernetes:?context=other&kubeconfig=${file}`)
     expect(other.stdout).toContain(`kubernetes:default (${server.url})`)
-    const none = await at.holdfast('ls', '--store', 'kubernetes:?context=nothing')
+    const none = await inProcess(at, 'ls', '--store', 'kubernetes:?context=nothing')
     expect([none.code, none.stderr]).toEqual([
       64,
       expect.stringMatching(/no context "nothing"; it has "here", "other"/),
     ])
-    const missing = await at.holdfast('ls', '--store', 'kubernetes:?kubeconfig=%2Fnowhere')
+    const missing = await inProcess(at, 'ls', '--store', 'kubernetes:?kubeconfig=%2Fnowhere')
     expect([missing.code, missing.stderr]).toEqual([64, expect.stringMatching(/the kubeconfig cannot be read: ENOENT/)])
   }, 60_000)
 
   it('a kubeconfig without a cluster is refused, with the ways to name another', async () => {
     const at = byKubeconfig()
     writeFileSync(at.file('kubeconfig'), JSON.stringify({ apiVersion: 'v1', kind: 'Config', clusters: [] }))
-    const { code, stderr } = await at.holdfast('ls', '--store', 'kubernetes:?kubeconfig=kubeconfig')
+    const { code, stderr } = await inProcess(at, 'ls', '--store', 'kubernetes:?kubeconfig=kubeconfig')
     expect([code, stderr]).toEqual([
       64,
       expect.stringContaining('the kubeconfig has no current cluster: add ?kubeconfig='),
@@ -170,7 +195,7 @@ describe('kubernetes:', () => {
   it('an unreachable server is reported in one line', async () => {
     const at = inPod()
     at.env.KUBERNETES_SERVICE_PORT = String(await freePort())
-    const { code, stderr } = await at.holdfast('ls')
+    const { code, stderr } = await inProcess(at, 'ls')
     expect(code).toBe(69)
     expect(stderr).toMatch(/^holdfast: cannot reach kubernetes:jobs \(the cluster of this pod\): .*ECONNREFUSED.*\n$/)
   })
@@ -187,7 +212,7 @@ describe('kubernetes:', () => {
 it('a kubeconfig that is not valid YAML is refused without its token', async () => {
   const at = byKubeconfig()
   writeFileSync(at.file('kubeconfig'), 'user:\n  token: tulip\n broken: [')
-  const { code, stderr } = await at.holdfast('ls')
+  const { code, stderr } = await inProcess(at, 'ls')
   expect({ code, stderr }).toEqual({ code: 64, stderr: expect.stringContaining('the kubeconfig cannot be read') })
   expect(stderr).not.toContain('tulip')
 })

@@ -9,6 +9,7 @@ import { SOAK } from '../../runner/soak.js'
 import { MongodbServer } from '../../servers/mongodb.js'
 import { freePort } from '../../servers/ports.js'
 import { type Place, place, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 const PASSWORD = 'tulip4711'
 
@@ -90,12 +91,15 @@ describe('on a server', { timeout: 180_000 }, () => {
     const held = writer.start('run', 'report', '--ttl', '10m', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
     const watching = reader.start('watch', 'report')
-    const shown = await reader.holdfast('show', 'report', '--json')
+    const shown = await inProcess(reader, 'show', 'report', '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ state: 'held', token: Number(held.stdout()) })
-    expect(await reader.holdfast('ls')).toMatchObject({ code: 0, stdout: expect.stringContaining('report') })
-    expect(await reader.holdfast('check')).toMatchObject({ code: 0 })
-    expect(await reader.holdfast('doctor')).toMatchObject({ code: 0, stdout: expect.stringContaining('may only read') })
-    expect(await reader.holdfast('revoke', 'report')).toMatchObject({
+    expect(await inProcess(reader, 'ls')).toMatchObject({ code: 0, stdout: expect.stringContaining('report') })
+    expect(await inProcess(reader, 'check')).toMatchObject({ code: 0 })
+    expect(await inProcess(reader, 'doctor')).toMatchObject({
+      code: 0,
+      stdout: expect.stringContaining('may only read'),
+    })
+    expect(await inProcess(reader, 'revoke', 'report')).toMatchObject({
       code: 69,
       stderr: expect.stringContaining('not authorized on shop; log in as a user with the role readWrite'),
     })
@@ -110,7 +114,7 @@ describe('on a server', { timeout: 180_000 }, () => {
     const findings = await examine(url)
     expect(findings['rights of this user']).toMatchObject({ level: 'ok' })
     expect(findings.topology).toMatchObject({ level: 'note', read: 'standalone' })
-    expect((await as('readWrite', 'empty').holdfast('revoke', 'k')).code).toBe(1)
+    expect((await inProcess(as('readWrite', 'empty'), 'revoke', 'k')).code).toBe(1)
     expect(await contentsOf(admin.db('empty'))).toEqual([])
   })
 

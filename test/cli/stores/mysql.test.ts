@@ -5,7 +5,9 @@ import { galeraFinding } from '../../../src/cli/stores/mysql/doctor.js'
 import { readMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { isMysql, MysqlServer } from '../../servers/mysql.js'
 import { programPath } from '../../servers/programs.js'
-import { type Place, place, waitUntil } from '../harness.js'
+import { expectWarningOfClock } from '../doctor/clock-offset.js'
+import { letGo, type Place, place, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 let server: MysqlServer
 beforeAll(async () => {
@@ -37,10 +39,11 @@ describe('on one server', () => {
     await waitUntil('it runs', () => at.lines('started').length > 0)
     const waiting = at.start('run', 'jobs/k', '--holder', 'second', '--wait', '1m', '--', 'true')
     await waitUntil('it is seen to wait', () => /1 waiting/.test(watch.stdout()))
-    expect((await at.holdfast('ls')).stdout).toMatch(/\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/)
-    expect((await at.holdfast('show', 'none')).code).toBe(1)
-    expect((await at.holdfast('revoke', 'jobs/k', '--force')).code).toBe(0)
+    expect((await inProcess(at, 'ls')).stdout).toMatch(/\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/)
+    expect((await inProcess(at, 'show', 'none')).code).toBe(1)
+    expect((await inProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
     expect((await waiting.ended).code).toBe(0)
+    letGo(at)
     expect((await run.ended).code).toBe(79)
     watch.kill('SIGINT')
     expect(await watch.ended).toMatchObject({ code: 0, stderr: '' })
@@ -55,7 +58,7 @@ describe('on one server', () => {
   })
 
   it('doctor reports a problem only if there is one', async () => {
-    const { stdout } = await here().holdfast('doctor', '--json')
+    const { stdout } = await inProcess(here(), 'doctor', '--json')
     const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string }[] }
     // The level of the round trip depends on the load of this machine.
     const settings = findings.filter(({ what }) => what !== 'round trip')
@@ -65,14 +68,14 @@ describe('on one server', () => {
     )
     await sql('SET GLOBAL innodb_flush_log_at_trx_commit = 2')
     await sql('SET GLOBAL wait_timeout = 5')
-    const worse = await here().holdfast('doctor')
+    const worse = await inProcess(here(), 'doctor')
     await sql('SET GLOBAL innodb_flush_log_at_trx_commit = 1')
     await sql('SET GLOBAL wait_timeout = 28800')
     expect(worse.stdout).toMatch(/warning +innodb_flush_log_at_trx_commit +2/)
     expect(worse.stdout).toMatch(/warning +wait_timeout +5 s/)
     expect(worse.code).toBe(0)
     await sql('SET GLOBAL read_only = 1')
-    const replica = await here().holdfast('doctor')
+    const replica = await inProcess(here(), 'doctor')
     await sql('SET GLOBAL read_only = 0')
     expect(replica.stdout).toMatch(/problem +read_only +ON/)
     expect(replica.code).toBe(78)
@@ -80,7 +83,7 @@ describe('on one server', () => {
 
   it('doctor compares the clocks of the nodes of a quorum', async () => {
     const nodes = ['a', 'b'].map((table) => here(`?holdfast.table=${table}`).env.HOLDFAST_STORE)
-    const { stdout } = await place().holdfast('doctor', '--store', `quorum:${nodes.join(',')}`)
+    const { stdout } = await inProcess(place(), 'doctor', '--store', `quorum:${nodes.join(',')}`)
     expect(stdout).toMatch(/spread of clocks +[\d.]+ ms, give or take/)
   })
 
@@ -88,13 +91,13 @@ describe('on one server', () => {
     const client = ['--no-defaults', '-h', '127.0.0.1', '-P', String(server.port), '-u', 'root', 'test']
     const there = ['--schema', 'other `one`', '--table', 't']
     for (const args of [[], ['--fence'], ['--records'], there, [...there, '--records', '--table', 'r'], []]) {
-      const { code, stdout } = await here().holdfast('schema', 'mysql', ...args)
+      const { code, stdout } = await inProcess(here(), 'schema', 'mysql', ...args)
       expect(code).toBe(0)
       execFileSync(programPath('mariadb'), client, { input: stdout, stdio: ['pipe', 'ignore', 'pipe'] })
     }
     const sql = 'DESCRIBE holdfast_record; DESCRIBE holdfast_fence; DESCRIBE `other ``one```.r'
     execFileSync(programPath('mariadb'), client, { input: sql, stdio: ['pipe', 'ignore', 'pipe'] })
-    expect(await here().holdfast('schema', 'mysql', '--table', '')).toMatchObject({ code: 64 })
+    expect(await inProcess(here(), 'schema', 'mysql', '--table', '')).toMatchObject({ code: 64 })
     const by = await here('?holdfast.database=other%20%60one%60&holdfast.table=t').holdfast('run', 'k', '--', 'true')
     expect(by).toMatchObject({ code: 0 })
   })
@@ -117,7 +120,7 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
   it('reports the binary log, replicas, timeouts and the clock offset', async () => {
     const url = `mysql://root@127.0.0.1:${other.port}/test`
     const doctor = async () => {
-      const { stdout, stderr } = await place().holdfast('doctor', '--json', '--store', url)
+      const { stdout, stderr } = await inProcess(place(), 'doctor', '--json', '--store', url)
       expect(stderr).toBe('')
       const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string; read: string }[] }
       return Object.fromEntries(findings.map(({ what, level, read }) => [what, `${level}: ${read}`]))
@@ -135,7 +138,7 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
       max_statement_time: 'warning: 0.9 s',
       'rights of this user': 'problem: not enough',
     })
-    expect(found.clock).toMatch(/^warning: (2[89]|3[01])\d\d\.\d ms ahead of/)
+    expectWarningOfClock(found.clock, 3_000)
     const pool = other.pool()
     for (const set of [
       "binlog_format = 'MIXED'",
@@ -185,7 +188,7 @@ describe('URLs', () => {
     ['mysql://me:secret@db/a?tabl=a', /no parameter/],
     ['mysql://me:secret@db/a?retentionMs=x', /whole number/],
   ])('%s is refused without its password', async (url, message) => {
-    const { code, stderr } = await place().holdfast('ls', '--store', url)
+    const { code, stderr } = await inProcess(place(), 'ls', '--store', url)
     expect(code).toBe(64)
     expect(stderr).toMatch(message)
     expect(stderr).not.toContain('secret')

@@ -4,11 +4,12 @@ import { Kvm } from '@nats-io/kv'
 import { connect } from '@nats-io/transport-node'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { isOlder } from '../../../src/cli/doctor/finding.js'
+import { openUrl } from '../../../src/cli/stores/index.js'
 import { versionFinding } from '../../../src/cli/stores/nats/doctor.js'
 import { readNatsUrl } from '../../../src/cli/stores/nats/open.js'
 import { NatsServer } from '../../servers/nats.js'
-import { pass } from '../../servers/waiting.js'
 import { hold, type OnTestFinished, type Place, place, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 describe('nats:', () => {
   let server: NatsServer
@@ -22,41 +23,45 @@ describe('nats:', () => {
     return at
   }
 
-  it.concurrent('makes the bucket, runs a command under a lease, shows, lists and revokes it', async ({
-    expect,
-    onTestFinished,
-  }) => {
-    const at = here('leases', onTestFinished)
-    const held = at.start('run', 'report', '--ttl', '10s', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
+  it('makes the bucket, runs a command under a lease, shows, lists and revokes it', async () => {
+    const at = here('leases')
+    const held = at.start('run', 'report', '--ttl', '10m', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
-    const shown = await at.holdfast('show', 'report', '--json')
+    const shown = await inProcess(at, 'show', 'report', '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ key: 'report', state: 'held', token: Number(held.stdout()) })
-    expect((await at.holdfast('ls')).stdout).toContain('report')
+    expect((await inProcess(at, 'ls')).stdout).toContain('report')
     const watching = at.start('watch', 'report')
     await waitUntil('it watches', () => watching.stdout().includes('held by'))
-    expect((await at.holdfast('revoke', 'report')).code).toBe(0)
-    // If the holder stops between two polls, `watch` sees only the release.
-    await waitUntil('watch shows the change', () => /revoked| free \(/.test(watching.stdout()))
-    expect((await held.ended).code).toBe(79) // at its next renewal
+    expect((await inProcess(at, 'revoke', 'report')).code).toBe(0)
+    await waitUntil('watch shows the change', () => watching.stdout().includes('revoked'))
+    expect((await inProcess(at, 'revoke', 'report', '--force')).code).toBe(0)
+    held.endInput()
+    expect((await held.ended).code).toBe(79)
     watching.kill('SIGINT')
     expect((await watching.ended).code).toBe(0)
   }, 60_000)
 
-  it.concurrent('--wait 0s skips beside a live holder, and a run long after a crash gets the key', async ({
+  it.concurrent('--wait 0s skips beside a live holder', async ({ expect, onTestFinished }) => {
+    const at = here('busy', onTestFinished)
+    await hold(at, 'busy')
+    const { code, stderr } = await at.holdfast('run', 'busy', '--wait', '0s', '--', 'true')
+    expect(code).toBe(75)
+    expect(stderr).toMatch(/^holdfast: "busy" is held by /)
+  })
+
+  it.concurrent('--wait 0s gets a key whose holder has not renewed for a whole ttl', async ({
     expect,
     onTestFinished,
   }) => {
-    const at = here('busy', onTestFinished)
-    const held = at.start('run', 'busy', '--ttl', '8s', '--', 'sh', '-c', 'echo held; read x')
-    await waitUntil('it holds', () => held.stdout() !== '')
-    const { code, stderr } = await at.holdfast('run', 'busy', '--ttl', '8s', '--wait', '0s', '--', 'true')
-    expect(code).toBe(75)
-    expect(stderr).toMatch(/^holdfast: "busy" is held by /)
-    held.kill('SIGKILL')
-    await held.ended
-    await pass(8_500)
-    expect((await at.holdfast('run', 'busy', '--ttl', '8s', '--wait', '0s', '--', 'true')).code).toBe(0)
-  }, 60_000)
+    const at = here('orphaned', onTestFinished)
+    const { store, ready } = await openUrl(at.env.HOLDFAST_STORE ?? '')
+    onTestFinished(() => store.close())
+    await ready?.()
+    await store.acquire({ key: 'k', claim: 'c', holder: 'crashed', ttlMs: 1_000 }, { timeoutMs: 30_000 })
+    const expiredAtMs = Date.now() + 1_000
+    await waitUntil('the ttl is over', () => Date.now() > expiredAtMs)
+    expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
+  })
 
   it.concurrent('revoke --wait returns when a killed holder has expired, although this store has no clock', async ({
     expect,
@@ -72,26 +77,26 @@ describe('nats:', () => {
     const at = here('scheduled')
     at.start('schedule', 'k', '--every', '1s', '--', 'sh', '-c', 'echo x >> runs')
     await waitUntil('it has run', () => at.lines('runs').length > 0)
-    expect((await at.holdfast('ls')).stdout).not.toContain('k#last')
-    const { stdout } = await at.holdfast('ls', '--all')
+    expect((await inProcess(at, 'ls')).stdout).not.toContain('k#last')
+    const { stdout } = await inProcess(at, 'ls', '--all')
     expect(stdout).toMatch(/\nSCHEDULE .*\nk /)
     expect(stdout).not.toContain('k#last')
   })
 
   it('runs the demo, without a fence', async () => {
     const at = place()
-    const { code, stdout } = await at.holdfast('demo', '--json', '--store', `nats://127.0.0.1:${server.port}/demo`)
+    const { code, stdout } = await at.holdfast('demo', '--store', `nats://127.0.0.1:${server.port}/demo`)
     expect(code).toBe(0)
-    expect(stdout).toContain('"did":')
+    expect(stdout).toContain('the demo has no fence for this store')
   }, 60_000)
 
   it('doctor reads the bucket, before it is there and after', async () => {
     const at = here('examined')
-    const before = await at.holdfast('doctor')
+    const before = await inProcess(at, 'doctor')
     expect(before.code).toBe(0)
     expect(before.stdout).toMatch(/not there yet/)
     expect((await at.holdfast('run', 'a', '--', 'true')).code).toBe(0)
-    const { code, stdout } = await at.holdfast('doctor')
+    const { code, stdout } = await inProcess(at, 'doctor')
     expect(code).toBe(0)
     for (const what of [
       /nats-server 2\./,
@@ -112,7 +117,7 @@ describe('nats:', () => {
     await kvm.create('original', hasKeyTtl ? { markerTTL: 60_000 } : {})
     await kvm.create('copy', { mirror: { name: 'original' } })
     await connection.close()
-    const [original, copy] = await Promise.all([here('original').holdfast('doctor'), here('copy').holdfast('doctor')])
+    const [original, copy] = [await inProcess(here('original'), 'doctor'), await inProcess(here('copy'), 'doctor')]
     expect(/note +ttl of single keys +on/.test(original.stdout)).toBe(hasKeyTtl)
     expect(copy.stdout).toMatch(/problem +mirror +of KV_original/)
   }, 60_000)
@@ -124,11 +129,11 @@ describe('nats:', () => {
     onTestFinished(() => plain.stop())
     const at = place()
     at.env.HOLDFAST_STORE = `nats://me:pw@127.0.0.1:${plain.port}`
-    expect(await at.holdfast('doctor')).toMatchObject({
+    expect(await inProcess(at, 'doctor')).toMatchObject({
       code: 78,
       stdout: expect.stringContaining('problem: bucket: cannot read its status'),
     })
-    expect((await at.holdfast('ls')).code).toBe(69)
+    expect((await inProcess(at, 'ls')).code).toBe(69)
   }, 60_000)
 
   it('doctor finds each setting that breaks a guarantee', async () => {
@@ -136,7 +141,7 @@ describe('nats:', () => {
     const kvm = new Kvm(connection)
     await kvm.create('wrong', { storage: 'memory' as never, ttl: 60_000, maxValueSize: 1_000 })
     await connection.close()
-    const { code, stdout } = await here('wrong').holdfast('doctor', '--json')
+    const { code, stdout } = await inProcess(here('wrong'), 'doctor', '--json')
     expect(code).toBe(78)
     const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string }[] }
     const problems = findings.filter(({ level }) => level === 'problem').map(({ what }) => what)

@@ -2,10 +2,12 @@
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { afterAll, describe, expect, it } from 'vitest'
+import { SOAK } from '../../runner/soak.js'
 import { freePort } from '../../servers/ports.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
-import { MAIN, type Place, place } from '../harness.js'
+import { addNodeOption, MAIN, type Place, place } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 const ROOT = new URL('../../../', import.meta.url)
 const HOST = '127.0.0.1'
@@ -26,26 +28,28 @@ afterAll(async () => {
 
 /**
  * Uses each command once; the second `run` has to wait for nothing. The demo waits for a lease to expire, so outside
- * the soak it runs only on request.
+ * the soak it runs only on request. With `node`, the commands that read also get processes of their own.
  */
-async function useAll(at: Place, { node = process.execPath, withDemo = false } = {}): Promise<void> {
-  const holdfast = (...args: string[]) => at.spawn(node, [MAIN, ...args]).ended
-  expect(await holdfast('ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
-  const again = [node, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
+async function useAll(at: Place, { node, withDemo = false }: { node?: string; withDemo?: boolean } = {}) {
+  const program = node ?? process.execPath
+  const holdfast = (...args: string[]) => at.spawn(program, [MAIN, ...args]).ended
+  const read = (...args: string[]) => (node === undefined ? inProcess(at, ...args) : holdfast(...args))
+  expect(await read('ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
+  const again = [program, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
   expect(await holdfast('run', 'k', '--', ...again)).toMatchObject({
     code: 75,
     stderr: expect.stringContaining('held by'),
   })
   expect(await holdfast('run', 'k', '--wait', '0s', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
-  expect((await holdfast('ls', '--all')).stdout).toMatch(/\nk +\S+ +\d+ +free +2 /)
-  if (withDemo || process.env.HOLDFAST_SOAK === '1') {
+  expect((await read('ls', '--all')).stdout).toMatch(/\nk +\S+ +\d+ +free +2 /)
+  if (withDemo || SOAK) {
     expect(await holdfast('demo', '--store')).toMatchObject({
       code: 0,
       stderr: '',
       stdout: expect.stringContaining('refused as stale'),
     })
   }
-  const { stdout, stderr } = await holdfast('doctor')
+  const { stdout, stderr } = await read('doctor')
   expect(stderr).toBe('')
   expect(stdout).not.toMatch(/problem: (?!durability)/)
 }
@@ -55,26 +59,25 @@ describe('node-redis', () => {
     const server = await RedisServer.start('--requirepass', 's3cret')
     stops.push(() => server.stop())
     await useAll(project('redis', `redis://:s3cret@${HOST}:${server.port}/3`), { withDemo: true })
-    const { code, stderr } = await project('redis', `redis://${HOST}:${server.port}`).holdfast('ls')
+    const { code, stderr } = await inProcess(project('redis', `redis://${HOST}:${server.port}`), 'ls')
     expect({ code, stderr }).toEqual({ code: 69, stderr: expect.stringMatching(/the server requires a password/) })
   })
 
-  it('through Sentinel', async () => {
+  // In the full run, silent-member.test.ts runs a command with this client through Sentinel and in a Cluster.
+  it.runIf(SOAK)('through Sentinel', async () => {
     const replication = await RedisReplication.start()
     stops.push(() => replication.stop())
     const hosts = [await freePort(), ...replication.sentinelPorts].map((port) => `${HOST}:${port}`)
     await useAll(project('redis', `redis+sentinel://${hosts}/${replication.name}`))
   })
 
-  it('in a Cluster', async () => {
+  it.runIf(SOAK)('in a Cluster', async () => {
     const cluster = await RedisCluster.start()
     stops.push(() => cluster.stop())
     await useAll(project('redis', `redis+cluster://${HOST}:${await freePort()},${HOST}:${cluster.ports[0]}`))
   })
 
   it('on servers that are not there, also as nodes of a quorum', async () => {
-    const server = await RedisServer.start()
-    stops.push(() => server.stop())
     const gone = `${HOST}:${await freePort()}`
     const urls = [`redis://${gone}`, `redis+cluster://${gone}`, `redis+sentinel://${gone}/x`]
     for (const { code, stderr } of await Promise.all(urls.map((url) => project('redis', url).holdfast('ls')))) {
@@ -86,7 +89,7 @@ describe('node-redis', () => {
     const others = [await RedisServer.start(), await RedisServer.start()]
     stops.push(...others.map((other) => () => other.stop()))
     const nodes = [gone, ...others.map(({ port }) => `${HOST}:${port}`)].map((at) => `redis://${at}`)
-    const run = await project('redis', `quorum:${nodes}`).holdfast('run', 'k', '--', 'true')
+    const run = await project('redis', `quorum:${nodes},nodeTimeoutMs=3000`).holdfast('run', 'k', '--', 'true')
     expect(run).toMatchObject({ code: 0, stderr: '' })
   })
 })
@@ -108,8 +111,9 @@ describe('SQLite by', () => {
   ])('%s', async (driver, client, folder, node) => {
     const at = project(client, '', folder)
     // The command prefers the driver of Node.
-    const hidesOwnDriver = driver !== 'node:sqlite' && !process.version.startsWith('v20.')
-    at.env.NODE_OPTIONS = hidesOwnDriver ? '--no-experimental-sqlite' : ''
+    if (driver !== 'node:sqlite' && !process.version.startsWith('v20.')) addNodeOption(at, '--no-experimental-sqlite')
+    // The snapshot of `fastStart` fits only this Node.
+    if (node !== process.execPath) delete at.env.NODE_OPTIONS
     await useAll(at, { node })
   })
 })

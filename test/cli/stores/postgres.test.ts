@@ -3,7 +3,9 @@ import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { hasStandbys, PostgresServer } from '../../servers/postgres.js'
 import { programPath } from '../../servers/programs.js'
-import { type Place, place, waitUntil } from '../harness.js'
+import { expectWarningOfClock } from '../doctor/clock-offset.js'
+import { letGo, type Place, place, waitUntil } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 let server: PostgresServer
 beforeAll(async () => {
@@ -28,10 +30,11 @@ describe('on one server', () => {
     await waitUntil('it runs', () => at.lines('started').length > 0)
     const waiting = at.start('run', 'jobs/k', '--holder', 'second', '--wait', '1m', '--', 'true')
     await waitUntil('it is seen to wait', () => /1 waiting/.test(watch.stdout()))
-    expect((await at.holdfast('ls')).stdout).toMatch(/\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/)
-    expect((await at.holdfast('show', 'none')).code).toBe(1)
-    expect((await at.holdfast('revoke', 'jobs/k', '--force')).code).toBe(0)
+    expect((await inProcess(at, 'ls')).stdout).toMatch(/\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/)
+    expect((await inProcess(at, 'show', 'none')).code).toBe(1)
+    expect((await inProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
     expect((await waiting.ended).code).toBe(0)
+    letGo(at)
     expect((await run.ended).code).toBe(79)
     watch.kill('SIGINT')
     expect(await watch.ended).toMatchObject({ code: 0, stderr: '' })
@@ -45,7 +48,7 @@ describe('on one server', () => {
   })
 
   it('doctor reports only the real weaknesses of the test server', async () => {
-    const { stdout } = await here().holdfast('doctor', '--json')
+    const { stdout } = await inProcess(here(), 'doctor', '--json')
     const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string }[] }
     // The level of the round trip depends on the load of this machine.
     const settings = findings.filter(({ what }) => what !== 'round trip')
@@ -54,7 +57,7 @@ describe('on one server', () => {
     ])
     await server.sql("alter role postgres set default_transaction_isolation = 'serializable'")
     await server.sql("alter role postgres set synchronous_commit = 'off'")
-    const worse = await here().holdfast('doctor')
+    const worse = await inProcess(here(), 'doctor')
     await server.sql('alter role postgres reset all')
     expect(worse.stdout).toMatch(/warning +synchronous_commit +off/)
     expect(worse.stdout).toMatch(/note +default_transaction_isolation +serializable/)
@@ -65,7 +68,11 @@ describe('on one server', () => {
     const known = await server.sql("select from pg_settings where name = 'transaction_timeout'") // since Postgres 17
     await server.sql("alter role postgres set statement_timeout = '400ms'")
     if (known.length > 0) await server.sql("alter role postgres set transaction_timeout = '450ms'")
-    const { stdout } = await here().holdfast('doctor')
+    // After a stall, these timeouts can cancel doctor's own statements.
+    const stdout = await waitUntil(
+      'doctor has finished',
+      async () => (await inProcess(here(), 'doctor')).stdout || false,
+    )
     await server.sql('set statement_timeout = 0; alter role postgres reset all')
     expect(stdout).toMatch(/warning +statement_timeout +400 ms/)
     expect(/warning +transaction_timeout +450 ms/.test(stdout)).toBe(known.length > 0)
@@ -73,7 +80,7 @@ describe('on one server', () => {
 
   it('doctor compares the clocks of the nodes of a quorum', async () => {
     const nodes = ['a', 'b'].map((table) => `${server.url}?holdfast.table=${table}`)
-    const { stdout } = await place().holdfast('doctor', '--store', `quorum:${nodes.join(',')}`)
+    const { stdout } = await inProcess(place(), 'doctor', '--store', `quorum:${nodes.join(',')}`)
     expect(stdout).toMatch(/spread of clocks +[\d.]+ ms, give or take/)
   })
 
@@ -81,7 +88,7 @@ describe('on one server', () => {
     expect((await here('?holdfast.schema=closed').holdfast('run', 'k', '--', 'true')).code).toBe(0)
     await server.sql('create role outsider login')
     const url = `${server.url.replace(/\/\/[^@]*@/, '//outsider@')}?holdfast.schema=closed`
-    const { code, stdout } = await place().holdfast('doctor', '--store', url)
+    const { code, stdout } = await inProcess(place(), 'doctor', '--store', url)
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +rights of this role +not enough/)
     expect(stdout).not.toContain('dropped or emptied')
@@ -90,7 +97,7 @@ describe('on one server', () => {
   it('schema prints SQL that psql takes, twice, for the store, the fence and the records', async () => {
     const there = ['--schema', 'other "one"', '--table', 't']
     for (const args of [[], ['--fence'], ['--records'], there, [...there, '--fence', '--table', 'f'], []]) {
-      const { code, stdout } = await here().holdfast('schema', 'postgres', ...args)
+      const { code, stdout } = await inProcess(here(), 'schema', 'postgres', ...args)
       expect(code).toBe(0)
       execFileSync(programPath('psql'), ['-q', '-v', 'ON_ERROR_STOP=1', server.url], {
         input: stdout,
@@ -106,9 +113,9 @@ describe('on one server', () => {
       { schemaname: 'public', tablename: 'holdfast_record' },
       { schemaname: 'other "one"', tablename: 't' },
     ])
-    expect(await here().holdfast('schema', 'postgres', '--fence', '--records')).toMatchObject({ code: 64 })
-    expect(await here().holdfast('schema', 'oracle')).toMatchObject({ code: 64 })
-    expect(await here().holdfast('schema', 'postgres', '--table', '')).toMatchObject({ code: 64 })
+    expect(await inProcess(here(), 'schema', 'postgres', '--fence', '--records')).toMatchObject({ code: 64 })
+    expect(await inProcess(here(), 'schema', 'oracle')).toMatchObject({ code: 64 })
+    expect(await inProcess(here(), 'schema', 'postgres', '--table', '')).toMatchObject({ code: 64 })
   })
 })
 
@@ -122,7 +129,9 @@ describe.skipIf(!hasStandbys)('doctor on a primary and its standby', () => {
   afterAll(() => Promise.all([primary.stop(), standby.stop()]))
 
   const doctor = async (server: PostgresServer) => {
-    const { stdout } = await place().holdfast('doctor', '--json', '--store', server.url)
+    const examine = () => inProcess(place(), 'doctor', '--json', '--store', server.url)
+    // After a stall, a short timeout of the session can cancel doctor's own statements.
+    const stdout = await waitUntil('doctor has finished', async () => (await examine()).stdout || false)
     const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string; read: string }[] }
     return Object.fromEntries(findings.map(({ what, level, read }) => [what, `${level}: ${read}`]))
   }
@@ -172,7 +181,7 @@ describe.skipIf(!hasStandbys)('doctor on a primary and its standby', () => {
       durability: 'ok: fsync on, full_page_writes on',
       primary: 'ok: yes',
     })
-    expect(found.clock).toMatch(/^warning: (2[89]|3[01])\d\d\.\d ms ahead of/)
+    expectWarningOfClock(found.clock, 3_000)
   })
 })
 
@@ -185,7 +194,7 @@ describe('URLs', () => {
     ['postgres://me:secret@db/a?shema=a', /no parameter/],
     ['postgres://me:secret@db/a?retentionMs=x', /whole number/],
   ])('%s is refused without its password', async (url, message) => {
-    const { code, stderr } = await place().holdfast('ls', '--store', url)
+    const { code, stderr } = await inProcess(place(), 'ls', '--store', url)
     expect(code).toBe(64)
     expect(stderr).toMatch(message)
     expect(stderr).not.toContain('secret')

@@ -2,6 +2,7 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { Authority, type TlsServers, tlsCluster, tlsSentinels } from '../../servers/redis-tls.js'
 import { MAIN, place } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 let authority: Authority
 beforeAll(async () => {
@@ -34,12 +35,12 @@ describe.each([
       stdout: expect.stringMatching(/\nk /),
       stderr: '',
     })
-    const { code, stdout } = await at.holdfast('doctor')
+    const { code, stdout } = await inProcess(at, 'doctor')
     expect({ code, stdout }).toMatchObject({ code: 0, stdout: expect.stringMatching(/ok +(-|127\S+) +rights /) })
   })
 
   it('without ?ca= the certificate is not trusted, and the line says what to do', async () => {
-    const { code, stderr } = await place().holdfast('ls', '--store', url(''))
+    const { code, stderr } = await inProcess(place(), 'ls', '--store', url(''))
     expect(code).toBe(69)
     expect(stderr).toMatch(/^holdfast: cannot reach [^\n]*certificates are trusted \(\?ca=FILE\)\n$/)
   })

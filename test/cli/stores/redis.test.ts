@@ -2,11 +2,13 @@
 import { execFileSync } from 'node:child_process'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { SOAK } from '../../runner/soak.js'
 import { freePort } from '../../servers/ports.js'
 import { programPath } from '../../servers/programs.js'
 import { cli, RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
 import {
   beating,
+  letGo,
   lives,
   MAIN,
   type OnTestFinished,
@@ -17,6 +19,7 @@ import {
   waitForNoProcess,
   waitUntil,
 } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 const SECRET = 'pa/ss@wörd,%'
 
@@ -43,41 +46,39 @@ const own = () => `${urlOf(server.port)}/${++databases}`
 const holding = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> started; while [ ! -e go ]; do sleep 0.05; done']
 
 describe('on one server', () => {
-  it.concurrent('run, ls, show, watch and revoke work as on SQLite', async ({ expect, onTestFinished }) => {
-    const at = placeOn(own(), onTestFinished)
+  it('run, ls, show, watch and revoke work as on SQLite', async () => {
+    const at = placeOn(own())
     const watch = at.start('watch', 'jobs/k')
     await waitUntil('it watches', () => watch.stdout().includes('unknown'))
     const run = at.start('run', 'jobs/k', '--holder', 'first', '--', ...holding)
     await waitUntil('it runs', () => at.lines('started').length > 0)
     const waiting = at.start('run', 'jobs/k', '--holder', 'second', '--wait', '1m', '--', 'true')
     await waitUntil('it is seen to wait', () => /1 waiting/.test(watch.stdout()))
-    expect((await at.holdfast('ls', '--prefix', 'jobs/')).stdout).toMatch(
+    expect((await inProcess(at, 'ls', '--prefix', 'jobs/')).stdout).toMatch(
       /\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/,
     )
-    expect((await at.holdfast('ls', '--prefix', 'other/')).stderr).toBe('holdfast: no leases are held\n')
-    const shown = JSON.parse((await at.holdfast('show', 'jobs/k', '--json')).stdout) as {
+    expect((await inProcess(at, 'ls', '--prefix', 'other/')).stderr).toBe('holdfast: no leases are held\n')
+    const shown = JSON.parse((await inProcess(at, 'show', 'jobs/k', '--json')).stdout) as {
       token: number
       claim?: string
     }
     expect(shown.token).toBe(Number(at.lines('started')[0]))
     expect(shown).not.toHaveProperty('claim')
-    expect((await at.holdfast('show', 'none')).code).toBe(1)
-    expect((await at.holdfast('revoke', 'jobs/k', '--force')).code).toBe(0)
+    expect((await inProcess(at, 'show', 'none')).code).toBe(1)
+    expect((await inProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
     expect((await waiting.ended).code).toBe(0)
+    letGo(at)
     expect((await run.ended).code).toBe(79)
     watch.kill('SIGINT')
     expect(await watch.ended).toMatchObject({ code: 0, stderr: '' })
     await waitForNoProcess(at)
   })
 
-  it.concurrent.for([
-    ['that obeys SIGTERM', false],
-    ['that ignores SIGTERM', true],
-  ] as const)(
-    'holders do not overlap when one is stopped past its ttl, with a command %s',
-    async ([, stubborn], { expect, onTestFinished }) => {
+  it.concurrent.for(SOAK ? ['obeys', 'ignores'] : ['ignores'])(
+    'holders do not overlap when one is stopped past its ttl, with a command that %s SIGTERM',
+    async (reaction, { expect, onTestFinished }) => {
       const at = placeOn(own(), onTestFinished)
-      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...beating({ stubborn }))
+      const run = at.start('run', 'k', ...SHORT_TTL, '--', ...beating({ stubborn: reaction === 'ignores' }))
       await waitUntil('it writes', () => at.lines('beats').length > 0)
       const command = at.processes().find(({ command }) => command.startsWith('sh -c'))?.pid ?? 0
       run.kill('SIGSTOP')
@@ -135,15 +136,18 @@ describe('on one server', () => {
     expect(at.processes()).toEqual([])
   })
 
-  it.each(['SIGTERM', 'SIGKILL'] as const)('clears the demo away when %s ends it', async (signal) => {
-    const at = placeOn(own())
-    const demo = at.start('demo', '--store')
-    await waitUntil('a is frozen', () => demo.stdout().includes('b waits for it'))
-    demo.kill(signal)
-    await demo.ended
-    await waitForNoProcess(at)
-    expect(await cli({ port: server.port, db: databases }, 'keys', '*fence*')).toBe('')
-  })
+  it.each<NodeJS.Signals>(SOAK ? ['SIGTERM', 'SIGKILL'] : ['SIGKILL'])(
+    'clears the demo away when %s ends it',
+    async (signal) => {
+      const at = placeOn(own())
+      const demo = at.start('demo', '--store')
+      await waitUntil('a is frozen', () => demo.stdout().includes('b waits for it'))
+      demo.kill(signal)
+      await demo.ended
+      await waitForNoProcess(at)
+      expect(await cli({ port: server.port, db: databases }, 'keys', '*fence*')).toBe('')
+    },
+  )
 
   it('has a prefix of its own in the URL', async () => {
     const url = own()
@@ -151,7 +155,7 @@ describe('on one server', () => {
     expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
     const keys = (await cli({ port: server.port, db: databases }, 'keys', '*')).split('\n')
     expect(keys.sort()).toEqual(['{billing}:\0floor', '{billing}:k'])
-    expect((await at.holdfast('ls', '--all', '--store', url)).stdout).not.toContain('k ')
+    expect((await inProcess(at, 'ls', '--all', '--store', url)).stdout).not.toContain('k ')
   })
 })
 
@@ -164,7 +168,7 @@ describe('a password', () => {
     await waitUntil('it runs', () => at.lines('started').length > 0)
     expect(at.processes().length).toBeGreaterThanOrEqual(3)
     for (const { command } of at.processes()) expect(command).not.toContain('wörd')
-    await at.spawn('touch', ['go']).ended
+    letGo(at)
     expect(await run.ended).toMatchObject({ code: 0, stderr: '', stdout: '' })
   })
 
@@ -183,8 +187,10 @@ describe('a password', () => {
 })
 
 describe('a server that cannot be used gives 69 in one line:', () => {
+  /** A concurrent test passes its `onTestFinished`, and gets a process of its own. */
   const failing = async (url: string, onTestFinished?: OnTestFinished) => {
-    const { code, stdout, stderr } = await placeOn(url, onTestFinished).holdfast('run', 'k', '--', 'true')
+    const [at, args] = [placeOn(url, onTestFinished), ['run', 'k', '--', 'true']]
+    const { code, stdout, stderr } = await (onTestFinished ? at.holdfast(...args) : inProcess(at, ...args))
     expect({ code, stdout }).toEqual({ code: 69, stdout: '' })
     expect(stderr).toMatch(/^holdfast: cannot reach [^\n]*\n$/)
     return stderr
@@ -263,7 +269,7 @@ describe('TLS and sockets', () => {
       const store = (query: string) => `rediss://127.0.0.1:${port}${query}`
       const mine = `?ca=${encodeURIComponent(cert)}&cert=${encodeURIComponent(cert)}&key=${encodeURIComponent(key)}`
       expect(await at.holdfast('run', 'k', '--store', store(mine), '--', 'true')).toMatchObject({ code: 0, stderr: '' })
-      const { code, stderr } = await at.holdfast('ls', '--store', store(''))
+      const { code, stderr } = await inProcess(at, 'ls', '--store', store(''))
       expect(code).toBe(69)
       expect(stderr).toMatch(/certificate.*\?ca=FILE, or /)
     } finally {
@@ -281,7 +287,7 @@ describe('TLS and sockets', () => {
       ...['--tls-port', String(port), '--tls-cert-file', cert, '--tls-key-file', key, '--tls-auth-clients', 'no'],
     )
     try {
-      const ls = (query: string) => at.holdfast('ls', '--store', `rediss://127.0.0.1:${port}?${query}`)
+      const ls = (query: string) => inProcess(at, 'ls', '--store', `rediss://127.0.0.1:${port}?${query}`)
       const ca = `ca=${encodeURIComponent(cert)}`
       const refused = (advice: string) => ({ code: 69, stderr: expect.stringContaining(advice) })
       expect(await ls('ssl_cert_reqs=none')).toMatchObject({ code: 0 })
@@ -299,7 +305,7 @@ describe('TLS and sockets', () => {
     try {
       at.env.HOLDFAST_STORE = `redis://?socket=${join(at.folder, 'redis.sock')}`
       expect(await at.holdfast('run', 'k', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
-      expect((await at.holdfast('ls', '--all')).stdout).toMatch(/\nk /)
+      expect((await inProcess(at, 'ls', '--all')).stdout).toMatch(/\nk /)
     } finally {
       await local.stop()
     }
@@ -322,12 +328,12 @@ describe('through Sentinel', () => {
         stdout: expect.stringMatching(/state {8}held/),
         stderr: '',
       })
-      expect((await at.holdfast('ls', '--all')).stdout).toMatch(/\nk /)
-      const { stdout } = await at.holdfast('doctor')
+      expect((await inProcess(at, 'ls', '--all')).stdout).toMatch(/\nk /)
+      const { stdout } = await inProcess(at, 'doctor')
       expect(stdout).toMatch(/warning +127\.0\.0\.1:\d+ +sentinel +no answer: connect ECONNREFUSED/)
       expect(stdout).toMatch(/ok +127\.0\.0\.1:\d+ +sentinel +quorum 2 of 3, down after 10 s, failover-timeout 5 s/)
       expect(stdout).toMatch(/warning +- +replicas +1 connected, min-replicas-to-write 0/)
-      const unknown = await at.holdfast('ls', '--store', `redis+sentinel://${hosts[0]}/other`)
+      const unknown = await inProcess(at, 'ls', '--store', `redis+sentinel://${hosts[0]}/other`)
       expect(unknown.code).toBe(69)
       expect(unknown.stderr).toMatch(/check the addresses of the sentinels and the name of the primary\n$/)
     } finally {
@@ -337,17 +343,19 @@ describe('through Sentinel', () => {
 })
 
 describe('in a Cluster', () => {
-  it('run, ls, the demo and doctor work', async () => {
+  it('run, ls and doctor work in a Cluster, and in the soak the demo', async () => {
     const cluster = await RedisCluster.start()
     try {
       for (const port of cluster.ports) await cli(port, 'config', 'set', 'cluster-node-timeout', '10000')
       const at = placeOn(`redis+cluster://127.0.0.1:${await freePort()},127.0.0.1:${cluster.ports[0]}`)
       for (const key of ['a', 'b', 'c']) expect((await at.holdfast('run', key, '--', 'true')).code).toBe(0)
-      expect((await at.holdfast('ls', '--all')).stdout).toMatch(/\na [^\n]*\nb [^\n]*\nc /)
-      const demo = await at.holdfast('demo', '--store')
-      expect(demo).toMatchObject({ code: 0, stderr: '' })
-      expect(demo.stdout).toContain('refused as stale')
-      const { code, stdout } = await at.holdfast('doctor')
+      expect((await inProcess(at, 'ls', '--all')).stdout).toMatch(/\na [^\n]*\nb [^\n]*\nc /)
+      if (SOAK) {
+        const demo = await at.holdfast('demo', '--store')
+        expect(demo).toMatchObject({ code: 0, stderr: '' })
+        expect(demo.stdout).toContain('refused as stale')
+      }
+      const { code, stdout } = await inProcess(at, 'doctor')
       expect(code).toBe(0)
       expect(stdout).toMatch(/ok +- +cluster +ok, 16384 of 16384 slots, 3 masters/)
       expect(stdout).toMatch(/ok +- +cluster-node-timeout +10000 ms/)
@@ -365,7 +373,7 @@ describe('a quorum', () => {
       const ports = [server.port, ...others.map(({ port }) => port)]
       const at = placeOn(`quorum:${ports.map(urlOf).join(',')},nodeTimeoutMs=3000`)
       expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
-      expect((await at.holdfast('demo', '--store')).stdout).toContain('the demo has no fence for this store')
+      if (SOAK) expect((await at.holdfast('demo', '--store')).stdout).toContain('the demo has no fence for this store')
       await others[0]?.kill()
       expect(await at.holdfast('run', 'k', '--', process.execPath, MAIN, 'ls')).toMatchObject({
         code: 0,
@@ -374,7 +382,7 @@ describe('a quorum', () => {
       })
       const again = [process.execPath, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
       expect((await at.holdfast('run', 'k', '--', ...again)).code).toBe(75) // held, though one node fails at once
-      const { code, stdout } = await at.holdfast('doctor')
+      const { code, stdout } = await inProcess(at, 'doctor')
       expect(stdout).toMatch(/warning +- +nodes +3, 2 of them responding; 1 may fail/)
       expect(stdout).toMatch(/warning +node 1 +node +cannot reach/)
       expect(stdout).toMatch(/warning +- +waitAfterLossMs +0 ms/)
@@ -383,7 +391,7 @@ describe('a quorum', () => {
       const down = await at.holdfast('run', 'k', '--', 'true')
       expect(down.code).toBe(69)
       expect(down.stderr).toMatch(/no majority \(2\) of its 3 nodes can be reached: node 1: .*; node 2: /)
-      const none = await at.holdfast('doctor')
+      const none = await inProcess(at, 'doctor')
       expect(none.code).toBe(78)
       expect(none.stdout).toMatch(/problem: nodes: no lease is granted or renewed until a majority \(2\) responds/)
       expect(none.stdout).toMatch(/^G1 = mutual exclusion, .*A3 = durable store/m)
@@ -397,7 +405,7 @@ describe('a quorum', () => {
     const run = await at.holdfast('run', 'k', '--', 'true')
     expect(run.code).toBe(64)
     expect(run.stderr).toMatch(/must not be the same server as/)
-    const { code, stdout } = await at.holdfast('doctor')
+    const { code, stdout } = await inProcess(at, 'doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +- +same server +node 0 and node 1 +G1/)
     expect(stdout).toMatch(/warning +- +nodes +2, 2 of them responding; none may fail/)

@@ -12,13 +12,18 @@ import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
 import { Authority } from '../../servers/redis-tls.js'
 import { place } from '../harness.js'
+import { inProcess } from '../in-process.js'
 
 const HOST = '127.0.0.1'
 
-/** Runs `ls` on a store that cannot be used, and gives the reason in its only line. */
-async function reasonOf(url: string): Promise<string> {
+/**
+ * Runs `ls` on a store that cannot be used, and gives the reason in its only line. A wrong password gets a process of
+ * its own, which has to exit although its client may keep the socket open.
+ */
+async function reasonOf(url: string, { isSpawned = url.includes('wr0ng') } = {}): Promise<string> {
   const startedAt = performance.now()
-  const { code, stdout, stderr } = await place().holdfast('ls', '--store', url)
+  const args = ['ls', '--store', url]
+  const { code, stdout, stderr } = await (isSpawned ? place().holdfast(...args) : inProcess(place(), ...args))
   expect(performance.now() - startedAt).toBeLessThan(19_000) // 5 s and a slow start, but less than a login may take
   expect({ code, stdout }).toEqual({ code: 69, stdout: '' })
   const [, reason = ''] = /^holdfast: cannot reach \S+: ([^\n]+)\n$/.exec(stderr) ?? [stderr]
@@ -171,7 +176,8 @@ describe('any server', () => {
     await new Promise<void>((resolve) => server.listen(port, HOST, resolve))
     stops.push(() => server.close())
     const urls = [...urlsOf(port), `etcds://${HOST}:${port}`]
-    for (const reason of await Promise.all(urls.map(reasonOf))) expect(reason).toMatch(/^no response within 5 s/)
+    const reasons = await Promise.all(urls.map((url) => reasonOf(url, { isSpawned: true })))
+    for (const reason of reasons) expect(reason).toMatch(/^no response within 5 s/)
   })
 
   it.each([

@@ -4,19 +4,26 @@ import { existsSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import type { Page } from 'playwright-core'
 import { expect, it } from 'vitest'
+import { SOAK } from '../../runner/soak.js'
 import { closePages, expectAccessible, newPage } from '../../ui/browser.js'
 import { place, waitUntil } from '../harness.js'
 
 const path = (name: string): string => fileURLToPath(new URL(`../../../${name}`, import.meta.url))
 
+/** The first two have each width and each scheme. The soak adds the other combinations. */
+const LOOKS = [
+  [390, 'dark'],
+  [1280, 'light'],
+  [390, 'light'],
+  [1280, 'dark'],
+] as const
+
 async function checkLooks(page: Page, name: string): Promise<void> {
-  for (const width of [390, 1280]) {
-    for (const colorScheme of ['dark', 'light'] as const) {
-      await page.setViewportSize({ width, height: 800 })
-      await page.emulateMedia({ colorScheme })
-      await page.screenshot({ path: path(`.cache/screenshots/${name}-${width}-${colorScheme}.png`), fullPage: true })
-      await expectAccessible(page)
-    }
+  for (const [width, colorScheme] of LOOKS.slice(0, SOAK ? undefined : 2)) {
+    await page.setViewportSize({ width, height: 800 })
+    await page.emulateMedia({ colorScheme })
+    await page.screenshot({ path: path(`.cache/screenshots/${name}-${width}-${colorScheme}.png`), fullPage: true })
+    await expectAccessible(page)
   }
 }
 

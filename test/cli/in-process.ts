@@ -1,0 +1,48 @@
+// Runs the command inside the test's process. Starting Node and loading a database client take most of a short command.
+import { createRequire } from 'node:module'
+import { Writable } from 'node:stream'
+import { vi } from 'vitest'
+import { MAIN, type Place, type Result } from './harness.js'
+
+// With `import`, vitest would transform the built files.
+const { holdfast }: typeof import('../../src/cli/program.js') = createRequire(MAIN)('./program.js')
+
+/**
+ * Like `at.holdfast`, for a command that exits by itself and starts no program, such as `ls`, `doctor` or a rejected
+ * `run`. It replaces this process's arguments, environment, directory and streams, so a concurrent test cannot use it.
+ * Nor can a test that has the store's SQLite file open: two drivers in one process release each other's locks.
+ */
+export async function inProcess(at: Place, ...args: string[]): Promise<Result> {
+  if (process.argv[1] === MAIN) throw new Error('another command is running in this process')
+  const output = { stdout: '', stderr: '' }
+  const capture = (name: keyof typeof output) => {
+    const stream = new Writable({
+      write(chunk, _, done) {
+        output[name] += chunk
+        done()
+      },
+    })
+    return vi.spyOn(process, name, 'get').mockReturnValue(stream as never)
+  }
+  const spies = [capture('stdout'), capture('stderr'), vi.spyOn(process, 'exit').mockReturnValue(undefined as never)]
+  const before = { argv: process.argv, env: { ...process.env }, folder: process.cwd() }
+  const warningListeners = process.listeners('warning')
+  try {
+    enter({ argv: [process.execPath, MAIN, ...args], env: at.env, folder: at.folder })
+    await holdfast()
+    return { code: Number(process.exitCode ?? 0), signal: null, ...output }
+  } finally {
+    enter(before)
+    process.removeAllListeners('warning')
+    for (const listener of warningListeners) process.on('warning', listener)
+    for (const spy of spies) spy.mockRestore()
+  }
+}
+
+function enter({ argv, env, folder }: { argv: string[]; env: NodeJS.ProcessEnv; folder: string }): void {
+  process.argv = argv
+  process.exitCode = undefined
+  process.chdir(folder)
+  for (const name of Object.keys(process.env)) delete process.env[name]
+  for (const [name, value] of Object.entries(env)) if (value !== undefined) process.env[name] = value
+}
