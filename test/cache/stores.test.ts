@@ -113,7 +113,7 @@ describe.each(setups)('$name', ({ connect }) => {
 
   it('clear drops cached and loading values of its namespace only', async () => {
     const { table, a, b, cacheA } = twoCaches()
-    const other = cacheA.namespace('other', { load: table.load })
+    const other = cacheA.namespace('other', { load: table.load, loadTimeoutMs: LONG_MS })
     await Promise.all([a.get(1), other.get(1)])
     const gate = table.holdNextLoad()
     const early = a.get(2)

@@ -12,9 +12,10 @@ import { Hono } from 'hono'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
-import { createLeases, type LeaseClient, type LeaseStore } from '../../src/index.js'
+import { type Clock, createLeases, type LeaseClient, type LeaseStore, systemClock } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
 import { redisStore } from '../../src/stores/redis/index.js'
+import { VirtualClock } from '../../src/testing/index.js'
 import { createUi, type Ui } from '../../src/ui/index.js'
 import { bundled } from '../bundled.js'
 import { place, type Running } from '../cli/harness.js'
@@ -24,7 +25,7 @@ import { PostgresServer } from '../servers/postgres.js'
 import { programPath } from '../servers/programs.js'
 import { RedisServer } from '../servers/redis.js'
 import { ServerProcess } from '../servers/server-process.js'
-import { pass, waitUntil } from '../servers/waiting.js'
+import { waitUntil } from '../servers/waiting.js'
 import { keyOf, listOf } from './answers.js'
 import { newPage } from './browser.js'
 
@@ -39,8 +40,8 @@ afterAll(async () => {
   await redis?.stop()
 })
 
-function leasesOn(store: LeaseStore = redisStore(client)): LeaseClient {
-  const leases = createLeases({ store, holder: '<b>web</b>', closeStore: false, onEvent() {} })
+function leasesOn(store: LeaseStore = redisStore(client), clock: Clock = systemClock): LeaseClient {
+  const leases = createLeases({ store, clock, holder: '<b>web</b>', closeStore: false, onEvent() {} })
   onTestFinished(async () => {
     await leases.close({ drainMs: 0 }).catch(() => {})
     await client.flushall()
@@ -150,7 +151,6 @@ it('the timeline shows a frozen and a killed leader as stopped renewing, and a t
     processes.splice(processes.indexOf(leader), 1)
     const startMs = Number(/leads (\d+)/.exec(leader.stdout())?.[1])
     await waitUntil('the page has seen a renewal', async () => {
-      await pass(100)
       const { lease, row } = await keyOf(ui, 'mailer')
       return row.terms.length > logged.length && (lease?.expiresMs ?? 0) > startMs + 8_000
     })
@@ -170,15 +170,15 @@ it('the timeline shows a frozen and a killed leader as stopped renewing, and a t
     startMs - Number(logged[i]?.startMs),
     Number(end?.atMs) - Number(logged[i]?.endMs),
   ])
-  // A busy machine delays the processes and the polls. A soak has the machine to itself.
-  expect(Math.max(...errorsMs.map(Math.abs))).toBeLessThan(process.env.HOLDFAST_SOAK ? 1_000 : 3_000)
+  expect(terms.map(({ end }) => end?.how)).toEqual(['stopped-renewing', 'stopped-renewing', 'released'])
+  // A busy machine delays the processes and the polls, so ui.test.ts checks the times. A soak has the machine to itself.
+  if (process.env.HOLDFAST_SOAK) expect(Math.max(...errorsMs.map(Math.abs))).toBeLessThan(1_000)
 }, 120_000)
 
 it('in a rolling restart of five processes, no standby is stuck and each partition has one owner or none', async () => {
   const ui = createUi({ leases: leasesOn() })
   const start = await holders(30_000, 'partitions')
   const isOwner = async (name: string) => {
-    await pass(100)
     const { rows, problems } = await listOf(ui)
     const { owners = [], unowned = [] } = rows.find(({ key }) => key === 'orders')?.partitions ?? {}
     const numbers = [...owners.flatMap(({ partitions }) => partitions), ...unowned]
@@ -229,7 +229,8 @@ it.each(['Redis', 'Postgres'])(
     await page.goto('about:blank')
     await leases.close()
     list.mockClear()
-    const ui = createUi({ leases: leasesOn(store) })
+    // On a clock that stands still, a slow listing is not followed by the next poll.
+    const ui = createUi({ leases: leasesOn(store, new VirtualClock()) })
     await Promise.all(Array.from({ length: 50 }, () => listOf(ui)))
     expect(list).toHaveBeenCalledTimes(1)
   },

@@ -62,6 +62,30 @@ describe('the history', () => {
     expect(all).toEqual([['released'], ['stopped-renewing'], ['revoked'], ['expired'], ['expired']])
   })
 
+  it('dates the terms of a leader that crashes and of one that stops to within one poll', async () => {
+    const { clock, client, store, watch, ui } = world()
+    const starts: number[] = []
+    const [a, b] = [client('a'), client('b')]
+    const lead: typeof untilAborted = (lease) => {
+      starts.push(clock.wallMs())
+      return untilAborted(lease)
+    }
+    a.elect('mailer', lead)
+    await watch(20_000)
+    const second = b.elect('mailer', lead)
+    a.crash()
+    const expiryMs = clock.wallMs() + Number((await store.inspect('shop/mailer'))?.remainingMs)
+    await watch(50_300)
+    const stopMs = clock.wallMs()
+    await clock.advanceUntil(second.stop())
+    await watch(4_000)
+    const near = (ms: number) => expect.toSatisfy((shownMs: number) => Math.abs(shownMs - ms) < 1_000)
+    expect((await keyOf(ui, 'mailer')).row.terms).toMatchObject([
+      { startMs: starts[0], end: { how: 'stopped-renewing', atMs: near(expiryMs) } },
+      { startMs: near(Number(starts[1])), end: { how: 'released', atMs: near(stopMs) } },
+    ])
+  })
+
   it('counts holders between two polls, and does not guess after a time without polls', async () => {
     const { clock, client, watch, ui, endings } = world()
     const a = client('a')

@@ -5,8 +5,9 @@ import { redisStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
 
 const [holder = '', port, ttl] = process.argv.slice(2)
+const ttlMs = Number(ttl)
 const store = redisStore(new Redis(Number(port), '127.0.0.1'))
-const leases = createLeases({ store, holder, ttlMs: Number(ttl), callTimeoutMs: 1_500 })
+const leases = createLeases({ store, holder, ttlMs, renewEveryMs: ttlMs / 12, callTimeoutMs: ttlMs / 2 })
 leases.elect('mailer', async ({ signal }) => {
   console.log(`leads ${Date.now()}`)
   await once(signal, 'abort')

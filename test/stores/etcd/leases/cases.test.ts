@@ -99,13 +99,14 @@ describe.concurrent('etcd, common faults of locks', () => {
     const { proxy, url } = await between()
     const key = fresh()
     const client = createLeases({ store: open(url), ttlMs: 3_000 })
-    const lease = await client.acquire(key)
+    const lease = await client.acquire(key, { waitMs: 30_000 })
     const plain = naiveLock(url, key, 'a', 3_000)
     await plain.acquire()
     proxy.hang()
     const other = open()
     await waitUntil('the next holder', async () => (await other.acquire(ask(key, 'b'))).is === 'granted')
     expect(lease.held).toBe(false)
+    await waitUntil('the abort', () => lease.signal.aborted)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     await waitUntil('its twin', () => naiveLock(server.url, key, 'b', 3_000).acquire())
     expect(plain.actsAsHolder).toBe(true) // It never learns of the loss.
@@ -133,7 +134,7 @@ describe.concurrent('etcd, common faults of locks', () => {
       renewEveryMs: 500,
       onEvent: ({ type }) => type === 'renewal-failed' && failed++,
     })
-    const lease = await client.acquire(key)
+    const lease = await client.acquire(key, { waitMs: 30_000 })
     const plain = naiveLock(url, key, 'a', TTL_MS)
     await plain.acquire()
     for (const fault of [() => proxy.refuse(), () => proxy.swallowReplies()]) {

@@ -10,7 +10,7 @@ describe('etcd, one member', () => {
   it('killed and started again with its data: the lease is held as before, and a waiter is woken by the release', async () => {
     const server = await EtcdServer.start([])
     const store = () => etcdStore({ endpoints: [server.url] })
-    const [holder, waiter] = [1, 2].map(() => createLeases({ store: store(), ttlMs: 30_000 }))
+    const [holder, waiter] = [1, 2].map(() => createLeases({ store: store(), ttlMs: 600_000 }))
     if (holder === undefined || waiter === undefined) throw new Error('no client')
     try {
       const lease = await holder.acquire('k')
@@ -47,7 +47,7 @@ describe('etcd, three members', () => {
 
   it('the leader is killed in mid-hold: the lease is kept, and no token falls; the member comes back with its old data', async () => {
     const store = etcdStore({ endpoints: cluster.urls })
-    const client = createLeases({ store, ttlMs: 20_000, closeStore: false })
+    const client = createLeases({ store, ttlMs: 600_000, closeStore: false })
     const lease = await client.acquire('survives')
     const leader = await cluster.leader()
     await leader.kill()
@@ -61,19 +61,21 @@ describe('etcd, three members', () => {
             return false
           },
         ),
-      15_000,
+      60_000,
     )
     expect(lease.held).toBe(true)
     const waiting = client.tryAcquire('survives')
     expect(await waiting).toBeNull()
     await leader.start()
     const back = etcdStore({ endpoints: [leader.url] }) // asked straight: it must not answer from old data
-    expect(await back.acquire({ key: 'survives', claim: 'b', holder: 'h', ttlMs: 5_000 })).toMatchObject({
+    const ask = (claim: string) =>
+      back.acquire({ key: 'survives', claim, holder: 'h', ttlMs: 600_000 }, { timeoutMs: 30_000 })
+    expect(await ask('b')).toMatchObject({
       is: 'held',
       token: lease.token,
     })
     await lease.release()
-    const next = await back.acquire({ key: 'survives', claim: 'c', holder: 'h', ttlMs: 5_000 })
+    const next = await ask('c')
     expect(next).toMatchObject({ is: 'granted' })
     expect(next.token).toBeGreaterThan(lease.token)
     const fence = etcdFence({ endpoints: cluster.urls })
@@ -87,7 +89,7 @@ describe('etcd, three members', () => {
   it('while a majority hangs, acquires fail as unreachable and the holder stops in time', async () => {
     const store = etcdStore({ endpoints: cluster.urls })
     const client = createLeases({ store, closeStore: false })
-    const lease = await client.acquire('cut', { ttlMs: 6_000 })
+    const lease = await client.acquire('cut', { ttlMs: 3_000, waitMs: 30_000 })
     const leader = await cluster.leader()
     const others = cluster.nodes.filter((node) => node !== leader)
     for (const node of others) await node.freeze()
@@ -98,7 +100,7 @@ describe('etcd, three members', () => {
         .catch((thrown: unknown) => thrown)
       expect(error).toBeInstanceOf(StoreError)
       expect(error).not.toBeInstanceOf(LeaseHeldError)
-      await waitUntil('the loss', () => lease.signal.aborted, 20_000)
+      await waitUntil('the loss', () => lease.signal.aborted)
       expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     } finally {
       for (const node of others) node.thaw()
@@ -122,7 +124,7 @@ describe('etcd, three members', () => {
     await useFirstEndpoint(store)
     await hung.freeze()
     try {
-      const request = { key: 'minority', claim: 'a', holder: 'h', ttlMs: 10_000 }
+      const request = { key: 'minority', claim: 'a', holder: 'h', ttlMs: 600_000 }
       const first = await store.acquire(request, { timeoutMs: 500 }).catch((error: unknown) => error)
       expect(first).toMatchObject({ outcome: 'none' }) // the etcd lease was what it waited for
       expect(await store.acquire(request)).toMatchObject({ is: 'granted' })

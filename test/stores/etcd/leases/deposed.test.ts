@@ -111,11 +111,13 @@ describe('etcd with a leader that was deposed while paused', () => {
     const kept = expect.stringContaining('"TTL"')
     expect(accepted).toEqual([kept, kept, kept])
     const again = (what: string, work: () => Promise<unknown>) => waitUntil(what, () => work().catch(() => undefined))
+    const sinceMs = performance.now()
     expect(await again('a renewal', () => renew(stores.renewal, 'renewal'))).toBe('renewed')
     expect(await again('a grant', () => stores.grant.acquire(ask('granted')))).toMatchObject({ is: 'granted' })
     expect(await again('a move', () => renew(stores.move, 'moved'))).toBe('renewed')
     for (const key of ['renewal', 'granted', 'moved']) {
-      expect((await stores.grant.inspect(key))?.remainingMs, key).toBeGreaterThan(30_000 - TTL_MS / 2)
+      const lastsMs = Number((await stores.grant.inspect(key))?.remainingMs) + performance.now() - sinceMs
+      expect(lastsMs, key).toBeGreaterThan(30_000 - TTL_MS / 2)
     }
     for (const store of Object.values(stores)) await store.close()
   }, 120_000)

@@ -9,6 +9,7 @@ import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { EtcdServer, etcdctl, pass, post, waitUntil } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
+import { skippingClock } from '../../../servers/skipping-clock.js'
 import { waitingFor } from '../../shared/watches/signals.js'
 import { FIRST_CALL } from '../first-endpoint.js'
 import { naivePlace } from './naive.js'
@@ -154,9 +155,21 @@ describe('etcd behind a proxy', () => {
     expect(await failed(unreachable.acquire(request('x', 'a')))).toMatchObject({ outcome: 'none' })
     const second = etcdStore({ endpoints: [closed, server.url] })
     expect(await second.acquire(request(fresh(), 'a'))).toMatchObject({ is: 'granted' })
-    await near.withdraw(fresh(), 'a') // the etcd lease for what ended is at hand
+    const clock = skippingClock()
+    let isHung = false
+    const store = etcdStore({
+      endpoints: [`http://127.0.0.1:${proxy.port}`],
+      clock,
+      fetch(url, init) {
+        if (isHung) clock.skip(30_000)
+        return fetch(url, init)
+      },
+    })
+    await store.withdraw(fresh(), 'a') // the etcd lease for what ended is at hand
     proxy.hang()
-    const error = await failed(near.release(grant(fresh(), 'a'), { timeoutMs: 1_000 }))
+    isHung = true
+    const error = await failed(store.release(grant(fresh(), 'a'), { timeoutMs: 30_000 }))
+    await store.close()
     expect(error).toBeInstanceOf(StoreError)
     expect(error).toMatchObject({ outcome: 'unknown' })
   })
@@ -164,9 +177,9 @@ describe('etcd behind a proxy', () => {
   it('a holder whose server hangs stops at its deadline; another gets in after the ttl, and the late renewal is lost', async () => {
     const client = createLeases({ store: near, closeStore: false })
     const key = fresh()
-    const lease = await client.acquire(key, { ttlMs: 3_000, marginMs: 500 })
+    const lease = await client.acquire(key, { ttlMs: 3_000, marginMs: 500, waitMs: 30_000 })
     proxy.hang()
-    await waitUntil('the loss', () => lease.signal.aborted, 10_000)
+    await waitUntil('the loss', () => lease.signal.aborted)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     const next = await waitUntil('the next holder', async () => {
       const answer = await far.acquire(request(key, 'next'))
@@ -400,12 +413,12 @@ describe('etcd behind a proxy', () => {
 
   it('renewals that overlap are all renewed, and shorten nothing', async () => {
     const key = fresh()
-    await far.acquire(request(key, 'a', { ttlMs: 5_000 }))
+    await far.acquire(request(key, 'a', { ttlMs: 50_000 }))
     const outcomes = await Promise.all(
-      [60_000, 5_000, 30_000, 60_000].map((ttlMs) => far.renew([{ key, claim: 'a', ttlMs }])),
+      [600_000, 50_000, 300_000, 600_000].map((ttlMs) => far.renew([{ key, claim: 'a', ttlMs }])),
     )
     expect(outcomes.flat().map(({ is }) => is)).toEqual(['renewed', 'renewed', 'renewed', 'renewed'])
-    expect((await far.inspect(key))?.remainingMs).toBeGreaterThan(50_000)
+    expect((await far.inspect(key))?.remainingMs).toBeGreaterThan(500_000)
   })
 
   it('a thousand leases are renewed by few requests, each with an outcome of its own', async () => {

@@ -40,6 +40,10 @@ describe.concurrent('etcd leases', () => {
     return { store: open({ clock }), sleep }
   }
 
+  /** How long the key lasts, counted from `sinceMs`, so that a slow machine does not shorten the result. */
+  const lastsMs = async (key: string, sinceMs: number) =>
+    Number((await open().inspect(key))?.remainingMs) + performance.now() - sinceMs
+
   it('G1, G5: the sleep of the machine counts against a pooled etcd lease', async () => {
     const { store, sleep } = sleeper()
     const [key, next] = [fresh(), fresh()]
@@ -48,10 +52,11 @@ describe.concurrent('etcd leases', () => {
       await store.release({ ...ask(key), token: 1 })
     }
     await sleep()
+    const sinceMs = performance.now()
     for (const shares of [true, false]) {
       const one = { ...ask(next, shares ? 'a' : 'b'), shares }
       expect(await store.acquire(one)).toMatchObject({ is: 'granted' })
-      expect((await open().inspect(next))?.remainingMs).toBeGreaterThan(20_000 - SLEEP_MS / 2)
+      expect(await lastsMs(next, sinceMs)).toBeGreaterThan(20_000 - SLEEP_MS / 2)
       await store.release({ ...one, token: 1 })
     }
     await store.close()
@@ -62,8 +67,9 @@ describe.concurrent('etcd leases', () => {
     const key = fresh()
     await store.acquire(ask(key))
     await sleep()
+    const sinceMs = performance.now()
     expect(await store.renew([ask(key)])).toMatchObject([{ is: 'renewed' }])
-    expect((await open().inspect(key))?.remainingMs).toBeGreaterThan(20_000 - SLEEP_MS / 2)
+    expect(await lastsMs(key, sinceMs)).toBeGreaterThan(20_000 - SLEEP_MS / 2)
     await store.close()
   })
 

@@ -79,7 +79,7 @@ describe('etcd, three members, some of them cut off', () => {
 
   it('when all members are isolated, acquires fail with an error and the holder stops in time', async () => {
     const client = createLeases({ store: at(...cluster.urls) })
-    const lease = await again('a lease', () => client.acquire('lost', { ttlMs: 6_000 }))
+    const lease = await again('a lease', () => client.acquire('lost', { ttlMs: 3_000 }))
     cluster.cutOff(...cluster.nodes)
     const asked = cluster.urls.flatMap((url) =>
       ['lost', 'other'].map(async (key) => {

@@ -127,9 +127,9 @@ describe.concurrent('etcd leases that are shared', () => {
   it('an abandoned key is free within two ttls, although other keys are renewed', async () => {
     const store = open()
     const [left, stays] = [fresh(), fresh()]
+    const sinceMs = performance.now()
     for (const key of [left, stays]) await store.acquire(ask(key, 'a'))
     const plain = await naiveSharing(server.url, [fresh(), fresh()], TTL_MS)
-    const sinceMs = performance.now()
     await renewUntil('the end of its ttl', store, ask(stays, 'a'), async () => {
       await plain.renew()
       return (await etcdLeaseOf(left)) === undefined
@@ -187,7 +187,7 @@ describe.concurrent('etcd leases that are shared', () => {
 
   it('losing a shared etcd lease loses all its keys, and the next acquire creates a new one', async () => {
     const store = open()
-    const both = [ask(fresh(), 'a'), ask(fresh(), 'a')]
+    const both = [fresh(), fresh()].map((key) => ({ ...ask(key, 'a'), ttlMs: 600_000 }))
     for (const one of both) await store.acquire(one)
     await post(server.url, '/v3/lease/revoke', { ID: await etcdLeaseOf(both[0]?.key ?? '') })
     const lost = { is: 'lost', reason: 'expired' }

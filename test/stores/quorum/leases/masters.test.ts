@@ -181,7 +181,7 @@ describe('five masters', () => {
   it('with waitAfterLossMs, a majority that loses its data admits the next holder only after the TTL', async () => {
     const key = fresh()
     const ttlMs = 1_000
-    const [one, other] = [await quorums.reach(), await quorums.reach({ waitAfterLossMs: 2 * ttlMs })]
+    const [one, other] = [await quorums.reach(), await quorums.reach({ waitAfterLossMs: ttlMs })]
     const leases = createLeases({ store: one.store, closeStore: false, ttlMs, renew: false })
     const second = createLeases({ ...PATIENT, store: other.store })
     const first = await leases.acquire(key, { waitMs: 30_000 })
@@ -191,6 +191,13 @@ describe('five masters', () => {
     expect(next.token).toBeGreaterThan(first.token)
     await next.release()
     await Promise.all([leases.close(), second.close()])
+  })
+
+  it('a restarted node never claims more uptime than it has, although Redis counts whole seconds', async () => {
+    const sinceMs = performance.now()
+    await restartEmpty(0)
+    const keptForMs = await waitUntil('an uptime', () => straight[0]?.keptForMs?.().catch(() => 0))
+    expect(keptForMs).toBeLessThanOrEqual(performance.now() - sinceMs)
   })
 
   it('a partition: the side with three goes on, the side with two gets StoreError, and both after it heals', async () => {
