@@ -20,7 +20,7 @@ const APART = [
 
 export async function buildChunks(root, modules) {
   const { exports, bin } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8'))
-  const entries = [...Object.values(exports).map((entry) => entry.default ?? entry), bin.holdfast]
+  const entries = [...Object.values(exports).map((entry) => entry.default ?? entry), `./${bin.holdfast}`]
     .filter((path) => path.startsWith('./dist/'))
     .map((path) => path.slice('./dist/'.length))
   await build({
