@@ -1,7 +1,7 @@
 // The repository's own rules, as tests: what a reviewer would otherwise have to remember.
 import { execFileSync } from 'node:child_process'
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
-import { dirname, join, normalize, relative } from 'node:path'
+import { dirname, join, normalize } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import ts from 'typescript'
 import { describe, expect, it } from 'vitest'
@@ -202,7 +202,7 @@ describe('files', () => {
 
   it('the number of places where a test lets real time pass only falls', () => {
     // Wait for a condition or move a clock instead. After removing a call, lower this number.
-    const CALLS_MAX = 99
+    const CALLS_MAX = 89
     const calls = tracked
       .filter((path) => /^test\/.*\.ts$/.test(path) && /import \{[^}]*\bpass\b/.test(read(path)))
       .flatMap((path) => codeOf(path).match(/(?<![.\w])pass\(|passMs: pass\b/g) ?? [])
@@ -299,16 +299,25 @@ describe('docs', () => {
     expect(['G1', 'G2', 'G3', 'G4', 'G6', 'G8', 'G11', 'G13'].filter((name) => !cited.has(name as never))).toEqual([])
   })
 
+  const texts = tracked.filter((path) => path.endsWith('.md'))
+  /** The links of these files whose targets are not `isThere`. */
+  const brokenLinks = (paths: string[], isThere: (to: string) => boolean) =>
+    paths.flatMap((path) =>
+      [...read(path).matchAll(/\]\((?!https?:|#|mailto:)([^)#\s]+)(?:#[^)]*)?\)/g)]
+        .map(([, to = '']) => join(dirname(path), to))
+        .filter((to) => !isThere(to))
+        .map((to) => `${path} → ${to}`),
+    )
+
   it('no link leads nowhere', () => {
-    const broken = tracked
-      .filter((path) => path.endsWith('.md'))
-      .flatMap((path) =>
-        [...read(path).matchAll(/\]\((?!https?:|#|mailto:)([^)#\s]+)(?:#[^)]*)?\)/g)]
-          .map(([, to = '']) => join(dirname(path), to))
-          .filter((to) => !existsSync(join(root, to)))
-          .map((to) => `${path} → ${relative('.', to)}`),
-      )
-    expect(broken).toEqual([])
+    expect(brokenLinks(texts, (to) => existsSync(join(root, to)))).toEqual([])
+  })
+
+  it('links in the packages lead to files in the same package', () => {
+    const shipped: string[] = JSON.parse(read('package.json')).files
+    const isShipped = (path: string) => shipped.some((name) => path === name || path.startsWith(`${name}/`))
+    expect(brokenLinks(texts.filter(isShipped), isShipped)).toEqual([])
+    expect(brokenLinks(['packages/cli/README.md'], (to) => to.startsWith('packages/cli/'))).toEqual([])
   })
 
   it('every link to a section finds its heading', () => {
@@ -319,13 +328,11 @@ describe('docs', () => {
           .replaceAll(/[^\w -]/g, '')
           .replaceAll(' ', '-'),
       )
-    const broken = tracked
-      .filter((path) => path.endsWith('.md'))
-      .flatMap((path) =>
-        [...read(path).matchAll(/\]\((?!https?:)([^)#\s]*)#([^)]+)\)/g)]
-          .filter(([, to = '', anchor = '']) => !anchorsOf(to === '' ? path : join(dirname(path), to)).includes(anchor))
-          .map(([link]) => `${path} → ${link}`),
-      )
+    const broken = texts.flatMap((path) =>
+      [...read(path).matchAll(/\]\((?!https?:)([^)#\s]*)#([^)]+)\)/g)]
+        .filter(([, to = '', anchor = '']) => !anchorsOf(to === '' ? path : join(dirname(path), to)).includes(anchor))
+        .map(([link]) => `${path} → ${link}`),
+    )
     expect(broken).toEqual([])
   })
 })
