@@ -53,6 +53,8 @@ async function newDatabase() {
   const pool = bench.pool({ max: 6 }, url)
   await pool.query('create table items (id int primary key)')
   const tokens: number[] = []
+  // Like most processes, the one in the test has not created the tables.
+  for (const use of featuresOn(pool, tokens)) await use()
   const features = featuresOn(pool, tokens)
   const useAll = async () => {
     for (const use of features) await use()

@@ -261,6 +261,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
           transact: (grants, use) =>
             inTransaction(client, { setsLimit: true }, async (tx) => {
               const locks = (await check(tx, grants, true)).map(({ lock }) => lock)
+              database.noteTablesSeen()
               return use(tx as PostgresTransactionOf<typeof client>, locks)
             }),
           // Runs after a failed check has rolled the transaction back. Returns whether to try again.

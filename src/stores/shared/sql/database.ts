@@ -55,6 +55,11 @@ export class Database<Answer extends Result = Result> {
     this.#options = options
   }
 
+  /** For a caller that has used the tables without `attempt`. */
+  noteTablesSeen(): void {
+    this.#hasSeenTables = true
+  }
+
   /** Runs one statement and commits it. */
   run(statement: Statement, call: Call): Promise<Answer> {
     return this.attempt(call, (timeoutMs) => this.#driver.run(statement, { ...call, timeoutMs }))
