@@ -134,7 +134,7 @@ describe('kubernetes:', () => {
     for (const args of [['run', 'k', '--wait', '0s', '--', 'true'], ['doctor']]) {
       const { code, stdout, stderr } = await at.holdfast(...args)
       expect(code).not.toBe(0)
-      expect(stdout + stderr).toMatch(/401|Unauthorized/)
+      expect(stdout + stderr).toMatch(/rejected the credentials|credentials are refused/)
       expect(stdout + stderr).not.toContain('tulip4711')
     }
   })
