@@ -12,7 +12,7 @@ const TENANTS = 10_000
 const PROCESSES = 3
 /** For the processes to add the schedules, and to store the record of each. */
 const SETUP_MS = 70_000
-/** The measurement of the heap must be over before the runs are due. */
+/** The measurement of the heap must finish before the runs are due. */
 const HEAP_MS = 3_000
 const LATE_MS_MAX = 90_000
 /** A process that was refused a job's lease checks again within this time, and could then start a second run. */

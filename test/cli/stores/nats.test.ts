@@ -59,7 +59,7 @@ describe('nats:', () => {
     await ready?.()
     await store.acquire({ key: 'k', claim: 'c', holder: 'crashed', ttlMs: 1_000 }, { timeoutMs: 30_000 })
     const expiredAtMs = Date.now() + 1_000
-    await waitUntil('the ttl is over', () => Date.now() > expiredAtMs)
+    await waitUntil('the expiry', () => Date.now() > expiredAtMs)
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(0)
   })
 

@@ -3,7 +3,7 @@ import { type ScenarioName, simulate } from 'holdfast/testing'
 import { expect, it } from 'vitest'
 
 it.each<[ScenarioName, number]>([
-  // A caller's wait is over, and the next caller gets the key before the first call has ended.
+  // A caller's wait has run out, and the next caller gets the key before the first call has ended.
   ['drift-beyond', 19_657],
   ['everything', 700_148],
   ['observed', 700_146],

@@ -62,9 +62,9 @@ export function stopExpiry({ queued }: Context, { key, claim }: AcquireRequest):
 }
 
 /**
- * Called when a poll ends. If the waiter stops polling, the other waiters of this process still keep its etcd lease alive. So a
- * timer deletes the entry when an etcd lease of its own would have expired. If the deletion fails, the entry expires
- * later, because a claim without polls retires the etcd lease.
+ * Called when a poll ends. If the waiter stops polling, the other waiters of this process still keep its etcd
+ * lease alive. So a timer deletes the entry when an etcd lease of its own would have expired. If the deletion fails,
+ * the entry expires later, because a claim without polls retires the etcd lease.
  */
 export function startExpiry(context: Context, { key, claim }: AcquireRequest): void {
   const { queued, clock, batcher, gateway } = context

@@ -4,7 +4,7 @@ import type { Fact, History, Violation } from '../history.js'
 type Asked = Extract<Fact, { is: 'asked' }>
 
 /**
- * When a caller's `waitMs` is over, the caller leaves the queue at once. The client then inspects the key before it
+ * When its `waitMs` has passed, a caller leaves the queue immediately. The client then inspects the key before it
  * throws LeaseHeldError, and the process may freeze or crash meanwhile. So the end of the call does not show when the
  * caller left. The length of its wait does, once it is converted from the clocks of its process to true time.
  */

@@ -134,7 +134,7 @@ describe('claims', () => {
     await leases.close()
     await waitUntil('its connection is back', () => pool.idleCount === pool.totalCount)
     const next = bench.store()
-    await waitUntil('a grant long before the ttl is over', () => granted(next, key, 'next').catch(() => 0))
+    await waitUntil('a grant long before the ttl expires', () => granted(next, key, 'next').catch(() => 0))
 
     const naive = new NaiveSessionLock(bench.pool({ max: 1 }))
     await raw.query('select pg_advisory_lock(hashtext($1))', [key])

@@ -54,7 +54,7 @@ export interface KeyState {
 export interface Maker {
   readonly name: string
   /**
-   * How long a case waits for what must happen long before a ttl is over. It never happens with the naive client, so a
+   * How long a case waits for what must happen long before a ttl expires. It never happens with the naive client, so a
    * short wait is enough there.
    */
   readonly soonMs: number

@@ -152,7 +152,7 @@ export const holdCases: ServerCase[] = [
   },
   {
     title:
-      'when the work throws while the server is down, its own error reaches the caller long before the ttl is over',
+      'when the work throws while the server is down, its own error reaches the caller long before the ttl expires',
     naive: /the caller got another error/,
     async run(stage) {
       const client = await stage.client({ callTimeoutMs: 1_000 })
