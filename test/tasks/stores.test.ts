@@ -130,7 +130,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         holder,
         prefix: 'app/',
         closeStore: false,
-        callTimeoutMs: 15_000,
+        callTimeoutMs: 8_000,
         drainMs: 30_000,
       })
       return kept(leases, () => leases.close())
@@ -241,7 +241,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         await using leases = createLeases({
           store: firstStore,
           closeStore: false,
-          callTimeoutMs: 15_000,
+          callTimeoutMs: 8_000,
           clock: skewed(systemClock, { aheadMs }),
           onEvent: (event) => void (event.type === 'clock-skew' && skews.push(event.skewMs)),
         })

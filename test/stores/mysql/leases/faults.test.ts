@@ -345,7 +345,7 @@ describe('the clock of the server', () => {
   it('forward by an hour a lease expires, back by an hour it stays held, and tokens always rise', async () => {
     const [store, pruning] = [bench.store(), bench.store({ table: 'pruned' })]
     // Under faketime, creating the tables can take longer than an acquire may.
-    for (const each of [store, pruning]) await each.inspect('any', { timeoutMs: 30_000 })
+    for (const each of [store, pruning]) await each.install()
     const [key, held] = [fresh(), fresh()]
     const tokens = [await granted(store, key, 'a', { ttlMs: 60_000 })]
     bench.server.step(3_600)
