@@ -6,7 +6,7 @@
 //
 // The floor can be inaccessible: its slot may be migrating, or an ACL may allow only some keys of the prefix. Acquires
 // must still work then. So the script does not declare the floor in KEYS, and ignores errors when it accesses the
-// floor.
+// floor. A node that imports the slot must not create the floor, because the migration fails if a key is on both nodes.
 import { slotOf, tagOf } from '../driver/slot.js'
 
 /**
@@ -31,7 +31,11 @@ local floor, stored = nil, now
 local function nextToken(before, asked, restores)
   if not floor then
     -- One command reads the floor and raises it, for the whole batch.
-    local bytes = floorName ~= '' and redis.pcall('SET', floorName, struct.pack('>d', now), 'GET')
+    local bytes = floorName ~= '' and redis.pcall('SET', floorName, struct.pack('>d', now), 'XX', 'GET')
+    -- Deleting two missing keys changes nothing, but a node that imports their slot refuses it.
+    if not bytes and floorName ~= '' and redis.pcall('DEL', floorName, floorName .. '?') == 0 then
+      redis.pcall('SET', floorName, struct.pack('>d', now))
+    end
     floor = bytes and #bytes == 8 and struct.unpack('>d', bytes) or 0
   end
   if asked == 0 and before + 2 <= now and floor + 2 <= now then return now end
@@ -51,7 +55,7 @@ local function nextToken(before, asked, restores)
   local highest = isOfClock and token or floor
   if highest > stored and floorName ~= '' then
     stored = highest
-    redis.pcall('SET', floorName, struct.pack('>d', highest))
+    redis.pcall('SET', floorName, struct.pack('>d', highest), 'XX')
   end
   return token
 end

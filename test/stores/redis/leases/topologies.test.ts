@@ -52,6 +52,20 @@ describe('in a Cluster', () => {
       await waiter.close()
     })
 
+    it('the node that imports a slot creates no second token floor, which would make the migration fail', async () => {
+      const prefix = `{${fresh()}}:`
+      const own = redisStore(connected.client, { prefix })
+      const hasFloor = async (port: number) => (await cli(port, 'keys', `${prefix}?floor*`)) !== ''
+      await granted(own, 'before', 'a')
+      const acquireOnTarget = async () => {
+        await granted(own, 'during', 'a')
+        expect((await Promise.all(cluster.nodes.map(({ port }) => hasFloor(port)))).filter(Boolean)).toHaveLength(1)
+      }
+      await cluster.moveSlot(slotOf(prefix), acquireOnTarget, 0)
+      await granted(own, 'after', 'a')
+      expect(await hasFloor((await cluster.ownerOf(slotOf(prefix))).port)).toBe(true)
+    })
+
     it('a listing shows a lease while its slot moves to another node', async () => {
       const prefix = `${fresh()}:`
       const own = redisStore(connected.client, { prefix })
