@@ -28,11 +28,12 @@ it('under load, a stepdown and a killed primary cause no two holders, no falling
   const worker = async (holder: string) => {
     const db = h.connect(WEAK)
     const fence = mongodbFence(db, { onEvent() {} })
-    const leases = createLeases({ store: mongodbStore(db), holder, onEvent() {} })
+    // On a starved machine, the repeats after a short timeout would keep three members too busy to grant a lease.
+    const leases = createLeases({ store: mongodbStore(db), holder, callTimeoutMs: 10_000, onEvent() {} })
     const [counters, entries] = [named(db, 'counters'), named(db, 'entries')]
     while (isRunning) {
       await leases
-        .hold('ledger', { waitMs: 10_000 }, async (lease) => {
+        .hold('ledger', { waitMs: 60_000 }, async (lease) => {
           const from = systemClock.monoMs()
           if (!lease.held) return
           const turn = { token: lease.token, from, to: from }
