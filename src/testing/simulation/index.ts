@@ -1,6 +1,6 @@
 // The simulation: several processes run the unmodified library in virtual time over an unreliable network, and checkers
-// search the recorded history for broken guarantees. docs/internals/simulation.md shows how to run it, and how to add a
-// scenario or a checker.
+// search the recorded history for broken guarantees. docs/internals/simulation.md shows how to run it, and
+// test/README.md how to add a scenario or a checker.
 import { checkOptions } from '../../core/options.js'
 import { check } from './checkers/index.js'
 import type { History, Violation } from './history.js'
