@@ -30,10 +30,14 @@ function open({ settings, leases, redis, log }) {
     isInstalled = true
     await leases.hold(['account-a', 'account-b'], { waitMs: 60_000 }, async ({ grants: [grant] }) => {
       const fee = await fees.get('fee')
-      await db.transaction(async (tx) => {
-        await fence.admit(tx, grant)
-        await tx.insert(settlements).values({ tenant, time, token: grant.token, fee })
-      })
+      // If `begin` fails, Drizzle never returns a connection that it has taken from the pool itself.
+      const client = await pool.connect()
+      await drizzle(client)
+        .transaction(async (tx) => {
+          await fence.admit(tx, grant)
+          await tx.insert(settlements).values({ tenant, time, token: grant.token, fee })
+        })
+        .finally(() => client.release())
       log('done', { job: 'settlement', time, token: grant.token })
     })
   }
