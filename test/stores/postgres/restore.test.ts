@@ -169,7 +169,7 @@ it('doctor names missing primary keys, and its SQL adds them and keeps the highe
   const valuesOf = async (text: string) => (await pool.query({ text, rowMode: 'array' })).rows.flat()
   expect(await valuesOf("select token from holdfast_fence where resource = 'high'")).toEqual([String(high)])
   expect(await valuesOf('select pruned_token from holdfast_lease_meta')).toEqual(['7'])
-  expect(await valuesOf('select entry::json->>1 from holdfast_journal order by id')).toEqual(['older', 'v', 'v'])
+  expect(await valuesOf('select entry::json->>1 from holdfast_journal order by id')).toEqual(['older', ...'vvvv'])
   expect(await granted(store, 'high', 'a')).toBeGreaterThan(high)
   await useAll()
   expect(await problems()).toEqual([])
