@@ -55,7 +55,7 @@ export default defineConfig({
       mysql,
     ],
     // Most tests wait for servers, processes and ttls. With more workers, their bursts make leases run out.
-    maxWorkers: Math.min(availableParallelism() + 2, 12),
+    maxWorkers: Math.min(availableParallelism() + 3, 12),
     sequence: { sequencer: LongestFirst },
     coverage: { include: ['src/**/*.ts'], reporter: ['text', 'html'], reportOnFailure: true, skipFull: true },
   },
