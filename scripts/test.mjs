@@ -7,7 +7,8 @@ const root = fileURLToPath(new URL('..', import.meta.url))
 
 if (!isInstalled(root)) {
   console.log('== installing the packages of this repository with npm ci')
-  if (spawnSync('npm', NPM_CI, { cwd: root, stdio: 'inherit' }).status !== 0) {
+  // The script `prepare` would build the package, which a step does later, beside the installation of the servers.
+  if (spawnSync('npm', [...NPM_CI, '--ignore-scripts'], { cwd: root, stdio: 'inherit' }).status !== 0) {
     console.log('\n0 passed, 1 failed')
     process.exit(1)
   }

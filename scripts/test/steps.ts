@@ -67,8 +67,8 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
       { name: 'programs', about: 'installs all missing servers and tools', run: (job) => installPrograms(job) },
       { name: 'node', about: `installs Node ${CI_NODE} from conda-forge, for .ci/run`, run: installNode },
     ],
+    [{ name: 'build', about: 'builds the package', ...checks('npm', 'run', '--silent', 'build') }],
     [
-      { name: 'build', about: 'builds the package', ...checks('npm', 'run', '--silent', 'build') },
       {
         name: 'lint',
         about: 'linter and formatter',
