@@ -103,7 +103,8 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'every store and feature on a real server, and the command',
         size: 'default',
         needs: ['servers', 'build'],
-        ...tests(['essentials']),
+        // The servers all start at once, while the conformance cases have to keep short leases.
+        ...tests(['essentials'], [`--maxWorkers=${availableParallelism() + 2}`]),
       },
     ],
   ],

@@ -28,6 +28,17 @@ for (const one of ownConformance) {
   waitedMs.set(one.id, clock.monoMs() - startMs + (mayWait ? 1 : 0))
 }
 const waitOf = ({ id }: ConformanceCase) => waitedMs.get(id) ?? 1
+const longestMs = Math.max(...waitedMs.values())
+
+/** Such a case gets twice the ttl. It then survives longer delays, and still finishes before the longest case. */
+const isBrief = (one: ConformanceCase) => waitOf(one) > 1 && waitOf(one) <= longestMs / 4
+
+const withDoubleTtl =
+  (create: ConformanceFactory): ConformanceFactory =>
+  async () => {
+    const target = await create()
+    return target.ttlMs === undefined ? target : { ...target, ttlMs: 2 * target.ttlMs }
+  }
 
 /** The cases that test a store's client: those that watch, and those that wait for nothing. */
 export const casesWithoutExpiry: readonly ConformanceCase[] = ownConformance.filter(
@@ -43,11 +54,11 @@ interface Options {
 
 export function conformanceOnServer({ name, create, cases = ownConformance, complete = false }: Options): void {
   const common = { describe: describe.sequential, it: it.concurrent, complete }
-  runConformance({
-    ...common,
-    name: `${name}, cases that wait`,
-    cases: cases.filter(waitOf).sort((a, b) => waitOf(b) - waitOf(a)),
-    create,
+  const waiting = cases.filter(waitOf).sort((a, b) => waitOf(b) - waitOf(a))
+  const together = { ...common, name, describe: (_: string, declare: () => void) => declare() }
+  describe.sequential(`${name}, cases that wait`, () => {
+    runConformance({ ...together, cases: waiting.filter((one) => !isBrief(one)), create })
+    runConformance({ ...together, cases: waiting.filter(isBrief), create: withDoubleTtl(create) })
   })
   const others = cases.filter((one) => waitOf(one) === 0)
   for (let first = 0; first < others.length; first += UNHURRIED_AT_ONCE) {
