@@ -59,6 +59,15 @@ describe('in a Cluster', () => {
       await granted(own, 'before', 'a')
       const acquireOnTarget = async () => {
         await granted(own, 'during', 'a')
+        // A token raises the floor when it is less than a ms ahead of the clock. So let the clock catch up with a key.
+        for (let round = 0; round < 10; round++) {
+          const aheadMs = Date.now() + 20
+          for (let options: object = { tokenFloor: aheadMs * 1_000 }; Date.now() <= aheadMs; options = {}) {
+            const claim = fresh()
+            await granted(own, 'ahead', claim, options)
+            await own.release(grantOf('ahead', claim))
+          }
+        }
         expect((await Promise.all(cluster.nodes.map(({ port }) => hasFloor(port)))).filter(Boolean)).toHaveLength(1)
       }
       await cluster.moveSlot(slotOf(prefix), acquireOnTarget, 0)
