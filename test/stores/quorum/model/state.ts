@@ -18,7 +18,7 @@ export const GUARDS = {
   waitsAfterLoss: 'a node that lost its data has no vote in grants for one ttl',
   silentInRenewals: 'a node that lost its data has no vote in renewals for one ttl',
   waitsForPendingVotes: 'a refusal waits for the pending votes, unless another claim shows a majority',
-  comparesHolders: 'rivals with the same token are told apart by their holders',
+  comparesHolders: 'rivals with the same token are distinguished by their holders',
   waitsForUndoing: 'the loser of a split vote asks again only when its votes are undone',
 } as const
 export type Guard = keyof typeof GUARDS
