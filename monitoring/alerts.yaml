@@ -99,6 +99,7 @@ groups:
 
       # A process that reports a skipped run at its start is scraped too late for increase, so a new series counts too.
       # A skip is left out if a run has succeeded in the same hour, as after a short restart.
+      # A restart is not short if the task had no worker for 150 seconds. Its skips fire the alert.
       - alert: HoldfastRunMissed
         expr: |
           max by (job, namespace, holdfast_group) (holdfast_task_problem{holdfast_problem="Run missed"}) > 0
@@ -107,7 +108,13 @@ groups:
             or (holdfast_schedule_skips_total{error_type="too-late"} unless holdfast_schedule_skips_total offset 1h)
           ) > 0
           unless max by (job, namespace, holdfast_group) (holdfast_schedule_paused) == 1
-          unless changes((max by (job, namespace, holdfast_group) ({__name__=~"holdfast_schedule_last_success(_seconds)?"}))[1h:30s]) > 0
+          unless (
+            changes((max by (job, namespace, holdfast_group) ({__name__=~"holdfast_schedule_last_success(_seconds)?"}))[1h:30s]) > 0
+            unless count_over_time((
+              max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_active[10m])) > 0
+              unless max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_active[150s])) > 0
+            )[1h:30s])
+          )
         for: 3m
         labels:
           severity: warning

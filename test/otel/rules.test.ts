@@ -6,6 +6,11 @@ import { firing, RULES, type Series } from './promtool.js'
 
 const problem = (name: string): string => `task_problem{holdfast_problem="${name}"`
 
+const skippedThenSucceeded: Series = {
+  'schedule_skips_total{error_type="too-late"': '0x70 1x10',
+  'schedule_last_success${instance="a"': '0x71 60+60x9',
+}
+
 /**
  * At `minute`, the alert `fires` is firing, and no other. `$` in a name stands for the unit that the Collector adds.
  * The cases without `task_active` are also what Holdfast 0.3 reports.
@@ -59,7 +64,12 @@ const CASES: [situation: string, minute: number, fires: string | undefined, seri
   ['a run is overdue', 5, 'RunMissed', { [problem('Run missed')]: '1x5' }],
   ['a run was skipped', 75, 'RunMissed', { 'schedule_skips_total{error_type="too-late"': '0x70 1x10' }],
   ['a new process reports a skipped run', 5, 'RunMissed', { 'schedule_skips_total{error_type="too-late"': '1x80' }],
-  ['a run was skipped, and later runs succeed', 75, undefined, { 'schedule_skips_total{error_type="too-late"': '0x70 1x10', 'schedule_last_success${instance="a"': '0x71 60+60x9' }],
+  ['a run was skipped, and later runs succeed', 75, undefined, skippedThenSucceeded],
+  ['runs were skipped in a minute without a worker', 75, undefined, { ...skippedThenSucceeded, 'task_active{instance="a"': '1x68 stale', 'task_active{instance="b"': '_x70 1x10' }],
+  ['runs were skipped in three minutes without a worker', 75, 'RunMissed', { ...skippedThenSucceeded, 'task_active{instance="a"': '1x66 stale', 'task_active{instance="b"': '_x70 1x10' }],
+  ['runs were skipped while the task was stopped for three minutes', 75, 'RunMissed', { ...skippedThenSucceeded, 'task_active{instance="a"': '1x66 0x2 1x10' }],
+  ['runs were skipped soon after the first worker started', 75, undefined, { ...skippedThenSucceeded, 'task_active{instance="a"': '_x60 1x20' }],
+  ['three minutes without a worker skipped no run', 75, undefined, { 'task_active{instance="a"': '1x66 0x2 1x10' }],
   ['a run was skipped, and the last success is old', 75, 'RunMissed', { 'schedule_skips_total{error_type="too-late"': '0x70 1x10', 'schedule_last_success${instance="a"': '7x60 stale', 'schedule_last_success${instance="b"': '_x71 7x9' }],
   ['a request waits during a pause', 5, 'RunMissed', { [problem('Run missed')]: '1x5', 'schedule_paused{instance="a"': '1x5' }],
   ['a run was skipped over an hour ago', 75, undefined, { 'schedule_skips_total{error_type="too-late"': '1x80' }],
