@@ -1,6 +1,7 @@
 // The whole conformance suite on etcd, on its real clock. Cases have keys of their own, so they wait side by side.
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { type EtcdStore, type EtcdStoreOptions, etcdStore } from '../../../src/stores/etcd/index.js'
+import type { ConformanceCase } from '../../../src/testing/index.js'
 import { pass } from '../../servers/etcd.js'
 import { conformanceOnServer } from '../../testing/conformance/on-server.js'
 import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
@@ -10,11 +11,12 @@ export function etcdConformance<Servers extends { stop(): Promise<void> }>(
   start: () => Promise<Servers>,
   endpointsOf: (servers: Servers) => string[],
   open: (options: EtcdStoreOptions) => EtcdStore = etcdStore,
+  cases: readonly ConformanceCase[] = ownConformance,
 ): void {
   vi.setConfig({ maxConcurrency: 30, testTimeout: 120_000, hookTimeout: 90_000 })
   describe(name, () => {
     let servers: Servers
-    let cases = 0
+    let stores = 0
     beforeAll(async () => {
       servers = await start()
     })
@@ -24,7 +26,7 @@ export function etcdConformance<Servers extends { stop(): Promise<void> }>(
     conformanceOnServer({
       name,
       create() {
-        const own = { endpoints: endpointsOf(servers), prefix: `case ${cases++}/` } // pruning is for all keys of a store
+        const own = { endpoints: endpointsOf(servers), prefix: `case ${stores++}/` } // pruning is for all keys of a store
         const store = open(own)
         return {
           store,
@@ -34,7 +36,7 @@ export function etcdConformance<Servers extends { stop(): Promise<void> }>(
           prune: () => store.prune({ olderThanMs: 0 }),
         }
       },
-      cases: ownConformance.filter(({ needs = [] }) => !needs.includes('tokenFloor')), // revisions are etcd's: no floor
+      cases: cases.filter(({ needs = [] }) => !needs.includes('tokenFloor')), // revisions are etcd's: no floor
       complete: true,
     })
   })

@@ -1,10 +1,10 @@
 // Keys that share an etcd lease must still expire, and be released and revoked, independently.
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, assert, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import type { RenewRequest } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, post, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, pass, post, waitUntil } from '../../../servers/etcd.js'
 import { naiveSharing } from './naive.js'
 
 const TTL_MS = 4_000
@@ -149,6 +149,22 @@ describe.concurrent('etcd leases that are shared', () => {
     const isOver = async () => (await etcdLeaseOf(dead)) === undefined
     await renewUntil('the end of the dead', second, ask(passed, 'a'), isOver)
     await second.close()
+  })
+
+  it('the remaining time that another process is told shrinks, and the key is free after it', async () => {
+    const [holder, rival] = [open(), open()]
+    const [long, short] = [fresh(), fresh()]
+    const grant = await holder.acquire({ ...ask(long, 'a'), ttlMs: 600_000 })
+    await holder.acquire(ask(short, 'a'))
+    const answer = await rival.acquire(ask(short, 'b'))
+    // On a busy machine the short lease may have expired already.
+    await pass((answer.is === 'held' ? answer.remainingMs : 0) + 1_500)
+    expect(await rival.acquire(ask(short, 'b'))).toMatchObject({ is: 'granted' })
+    const refusal = await rival.acquire({ ...ask(long, 'b'), ttlMs: 600_000 })
+    assert(grant.is === 'granted' && refusal.is === 'held')
+    expect(refusal.remainingMs).toBeLessThan(grant.ttlMs)
+    await holder.close()
+    await rival.close()
   })
 
   it('a renewal without sharing moves the key, and a renewal from another process does not shorten the lease', async () => {
