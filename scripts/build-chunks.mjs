@@ -8,14 +8,18 @@ import { build } from 'esbuild'
 const FORKED = ['cli/run/watchdog.js', 'cli/demo/client.js', 'cli/demo/database.js', 'cli/ui/demo-process.js']
 
 /**
- * Features that are used without their engine's lease store. As entries, they get chunks of their own: an application's
- * bundler drops an unused chunk, but not the SQL or Lua that a store assembles at the top level of a chunk in use.
+ * Features that are used without the rest of their entry. As entries, they get chunks of their own: an application's
+ * bundler drops an unused chunk, but not what a chunk in use computes at its top level, such as a store's SQL or Lua.
  */
 const APART = [
+  'idempotency/fingerprint.js',
   'stores/mysql/idempotency/records.js',
   'stores/mysql/fence/fence.js',
   'stores/mysql/changes/changes.js',
   'stores/redis/idempotency/records.js',
+  'stores/redis/fence/fence.js',
+  'stores/redis/leases/store.js',
+  'stores/sqlite/fence/fence.js',
 ]
 
 export async function buildChunks(root, modules) {

@@ -53,3 +53,13 @@ it('a bundler drops an unused entry, and the procedures of an unused MySQL store
   expect(bundleOf("export { mysqlStore } from 'holdfast/mysql'")).toContain('{procedure:acquire_one}')
   expect(bundleOf("export { mysqlRecords } from 'holdfast/mysql'")).not.toContain('{procedure:acquire_one}')
 })
+
+it.each([
+  ['redisStore', 'stores/redis'],
+  ['redisFence', 'stores/redis'],
+  ['sqliteFence', 'stores/sqlite'],
+  ['keyOf', 'idempotency'],
+])('the chunks make a bundle of %s at most 5 percent larger than the single modules do', (name, entry) => {
+  const sizeFrom = (folder: string) => bundleOf(`export { ${name} } from './${folder}/${entry}/index.js'`)?.length ?? 0
+  expect(sizeFrom('dist') / sizeFrom('build/modules')).toBeLessThan(1.05)
+})
