@@ -99,7 +99,8 @@ groups:
 
       # A process that reports a skipped run at its start is scraped too late for increase, so a new series counts too.
       # A skip is left out if a run has succeeded in the same hour, as after a short restart.
-      # A restart is not short if the task had no worker for 150 seconds. Its skips fire the alert.
+      # A restart is not short if no scrape showed a worker for 150 seconds. Its skips fire the alert.
+      # The 10m window finds the worker before such a gap, so that the first start of a task does not count as one.
       - alert: HoldfastRunMissed
         expr: |
           max by (job, namespace, holdfast_group) (holdfast_task_problem{holdfast_problem="Run missed"}) > 0

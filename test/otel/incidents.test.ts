@@ -239,6 +239,21 @@ const INCIDENTS: Incident[] = [
     alerts: [],
   },
   {
+    // The page and the command show the present, in which the job runs again. Only the alert looks back.
+    title: 'an outage of the only worker of a frequent job, after it has ended',
+    async play(fleet) {
+      const launch = () => fleet.launch((leases) => leases.schedule('billing', 10_000, () => {}))
+      const worker = launch()
+      await fleet.pass(2)
+      await fleet.finish(worker.leases.close())
+      await fleet.pass(3, false)
+      launch()
+      await fleet.pass(8)
+    },
+    problems: [],
+    alerts: ['HoldfastRunMissed billing'],
+  },
+  {
     title: 'a leader that throws',
     play: inTwo((leases) => leases.elect('mailer', failing)),
     problems: ['No leader mailer'],
