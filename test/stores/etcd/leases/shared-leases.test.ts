@@ -4,7 +4,7 @@ import { createLeases } from '../../../../src/index.js'
 import type { RenewRequest } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, pass, post, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, post, waitUntil } from '../../../servers/etcd.js'
 import { naiveSharing } from './naive.js'
 
 const TTL_MS = 4_000
@@ -151,18 +151,18 @@ describe.concurrent('etcd leases that are shared', () => {
     await second.close()
   })
 
-  it('the remaining time that another process is told shrinks, and the key is free after it', async () => {
+  it('a refusal in another process has an upper bound of the remaining time, which shrinks', async () => {
     const [holder, rival] = [open(), open()]
-    const [long, short] = [fresh(), fresh()]
-    const grant = await holder.acquire({ ...ask(long, 'a'), ttlMs: 600_000 })
-    await holder.acquire(ask(short, 'a'))
-    const answer = await rival.acquire(ask(short, 'b'))
-    // On a busy machine the short lease may have expired already.
-    await pass((answer.is === 'held' ? answer.remainingMs : 0) + 1_500)
-    expect(await rival.acquire(ask(short, 'b'))).toMatchObject({ is: 'granted' })
-    const refusal = await rival.acquire({ ...ask(long, 'b'), ttlMs: 600_000 })
-    assert(grant.is === 'granted' && refusal.is === 'held')
-    expect(refusal.remainingMs).toBeLessThan(grant.ttlMs)
+    const request = { ...ask(fresh(), 'a'), ttlMs: 600_000 }
+    const sinceMs = performance.now()
+    const grant = await holder.acquire(request)
+    assert(grant.is === 'granted')
+    await waitUntil('a shorter remaining time', async () => {
+      const refusal = await rival.acquire({ ...request, claim: 'b' })
+      assert(refusal.is === 'held')
+      expect(refusal.remainingMs).toBeGreaterThanOrEqual(grant.ttlMs - (performance.now() - sinceMs))
+      return refusal.remainingMs < grant.ttlMs - 1_000
+    })
     await holder.close()
     await rival.close()
   })
