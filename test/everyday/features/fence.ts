@@ -22,6 +22,8 @@ export default {
       ...Object.values(lock.warnings(scene)).flat(),
       // A transaction of three slow round trips keeps the next holder waiting for over 5 seconds.
       ...(scene.event === 'slow-server' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
+      // MongoDB keeps the open transaction of a killed process for a minute or more.
+      ...(scene.event === 'crash-loop' && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
     ],
   }),
 } satisfies Feature
