@@ -25,6 +25,8 @@ export interface Settings {
   readonly shortLife: boolean
   /** In a short life, the lock makes only its call that never waits. */
   readonly triesOnly?: boolean
+  /** How long the lock `orders` is held each time. Default: 20. */
+  readonly orderMs?: number
   /** In a short life, no other process runs, so this one waits until it has served all partitions. */
   readonly isAlone?: boolean
   /** The ports of a Redis Cluster, which the feature `cache` uses in place of the single server. */

@@ -5,11 +5,15 @@ import { everyday, type Stage } from './stage.js'
 import { USUAL_STORES } from './stores.js'
 
 async function bytesPerWork(stage: Stage, scale: number): Promise<number> {
-  const both = await stage.startTwo({ scale })
+  // On etcd a lock costs several times the traffic if its caller has to wait. With short holds, mostly the callers of
+  // the busier run would wait. With long holds, those of both runs do.
+  const both = await stage.startTwo({ scale, orderMs: stage.scene.store === 'etcd' ? 200 : 20 })
   const bytes = () => both[0].bytes + both[1].bytes
   const [since, before] = [now(), bytes()]
   await stage.goesOn(undefined, since + 2_000)
-  const cost = (bytes() - before) / stage.lines.filter(({ type, at }) => type === 'done' && at > since).length
+  // The steps of `import` cause no traffic, and do not grow with the keys.
+  const work = stage.lines.filter(({ type, job, at }) => type === 'done' && job !== 'import' && at > since)
+  const cost = (bytes() - before) / work.length
   await Promise.all(both.map((process) => process.stop()))
   return cost
 }

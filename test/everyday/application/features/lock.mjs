@@ -5,8 +5,8 @@ import { step } from '../turns.mjs'
 export async function run(app) {
   const { leases, settings, log } = app
   const options = { ttlMs: settings.ttlMs * settings.release, waitMs: 60_000 }
-  const orders = (_, i) =>
-    repeat(app, 'orders', () => leases.hold(`orders-${i}`, options, (lease) => step(app, 'orders', lease, 20)))
+  const order = (lease) => step(app, 'orders', lease, settings.orderMs ?? 20)
+  const orders = (_, i) => repeat(app, 'orders', () => leases.hold(`orders-${i}`, options, order))
   if (settings.hangs) {
     await leases.hold('import', { ...options, maxHoldMs: settings.ttlMs }, () => hang(log('hung', { job: 'import' })))
   }
