@@ -10,6 +10,7 @@ import { openPostgres } from '../../../src/cli/stores/postgres/client.js'
 import { doctorOfPostgres } from '../../../src/cli/stores/postgres/doctor.js'
 import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { once } from '../../../src/idempotency/index.js'
+import { CacheTables } from '../../../src/stores/postgres/driver/cache-tables.js'
 import { postgresChanges, postgresFence, postgresJournal, postgresRecords } from '../../../src/stores/postgres/index.js'
 import { pass } from '../../servers/postgres.js'
 import { programPath, requires } from '../../servers/programs.js'
@@ -17,7 +18,7 @@ import { waitUntil } from '../../servers/waiting.js'
 import { Bench, errorOf, fresh, granted, grantOf, request } from './harness.js'
 
 requires('pg_dump', 'pg_restore', 'psql')
-const bench = Bench.here()
+const bench = Bench.here({ settings: ['wal_level = logical'] })
 
 beforeAll(() => void vi.spyOn(process, 'emitWarning').mockImplementation(() => {}))
 afterAll(() => void vi.restoreAllMocks())
@@ -46,12 +47,17 @@ function featuresOn(pool: pg.Pool, tokens: number[]): (() => Promise<unknown>)[]
   ]
 }
 
-async function newDatabase() {
+async function emptyDatabase() {
   const name = fresh('restored')
   await bench.server.sql(`create database ${name}`)
   const url = bench.server.url.replace(/postgres$/, name)
   const pool = bench.pool({ max: 6 }, url)
   await pool.query('create table items (id int primary key)')
+  return { url, pool }
+}
+
+async function newDatabase() {
+  const { url, pool } = await emptyDatabase()
   const tokens: number[] = []
   // Like most processes, the one in the test has not created the tables.
   for (const use of featuresOn(pool, tokens)) await use()
@@ -133,6 +139,64 @@ describe.concurrent('a restore succeeds while all features are in use', { timeou
     expect(await whileUsing(features, restoring)).toBe('')
     await useAll()
   })
+})
+
+describe.concurrent('a repair that began before a restore does not make it fail', { timeout: 60_000 }, () => {
+  it.for([
+    ['triggers', 'later', 'added the keys', /^CREATE TRIGGER /m],
+    ['triggers', 'later', 'created one trigger of two', /^CREATE TRIGGER holdfast_changes_truncate /m],
+    ['triggers', 'start', 'added the keys', /^CREATE TRIGGER /m],
+    ['replication', 'later', 'dropped the publication', /(?<=^DROP PUBLICATION .*\n)/m],
+    ['replication', 'later', 'added the keys', /^CREATE PUBLICATION /m],
+    ['replication', 'later', 'created the publication', /^ALTER PUBLICATION \S+ ADD TABLE /m],
+    ['replication', 'start', 'added the keys', /^CREATE PUBLICATION /m],
+  ] as const)('from %s, %s, if it goes on when psql has %s', async ([from, when, , next]) => {
+    const { url, pool } = await emptyDatabase()
+    const open = () => (postgresChanges(pool, { from }) as ChangeDatabase).open(['items'])
+    const log = await open()
+    // Advisory locks stop the repair before its first step, and psql at `next`.
+    const repairLock = new CacheTables(pool, 'public', 'holdfast_changes', '').lockKey('create')
+    const backup = String(await dump(url, '--clean', '--if-exists'))
+    expect(backup).toMatch(next)
+    const untilWaiting = (count: number) =>
+      waitUntil(`${count} sessions wait`, async () => {
+        const waiting = "select from pg_stat_activity where datname = current_database() and wait_event = 'advisory'"
+        return (await pool.query(waiting)).rowCount === count
+      })
+    const [gate, queue] = [await pool.connect(), await pool.connect()]
+    await gate.query(`select pg_advisory_lock(${repairLock}), pg_advisory_lock(1)`)
+    const repairing = errorOf(when === 'start' ? open() : log.maintain())
+    await untilWaiting(1)
+    if (when === 'start') {
+      // A start first checks its tables, under the same lock. Postgres grants the lock in the order of the requests.
+      const queued = queue.query(`select pg_advisory_lock(${repairLock})`)
+      await untilWaiting(2)
+      await gate.query(`select pg_advisory_unlock(${repairLock})`)
+      await queued
+      await untilWaiting(1)
+    }
+
+    const restoring = restore('psql', ['-X', '-q', url], backup.replace(next, 'select pg_advisory_lock(1);\n$&'))
+    await untilWaiting(2)
+    await (when === 'start' ? queue : gate).query(`select pg_advisory_unlock(${repairLock})`)
+    await repairing
+    for (const client of [gate, queue]) client.release(true)
+    expect(await restoring).toBe('')
+    await log.maintain()
+    expect(await log.inspect()).toMatchObject({ isBlind: false })
+  })
+})
+
+it('a repair that finds no followed table, as during a restore, creates no publication', async () => {
+  const { pool } = await emptyDatabase()
+  const log = await (postgresChanges(pool, { from: 'replication' }) as ChangeDatabase).open(['items'])
+  await pool.query('drop publication holdfast_changes; drop table items')
+  await expect(log.maintain()).rejects.toThrow('must be an existing table')
+  expect((await pool.query('select from pg_publication')).rowCount).toBe(0)
+
+  await pool.query('create table items (id int primary key)')
+  await log.maintain()
+  expect(await log.inspect()).toMatchObject({ isBlind: false })
 })
 
 it('doctor names missing primary keys, and its SQL adds them and keeps the highest tokens', async () => {

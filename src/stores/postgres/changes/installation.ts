@@ -19,6 +19,7 @@ import {
   checkServer,
   createSlot,
   isIncompleteSql,
+  isPublishedSql,
   memberSql,
   publicationSql,
   publishSql,
@@ -81,7 +82,6 @@ export class Installation {
 
   async repair(when: 'start' | 'later'): Promise<void> {
     const own = this.#own
-    const replicates = this.#wanted.from === 'replication'
     const tables = await this.#findTables()
     const absent = this.#wanted.tables.find((name) => !tables.some((table) => table.name === name))
     if (when === 'start') await this.#checkStart(tables, absent)
@@ -89,32 +89,32 @@ export class Installation {
     for (const { name, allColumns } of tables) this.allColumns.set(name, allColumns)
     if (when === 'start') await this.#warnOfReaders()
 
-    const captures = tables.map((table) => this.#captureSql(table, when))
-    const steps = [upgradeSql(own), ...(replicates ? [publicationSql(own)] : []), ...captures]
+    const explain = (error: unknown): Promise<unknown> => this.#explain(error, this.#steps(tables, when, 'create'))
     const { missing, keyless = [] } = await inspectTables(executorFor(own.driver, own.call), this.#objects)
     if (when === 'start' || missing.length + keyless.length > 0) {
-      await this.database.install().catch(async (error: unknown) => Promise.reject(await this.#explain(error, steps)))
+      await this.database.install().catch(async (error: unknown) => Promise.reject(await explain(error)))
     }
     // A restore creates triggers and publications last, and fails if they exist.
-    if (!(await this.#describe(tables)).isRecorded) {
+    const { isRecorded } = await this.#describe(tables)
+    if (!isRecorded) {
       const isLater = when === 'later'
       if ((await this.database.awaitRestore(isLater)) && isLater) throw restoringError({ name: 'the change log' })
     }
     // The check of the key also locks the inbox, so a restore that begins now has to wait for the step.
     const begin = `${LIMIT_WAIT} perform ${hasKeySql(own.name(), 'id')};`
     const failures: unknown[] = []
-    for (const step of steps) {
+    for (const step of this.#steps(tables, when, isRecorded ? 'update' : 'create')) {
       const run = (): Promise<void> => own.runLocked('create', `${begin}\n${step}`)
       const running = when === 'start' ? whileLocked(systemClock, (error) => codeOf(error) === '55P03', run) : run()
       await running.catch((error: unknown) => failures.push(error))
     }
     if (failures.length > 0) {
-      const failure = await this.#explain(failures[0], steps)
+      const failure = await explain(failures[0])
       if (!(await this.#describe(tables)).isRecorded) throw failure
       if (!this.#hasWarned) warnOutdated(systemClock, this.#wanted.tables, failure)
     }
     this.#hasWarned = failures.length > 0
-    if (replicates) await createSlot(own)
+    if (this.#wanted.from === 'replication') await createSlot(own)
     if (absent !== undefined) throw notATable(absent)
   }
 
@@ -160,6 +160,28 @@ export class Installation {
     return this.#wanted.from === 'triggers' || obstacle !== undefined
   }
 
+  /**
+   * With `update`, a step does nothing if its table's triggers or publication have disappeared. A restore may have
+   * dropped them since the repair looked, so only a repair that has waited for a restore may `create` them.
+   */
+  #steps(tables: readonly FoundTable[], when: 'start' | 'later', mode: 'create' | 'update'): string[] {
+    const step = (sql: string, subjects: readonly FoundTable[]): string => {
+      if (mode === 'create') return sql
+      const areRecorded = subjects.map((table) => this.#isRecordedSql(table)).join(' and ')
+      return `if ${areRecorded || 'false'} then\n${sql}\nend if;`
+    }
+    return [
+      upgradeSql(this.#own),
+      ...(this.#wanted.from === 'replication' ? [step(publicationSql(this.#own), tables)] : []),
+      ...tables.map((table) => step(this.#captureSql(table, when), [table])),
+    ]
+  }
+
+  /** An SQL condition: triggers or the publication record all changes of the table. */
+  #isRecordedSql(table: FoundTable): string {
+    return this.#usesTriggers(table) ? hasTriggersSql(this.#own, table) : isPublishedSql(this.#own, table)
+  }
+
   #captureSql(table: FoundTable, when: 'start' | 'later'): string {
     if (!this.#usesTriggers(table)) return publishSql(this.#own, table)
     const triggers = triggersSql(this.#own, table, when)
@@ -197,15 +219,14 @@ export class Installation {
     const triggers = (oid: string): string => `array(select xmin::text from pg_trigger where tgrelid = ${oid}
       and tgname in ('${own.globalName}', '${own.globalName}_truncate') order by tgname)`
     const selects = tables.map((table, i) => {
-      const member = memberSql(own.globalName, 'c.oid')
-      const [capture, isRecorded] = this.#usesTriggers(table)
-        ? [triggers('c.oid'), hasTriggersSql(own, table)]
-        : [`(select r.oid ${member})`, `(relreplident = 'f' and exists (select ${member}))`]
+      const capture = this.#usesTriggers(table)
+        ? triggers('c.oid')
+        : `(select r.oid ${memberSql(own.globalName, 'c.oid')})`
       return `select ${i} as place, concat(c.oid, ${capture},
           array(select xmin::text from pg_attribute where attrelid = c.oid and attnum > 0 order by attnum)) as structure,
         (select md5(coalesce(string_agg(concat(part.relfilenode, ${triggers('part.oid')}), '' order by part.oid), ''))
           from pg_class part where part.oid <> c.oid and part.oid in (${treeSql('c.oid')})) as partitions,
-        ${isRecorded}::text as recorded
+        ${this.#isRecordedSql(table)}::text as recorded
       from pg_class c where c.oid = to_regclass(${literal(table.quoted)})`
     })
     const ownObjects = `select -1 as place, concat_ws(' ', (select relfilenode from pg_class where oid = to_regclass(${literal(own.name())})),

@@ -66,6 +66,11 @@ if not exists (select ${memberSql(own.globalName, oid)}) then
 end if;`
 }
 
+/** An SQL condition: the table is as `publishSql` leaves it. */
+export const isPublishedSql = (own: CacheTables, { quoted }: FollowedTable): string =>
+  `exists (select from pg_class published where published.oid = to_regclass(${literal(quoted)}) and relreplident = 'f'
+    and exists (select ${memberSql(own.globalName, 'published.oid')}))`
+
 /** Undoes `publishSql` for a table that meets `isIncompleteSql`, so that Postgres accepts updates of it again. */
 export function unpublishSql(own: CacheTables, table: FollowedTable): string {
   const oid = `${literal(table.quoted)}::regclass`
