@@ -59,7 +59,9 @@ describe('the clock of the machine', () => {
   it('set back by an hour: the lease of a dead holder still expires after its ttl', async () => {
     const { clock, first, second } = await two()
     const held = await first.ask('acquire', { key: KEY, ttlMs: TTL_MS })
-    await first.freeze()
+    // The holder freezes itself. Frozen from outside, it could be in a write, and would keep the file locked.
+    await first.ask('check', { key: KEY, freeze: true })
+    await first.frozen()
     clock.stepClock(-HOUR_S)
     const askedMs = performance.now()
     const taken = await second.ask('acquire', { key: KEY, ttlMs: 60_000, waitMs: 60_000 }, 60_000)
