@@ -12,7 +12,7 @@ pool.on('connect', (client) => client.on('error', () => {}))
 export const db = drizzle(pool)
 
 // With its own pool, Holdfast can renew leases while transactions use all of the application's connections.
-const storePool = new pg.Pool({ connectionString, max: 3 }).on('error', console.error)
+export const storePool = new pg.Pool({ connectionString, max: 3 }).on('error', console.error)
 export const leases = createLeases({ store: postgresStore(storePool) })
 export const records = postgresRecords(storePool)
 export const cache = createCache()

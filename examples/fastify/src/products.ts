@@ -1,6 +1,6 @@
 import { eq } from 'drizzle-orm'
 import { postgresChanges } from 'holdfast/postgres'
-import { cache, db, fenced, leases, pool, type Work } from './database.js'
+import { cache, db, fenced, leases, storePool, type Work } from './database.js'
 import { products } from './schema.js'
 
 export const cachedProducts = cache.namespace('products', {
@@ -9,7 +9,9 @@ export const cachedProducts = cache.namespace('products', {
 
 /** Each process caches in its own memory, and hears of the others' writes from Postgres. */
 export async function followProducts() {
-  await cache.follow(postgresChanges(pool), { products: (row: { id: string }) => cachedProducts.invalidate(row.id) })
+  await cache.follow(postgresChanges(storePool), {
+    products: (row: { id: string }) => cachedProducts.invalidate(row.id),
+  })
 }
 
 /** Takes the lock, commits a fenced transaction, invalidates the cached product, and releases the lock. */
