@@ -9,7 +9,7 @@
 //
 // A SQL store gives its statement half of `lateMs`, and may wait `spareMs` longer for a connection: see
 // stores/shared/call-options.ts. Without `lateMs`, a call is abandoned at its timeout. With `awaitsLate`, it stays in
-// time until `lateMs` is over too.
+// time until `lateMs` has passed too.
 
 import { HoldfastError, StoreError } from './errors.js'
 import type { LimitedRequest, RequestLimit } from './request-limit.js'
@@ -80,8 +80,8 @@ interface CallerState {
   readonly timeline: Timeline
   readonly observer: CallObserver | undefined
   /**
-   * A request can time out first and fail with the store's real error afterwards. This field keeps the latest such
-   * error until the store answers again. Later timeouts report the error as their likely `cause`.
+   * An overdue request can still fail with the store's real error. This field keeps the latest such error until the
+   * store answers again. If a later call with a key times out, it reports the error as its likely `cause`.
    */
   lateError: HoldfastError | undefined
   slowUntilMs: number
@@ -220,7 +220,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
     }
   }
 
-  /** Reports the timeout to the caller, but lets the request run until `lateMs` is over. */
+  /** Reports the timeout to the caller, but lets the request run until `lateMs` has passed. */
   #runOn(timeout: StoreError): void {
     this.reject(timeout)
     this.#limit?.overdue(this)

@@ -1,5 +1,5 @@
 // Decodes the results of the procedures. Numbers come back as text, so that no token is rounded. The column `answers`
-// is a text with these entries:
+// is a string with these entries:
 //
 //   acquire           ordinal,code,token,remainingUs,replaced,holder,wake;
 //   renew             ordinal,code;
