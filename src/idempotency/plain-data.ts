@@ -3,6 +3,7 @@
 // error. The error names the path to the value, such as `payload.items[0]`.
 
 import { InvalidArgumentError } from '../core/errors.js'
+import { INSPECT } from '../core/inspect-symbol.js'
 import { isWellFormed } from '../core/keys.js'
 import { isPlainObject } from '../core/options.js'
 import { toNfc } from './nfc.js'
@@ -72,7 +73,8 @@ function checkPlain(value: object, path: string): void {
     const advice = value instanceof Date ? ': convert it with toISOString()' : ': convert it to a plain object'
     throw refused(path, value, `is an instance of ${name || 'a class'}${advice}`)
   }
-  if (Object.getOwnPropertySymbols(value).length > 0) throw refused(path, value, 'has symbol keys')
+  const symbol = Object.getOwnPropertySymbols(value).find((key) => key !== INSPECT)
+  if (symbol !== undefined) throw refused(path, value, `has symbol keys: remove the property ${String(symbol)}`)
 }
 
 /**

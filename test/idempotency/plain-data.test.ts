@@ -2,6 +2,7 @@
 import { execFileSync } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { fileURLToPath } from 'node:url'
+import { inspect } from 'node:util'
 import { runInNewContext } from 'node:vm'
 import fc from 'fast-check'
 import { describe, expect, it } from 'vitest'
@@ -89,6 +90,13 @@ const halfPairs: [string, unknown][] = [
   ['half a surrogate pair', 'a\ud800'],
   ['half a surrogate pair in a name', { 'a\udc00': 1 }],
 ]
+
+it("a custom inspect function, as on Prisma's rows with computed fields, is left out of results and fingerprints", () => {
+  const row = { id: 1, [inspect.custom]: () => 'a row' }
+  expect(plainCodec.encode([row])).toBe('[{"id":1}]')
+  expect(fingerprintOf(row)).toBe(fingerprintOf({ id: 1 }))
+  expect(() => plainCodec.encode({ ...row, [Symbol('price')]: 2 })).toThrow('remove the property Symbol(price)')
+})
 
 describe('fingerprintOf', () => {
   it('is that of SHA-256 over the canonical text, as it will always be (golden)', () => {

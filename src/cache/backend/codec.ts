@@ -3,6 +3,7 @@
 // lists a conversion, such as ["Date", "user", "createdAt"]: the type, then the path to that part. Decoding takes one
 // JSON.parse, and one assignment for each conversion.
 import { Buffer } from 'node:buffer'
+import { INSPECT } from '../../core/inspect-symbol.js'
 import { isPlainObject } from '../../core/options.js'
 import { NotCacheableError } from '../errors.js'
 import type { CacheCodec, CacheTypes } from '../types.js'
@@ -25,8 +26,6 @@ const DEPTH_MAX = 200
 // Private API of mysql2: the names of its row classes, to treat a row as a plain object.
 /** The classes of the rows of MySQL drivers. They have no methods, so a plain object is an exact copy. */
 const ROW_CLASSES: readonly unknown[] = ['TextRow', 'BinaryRow', 'RowDataPacket']
-/** This property only affects how an object is printed. Prisma adds it to results with computed fields. */
-const INSPECT = Symbol.for('nodejs.util.inspect.custom')
 
 const bytesOf = (base64: string): Uint8Array => new Uint8Array(Buffer.from(base64, 'base64'))
 

@@ -3,6 +3,7 @@
 // during a migration.
 import { isProxy } from 'node:util/types'
 import type { Clock } from '../../core/clock.js'
+import { INSPECT } from '../../core/inspect-symbol.js'
 import { isPlainObject } from '../../core/options.js'
 import { warn } from '../../core/warnings.js'
 import { mistake } from '../trouble.js'
@@ -12,7 +13,6 @@ type Handler = ChangeHandlers[string]
 
 /** `await` and `JSON.stringify` look for these properties on every object. */
 const PROBED_BY_JAVASCRIPT: readonly string[] = ['then', 'toJSON']
-const INSPECT = Symbol.for('nodejs.util.inspect.custom')
 
 /**
  * Wraps a handler, so that each unknown column is reported once. A read of a missing property reaches the row's
