@@ -44,7 +44,7 @@ async function setUp() {
   const reader = new FactsReader(new Context({ store, onEvent() {} }))
   const leases = createLeases({ store, callTimeoutMs: 10_000, onEvent() {} })
   const runsOf = async (name: string) => (await leases.inspect(name)).scheduleDetails?.runs ?? []
-  return { start, pool, reader, runsOf }
+  return { start, pool, store, leases, reader, runsOf }
 }
 
 it('five digests are sent at once, a rejected pattern interrupts none, and a deploy loses or repeats none', async () => {
@@ -110,8 +110,10 @@ it('tenants add, switch, change and remove schedules without a double run, stale
   await b.call('remove', 'bob')
   const removedMs = Date.now()
   await a.call('save', 'ada', '*/2 * * * * *', true)
-  const changedMs = Date.now()
-  await threeMoreRuns('ada')
+  await until('both processes follow the new pattern', async () => {
+    const latest = (await timesOf('ada', removedMs)).sort().slice(-4)
+    return latest.length === 4 && latest.every((time) => time % 2_000 === 0)
+  })
 
   await b.call('save', 'ada', 'CRON_TZ=Asia/Tokyo 0 0 29 2 *', true)
   await b.call('remove', 'never-on')
@@ -124,7 +126,42 @@ it('tenants add, switch, change and remove schedules without a double run, stale
   expect({
     repeated: [ada, bob].flatMap((times) => times.filter((time, index) => times.indexOf(time) !== index)),
     whileOff: [...ada.filter((time) => time > offMs && time < onMs), ...(await timesOf('never-on'))],
-    ofOldPattern: ada.filter((time) => time > changedMs && time % 2_000 !== 0),
     afterRemoval: bob.filter((time) => time > removedMs),
-  }).toEqual({ repeated: [], whileOff: [], ofOldPattern: [], afterRemoval: [] })
+  }).toEqual({ repeated: [], whileOff: [], afterRemoval: [] })
+}, 300_000)
+
+it('a process that still has the previous pattern sends the digest of a requested run', async () => {
+  const { start, pool, leases, runsOf } = await setUp()
+  const worker = await start()
+  await worker.call('save', 'ada', '0 3 29 2 *', true)
+  const scheduledFor = new Date('2024-02-29T03:00:00Z')
+  // The lock keeps the process from following the edit.
+  await leases.hold('digests:editing', async () => {
+    await pool.query("update digests set cron = '0 4 29 2 *'")
+    await worker.call('runNow', 'ada', scheduledFor.toISOString())
+    await until('the run has finished', async () => (await runsOf('ada'))[0]?.outcome === 'ok')
+  })
+  expect(await worker.call('sent')).toMatchObject([{ name: 'ada', timeMs: scheduledFor.getTime() }])
+}, 300_000)
+
+it('a process starts after another has died in an edit, and removes a row with an invalid pattern', async () => {
+  const { start, pool, store } = await setUp()
+  await pool.query("insert into digests values ('invalid', '61 * * * *', true)")
+  // This lease outlasts the default wait of 10 seconds.
+  await store.acquire({ key: 'digests:editing', claim: 'dead', holder: 'dead', ttlMs: 15_000 })
+  await (await start()).call('remove', 'invalid')
+  expect((await pool.query('select from digests')).rowCount).toBe(0)
+}, 300_000)
+
+it("each of a tenant's days gets one invoice, although runs are repeated, overlap or are left out", async () => {
+  const { start, pool } = await setUp()
+  await pool.query("insert into tenants values ('ada', 'Asia/Tokyo', '2026-03-01')")
+  const worker = await start()
+  async function daysAfter(...times: string[]) {
+    await Promise.all(times.map((time) => worker.call('bill', 'ada', time)))
+    return (await pool.query('select day::text from invoices order by day')).rows.map(({ day }) => day)
+  }
+  expect(await daysAfter('2026-03-01T23:59+09:00')).toEqual([])
+  expect(await daysAfter('2026-03-02T03:00+09:00', '2026-03-02T05:00+09:00')).toEqual(['2026-03-01'])
+  expect(await daysAfter('2026-03-04T03:00+09:00')).toEqual(['2026-03-01', '2026-03-02', '2026-03-03'])
 }, 300_000)

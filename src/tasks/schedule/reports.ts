@@ -12,7 +12,10 @@ type Explanation = readonly [why: string, nextStep: string]
 
 export const SKIP_REASONS: Record<SkipReason, Explanation> = {
   'still-running': ['the previous run was still in progress', 'If that run hangs, limit it with maxHoldMs'],
-  'too-late': ['no process could start it in time', 'Keep a process running, or raise maxLateMs'],
+  'too-late': [
+    'no process could start it in time',
+    'Keep a process running: only the latest missed time is started, and only within maxLateMs',
+  ],
   'store-failed': ['the store failed', 'Check the store with `holdfast doctor`'],
 }
 

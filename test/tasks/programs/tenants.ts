@@ -1,6 +1,7 @@
 // One process of the guide's example on tenants' schedules. Arguments: the path of the example, and its environment.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { pathToFileURL } from 'node:url'
+import type { OperatorClient } from '../../../src/index.js'
 import { serve } from '../../cache/remote.js'
 
 const [path = '', environment = ''] = process.argv.slice(2)
@@ -22,11 +23,14 @@ const example: {
   remove(name: string): Promise<void>
 } = await import(pathToFileURL(path).href)
 
-const { leases }: { leases: { close(): Promise<void> } } = await import(new URL('leases.mjs', pathToFileURL(path)).href)
+const { leases }: { leases: OperatorClient } = await import(new URL('leases.mjs', pathToFileURL(path)).href)
+const { bill } = await import(new URL('invoices.mjs', pathToFileURL(path)).href)
 
 const functions = {
   ...example,
   save: (name: string, cron: string, enabled: boolean) => request.run(name, () => example.save(name, cron, enabled)),
+  runNow: (name: string, scheduledFor: string) => leases.runNow(name, { scheduledFor }),
+  bill: (tenant: string, time: string): Promise<void> => bill(tenant, new Date(time)),
   sent: () => sent,
   /** Makes every digest last until the shutdown has begun. */
   slowDown(): void {
