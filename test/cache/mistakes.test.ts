@@ -3,6 +3,7 @@ import { Readable } from 'node:stream'
 import { inspect } from 'node:util'
 import { expect, it } from 'vitest'
 import type { ChangeHandlers } from '../../src/cache/index.js'
+import { sleep } from '../../src/core/sleep.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { printedWarnings } from '../core/printed.js'
 import { openCache, range } from './helpers.js'
@@ -99,4 +100,18 @@ it.each([Number.NaN, '', null, () => 1, { major: 1 }])('the version %s is ignore
     expect.stringContaining('types.Url.version is ignored'),
     expect.stringContaining('codec.version of "rows" is ignored'),
   ])
+})
+
+it('one write that overtakes the loads of many transactions gives no warning about fills', async () => {
+  const printed = printedWarnings()
+  const clock = new VirtualClock()
+  const cache = openCache({ clock })
+  let rate = 1
+  const rates = cache.namespace('rates', { hitsInTransactions: true, load: (_id: number) => rate })
+  const reads = range(12).map((id) => cache.transaction(() => rates.get(id).then(() => sleep(clock, 10 + id))))
+  await clock.advance(1)
+  rate = 2 // by another process, whose invalidation this cache does not see
+  await clock.advanceUntil(Promise.all(reads))
+  await clock.advance(100)
+  expect(printed).toEqual([])
 })

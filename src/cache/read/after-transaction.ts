@@ -8,7 +8,7 @@ import type { Fill, Missed } from '../write/transactions.js'
 import { Discarded } from './loads.js'
 import type { Loader, Source } from './source.js'
 
-/** A concurrent write can make one fill differ. This many in a row point to the loader. */
+/** A concurrent write can make a fill differ. This many in a row point to the loader. */
 const DIFFERING_FILLS_MAX = 10
 
 type Reload<Key, Value> = (keys: readonly CacheKey[], loadsMax: undefined, loader: Loader<Key, Value>) => Promise<void>
@@ -33,7 +33,9 @@ export function fillingAfterwards<Key extends CacheKey, Value>(
         differingFills = 0
         return values
       }
-      if (++differingFills === DIFFERING_FILLS_MAX) {
+      // One write can overtake many loads, so a load counts only if it began after the previous difference.
+      const counts = targets.some(({ name }) => missed.get(name)?.differingFills === differingFills)
+      if (counts && ++differingFills === DIFFERING_FILLS_MAX) {
         source.warn(
           `hitsInTransactions cannot fill "${source.namespace}", so each miss loads twice: ${DIFFERING_FILLS_MAX} times in a row, the namespace's loader returned a different value than the load in the transaction`,
           'Make both loads return equal values (look for a timestamp, null versus undefined, or a tenant from the async context), or remove hitsInTransactions',
@@ -56,7 +58,7 @@ export function fillingAfterwards<Key extends CacheKey, Value>(
           const names = [name, epochName(source.namespace), ...source.tagsOf(key, values[i] as Value).map(tagName)]
           return { payload: source.encode(values[i] as Value), isCurrent: () => !copies.wasInvalidated(names, since) }
         })
-        transactions.fillAtEnd(fill, name, { key, loaded: loaded.catch(() => undefined) })
+        transactions.fillAtEnd(fill, name, { key, differingFills, loaded: loaded.catch(() => undefined) })
       }
       return loading
     },

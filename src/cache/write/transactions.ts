@@ -28,6 +28,8 @@ const OVERDUE_MS = 30_000
 /** A key that a transaction has loaded. `loaded` resolves to undefined if that load fails. */
 export interface Missed {
   readonly key: CacheKey
+  /** How many of the namespace's fills in a row had differed when this load began. */
+  readonly differingFills: number
   readonly loaded: Promise<{ readonly payload: string; isCurrent(): boolean } | undefined>
 }
 
