@@ -4,7 +4,7 @@
 
 import { backoffMs } from '../core/backoff.js'
 import { checkFunction, checkWorkIsLast } from '../core/checks.js'
-import { HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core/errors.js'
+import { ClosedError, HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core/errors.js'
 import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import { type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
@@ -306,6 +306,7 @@ class OneRun<T> {
         return (await repeats.ask(send, { limit: ends })).answer
       } catch (error) {
         if (!(error instanceof HoldfastError)) throw error
+        if (error.cause instanceof ClosedError) throw error // Closed records never reopen.
         const retryMs = backoffMs(tries, FINISH_BACKOFF)
         if (tries >= FINISH_TRIES_MIN && timeline.now() + retryMs >= giveUpMs) throw error
         await sleep(clock, retryMs)

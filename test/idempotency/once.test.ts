@@ -534,3 +534,11 @@ it.each(['end', 'are aborted'])(
     expect(getEventListeners(signal, 'abort')).toHaveLength(0)
   },
 )
+
+it('work that finishes after its records were closed is reported without retries, which would delay the exit', async () => {
+  const world = setUp()
+  const run = watched(world.run(() => world.memory.close().then(() => 'paid')))
+  await world.clock.advance(1)
+  expect(run.error).toMatchObject({ code: 'NOT_RECORDED', outcome: { is: 'returned', value: 'paid' } })
+  expect(world.sent.finish).toBe(1)
+})
