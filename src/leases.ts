@@ -13,7 +13,7 @@ import { groupOf } from './tasks/partitions/group.js'
 import { LocalPartitions } from './tasks/partitions/partitions.js'
 import type { PartitionLease, PartitionOptions, Partitions } from './tasks/partitions/types.js'
 import { Calendar } from './tasks/schedule/calendar.js'
-import { type RunNowOptions, wantedBy } from './tasks/schedule/request.js'
+import { type RunNowOptions, wantedBy, warnOfBareTime } from './tasks/schedule/request.js'
 import { Schedules } from './tasks/schedule/schedule.js'
 import type { Schedule } from './tasks/schedule/times.js'
 import type { CurrentRun, ScheduleOptions } from './tasks/schedule/types.js'
@@ -237,6 +237,7 @@ class ClientWithTasks extends Client implements OperatorClient {
   }
 
   async runNow(name: string, options: RunNowOptions = {}): Promise<boolean> {
+    warnOfBareTime(this.#host.context.clock, options)
     // As a callback, this method also receives an array's index, or a set's element again.
     const isCallback = typeof options === 'number' || options === name
     const { is } = await this.#operator.requestRun(name, isCallback ? 'now' : wantedBy(options))

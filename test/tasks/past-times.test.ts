@@ -187,3 +187,17 @@ it('a time that waits for a requested run gets no command, because it starts by 
   await world.advance(20 * MINUTE)
   expect(starts).toEqual([0, 2])
 })
+
+it.each([
+  ['a Date', hour(-2), 1],
+  ['a timestamp', hour(-2).getTime(), 1],
+  ["an array's index", 3, 0],
+])('%s in place of the options runs the present time, and only a time gets a warning', async (_, second, count) => {
+  const printed = printedWarnings()
+  worker()
+  await world.advanceTo(HOUR)
+  await world.finish(operator().runNow('job', second as never))
+  await world.advance(MINUTE)
+  expect(starts.map(Math.round)).toEqual([1])
+  expect(printed).toEqual(Array(count).fill(expect.stringContaining('runNow(name, { scheduledFor })')))
+})

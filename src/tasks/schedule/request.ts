@@ -1,6 +1,8 @@
-// The options of `runNow`, and the stored request that they lead to, as pure functions.
+// The options of `runNow`, and the stored request that they lead to.
 import { checkBoolean } from '../../core/checks.js'
+import type { Clock } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
+import { warnOfArgument } from '../../core/ignored-arguments.js'
 import { checkOptions } from '../../core/options.js'
 import type { RunFacts } from '../health/facts.js'
 import type { Control } from './control.js'
@@ -20,8 +22,10 @@ export type Wanted = 'now' | 'latest-failure' | number
 /** ISO 8601 with a zone, also as Postgres and `date` print it. */
 const TIME_WITH_ZONE = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(?:Z|([+-]\d\d)(?::?(\d\d))?)$/i
 
+const ARRAY_INDEX_MAX = 2 ** 32 - 2
+
 export function wantedBy(options: RunNowOptions): Wanted {
-  checkOptions(options, ['retry', 'scheduledFor'])
+  checkOptions(options, ['scheduledFor', 'retry'])
   const { retry = false, scheduledFor } = options
   checkBoolean('retry', retry)
   if (scheduledFor === undefined) return retry ? 'latest-failure' : 'now'
@@ -32,6 +36,14 @@ export function wantedBy(options: RunNowOptions): Wanted {
   }
   if (retry) throw invalidTime(time, 'cannot be combined with retry, which chooses the time itself')
   return time
+}
+
+/** Warns of a time in place of the options. It is not rejected, because cron libraries pass a Date to their callbacks. */
+export function warnOfBareTime(clock: Clock, options: unknown): void {
+  const isTime = options instanceof Date || (typeof options === 'number' && options > ARRAY_INDEX_MAX)
+  if (!isTime) return
+  const summary = 'runNow ignores a time in place of its options, and requests a run for the present time'
+  warnOfArgument(clock, 'runNow', summary, 'For a past time, call runNow(name, { scheduledFor })')
 }
 
 /** Returns NaN for any other format, which `Date.parse` might read in this machine's zone. */
