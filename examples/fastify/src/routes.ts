@@ -24,6 +24,7 @@ export async function routes(app: FastifyInstance) {
     // After a 5xx or a crash, a retry runs the handler again. This is safe only because each step is safe to repeat.
     decide: ({ status }) => (status < 500 ? 'record' : 'unknown'),
     onUnknown: 'run',
+    onError: (error) => app.log.error(error), // such as a response that could not be recorded
   })
   // A route's own preHandler replaces that of `idempotent`, so the array lists them all.
   const hooks = { ...idempotent, preHandler: [login, validate, idempotent.preHandler] }

@@ -69,7 +69,7 @@ export interface PostgresRecords extends Records, TransactionRecords<PostgresTra
 export const postgresRecordsCapabilities: RecordsCapabilities = { ...SQL_RECORDS_CAPABILITIES, batches: true }
 
 /**
- * Idempotency records for `once` and `onceInTransaction`, through the application's own pool (of pg or postgres.js).
+ * Idempotency records for `once` and `onceInTransaction`, through a pool of pg or postgres.js, such as the store's.
  * For `onceInTransaction` the records have to be in the database that the transaction writes to.
  *
  * Throws InvalidArgumentError for invalid names, or if `client` is not a supported pool.
