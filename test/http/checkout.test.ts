@@ -1,6 +1,7 @@
 // Runs the shop of docs/guides/checkout.md in two processes. The only change is that its job runs every second.
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
+import { connect } from 'node:net'
 import pg from 'pg'
 import { afterAll, beforeAll, beforeEach, expect, it, vi } from 'vitest'
 import { ofPages, root } from '../../scripts/examples/found.js'
@@ -64,7 +65,13 @@ it.each(Object.entries(CHECKOUT_CASES))("the guide's checkout: %s", (_, check) =
 
 it("the guide's job completes an abandoned order without a second charge", () => checkAbandonedOrder(shop))
 
-it("the guide's shop exits by itself after SIGTERM", async () => {
+it("the guide's shop exits by itself after SIGTERM, although a proxy keeps using its connection", async () => {
+  // The next request is always half sent, so the connection is never idle.
+  const head = 'GET /products/tea HTTP/1.1\r\nHost: shop\r\n'
+  const proxy = connect(Number(new URL(shop.urls[0]).port), '127.0.0.1').on('error', () => {})
+  proxy.on('data', () => proxy.write(`\r\n${head}`)).write(`${head}\r\n${head}`)
+  await once(proxy, 'data')
+
   const exits = children.map((child) => once(child, 'exit'))
   for (const child of children) child.kill('SIGTERM')
   expect((await Promise.all(exits)).map(([code]) => code)).toEqual([0, 0])

@@ -9,6 +9,7 @@ import { cachedProducts } from './products.js'
 type Checkout = { Body: { product: string } }
 const body = { type: 'object', required: ['product'], properties: { product: { type: 'string' } } }
 
+/** Also runs for a replay, so it checks only what cannot change: a product that has orders cannot be deleted. */
 async function validate(request: FastifyRequest<Checkout>, reply: FastifyReply) {
   if (!(await cachedProducts.get(request.body.product))) return reply.code(400).send({ code: 'UNKNOWN_PRODUCT' })
 }
