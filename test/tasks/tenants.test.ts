@@ -155,13 +155,14 @@ it('a process starts after another has died in an edit, and removes a row with a
 
 it("each of a tenant's days gets one invoice, although runs are repeated, overlap or are left out", async () => {
   const { start, pool } = await setUp()
-  await pool.query("insert into tenants values ('ada', 'Asia/Tokyo', '2026-03-01')")
+  await pool.query("insert into tenants values ('ada', 'invoice:ada', 'Asia/Tokyo', '2026-03-01')")
   const worker = await start()
   async function daysAfter(...times: string[]) {
-    await Promise.all(times.map((time) => worker.call('bill', 'ada', time)))
+    await Promise.all(times.map((time) => worker.call('bill', 'invoice:ada', time)))
     return (await pool.query('select day::text from invoices order by day')).rows.map(({ day }) => day)
   }
   expect(await daysAfter('2026-03-01T23:59+09:00')).toEqual([])
   expect(await daysAfter('2026-03-02T03:00+09:00', '2026-03-02T05:00+09:00')).toEqual(['2026-03-01'])
   expect(await daysAfter('2026-03-04T03:00+09:00')).toEqual(['2026-03-01', '2026-03-02', '2026-03-03'])
+  await expect(worker.call('bill', 'ada', '2026-03-05')).rejects.toThrow('no tenant has the schedule ada')
 }, 300_000)

@@ -30,7 +30,7 @@ const functions = {
   ...example,
   save: (name: string, cron: string, enabled: boolean) => request.run(name, () => example.save(name, cron, enabled)),
   runNow: (name: string, scheduledFor: string) => leases.runNow(name, { scheduledFor }),
-  bill: (tenant: string, time: string): Promise<void> => bill(tenant, new Date(time)),
+  bill: (name: string, time: string): Promise<void> => bill(name, new Date(time)),
   sent: () => sent,
   /** Makes every digest last until the shutdown has begun. */
   slowDown(): void {
