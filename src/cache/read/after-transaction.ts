@@ -38,7 +38,7 @@ export function fillingAfterwards<Key extends CacheKey, Value>(
       if (counts && ++differingFills === DIFFERING_FILLS_MAX) {
         source.warn(
           `hitsInTransactions cannot fill "${source.namespace}", so each miss loads twice: ${DIFFERING_FILLS_MAX} times in a row, the namespace's loader returned a different value than the load in the transaction`,
-          'Make both loads return equal values (look for a timestamp, null versus undefined, or a tenant from the async context), or remove hitsInTransactions',
+          'Make both loads return equal values (look for a timestamp, null versus undefined, or a tenant from the async context), or remove hitsInTransactions. It cannot help rows that change during most transactions',
         )
       }
       throw new Discarded()
