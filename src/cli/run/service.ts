@@ -41,31 +41,29 @@ export async function serve(
   runner.signals.letsCommandFinish = options.finishOnShutdown === true
   /** The lease under which the command was last started. */
   let latest: (Lease & Partial<ScheduledRun>) | undefined
-  const rerunAdvice = (scheduledFor: Date | undefined, isInterrupted = false): string =>
-    scheduledFor === undefined || (isInterrupted && options.restartInterrupted)
-      ? ''
-      : `; to run that time: ${rerunCommand(job.key, scheduledFor.getTime())}`
+  /** The command has its own line, because alerts match the line before it, which may end in an exit code. */
+  const logRerunCommand = (scheduledFor: Date | undefined, isInterrupted = false): void => {
+    if (scheduledFor === undefined || (isInterrupted && options.restartInterrupted)) return
+    log(`to run that time: ${rerunCommand(job.key, scheduledFor.getTime())}`)
+  }
   onEvents([...LEASE_EVENTS, ...TASK_EVENTS], (event) => {
     runner.onEvent(event)
     if (event.type === 'work-failed') {
-      const retry =
-        event.retryInMs === undefined
-          ? rerunAdvice(latest?.scheduledFor, latest?.signal.aborted)
-          : `; trying again in ${roughDuration(event.retryInMs)}`
+      const retry = event.retryInMs === undefined ? '' : `; trying again in ${roughDuration(event.retryInMs)}`
       log(`${hidePasswords(describeCauses(event.cause))}${retry}`)
+      if (event.retryInMs === undefined) logRerunCommand(latest?.scheduledFor, latest?.signal.aborted)
     }
     if (event.type === 'run-interrupted') {
       const [why] = INTERRUPT_REASONS[event.because]
-      log(
-        `the run of ${event.scheduledFor.toISOString()} was interrupted on ${event.holder}: ${why}${rerunAdvice(event.scheduledFor, true)}`,
-      )
+      log(`the run of ${event.scheduledFor.toISOString()} was interrupted on ${event.holder}: ${why}`)
+      logRerunCommand(event.scheduledFor, true)
     }
     if (options.quiet) return
     waitingLine.onEvent(event)
-    if (event.type === 'run-skipped')
-      log(
-        `skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because][0]}${rerunAdvice(event.scheduledFor)}`,
-      )
+    if (event.type === 'run-skipped') {
+      log(`skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because][0]}`)
+      logRerunCommand(event.scheduledFor)
+    }
   })
   const { holder, ttlMs, marginMs } = job
   const leases = createLeases({ store, holder, ttlMs, marginMs, drainMs: CLOSE_MS })

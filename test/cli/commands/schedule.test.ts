@@ -45,7 +45,7 @@ it.each([false, true])('times that pass during a run are skipped and reported, u
   await expect
     .poll(job.stderr, { timeout: 30_000 })
     .toMatch(
-      quiet ? /^$/ : /skipped the run of (\S+Z): the previous run was still in progress; .* --scheduled-for \1\n/,
+      quiet ? /^$/ : /skipped the run of (\S+Z): the previous run was still in progress\n.* --scheduled-for \1\n/,
     )
 })
 
@@ -65,7 +65,7 @@ it('a run that exits with an error is reported and not repeated, even with --res
   expect((await nthRun(at, 1)).time).toBeGreaterThan((await nthRun(at, 0)).time)
   await expect
     .poll(job.stderr, { timeout: 30_000 })
-    .toMatch(/the run of (\S+Z) failed: COMMAND exited with 255; .*: holdfast run-now k --scheduled-for \1\n/)
+    .toMatch(/the run of (\S+Z) failed: COMMAND exited with 255\n.*: holdfast run-now k --scheduled-for \1\n/)
 })
 
 it('a time that was missed while no process was up runs late, unless --max-late is over', async () => {
