@@ -64,11 +64,8 @@ export interface Feature {
   readonly jobs: readonly string[]
   /** "Safe": throws if the log or the database shows a violation. */
   assertSafe(evidence: Evidence): Promise<void> | void
-  /**
-   * "Says so": the warning codes that have to be printed, and those that may be. Any other output fails the test.
-   * `afterStall` is what the processes have printed, or empty if the machine has not stalled.
-   */
-  warnings(scene: Scene, afterStall: string): { readonly must?: readonly string[]; readonly may?: readonly string[] }
+  /** "Says so": the warning codes that have to be printed, and those that may be. Any other output fails the test. */
+  warnings(scene: Scene): { readonly must?: readonly string[]; readonly may?: readonly string[] }
 }
 
 /** The clock of the application's log. */

@@ -29,7 +29,6 @@ const LONGER_TTLS_MS: Partial<Record<EventName, number>> = {
 
 /** The warnings that a delay alone can cause. They are right in any event once the machine has stalled a process. */
 const ABOUT_DELAYS = [
-  'DRAIN_TIMEOUT',
   'HOLDFAST_CACHE_DOWN',
   'HOLDFAST_FENCE_BLOCKED',
   'HOLDFAST_FOLLOW_FAILING',
@@ -191,9 +190,9 @@ export class Stage {
 
   /** Waits until the warnings that the features require in this scene have been printed. */
   saysSo(): Promise<void> {
-    const required = () => this.#warnings().flatMap(({ must }) => must ?? [])
+    const required = this.#features.flatMap(([, feature]) => feature.warnings(this.scene).must ?? [])
     const isPrinted = (code: string) => this.processes.some(({ stderr }) => stderr.includes(`[${code}]`))
-    return this.#until('warnings that are not printed', () => required().filter((code) => !isPrinted(code)))
+    return this.#until('warnings that are not printed', () => required.filter((code) => !isPrinted(code)))
   }
 
   async judge(): Promise<void> {
@@ -220,14 +219,9 @@ export class Stage {
     await Promise.all(this.#toStop.map((server) => server.stop()))
   }
 
-  #warnings(): ReturnType<Feature['warnings']>[] {
-    const afterStall = this.hasStalled ? this.processes.map(({ stderr }) => stderr).join('') : ''
-    return this.#features.map(([, feature]) => feature.warnings(this.scene, afterStall))
-  }
-
   /** A process prints only warnings that a feature expects, and none of them twice. */
   #assertQuiet({ stderr }: Process): void {
-    const expected = this.#warnings().flatMap((warnings) => Object.values(warnings).flat())
+    const expected = this.#features.flatMap(([, feature]) => Object.values(feature.warnings(this.scene)).flat())
     if (this.hasStalled) expected.push(...ABOUT_DELAYS)
     const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '')
     const unexpected = printed.filter((text) => !expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? ''))

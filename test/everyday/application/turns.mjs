@@ -17,10 +17,5 @@ export const untilStopping = ({ stopping }) =>
 export async function untilDone(start) {
   let task
   await new Promise((done) => (task = start(done)))
-  await task.stop().catch((error) => {
-    if (error.code !== 'DRAIN_TIMEOUT') throw error
-    // A stop waits for several store calls in a row. Only a stall excuses this warning.
-    process.emitWarning(error.message, { code: error.code })
-    return task.stop()
-  })
+  await task.stop()
 }

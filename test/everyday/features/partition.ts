@@ -7,10 +7,6 @@ export default {
   runsIn: ({ store }) => ['postgres', 'redis', 'mysql', 'mongodb'].includes(store),
   jobs: ['orders-0', 'orders-1'],
   assertSafe: assertTurns,
-  warnings(scene, afterStall) {
-    if (scene.event !== 'hung-work') return { may: storeWarnings(scene) }
-    // A partition whose lease was lost changes its owner without a move that the hung call could block.
-    const wasLost = /the lease on "shares#\d+" .* could not be renewed/.test(afterStall)
-    return wasLost ? { may: ['HOLDFAST_CALL_BLOCKED', 'HOLDFAST_WORK_FAILED'] } : { must: ['HOLDFAST_MOVE_BLOCKED'] }
-  },
+  warnings: (scene) =>
+    scene.event === 'hung-work' ? { must: ['HOLDFAST_MOVE_BLOCKED'] } : { may: storeWarnings(scene) },
 } satisfies Feature
