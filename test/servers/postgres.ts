@@ -145,7 +145,9 @@ export class PostgresServer {
 
   /** Makes a standby the primary. */
   async promote(): Promise<void> {
-    await this.sql('select pg_promote(true, 30)')
+    // A statement that waits for the promotion holds a snapshot. That can block the replay which it is waiting for.
+    await this.sql('select pg_promote(wait => false)')
+    await waitUntil('the promotion', async () => (await this.sql('select where pg_is_in_recovery()')).length === 0)
   }
 
   async restart(): Promise<void> {
