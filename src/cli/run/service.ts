@@ -8,7 +8,7 @@ import { createLeases, type Lease, type LeaseClient, type ScheduledRun, type Tas
 import { INTERRUPT_REASONS, SKIP_REASONS } from '../../tasks/schedule/reports.js'
 import { rerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { connectAs } from '../connect.js'
-import { log, roughDuration } from '../text.js'
+import { log, quote, roughDuration } from '../text.js'
 import { LEASE_EVENTS, onEvents } from './events.js'
 import type { Job, JobOptions } from './job.js'
 import { CLOSE_MS, pathsOf, Runner, startError } from './runner.js'
@@ -46,6 +46,7 @@ export async function serve(
     if (scheduledFor === undefined || (isInterrupted && options.restartInterrupted)) return
     log(`to run that time: ${rerunCommand(job.key, scheduledFor.getTime())}`)
   }
+  const seeShow = `see holdfast show ${quote(job.key)}`
   onEvents([...LEASE_EVENTS, ...TASK_EVENTS], (event) => {
     runner.onEvent(event)
     if (event.type === 'work-failed') {
@@ -55,13 +56,13 @@ export async function serve(
     }
     if (event.type === 'run-interrupted') {
       const [why] = INTERRUPT_REASONS[event.because]
-      log(`the run of ${event.scheduledFor.toISOString()} was interrupted on ${event.holder}: ${why}`)
+      log(`the run of ${event.scheduledFor.toISOString()} was interrupted on ${event.holder}: ${why}; ${seeShow}`)
       logRerunCommand(event.scheduledFor, true)
     }
     if (options.quiet) return
     waitingLine.onEvent(event)
     if (event.type === 'run-skipped') {
-      log(`skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because][0]}`)
+      log(`skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because][0]}; ${seeShow}`)
       logRerunCommand(event.scheduledFor)
     }
   })

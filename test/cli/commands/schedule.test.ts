@@ -45,7 +45,9 @@ it.each([false, true])('times that pass during a run are skipped and reported, u
   await expect
     .poll(job.stderr, { timeout: 30_000 })
     .toMatch(
-      quiet ? /^$/ : /skipped the run of (\S+Z): the previous run was still in progress\n.* --scheduled-for \1\n/,
+      quiet
+        ? /^$/
+        : /skipped the run of (\S+Z): the previous run was still in progress; see holdfast show "k"\n.* --scheduled-for \1\n/,
     )
 })
 
