@@ -254,7 +254,7 @@ export function checkLimit(option: string, given: number | undefined, store: Lea
   refuse(
     option,
     given,
-    `must be 1 on the ${store.name} store. A higher limit needs Postgres, MySQL, MariaDB, Redis, SQLite or ` +
+    `must be 1 on the ${store.name} store. A higher limit needs Postgres, MySQL, MariaDB, MongoDB, Redis, SQLite or ` +
       'the memory store. Otherwise, use one key per permit (export/1 to export/5) and choose one at random',
   )
 }

@@ -137,7 +137,9 @@ it('limit 1 appears neither in the request nor in the grant, and works on a stor
   const requests: AcquireRequest[] = []
   const acquire = (request: AcquireRequest) => memory.acquire(request).finally(() => requests.push(request))
   const leases = client({ store: { ...memory, acquire, capabilities: { ...memory.capabilities, limit: false } } })
-  await expect(leases.acquire('k', { limit: 2 })).rejects.toThrow(/Postgres, MySQL, MariaDB, Redis, SQLite.*export\/1/)
+  await expect(leases.acquire('k', { limit: 2 })).rejects.toThrow(
+    /Postgres, MySQL, MariaDB, MongoDB, Redis, SQLite.*export\/1/,
+  )
   expect((await leases.acquire('k', { limit: 1 })).grant).not.toHaveProperty('limit')
   expect(requests.map(Object.keys)).toEqual([['key', 'claim', 'holder', 'ttlMs', 'shares', 'queue']])
 })

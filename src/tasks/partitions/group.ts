@@ -47,7 +47,7 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
   const { store } = host.context
   if (store.capabilities.limit !== true) {
     const expected =
-      'must support limit to distribute partitions: use Postgres, MySQL, MariaDB, Redis, SQLite or memory'
+      'must support limit to distribute partitions: use Postgres, MySQL, MariaDB, MongoDB, Redis, SQLite or memory'
     throw new InvalidArgumentError('store', store.name, expected)
   }
   const { ttlMs, callTimeoutMs, lateMs } = host.settings(leaseOptions)
