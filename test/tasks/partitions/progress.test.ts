@@ -51,6 +51,18 @@ it.each([
   },
 )
 
+it.each([
+  [500, undefined],
+  [1_900, 'DRAIN_TIMEOUT'],
+])('if each store call takes %i ms, stop hands the partitions over, and its error is %s', async (callMs, expected) => {
+  const faults = () => ({ delayBeforeMs: callMs / 2, delayAfterMs: callMs / 2 })
+  const [leaving, staying] = [join({}, cluster.start({ faults })), join({}, cluster.start({ faults }))]
+  await cluster.until(() => leaving.partitions.owned.length === 1 && staying.partitions.owned.length === 1)
+  expect(await cluster.finish(leaving.partitions.stop().catch(({ code }) => code))).toBe(expected)
+  // This is less than the ttl, so the lease was released.
+  await cluster.until(() => staying.partitions.owned.length === 2, 10_000)
+})
+
 it('an owner keeps a partition for which the planned owner does not wait', async () => {
   const owner = join()
   await cluster.advance(5_000)
