@@ -163,6 +163,9 @@ it("each of a tenant's days gets one invoice, although runs are repeated, overla
   }
   expect(await daysAfter('2026-03-01T23:59+09:00')).toEqual([])
   expect(await daysAfter('2026-03-02T03:00+09:00', '2026-03-02T05:00+09:00')).toEqual(['2026-03-01'])
+  await expect(worker.call('billInShutdown', 'invoice:ada', '2026-03-04')).rejects.toThrow('aborted')
+  await expect(pool.query('delete from tenants')).rejects.toThrow('foreign key')
+  expect(await daysAfter()).toEqual(['2026-03-01'])
   expect(await daysAfter('2026-03-04T03:00+09:00')).toEqual(['2026-03-01', '2026-03-02', '2026-03-03'])
   await expect(worker.call('bill', 'ada', '2026-03-05')).rejects.toThrow('no tenant has the schedule ada')
 }, 300_000)

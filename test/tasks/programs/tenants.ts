@@ -31,6 +31,7 @@ const functions = {
   save: (name: string, cron: string, enabled: boolean) => request.run(name, () => example.save(name, cron, enabled)),
   runNow: (name: string, scheduledFor: string) => leases.runNow(name, { scheduledFor }),
   bill: (name: string, time: string): Promise<void> => bill(name, new Date(time)),
+  billInShutdown: (name: string, time: string): Promise<void> => bill(name, new Date(time), AbortSignal.abort()),
   sent: () => sent,
   /** Makes every digest last until the shutdown has begun. */
   slowDown(): void {
