@@ -12,7 +12,7 @@ import { freePort } from '../servers/ports.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
-import { CHECKOUT_CASES, checkAbandonedOrder, Provider, type Shop } from './checkout-cases.js'
+import { CHECKOUT_CASES, cachedStock, checkAbandonedOrder, Provider, type Shop } from './checkout-cases.js'
 
 vi.setConfig({ testTimeout: 180_000, hookTimeout: 180_000 })
 
@@ -64,6 +64,21 @@ beforeEach(({ onTestFailed }) => onTestFailed(() => console.error(errors)))
 it.each(Object.entries(CHECKOUT_CASES))("the guide's checkout: %s", (_, check) => check(shop))
 
 it("the guide's job completes an abandoned order without a second charge", () => checkAbandonedOrder(shop))
+
+it("the guide's job fails if it cannot complete an order, and still completes the others", async () => {
+  provider.failures['/charges'].push(400)
+  await shop.pool.query(`insert into orders (customer, product, cents, created_at)
+    select 'ada', 'tea', 350, now() - interval '1 hour' from generate_series(1, 2)`)
+  await waitUntil('the warning', () => /HOLDFAST_WORK_FAILED.*1 of 2 orders/.test(errors))
+})
+
+it("the guide's cache sees a commit whose process died before it could invalidate", async () => {
+  await shop.pool.query("insert into products values ('coffee', 400, 5)")
+  expect(await cachedStock(shop.urls[0], 'coffee')).toBe(5)
+  await shop.pool.query("update products set stock = 4 where id = 'coffee'")
+  // The entry itself would last for a minute.
+  await waitUntil('the new stock', async () => (await cachedStock(shop.urls[0], 'coffee')) === 4, 30_000)
+})
 
 it("the guide's shop exits by itself after SIGTERM, although a proxy keeps using its connection", async () => {
   // The next request is always half sent, so the connection is never idle.
