@@ -65,11 +65,11 @@ it.each(Object.entries(CHECKOUT_CASES))("the guide's checkout: %s", (_, check) =
 
 it("the guide's job completes an abandoned order without a second charge", () => checkAbandonedOrder(shop))
 
-it("the guide's job fails if it cannot complete an order, and still completes the others", async () => {
-  provider.failures['/charges'].push(400)
+it("the guide's job fails if it cannot complete an order, and still tries the others", async () => {
+  provider.failures['/charges'].push(400, 400)
   await shop.pool.query(`insert into orders (customer, product, cents, created_at)
-    select 'ada', 'tea', 350, now() - interval '1 hour' from generate_series(1, 2)`)
-  await waitUntil('the warning', () => /HOLDFAST_WORK_FAILED.*1 of 2 orders/.test(errors))
+    select 'ada', 'tea', 350, now() - interval '1 hour' from generate_series(1, 3)`)
+  await waitUntil('the warning', () => /HOLDFAST_WORK_FAILED.*2 of 3 orders/.test(errors))
 })
 
 it("the guide's cache sees a commit whose process died before it could invalidate", async () => {
