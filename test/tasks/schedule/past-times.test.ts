@@ -1,10 +1,10 @@
 // `runNow` with `scheduledFor`, and the messages that give its command, in virtual time. The job runs every two hours.
 import { beforeEach, expect, it } from 'vitest'
-import type { OperatorClient, ScheduleOptions } from '../../src/index.js'
-import { problemsOf } from '../../src/tasks/health/problems.js'
-import { printedWarnings } from '../core/printed.js'
-import { MIDNIGHT, type Node, untilAborted } from './cluster.js'
-import { HOUR, MINUTE, pause, SECOND, sinceMidnight, World } from './health/world.js'
+import type { OperatorClient, ScheduleOptions } from '../../../src/index.js'
+import { problemsOf } from '../../../src/tasks/health/problems.js'
+import { printedWarnings } from '../../core/printed.js'
+import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
+import { HOUR, MINUTE, pause, SECOND, sinceMidnight, World } from '../health/world.js'
 
 let world: World
 /** The scheduled time of each start, in hours after midnight. */

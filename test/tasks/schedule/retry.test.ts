@@ -1,8 +1,8 @@
 // `runNow` with `retry`, in virtual time. The job runs every ten minutes.
 import { beforeEach, expect, it } from 'vitest'
-import type { LeaseEvent, OperatorClient, ScheduleOptions } from '../../src/index.js'
-import { type Node, untilAborted } from './cluster.js'
-import { DAY, MINUTE, pause, SECOND, sinceMidnight, World } from './health/world.js'
+import type { LeaseEvent, OperatorClient, ScheduleOptions } from '../../../src/index.js'
+import { type Node, untilAborted } from '../cluster.js'
+import { DAY, MINUTE, pause, SECOND, sinceMidnight, World } from '../health/world.js'
 
 let world: World
 /** The scheduled time of each start, in minutes after midnight. */

@@ -1,9 +1,9 @@
 // An operator's actions on tasks, in virtual time.
 import { beforeEach, describe, expect, it } from 'vitest'
-import { type OperatorClient, type ScheduleOptions, StoreError } from '../../src/index.js'
-import { seededRandom } from '../../src/testing/index.js'
-import { type Node, untilAborted } from './cluster.js'
-import { HOUR, MINUTE, pause, SECOND, sinceMidnight, World } from './health/world.js'
+import { type OperatorClient, type ScheduleOptions, StoreError } from '../../../src/index.js'
+import { seededRandom } from '../../../src/testing/index.js'
+import { type Node, untilAborted } from '../cluster.js'
+import { HOUR, MINUTE, pause, SECOND, sinceMidnight, World } from '../health/world.js'
 
 let world: World
 /** The scheduled time of each start, in ms after midnight. */
