@@ -3,10 +3,11 @@
 import { Redis } from 'ioredis'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { cacheScripts } from '../../../src/stores/redis/cache/lua.js'
+import type { Script } from '../../../src/stores/redis/driver/script.js'
 import { Server } from '../../../src/stores/redis/driver/server.js'
 import { recordScripts } from '../../../src/stores/redis/idempotency/lua.js'
 import { redisFence } from '../../../src/stores/redis/index.js'
-import { type Script, scriptsFor } from '../../../src/stores/redis/leases/scripts.js'
+import { scriptsFor } from '../../../src/stores/redis/leases/scripts.js'
 
 const features = {
   leases: scriptsFor('PUBLISH', { retentionMs: 300_000, endedRetentionMs: 60_000 }),

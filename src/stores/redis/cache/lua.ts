@@ -8,7 +8,7 @@
 // - `lock` names the write that has locked the entry.
 // - `next` names the first write that is waiting for the lock.
 import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SAME_COUNTER_MAX, SHAPES_MAX } from '../../../cache/backend/contract.js'
-import { scriptOf } from '../leases/scripts.js'
+import { scriptOf } from '../driver/script.js'
 
 const HELPERS = `
 local call = redis.call

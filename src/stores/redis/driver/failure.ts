@@ -107,11 +107,10 @@ export const isNoScript = (error: unknown): boolean => messageOf(error).startsWi
 export const isForbidden = (error: unknown): boolean => ['NOPERM', 'NOAUTH', 'WRONGPASS'].includes(codeOf(error) ?? '')
 
 /**
- * Converts an error for the caller. `what` names the command, such as "an acquire". `operations` says how many
- * operations the command carried. A command with several operations (a batch) can fail after it has applied some of
- * them.
+ * Converts an error for the caller. `what` names the command, such as "an acquire". `mayApplyPartly` says that the
+ * command can fail after some of its writes, as a batch or an application's script can.
  */
-export function failure(error: unknown, what: string, operations = 1): HoldfastError {
+export function failure(error: unknown, what: string, mayApplyPartly = false): HoldfastError {
   if (error instanceof HoldfastError) return error
   const message = messageOf(error)
   for (const [pattern, advice] of NOT_SENT) {
@@ -129,10 +128,10 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
   }
   const advice = code === undefined ? undefined : ADVICE[code]
   if (advice !== undefined) {
-    const outcome = operations > 1 && isForbiddenInScript(message) ? 'unknown' : 'none'
+    const outcome = mayApplyPartly && isForbiddenInScript(message) ? 'unknown' : 'none'
     // A batch fails with NOPERM even if the ACL forbids only one of its keys. The operations on the other keys can
     // succeed in a retry, so NOPERM is not permanent for a batch.
-    const permanent = PERMANENT.has(code as string) && (operations === 1 || code !== 'NOPERM')
+    const permanent = PERMANENT.has(code as string) && (!mayApplyPartly || code !== 'NOPERM')
     return new StoreError(`Redis rejected ${what}: ${advice} (${message})`, { outcome, permanent, cause: error })
   }
   const redirected = ADVICE[lastRedirection(message) ?? '']
@@ -143,7 +142,7 @@ export function failure(error: unknown, what: string, operations = 1): HoldfastE
     })
   }
   const answered = code !== undefined
-  const refused = answered && operations === 1
+  const refused = answered && !mayApplyPartly
   const how = answered
     ? `Redis aborted ${what}; whether part of it was applied is unknown (${message}). Check the server log`
     : `Redis did not respond to ${what}; whether it was applied is unknown (${message}). Check the server and the network`

@@ -3,10 +3,11 @@
 
 import { ClosedError, StoreError } from '../../../core/errors.js'
 import { singleFlight } from '../../../core/single-flight.js'
-import { type Retention, type Script, type Scripts, scriptsFor } from '../leases/scripts.js'
+import { type Retention, type Scripts, scriptsFor } from '../leases/scripts.js'
 import { type ConfirmingConnection, sharedConfirmingConnection } from './confirming.js'
 import type { Command, Driver } from './driver.js'
 import { failure, isCrossSlot, isNoScript, isUnavailable } from './failure.js'
+import type { Script } from './script.js'
 
 /** The oldest version of Redis that Holdfast supports. */
 const OLDEST = [6, 2] as const
@@ -15,8 +16,8 @@ const IN_MULTI = 'this client is inside a MULTI, so its commands are only queued
 
 /** Options of a script call. */
 interface RunOptions {
-  /** How many operations are in the batch. Default 1. */
-  readonly operations?: number
+  /** Whether the script can fail after some of its writes, as a batch or an application's script can. Default false. */
+  readonly mayApplyPartly?: boolean
   /** Whether to wait for replicas. Ignored if the option `replicas` is 0. */
   readonly confirm?: boolean
 }
@@ -90,10 +91,10 @@ export class Server {
     script: keyof Scripts | Script,
     keys: readonly string[],
     args: readonly string[],
-    { operations = 1, confirm = false }: RunOptions = {},
+    { mayApplyPartly = false, confirm = false }: RunOptions = {},
   ): Promise<unknown> {
     const ready = this.ready()
-    if (ready !== undefined) await ready.catch((error) => Promise.reject(failure(error, what, operations)))
+    if (ready !== undefined) await ready.catch((error) => Promise.reject(failure(error, what, mayApplyPartly)))
     const { text, sha } = typeof script === 'string' ? this.scripts[script] : script
     const breaksBefore = this.driver.breaks.count
     this.#inFlight++
@@ -109,7 +110,7 @@ export class Server {
       return reply
     } catch (cause) {
       if (isCrossSlot(cause)) this.clustered = true
-      const error = failure(cause, what, operations)
+      const error = failure(cause, what, mayApplyPartly)
       throw this.driver.breaks.count === breaksBefore ? error : afterRepeat(error)
     } finally {
       this.#inFlight--

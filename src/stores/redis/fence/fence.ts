@@ -17,9 +17,9 @@ import type { Grant } from '../../../protocol/contract.js'
 import { foreignValueError } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { failure, isCrossSlot } from '../driver/failure.js'
+import { type Script, scriptOf } from '../driver/script.js'
 import { Server } from '../driver/server.js'
 import { SLOTS, slotOf, tagOf } from '../driver/slot.js'
-import { type Script, scriptOf } from '../leases/scripts.js'
 import { beginCall, deduplicateScript, endCall } from './deduplicate.js'
 import { prune } from './prune.js'
 
@@ -282,13 +282,12 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
     const call = beginCall(calls)
     const allKeys = [fenceOf(resource, slot), markOf(slot), ...keys, call.key]
     const allArgs = [String(token), claim, birthMark ? '1' : '0', ...args, call.number]
-    // A script that fails may already have written data, so the error must report the outcome as unknown. `server.run`
-    // does that for a batch of several operations. `operations: 2` makes it treat this call as such a batch.
+    // A script that fails may already have written data, so the error must report the outcome as unknown.
     const reply = await server
-      .run('a fenced write', fencedScriptOf(script), allKeys, allArgs, { operations: 2 })
+      .run('a fenced write', fencedScriptOf(script), allKeys, allArgs, { mayApplyPartly: true })
       .finally(() => endCall(calls, call))
     const [admitted, answer] = reply as [unknown, unknown]
-    if (answer instanceof Error) throw failure(answer, 'a fenced write', 2)
+    if (answer instanceof Error) throw failure(answer, 'a fenced write', true)
     if (Number(admitted) === FOREIGN)
       throw foreignValueError(String(answer), 'Redis', 'pass redisFence a different prefix')
     if (Number(admitted) === OLDER) throw olderThanDataset(resource, token, Number(answer))

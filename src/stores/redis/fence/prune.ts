@@ -2,8 +2,8 @@
 import { chunks } from '../../../core/lists.js'
 import { CLOCK_TOKEN_MIN, PRUNE_BATCH, type PruneRequest } from '../../../fence/prune.js'
 import { failure } from '../driver/failure.js'
+import { scriptOf } from '../driver/script.js'
 import type { Server } from '../driver/server.js'
-import { scriptOf } from '../leases/scripts.js'
 
 const WHAT = 'the pruning of the fence'
 

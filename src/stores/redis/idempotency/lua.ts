@@ -1,8 +1,9 @@
 // The Lua scripts of idempotency records, one per operation. Each applies the rules of idempotency/protocol.ts
 // atomically, by the server's clock. In each script `key` is the key of the record, and `ownClaim` the caller's claim.
 // A run is one execution of the caller's function for a key.
+
+import { type Script, scriptOf } from '../driver/script.js'
 import { ALLOW_WRITES } from '../leases/lua-full.js'
-import { type Script, scriptOf } from '../leases/scripts.js'
 
 /**
  * A caller may withdraw its claim, or end its run without storing a result. A delayed `begin` with that claim may still

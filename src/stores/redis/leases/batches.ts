@@ -3,9 +3,10 @@ import { type Clock, systemClock } from '../../../core/clock.js'
 import { FlushSchedule } from '../../../core/flush-schedule.js'
 import { chunks, groupBy } from '../../../core/lists.js'
 import { failure, mayWorkPerKey } from '../driver/failure.js'
+import type { Script } from '../driver/script.js'
 import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
-import type { Script, Scripts } from './scripts.js'
+import type { Scripts } from './scripts.js'
 
 /** The most operations in a batch. A full batch takes the server about half a ms. */
 export const BATCH_MAX = 128
@@ -145,17 +146,18 @@ export class ScriptBatcher {
 
   async #send(call: ScriptCall, batch: readonly Operation[], group: string): Promise<void> {
     const keys = batch.map(({ key }) => key)
+    const mayApplyPartly = batch.length > 1
     this.#inFlight += batch.length
     this.#schedule.commandSent()
     try {
       // `argOfSlot` must know whether the server is a Cluster, which is known only after `ready`.
       const checking = call.argOfSlot === undefined ? undefined : this.#server.ready()
       if (checking !== undefined)
-        await checking.catch((error) => Promise.reject(failure(error, call.label, batch.length)))
+        await checking.catch((error) => Promise.reject(failure(error, call.label, mayApplyPartly)))
       const args = sharedArgs(call, keys[0] as string)
       for (const operation of batch) args.push(...operation.args)
       if (batch.some(({ extraArg }) => extraArg !== '')) for (const { extraArg } of batch) args.push(extraArg)
-      const options = { operations: batch.length, confirm: call.confirm }
+      const options = { mayApplyPartly, confirm: call.confirm }
       const reply = await this.#server.run(call.label, call.script, keys, args, options)
       // For a single key, the reply is not wrapped in a list.
       for (const [i, { resolve }] of batch.entries()) resolve(batch.length === 1 ? reply : (reply as unknown[])[i])

@@ -2,7 +2,7 @@
 //
 // To review them, read lua/layout.ts for the stored fields, lua/rules.ts for the shared rules, and then the file of an
 // operation, such as lua/release.ts. test/stores/redis/rendered/leases has each script as the server receives it.
-import { createHash } from 'node:crypto'
+import { type Script, scriptOf } from '../driver/script.js'
 import { ACQUIRE } from './lua/acquire.js'
 import { INSPECT } from './lua/inspect.js'
 import { PRUNE } from './lua/prune.js'
@@ -13,12 +13,6 @@ import { REVOKE } from './lua/revoke.js'
 import { SCAN } from './lua/scan.js'
 import { WATCH } from './lua/watch.js'
 import { WITHDRAW } from './lua/withdraw.js'
-
-/** A script and its SHA, by which the server finds it. */
-export interface Script {
-  readonly text: string
-  readonly sha: string
-}
 
 const PROBE = `
 -- Publishes the message ARGV[1] on the channel KEYS[1], so that a client can check its subscription.
@@ -48,9 +42,6 @@ export interface Retention {
   /** How long a record remembers a withdrawn claim. */
   readonly endedRetentionMs: number
 }
-
-/** A script with this text. */
-export const scriptOf = (text: string): Script => ({ text, sha: createHash('sha1').update(text).digest('hex') })
 
 /**
  * The scripts. In a Cluster of Redis 7 they use SPUBLISH, which sends a message only to the shard of its key. Each is

@@ -1,7 +1,8 @@
 // Reads the clock of the Redis server that stores a given key. `TIME` itself takes no key. So it is called from a
 // script that declares the key, which a Cluster routes to the right server.
+
+import { scriptOf } from '../driver/script.js'
 import type { Server } from '../driver/server.js'
-import { scriptOf } from './scripts.js'
 
 const SCRIPT = scriptOf("return redis.call('TIME')")
 
