@@ -31,10 +31,13 @@ export function showStatus(text: string): void {
   process.stderr.write(hasStatus ? `${erase}\x1b[?7lholdfast: ${printable(text)}\x1b[?7h` : erase)
 }
 
-/** Prints one line on stderr, without passwords. */
-export function log(text: string): void {
+/**
+ * Prints one line on stderr, without passwords. The clauses are masked separately, so that a mask in one cannot reach
+ * into a command in the next.
+ */
+export function log(...clauses: readonly string[]): void {
   showStatus('')
-  process.stderr.write(`holdfast: ${printable(hidePasswords(text))}\n`)
+  process.stderr.write(`holdfast: ${printable(clauses.map(hidePasswords).join('; '))}\n`)
 }
 
 /** Formats the output of `--json`. */

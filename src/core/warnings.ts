@@ -75,7 +75,8 @@ export function warn(clock: Clock, trouble: Trouble): void {
 
 function print({ code, summary, cause, nextStep, detail }: Trouble, count: string): void {
   const because = cause === undefined ? '' : `: ${describeCauses(cause)}`
-  const message = hidePasswords(`${summary}${because}${count}. ${nextStep}.`)
+  // Masked separately, so that a mask in the cause cannot reach into a command in the next step.
+  const message = `${hidePasswords(`${summary}${because}`)}${count}. ${hidePasswords(nextStep)}.`
   // Looked up without an import, so that this file also runs on platforms other than Node.
   const { process } = globalThis as { process?: { emitWarning?(message: string, options: object): void } }
   if (process?.emitWarning === undefined) console.warn(`[${code}] HoldfastWarning: ${message}`)

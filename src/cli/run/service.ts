@@ -4,11 +4,12 @@
 import { accessSync, constants, existsSync, statSync } from 'node:fs'
 import { describeCauses, messageOf } from '../../core/causes.js'
 import { hidePasswords } from '../../core/passwords.js'
+import { commandForKey, survivesMasking } from '../../core/shell.js'
 import { createLeases, type Lease, type LeaseClient, type ScheduledRun, type Task } from '../../index.js'
 import { INTERRUPT_REASONS, SKIP_REASONS } from '../../tasks/schedule/reports.js'
-import { rerunCommand } from '../../tasks/schedule/rerun-command.js'
+import { loggedRerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { connectAs } from '../connect.js'
-import { log, quote, roughDuration } from '../text.js'
+import { log, roughDuration } from '../text.js'
 import { LEASE_EVENTS, onEvents } from './events.js'
 import type { Job, JobOptions } from './job.js'
 import { CLOSE_MS, pathsOf, Runner, startError } from './runner.js'
@@ -44,9 +45,9 @@ export async function serve(
   /** The command has its own line, because alerts match the line before it, which may end in an exit code. */
   const logRerunCommand = (scheduledFor: Date | undefined, isInterrupted = false): void => {
     if (scheduledFor === undefined || (isInterrupted && options.restartInterrupted)) return
-    log(`to run that time: ${rerunCommand(job.key, scheduledFor.getTime())}`)
+    log(`to run that time: ${loggedRerunCommand(job.key, scheduledFor.getTime())}`)
   }
-  const seeShow = `see holdfast show ${quote(job.key)}`
+  const seeShow = `see ${survivesMasking(job.key) ? commandForKey('show', job.key) : 'holdfast check'}`
   onEvents([...LEASE_EVENTS, ...TASK_EVENTS], (event) => {
     runner.onEvent(event)
     if (event.type === 'work-failed') {
@@ -56,13 +57,13 @@ export async function serve(
     }
     if (event.type === 'run-interrupted') {
       const [why] = INTERRUPT_REASONS[event.because]
-      log(`the run of ${event.scheduledFor.toISOString()} was interrupted on ${event.holder}: ${why}; ${seeShow}`)
+      log(`the run of ${event.scheduledFor.toISOString()} was interrupted on ${event.holder}: ${why}`, seeShow)
       logRerunCommand(event.scheduledFor, true)
     }
     if (options.quiet) return
     waitingLine.onEvent(event)
     if (event.type === 'run-skipped') {
-      log(`skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because][0]}; ${seeShow}`)
+      log(`skipped the run of ${event.scheduledFor.toISOString()}: ${SKIP_REASONS[event.because][0]}`, seeShow)
       logRerunCommand(event.scheduledFor)
     }
   })

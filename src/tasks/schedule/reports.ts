@@ -3,7 +3,7 @@ import type { Context } from '../../client/context.js'
 import { describeDuration } from '../../core/durations.js'
 import type { Events, InterruptReason, SkipReason } from '../../core/events.js'
 import { STARTS_MAX } from './progress.js'
-import { rerunCommand } from './rerun-command.js'
+import { loggedRerunCommand } from './rerun-command.js'
 import { type NextTime, timesBetween } from './times.js'
 
 const SKIP_EVENTS_MAX = 100
@@ -42,9 +42,9 @@ export class Reports {
     this.#name = JSON.stringify(key)
   }
 
-  /** The command that runs `time`, in backquotes. */
+  /** The command that runs `time`, in backquotes, or where to find it. */
   commandFor(time: number): string {
-    return `\`${rerunCommand(this.#prefix + this.#key, time)}\``
+    return loggedRerunCommand(this.#prefix + this.#key, time, '`')
   }
 
   /** Reports the scheduled times in (afterMs, untilMs] that have not been reported yet. */

@@ -1,7 +1,7 @@
 // `check`, the problems in `ls`, the runs in `show`, and an operator's actions, on a SQLite file.
-import { execFileSync } from 'node:child_process'
 import { expect, it } from 'vitest'
 import { rerunCommand } from '../../../src/tasks/schedule/rerun-command.js'
+import { pasted } from '../../core/pasted.js'
 import { place, waitUntil } from '../harness.js'
 import { inProcess } from '../in-process.js'
 
@@ -67,21 +67,6 @@ it('run-now --retry repeats the failed run with its time, and says if there is n
   expect(at.lines('runs')).toEqual([time, time])
   expect(await retry()).toMatchObject({ code: 1, stderr: expect.stringContaining('"job" has nothing to retry') })
 })
-
-/** The arguments that a shell passes on if `command` is pasted into it. */
-const pasted = (command: string): string[] =>
-  execFileSync('bash', ['-c', `holdfast() { printf '%s\\0' "$@"; }; ${command}`], { encoding: 'utf8' })
-    .split('\0')
-    .slice(0, -1)
-
-it.each(['a  b', "Ada's", '$HOME `echo x` "*" \\n!', '~', '#1', '{a,b}', 'größe 👩‍💻', 'a\tb\n', '\x1b[0m'])(
-  'the printed command for the schedule %j is one printable line that a shell reads correctly',
-  (name) => {
-    const command = rerunCommand(name, 1)
-    expect(command).not.toMatch(/\p{C}/u)
-    expect(pasted(command)).toEqual(['run-now', name, '--scheduled-for', '1970-01-01T00:00:00.001Z'])
-  },
-)
 
 it('run-now --scheduled-for runs a past time, says if another request is pending, and rejects wrong times', async () => {
   const at = place()

@@ -47,7 +47,7 @@ it.each([false, true])('times that pass during a run are skipped and reported, u
     .toMatch(
       quiet
         ? /^$/
-        : /skipped the run of (\S+Z): the previous run was still in progress; see holdfast show "k"\n.* --scheduled-for \1\n/,
+        : /skipped the run of (\S+Z): the previous run was still in progress; see holdfast show k\n.* --scheduled-for \1\n/,
     )
 })
 
