@@ -7,7 +7,6 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterEach } from 'vitest'
-import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
 import { fastStart } from '../runner/fast-start.js'
 import { programPath } from '../servers/programs.js'
 import { threadStates } from '../servers/ps.js'
@@ -188,20 +187,6 @@ export async function start(name: string, args: readonly string[] = [], options:
 export function launch(name: string, args: readonly string[] = [], options: StartOptions = {}): Program {
   if (!existsSync(built)) throw new Error('the library is not built: run `npm run build` first')
   return new Program(process.execPath, [program(name), ...args], options)
-}
-
-/** A server that runs, reached through a proxy. */
-export interface ProxiedServer {
-  readonly process: Program
-  /** The proxy through which clients connect, and which injects network faults. */
-  readonly proxy: TcpProxy
-}
-
-/** Puts a proxy before the server that `process` runs on `port`. */
-export async function behindProxy(process: Program, port: number): Promise<ProxiedServer> {
-  const proxy = await tcpProxy({ port })
-  atEnd(() => proxy.close())
-  return { process, proxy }
 }
 
 /** The time of day as chosen programs see it, by libfaketime; timers and the monotonic clock stay true. */

@@ -73,7 +73,6 @@ export interface RangeAnswer {
 
 export interface OpAnswer {
   readonly response_range?: RangeAnswer
-  readonly response_delete_range?: { readonly deleted?: string }
   readonly response_txn?: TxnAnswer
 }
 
