@@ -5,6 +5,10 @@
 //   continued      it is appended to the block before it
 //   excerpt        it quotes the file of examples/ that its first line names, which scripts/applications.ts runs
 //
+// Lines that only end an example, and that a reader must not paste, follow its block in a comment. They run last:
+//
+//   <!-- clean-up: await leases.close() -->
+//
 // A diff block changes the example before it, and the result runs too.
 // If a block starts with a comment such as `// leases.mjs`, the other blocks of its page can import it by that name.
 // A page without its own `leases.mjs` gets that of docs/getting-started.md. Addresses come from servers.ts.
@@ -30,6 +34,8 @@ export interface Example {
   readonly name: string
   readonly language: string
   readonly code: string
+  /** Runs after `code`, but is hidden from readers. */
+  readonly cleanUp: string
   readonly isServer: boolean
   readonly untilSignal: boolean
 }
@@ -54,10 +60,18 @@ function patched(code: string, diff: string, from: string): string {
     .join('\n')
 }
 
-function blocks(text: string, from: string): Example[] {
+const BLOCK = /^```(js|ts|diff)( .*)?\n([\s\S]*?)^```|^<!-- clean-up:\s([\s\S]*?)\s-->/gm
+
+/** Returns the examples in the Markdown `text` of the file `from`. */
+export function examplesIn(text: string, from: string): Example[] {
   const examples: Example[] = []
-  for (const [, language = '', marks = '', code = ''] of text.matchAll(/^```(js|ts|diff)( .*)?\n([\s\S]*?)^```/gm)) {
+  for (const [, language = '', marks = '', code = '', cleanUp] of text.matchAll(BLOCK)) {
     const last = examples.at(-1)
+    if (cleanUp !== undefined) {
+      if (last === undefined) throw new Error(`${from}: a clean-up comment needs an example before it`)
+      examples.splice(-1, 1, { ...last, cleanUp: `${last.cleanUp}${cleanUp}\n` })
+      continue
+    }
     if (language === 'diff' && last !== undefined) {
       examples.push({ ...last, name: `${last.name}-changed`, code: patched(last.code, code, from) })
       continue
@@ -75,6 +89,7 @@ function blocks(text: string, from: string): Example[] {
       name: before?.name ?? (isFree ? given : `${slugOf(from)}-${examples.length + 1}`),
       language,
       code: (before?.code ?? '') + code,
+      cleanUp: before?.cleanUp ?? '',
       isServer: marks.includes('server'),
       untilSignal: before?.untilSignal === true || marks.includes('until-signal'),
     })
@@ -90,7 +105,7 @@ const files = execFileSync('git', ['ls-files', '--cached', '--others', '--exclud
   .filter((path) => path !== '' && existsSync(join(root, path)))
 const read = (path: string) => readFileSync(join(root, path), 'utf8')
 
-export const ofPages = files.filter((path) => path.endsWith('.md')).flatMap((path) => blocks(read(path), path))
+export const ofPages = files.filter((path) => path.endsWith('.md')).flatMap((path) => examplesIn(read(path), path))
 
 export const sqlOf = (page: string): string =>
   [...read(page).matchAll(/^```sql\n([\s\S]*?)^```/gm)].map(([, sql]) => sql).join(';\n')
@@ -101,5 +116,5 @@ export const ofComments = files
     const comments = [...read(path).matchAll(/^ *\/\*\*[\s\S]*?\*\//gm)].map(([comment]) =>
       comment.replaceAll(/^ *\* ?/gm, ''),
     )
-    return blocks(comments.join('\n'), path)
+    return examplesIn(comments.join('\n'), path)
   })

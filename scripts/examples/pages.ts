@@ -43,10 +43,10 @@ export async function checkPages(servers: Servers, filter: string): Promise<stri
 function compile(examples: readonly Example[]): void {
   copyFileSync(join(root, 'scripts/examples/reader.mts'), join(folder, 'reader.mts'))
   const clientOf = (page: string) => ofPages.find(({ from, name }) => from === page && name === 'leases')?.code
-  for (const { from, name, code, language } of examples) {
+  for (const { from, name, code, cleanUp, language } of examples) {
     const page = join(folder, slugOf(from))
     mkdirSync(page, { recursive: true })
-    writeFileSync(join(page, `${name}.m${language}`), `${code}\nexport {}\n`)
+    writeFileSync(join(page, `${name}.m${language}`), `${code}\n${cleanUp}export {}\n`)
     if (clientOf(from) === undefined) writeFileSync(join(page, 'leases.mjs'), clientOf('docs/getting-started.md') ?? '')
   }
   const compilerOptions = {
