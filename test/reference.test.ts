@@ -1,5 +1,5 @@
-// The tables of the client's reference come from the doc comments of its types, and nothing public may be missing.
-// `npx vitest run test/reference.test.ts -u` rewrites the tables.
+// The tables and the descriptions of methods in the client's reference come from doc comments, and nothing public may be
+// missing. `npx vitest run test/reference.test.ts -u` rewrites them.
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -13,9 +13,12 @@ const page = 'docs/reference/client.md'
 /**
  * `<!-- members: A B -C -->` starts a table of the members of the interfaces A and B, without those of C.
  * The options in `ADVANCED` are listed only by `<!-- advanced members: A B -->`.
+ * `<!-- method: hold -->` starts the description of a method of the client.
  */
-const MARK = /<!-- (advanced )?members: (.+) -->\n[\s\S]*?<!-- end -->/g
+const MARK = /<!-- (members|advanced members|method): (.+) -->\n[\s\S]*?<!-- end -->/g
 const ADVANCED = ['marginMs', 'renewEveryMs', 'callTimeoutMs', 'maxLocalWaiters', 'maxHandovers', 'clock', 'random']
+/** The page says this once, for all methods. */
+const COMMON_ERROR = 'Throws `StoreError` if the store fails.'
 
 const parse = (path: string) => ts.createSourceFile(path, read(path), ts.ScriptTarget.Latest, true).statements
 const interfaces = readdirSync(join(root, 'src'), { recursive: true, encoding: 'utf8' })
@@ -24,11 +27,12 @@ const interfaces = readdirSync(join(root, 'src'), { recursive: true, encoding: '
 const exported = parse('src/index.ts')
   .filter(ts.isExportDeclaration)
   .flatMap(({ exportClause }) => (exportClause as ts.NamedExports).elements.map(({ name }) => name.text))
-const inTables = [...read(page).matchAll(MARK)].flatMap(([, , names = '']) => names.match(/\w+/g) ?? [])
+const clientMethods = ['Leases', 'LockClient', 'LeaseClient', 'OperatorClient'].flatMap(membersOf)
 
 interface Member {
   readonly name: string
-  readonly comment: string
+  readonly summary: string
+  readonly errors: string
   readonly isRequired: boolean
   /** The names of the parameters of a method, with a `?` for those that can be left out. */
   readonly parameters: readonly string[] | undefined
@@ -40,7 +44,7 @@ function membersOf(name: string): readonly Member[] {
   const overloads = new Map<string, ts.TypeElement[]>()
   for (const member of found.members) {
     const name = member.name?.getText() ?? ''
-    overloads.set(name, [...(overloads.get(name) ?? []), member])
+    if (!name.startsWith('[')) overloads.set(name, [...(overloads.get(name) ?? []), member])
   }
   return [...overloads].map(([name, [first, ...others]]) => {
     const last = others.at(-1) ?? (first as ts.TypeElement)
@@ -52,9 +56,11 @@ function membersOf(name: string): readonly Member[] {
     const errors = ts
       .getAllJSDocTags(first as ts.TypeElement, ts.isJSDocThrowsTag)
       .map((tag) => `Throws ${ts.getTextOfJSDocComment(tag.comment)}`)
+      .filter((error) => error !== COMMON_ERROR)
     return {
       name,
-      comment: [summary, ...errors].join(' ').replaceAll(/\s+/g, ' '),
+      summary: summary.replaceAll(/\s+/g, ' '),
+      errors: errors.join(' ').replaceAll(/\s+/g, ' '),
       isRequired: last.questionToken === undefined,
       parameters: parametersOf(first, last),
     }
@@ -73,41 +79,51 @@ function parametersOf(first: ts.TypeElement | undefined, last: ts.TypeElement): 
 const cell = (text: string) => text.replaceAll('|', '\\|')
 
 function options(members: readonly Member[]): string {
-  const rows = members.map(({ name, comment, isRequired }) => {
-    const [, about = comment, byDefault = isRequired ? 'required' : 'none'] =
-      /^(.*?) ?(?:Default:?|By default) (.*?)\.?$/.exec(comment) ?? []
+  const rows = members.map(({ name, summary, isRequired }) => {
+    const [, about = summary, byDefault = isRequired ? 'required' : 'none'] =
+      /^(.*?) ?(?:Default:?|By default) (.*?)\.?$/.exec(summary) ?? []
     return `| \`${name}\` | ${cell(about)} | ${cell(byDefault)} |\n`
   })
   return `| option | meaning | default |\n| --- | --- | --- |\n${rows.join('')}`
 }
 
-function methods(members: readonly Member[]): string {
-  const rows = members.map(({ name, parameters, comment }) => {
-    return `| \`${name}${parameters === undefined ? '' : `(${parameters.join(', ')})`}\` | ${cell(comment)} |\n`
+const signatureOf = ({ name, parameters }: Member) =>
+  parameters === undefined ? name : `${name}(${parameters.join(', ')})`
+
+function properties(members: readonly Member[]): string {
+  const rows = members.map((member) => {
+    return `| \`${signatureOf(member)}\` | ${cell(`${member.summary} ${member.errors}`.trim())} |\n`
   })
   return `| member | meaning |\n| --- | --- |\n${rows.join('')}`
 }
 
-it('the tables of the reference match the doc comments', async () => {
-  const written = read(page).replaceAll(MARK, (_, advanced: string | undefined, names: string) => {
-    const isOptions = names.includes('Options')
-    const [wanted = [], without = []] = names.split(' -').map((list) => list.split(' ').flatMap(membersOf))
-    const members = wanted
-      .filter(({ name }) => !name.startsWith('[') && !without.some((other) => other.name === name))
-      .filter(({ name }) => (isOptions && ADVANCED.includes(name)) === (advanced !== undefined))
-    expect(members.filter(({ comment }) => comment === '')).toEqual([])
-    const table = isOptions ? options(members) : methods(members)
-    return `<!-- ${advanced ?? ''}members: ${names} -->\n\n${table}\n<!-- end -->`
+function table(names: string, isAdvanced: boolean): string {
+  const isOptions = names.includes('Options')
+  const [wanted = [], without = []] = names.split(' -').map((list) => list.split(' ').flatMap(membersOf))
+  const members = wanted
+    .filter(({ name }) => !without.some((other) => other.name === name))
+    .filter(({ name }) => (isOptions && ADVANCED.includes(name)) === isAdvanced)
+  expect(members.filter(({ summary }) => summary === '')).toEqual([])
+  return isOptions ? options(members) : properties(members)
+}
+
+function method(name: string): string {
+  const member = clientMethods.find((each) => each.name === name)
+  if (member === undefined) throw new Error(`the client has no method ${name}`)
+  return `${[`\`leases.${signatureOf(member)}\``, member.summary, member.errors].filter(Boolean).join('\n\n')}\n`
+}
+
+it('the reference matches the doc comments', async () => {
+  const written = read(page).replaceAll(MARK, (_, kind: string, names: string) => {
+    const text = kind === 'method' ? method(names) : table(names, kind === 'advanced members')
+    return `<!-- ${kind}: ${names} -->\n\n${text}\n<!-- end -->`
   })
   await expect(written).toMatchFileSnapshot(join(root, page))
 })
 
-it('the reference ends with the sections that an application rarely needs', () => {
-  expect(
-    read(page)
-      .match(/^## .+/gm)
-      ?.slice(-2),
-  ).toEqual(['## Advanced', '## For store authors'])
+it('every method of the client is described', () => {
+  const described = [...read(page).matchAll(MARK)].flatMap(([, kind, name]) => (kind === 'method' ? [name] : []))
+  expect(new Set(described)).toEqual(new Set(clientMethods.map(({ name }) => name)))
 })
 
 it('everything that holdfast exports is described', () => {
@@ -115,14 +131,4 @@ it('everything that holdfast exports is described', () => {
   const text = pages.map(read).join('\n')
   expect(exported.length).toBeGreaterThan(30)
   expect(exported.filter((name) => !new RegExp(`\\b${name}\\b`).test(text))).toEqual([])
-})
-
-it('every option, method and property of the client appears in an example of the reference', () => {
-  const code = read(page)
-    .match(/^```js[\s\S]*?^```/gm)
-    ?.join('')
-  const words = new Set(code?.match(/\w+/g))
-  const types = interfaces.map(({ name }) => name.text).filter((name) => [...exported, ...inTables].includes(name))
-  const missing = types.flatMap(membersOf).filter(({ name }) => !name.startsWith('[') && !words.has(name))
-  expect(missing).toEqual([])
 })

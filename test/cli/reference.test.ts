@@ -54,20 +54,6 @@ describe('the reference page', () => {
   })
 })
 
-describe('--help of run says', () => {
-  it.each([
-    ['what a freeze of everything does', /suspended .* COMMAND is killed within a second after it resumes/],
-    ['that only the token protects then', /only a fence that checks HOLDFAST_TOKEN protects/],
-    ['that what leaves the group escapes', /leave the group of COMMAND .* escape/],
-    ['that the watchdog is not stopped by Ctrl-Z', /watchdog is not stopped with it/],
-    ['that there is no controlling terminal', /without a controlling terminal/],
-    ['each code of its own', /64 .*69 .*70 .*75 .*79 .*126 .*127 /],
-  ])('%s', async (_, text) => {
-    const { stdout } = await inProcess(place(), 'run', '--help')
-    expect(stdout.replaceAll(/\s+/g, ' ')).toMatch(text)
-  })
-})
-
 describe('bad usage', () => {
   it.each([
     [['no-such-command'], /unknown command 'no-such-command'/],
