@@ -1,4 +1,4 @@
-// The entries of a cache in Redis. A read is a plain MGET; every other operation is a script of lua.ts.
+// The entries of a cache in Redis. A read is a plain MGET; every other operation is a script of scripts.ts.
 
 import type {
   Backend,
@@ -27,7 +27,9 @@ import { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import { cacheFailure, WHAT } from './failure.js'
 import { type ClientLink, linkOf } from './link.js'
-import { cacheScripts } from './lua.js'
+import { FILLED } from './lua/loads.js'
+import { WRITE } from './lua/writes.js'
+import { cacheScripts } from './scripts.js'
 import { shardTags } from './shards.js'
 
 /** The options of `redisCacheStore`. */
@@ -151,7 +153,7 @@ class RedisCacheStore implements Backend {
     return this.#bySlot(fills, async (part) => {
       const keys = part.flatMap(({ name }) => [name, ticketKey(name)])
       const args = part.flatMap(({ ticket, text, expiresAtMs }) => [ticket, text, String(expiresAtMs)])
-      return (await this.#run('fill', keys, args)).map((stored) => Number(stored) === 1)
+      return (await this.#run('fill', keys, args)).map((stored) => Number(stored) === FILLED.stored)
     })
   }
 
@@ -166,7 +168,8 @@ class RedisCacheStore implements Backend {
   }
 
   async beginWrite({ name, token, timeoutMs, lock }: Write): Promise<boolean> {
-    return Number(await this.#run('beginWrite', allKeys(name), [token, String(timeoutMs), String(lock)])) === 1
+    const reply = await this.#run('beginWrite', allKeys(name), [token, String(timeoutMs), String(lock)])
+    return Number(reply) === WRITE.begun
   }
 
   async invalidate(invalidations: readonly Invalidation[]): Promise<void> {

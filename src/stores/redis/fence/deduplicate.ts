@@ -2,36 +2,9 @@
 // command again. To recognize such a repeat, each call carries a number and names a Redis key, the call key. The server
 // stores the number and the script's answer in the call key, and replies to a repeat with the stored answer. When a
 // call has ended, a later call reuses its call key. So the number of keys grows only with the number of concurrent
-// calls.
+// calls. lua.ts has the server's part.
 import { systemClock } from '../../../core/clock.js'
 import { systemRandom } from '../../../core/random.js'
-import { RAN_BEFORE } from '../driver/failure.js'
-
-/** How long a call key lives. Most repeats come within seconds, a few after a long outage. */
-const CALL_TTL_MS = 86_400_000
-/** A larger answer is not stored. A repeat of that call gets the error `RAN_BEFORE` instead of the answer. */
-const ANSWER_BYTES_MAX = 10_000
-
-/**
- * Wraps a script so that it runs once for each call. The last element of KEYS is the call key, and the last element of
- * ARGV is the number of the call. A script that fails may already have written data, so it is not run again either.
- */
-export const deduplicateScript = (text: string): string => `local function run()
-${text}
-end
-local call, number = KEYS[#KEYS], ARGV[#ARGV]
-local last = redis.call('GET', call)
-if last and string.sub(last, 1, 16) >= number then
-  if string.sub(last, 1, 16) == number and #last > 16 then return cmsgpack.unpack(string.sub(last, 17)) end
-  return redis.error_reply('${RAN_BEFORE} it has run before')
-end
-local complete, answer = pcall(run)
-local packed = complete and cmsgpack.pack(answer) or ''
-if #packed > ${ANSWER_BYTES_MAX} then packed = '' end
-redis.call('SET', call, number .. packed, 'PX', ${CALL_TTL_MS})
-if not complete then error(answer, 0) end
-return answer
-`
 
 /** A call in flight. */
 export interface Call {

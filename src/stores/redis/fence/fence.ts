@@ -17,10 +17,11 @@ import type { Grant } from '../../../protocol/contract.js'
 import { foreignValueError } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { failure, isCrossSlot } from '../driver/failure.js'
-import { type Script, scriptOf } from '../driver/script.js'
+import type { Script } from '../driver/script.js'
 import { Server } from '../driver/server.js'
 import { SLOTS, slotOf, tagOf } from '../driver/slot.js'
-import { beginCall, deduplicateScript, endCall } from './deduplicate.js'
+import { beginCall, endCall } from './deduplicate.js'
+import { DEL, FENCED, fencedScript, INSTALL, SET } from './lua.js'
 import { prune } from './prune.js'
 
 /** Options of `redisFence`. */
@@ -125,76 +126,11 @@ export interface PrunableRedisFence extends RedisFence {
   prune(options: FencePruneOptions): Promise<number>
 }
 
-/**
- * The Lua expression for a new birth mark: the server's time in µs, followed by ".0". The suffix tells the fence to
- * skip the birth mark check for tokens that are counters. Older versions of Holdfast write the mark without the suffix.
- * A mark without the suffix refuses every smaller token, including counters. All versions can parse both forms as a
- * number.
- */
-const BIRTH_MARK = "string.format('%.1f', time[1] * 1000000 + time[2])"
-
 /** The limit on the number of application scripts that are cached with their SHA. */
 const SCRIPTS_MAX = 500
 /** How many birth marks are written at a time. */
 const MARKS_AT_ONCE = 256
 
-const SET = "redis.call('SET', KEYS[1], ARGV[1], unpack(ARGV, 2)) return 1"
-// Lua's unpack is limited to a few thousand values.
-const DEL = `local count = 0
-for i = 1, #KEYS, 1000 do count = count + redis.call('DEL', unpack(KEYS, i, math.min(i + 999, #KEYS))) end
-return count`
-
-/**
- * Wraps an application's script, so that it runs only if the token is admitted.
- *
- * KEYS holds the key of the highest admitted token, the key of the birth mark, and then the application's keys. ARGV
- * holds the token, the claim, whether to check the birth mark, and then the application's arguments. Both lists end
- * with one more element, which only deduplicate.ts uses.
- *
- * The reply is a code and a value:
- * - Code 1: the token is admitted. The value is the answer of the application's script.
- * - Code 0: the token is stale. The value is the highest admitted token.
- * - Code -2: the token is older than the dataset. The value is the birth mark.
- * - Code -9: a key of the fence holds data that Holdfast did not write. The value is that key's name.
- */
-const withFenceCheck = (text: string) => `local function write(KEYS, ARGV)
-${text}
-end
-local token = tonumber(ARGV[1])
-local function get(key)
-  local v = redis.pcall('GET', key)
-  if type(v) ~= 'table' then return v end
-  if string.find(v.err, 'WRONGTYPE', 1, true) then return 'of another type' end
-  error(v.err)
-end
-local seen = get(KEYS[1])
-if seen then
-  local admitted, claim = string.match(seen, '^(%d+):(.+)$')
-  if not admitted then return { -9, KEYS[1] } end
-  if tonumber(admitted) > token or (tonumber(admitted) == token and claim ~= ARGV[2]) then return { 0, admitted } end
-elseif ARGV[3] == '1' then
-  local born = get(KEYS[2])
-  if born and not tonumber(born) then return { -9, KEYS[2] } end
-  if not born then
-    local time = redis.call('TIME')
-    born = ${BIRTH_MARK}
-    redis.call('SET', KEYS[2], born)
-  end
-  local isExempt = token < ${CLOCK_TOKEN_MIN} and string.sub(born, -2) == '.0'
-  if token < tonumber(born) and not isExempt then return { -2, born } end
-end
-if seen ~= ARGV[1] .. ':' .. ARGV[2] then redis.call('SET', KEYS[1], ARGV[1] .. ':' .. ARGV[2]) end
-local keys, args = {}, {}
-for i = 3, #KEYS - 1 do keys[i - 2] = KEYS[i] end
-for i = 4, #ARGV - 1 do args[i - 3] = ARGV[i] end
-return { 1, (write(keys, args)) }
-`
-
-/** Stores the birth mark if it is missing. Returns 1 if the mark was set in the current millisecond, otherwise 0. */
-const INSTALL = scriptOf(`local time = redis.call('TIME')
-if redis.call('SET', KEYS[1], ${BIRTH_MARK}, 'NX') then return 1 end
-local born = tonumber(redis.pcall('GET', KEYS[1])) or 0
-return math.floor(born / 1000) == time[1] * 1000 + math.floor(time[2] / 1000) and 1 or 0`)
 /**
  * `install` repeats its script until the server's clock reaches the next millisecond. Normally a few repeats are
  * enough. This limit ends the loop if the server's clock stands still.
@@ -234,7 +170,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
     const known = scripts.get(text)
     if (known !== undefined) return known
     if (scripts.size >= SCRIPTS_MAX) scripts.clear()
-    const script = scriptOf(deduplicateScript(withFenceCheck(text)))
+    const script = fencedScript(text)
     scripts.set(text, script)
     return script
   }
@@ -286,13 +222,18 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
     const reply = await server
       .run('a fenced write', fencedScriptOf(script), allKeys, allArgs, { mayApplyPartly: true })
       .finally(() => endCall(calls, call))
-    const [admitted, answer] = reply as [unknown, unknown]
-    if (answer instanceof Error) throw failure(answer, 'a fenced write', true)
-    if (Number(admitted) === FOREIGN)
-      throw foreignValueError(String(answer), 'Redis', 'pass redisFence a different prefix')
-    if (Number(admitted) === OLDER) throw olderThanDataset(resource, token, Number(answer))
-    if (Number(admitted) !== 1) throw new StaleTokenError(resource, token, Number(answer))
-    return answer ?? null
+    const [code, value] = reply as [unknown, unknown]
+    if (value instanceof Error) throw failure(value, 'a fenced write', true)
+    switch (Number(code)) {
+      case FENCED.admitted:
+        return value ?? null
+      case FENCED.foreign:
+        throw foreignValueError(String(value), 'Redis', 'pass redisFence a different prefix')
+      case FENCED.olderThanDataset:
+        throw olderThanDataset(resource, token, Number(value))
+      default:
+        throw new StaleTokenError(resource, token, Number(value))
+    }
   }
 
   function checkSlot(key: string, resource: string, slot: number): void {
@@ -342,9 +283,6 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
 
 /** A name with the same prefix, in another slot. */
 const otherSlot = (name: string): string => (slotOf(`${name}1`) === slotOf(name) ? `${name}2` : `${name}1`)
-
-const OLDER = -2
-const FOREIGN = -9
 
 function olderThanDataset(resource: string, token: number, born: number): StaleTokenError {
   const error = new StaleTokenError(resource, token, born)

@@ -1,24 +1,11 @@
 // Deletes the fence's old tokens. SCAN finds their keys on each master, and a script tests and deletes them atomically.
 import { chunks } from '../../../core/lists.js'
-import { CLOCK_TOKEN_MIN, PRUNE_BATCH, type PruneRequest } from '../../../fence/prune.js'
+import { PRUNE_BATCH, type PruneRequest } from '../../../fence/prune.js'
 import { failure } from '../driver/failure.js'
-import { scriptOf } from '../driver/script.js'
 import type { Server } from '../driver/server.js'
+import { DELETE_OLD } from './lua.js'
 
 const WHAT = 'the pruning of the fence'
-
-/** KEYS are the keys of tokens, and ARGV[1] is the age in µs. It only reads and deletes, so it runs on a full Redis. */
-const DELETE_OLD = scriptOf(`local time = redis.call('TIME')
-local cutoff = time[1] * 1000000 + time[2] - tonumber(ARGV[1])
-local deleted = 0
-for _, key in ipairs(KEYS) do
-  local digits = string.match(redis.call('GET', key) or '', '^(%d+):.')
-  local token = tonumber(digits or '0')
-  if token >= ${CLOCK_TOKEN_MIN} and token < cutoff then
-    deleted = deleted + redis.call('DEL', key)
-  end
-end
-return deleted`)
 
 /** The key of a token, after the fence's prefix. It has a hash tag only in a Cluster. */
 const TOKEN_KEY = /^(?:\{\w+\}:)?of:(?<resource>.*)$/s

@@ -1,194 +1,399 @@
 // The Lua scripts of idempotency records, one per operation. Each applies the rules of idempotency/protocol.ts
-// atomically, by the server's clock. In each script `key` is the key of the record, and `ownClaim` the caller's claim.
-// A run is one execution of the caller's function for a key.
-
+// atomically, by the server's clock. A run is one execution of the caller's function for a key.
+// test/stores/redis/rendered/records has each script as the server receives it.
+import { ENDED_RETENTION_MS } from '../../../idempotency/protocol.js'
+import { CODE } from '../../shared/answer-codes.js'
 import { type Script, scriptOf } from '../driver/script.js'
+import { indented, withConstantsInlined } from '../leases/lua/render.js'
 import { ALLOW_WRITES } from '../leases/lua-full.js'
 
-/**
- * A caller may withdraw its claim, or end its run without storing a result. A delayed `begin` with that claim may still
- * arrive afterwards, and must be refused. So the record is kept for this many µs. The time counts from the run's
- * expiry, or from now if the run has already expired. ENDED_RETENTION_MS in idempotency/protocol.ts is the same
- * duration.
- */
-const ENDED_US = '60000000'
+/** The stored state of a record. `unknown` is never stored: `inspect` reports it for a run that has expired. */
+export const STATE = { free: 0, running: 1, returned: 2, threw: 3, unknown: 4 } as const
+
+/** How a run has ended, as the argument of `finish`. Each code is that of the state in which it leaves the record. */
+export const ENDING = {
+  forgotten: STATE.free,
+  unknown: STATE.running,
+  returned: STATE.returned,
+  threw: STATE.threw,
+} as const
+
+/** The first field of the reply of `begin`. */
+export const BEGUN = { run: 1, done: 2, running: 3, unknown: 4, ended: -1, reused: -2 } as const
+
+/** Follows `BEGUN.reused` in place of the state, if the run with the other fingerprint has expired. */
+export const REUSED_UNKNOWN = 0
+
+/** The reply of `extend`, `finish` and `withdraw`. */
+export const APPLIED = { ok: 1, lost: 0 } as const
+
+const LAYOUT = `--
+-- A record is one Redis string. Processes of other versions share it, so its layout must not change. Sizes are in bytes:
+--
+--   +------+-------+---------+------+-------+---------+--------------+-------+-------------+--------+ - - - -+
+--   | mark | state | runEnds | keep | token | attempt | afterUnknown | claim | fingerprint | holder | result |
+--   |  1   |   1   |    8    |  8   |   8   |    4    |      1       | 2 + n |    2 + n    | 2 + n  |        |
+--   +------+-------+---------+------+-------+---------+--------------+-------+-------------+--------+ - - - -+
+--
+--   runEnds       when the run expires, or 0 if the state is not RUNNING
+--   keep          when the record expires
+--   afterUnknown  1 if this run took over from a run whose outcome is unknown, otherwise 0
+--   claim         the claim that is running, ran last, or was withdrawn
+--   result        the text of the returned value or of the thrown error
+--
+-- Numbers are big-endian, and a string follows its length. Instants are microseconds of the server's clock.
+-- In the code, a constant appears as its name in a comment, followed by its value.
+local MARK = 0xF2 -- shows that Holdfast wrote the value
+local FORMAT = '>BBdddI4BHc0Hc0Hc0' -- all fields before the result, for struct.pack and struct.unpack
+local UP_TO_KEEP = '>BBdd'
+local TOKEN_POSITION = 19 -- the first byte after keep, counted from 1
+
+-- States:
+local FREE = ${STATE.free}
+local RUNNING = ${STATE.running}
+local RETURNED = ${STATE.returned}
+local THREW = ${STATE.threw}
+
+-- A free record rejects a delayed begin of its claim. It is kept this long after the run would have expired.
+local ENDED_RETENTION_US = ${ENDED_RETENTION_MS * 1_000}
+
+-- Answers:
+local OK = ${APPLIED.ok}
+local LOST = ${APPLIED.lost} -- the claim is not the record's run
+local FOREIGN = ${CODE.foreign} -- any script answers { FOREIGN } for a value that Holdfast did not write
+`
+
+/** Sets `bytes` to the stored string: false if the key does not exist, or an error table if the read fails. */
+const GET = "local bytes = redis.pcall('GET', key)"
 
 /**
- * The `struct` format of a stored record. The fields are, in order:
- * - the byte 0xF2, which shows that Holdfast wrote the value
- * - `state`: 0 free, 1 running, 2 returned, 3 threw
- * - `expires`: when the run expires, in µs
- * - `keep`: when the record expires, in µs
- * - `token` and `attempt`
- * - `after`: 1 if this run took over from a run whose outcome is unknown
- * - `claim`, `fingerprint` and `holder`, each preceded by its length
+ * Parses `bytes` into `record`, and sets `exists`. An expired record does not exist, but still has its token.
  *
- * The text of the result follows the packed fields.
+ * This fragment and the next ones are part of each operation's function. A script defines its functions anew in each
+ * call, and this way a fast path returns before it has defined any.
  */
-const FORM = '>BBdddI4BHc0Hc0Hc0'
-
-/** Reads the stored string into `v`. */
-const READ = `local v = redis.pcall('GET', key)
+const PARSE = `
+local record, exists = nil, false
+if bytes then
+  if type(bytes) ~= 'string' or string.byte(bytes) ~= MARK then
+    return { FOREIGN }
+  end
+  local _mark, state, runEndsUs, keepUs, token, attempt, afterUnknown, storedClaim, storedFingerprint, storedHolder,
+    resultPosition = struct.unpack(FORMAT, bytes)
+  record = {
+    state = state, runEndsUs = runEndsUs, keepUs = keepUs, token = token, attempt = attempt,
+    afterUnknown = afterUnknown, claim = storedClaim, fingerprint = storedFingerprint, holder = storedHolder,
+    resultPosition = resultPosition,
+  }
+  exists = nowUs < keepUs
+end
 `
 
-/**
- * Splits the stored string into local variables. `state` is nil if the record is missing or has expired. Also defines
- * `write`, which stores a record that expires at the time `keep`.
- */
-const RECORD = `local state, expires, keep, token, attempt, after, claim, fingerprint, holder, at, _
-if v then
-  if type(v) ~= 'string' or string.byte(v) ~= 0xF2 then return { -9 } end
-  _, state, expires, keep, token, attempt, after, claim, fingerprint, holder, at = struct.unpack('${FORM}', v)
-  if now >= keep then state = nil end
+const DIGITS = `
+local function digits(number)
+  return string.format('%.0f', number)
 end
-local function write(state, expires, keep, token, attempt, after, claim, fingerprint, holder, text)
-  redis.call('SET', key, struct.pack('${FORM}', 0xF2, state, expires, keep, token, attempt, after, #claim, claim,
-    #fingerprint, fingerprint, #holder, holder) .. text, 'PX', string.format('%.0f', math.ceil((keep - now) / 1000)))
-end
-local function number(n) return string.format('%.0f', n) end
-local function free() write(0, 0, math.max(expires, now) + ${ENDED_US}, token, attempt, 0, claim, '', '', '') end
 `
 
-const START = READ + RECORD
-
-/**
- * Reads the arguments that all keys of a batch share: the holder, the ttl of the run, the ttl of the record, and
- * whether to take over a run whose outcome is unknown.
- */
-const BEFORE_BEGIN = `local ownHolder, ttl, keptMs, takesOver = ARGV[1], ARGV[2] * 1000, ARGV[3], ARGV[4] == '1'
-local retention = keptMs * 1000 - ttl`
-
-/**
- * Most keys are new, so the script first tries SET NX. If that succeeds, the reply is the token alone. A server that is
- * out of memory refuses the SET even if the key exists. The script ignores that error and goes on to read the record,
- * so that such a server can still return a stored result.
- */
-const BEGIN = `local stored = redis.pcall('SET', key, struct.pack('${FORM}', 0xF2, 1, now + ttl,
-  now + ttl + retention, now, 1, 0,
-  #ownClaim, ownClaim, #ownFingerprint, ownFingerprint, #ownHolder, ownHolder), 'PX', keptMs, 'NX')
-if stored and stored.ok then return now end
-${START}
-local function run(token, attempt, after)
-  write(1, now + ttl, now + ttl + retention, token, attempt, after, ownClaim, ownFingerprint, ownHolder, '')
-  if attempt == 1 and after == 0 then return number(token) end
-  return { 1, number(token), attempt, after }
+const WRITE = `${DIGITS}
+local function write(new)
+  local fields = struct.pack(FORMAT, MARK, new.state, new.runEndsUs, new.keepUs, new.token, new.attempt,
+    new.afterUnknown, #new.claim, new.claim, #new.fingerprint, new.fingerprint, #new.holder, new.holder)
+  redis.call('SET', key, fields .. (new.result or ''), 'PX', digits(math.ceil((new.keepUs - nowUs) / 1000)))
 end
-if state == nil then return run(math.max(now, (token or 0) + 1), 1, 0) end
-local nextToken = math.max(now, token + 1)
-if state == 0 then
-  if claim == ownClaim then return { -1 } end
-  return run(nextToken, attempt + 1, 0)
-end
-local over = state == 1 and now >= expires
-if fingerprint ~= ownFingerprint then return { -2, over and 0 or state } end
-if state >= 2 then return { 2, state, number(token), attempt, string.sub(v, at) } end
-if over then
-  if takesOver then return run(nextToken, attempt + 1, 1) end
-  return { 4, holder, number(token), attempt, number((now - expires) / 1000) }
-end
-if claim ~= ownClaim then return { 3, holder, number(token), number(math.ceil((expires - now) / 1000)) } end
-expires = math.max(expires, now + ttl)
-write(1, expires, expires + retention, token, attempt, after, claim, fingerprint, holder, '')
-return { 1, number(token), attempt, after }
 `
 
-/** Reads the arguments that all keys of a batch share: the ttl of the run, and the retention. */
-const BEFORE_EXTEND = 'local ttl, retention = ARGV[1] * 1000, ARGV[2] * 1000'
-
-const EXTEND = `${START}${ALLOW_WRITES}
-if state ~= 1 or claim ~= ownClaim or now >= expires then return 0 end
-allowWrites(key)
-expires = math.max(expires, now + ttl)
-write(1, expires, expires + retention, token, attempt, after, claim, fingerprint, holder, '')
-return 1
+const FREE = `
+-- Frees the key, but remembers the run's token, attempt and claim.
+local function free(run)
+  write({
+    state = FREE, runEndsUs = 0, keepUs = math.max(run.runEndsUs, nowUs) + ENDED_RETENTION_US, token = run.token,
+    attempt = run.attempt, afterUnknown = 0, claim = run.claim, fingerprint = '', holder = '',
+  })
+end
 `
 
-/**
- * Reads the arguments that all keys of a batch share: how the run ended (0 forgotten, 1 unknown, 2 returned, 3 threw),
- * and the retention. "Forgotten" means that the key is freed and no result is stored.
- */
-const BEFORE_FINISH = `local ending, keptMs = ARGV[1] + 0, ARGV[2]
-local keptUntil = now + keptMs * 1000
-local front = struct.pack('>BBdd', 0xF2, ending, 0, keptUntil)`
+const BEGIN = batched({
+  name: 'begin',
+  header: `
+-- Starts a run for each request, or says why its claim must not run.
+--
+-- KEYS    the record of each request
+-- ARGV    holder, ttlMs, recordTtlMs (ttlMs + retentionMs), takeOver; the claim and the fingerprint of each request
+-- Answer  the token alone for a first attempt, or one of these lists:
+--           { BEGUN_RUN, token, attempt, afterUnknown }
+--           { BEGUN_DONE, state, token, attempt, result }
+--           { BEGUN_RUNNING, holder, token, remainingMs }
+--           { BEGUN_UNKNOWN, holder, token, attempt, forMs }
+--           { BEGUN_REUSED, state or REUSED_UNKNOWN }
+--           { BEGUN_ENDED }
+`,
+  setUp: `
+local BEGUN_RUN = ${BEGUN.run}
+local BEGUN_DONE = ${BEGUN.done}
+local BEGUN_RUNNING = ${BEGUN.running}
+local BEGUN_UNKNOWN = ${BEGUN.unknown}
+local BEGUN_ENDED = ${BEGUN.ended} -- the claim was withdrawn, or its run was forgotten
+local BEGUN_REUSED = ${BEGUN.reused} -- the key has another fingerprint
+local REUSED_UNKNOWN = ${REUSED_UNKNOWN} -- the run with the other fingerprint has expired
 
-/**
- * Most runs end with a result to store: a returned value or a thrown error. For these runs, a fast path replaces only
- * the fields that change. A full server refuses that write, and the general code takes over.
- */
-const FINISH = `${READ}
-if ending >= 2 and type(v) == 'string' and string.byte(v) == 0xF2 then
-  local _, state, expires, keep, token, attempt, after, claim, _, _, at = struct.unpack('${FORM}', v)
-  if state == 1 and claim == ownClaim and now < keep
-    and redis.pcall('SET', key, front .. string.sub(v, 19, at - 1) .. result, 'PX', keptMs).ok then
-    return 1
+local holder, ttlUs, recordTtlMs, takesOver = ARGV[1], ARGV[2] * 1000, ARGV[3], ARGV[4] == '1'
+local retentionUs = recordTtlMs * 1000 - ttlUs
+local runEndsUs = nowUs + ttlUs
+`,
+  parameters: ['claim', 'fingerprint'],
+  body: `
+-- The fast path: most keys are new. A full server rejects this SET even if the key exists. The script ignores that
+-- error and reads the record, so that such a server can still return a stored result.
+do
+  local token, attempt, afterUnknown = nowUs, 1, 0
+  local firstRun = struct.pack(FORMAT, MARK, RUNNING, runEndsUs, runEndsUs + retentionUs, token, attempt,
+    afterUnknown, #claim, claim, #fingerprint, fingerprint, #holder, holder)
+  local stored = redis.pcall('SET', key, firstRun, 'PX', recordTtlMs, 'NX')
+  if stored and stored.ok then
+    return token
   end
 end
-${RECORD}${ALLOW_WRITES}
-if state == nil or claim ~= ownClaim then return 0 end
-if state ~= 1 then return state == ending and 1 or 0 end
+
+${GET}${PARSE}${WRITE}
+local function startRun(attempt, afterUnknown)
+  local token = math.max(nowUs, (record and record.token or 0) + 1)
+  write({
+    state = RUNNING, runEndsUs = runEndsUs, keepUs = runEndsUs + retentionUs, token = token, attempt = attempt,
+    afterUnknown = afterUnknown, claim = claim, fingerprint = fingerprint, holder = holder,
+  })
+  if attempt == 1 and afterUnknown == 0 then
+    return digits(token)
+  end
+  return { BEGUN_RUN, digits(token), attempt, afterUnknown }
+end
+
+if not exists then
+  return startRun(1, 0)
+end
+if record.state == FREE then
+  if record.claim == claim then
+    return { BEGUN_ENDED }
+  end
+  return startRun(record.attempt + 1, 0)
+end
+
+local hasExpired = record.state == RUNNING and nowUs >= record.runEndsUs
+if record.fingerprint ~= fingerprint then
+  return { BEGUN_REUSED, hasExpired and REUSED_UNKNOWN or record.state }
+end
+if record.state ~= RUNNING then
+  local result = string.sub(bytes, record.resultPosition)
+  return { BEGUN_DONE, record.state, digits(record.token), record.attempt, result }
+end
+if hasExpired then
+  if takesOver then
+    return startRun(record.attempt + 1, 1)
+  end
+  local forMs = (nowUs - record.runEndsUs) / 1000
+  return { BEGUN_UNKNOWN, record.holder, digits(record.token), record.attempt, digits(forMs) }
+end
+if record.claim ~= claim then
+  local remainingMs = math.ceil((record.runEndsUs - nowUs) / 1000)
+  return { BEGUN_RUNNING, record.holder, digits(record.token), digits(remainingMs) }
+end
+
+-- The running claim has repeated its request.
+record.runEndsUs = math.max(record.runEndsUs, runEndsUs)
+record.keepUs = record.runEndsUs + retentionUs
+write(record)
+return { BEGUN_RUN, digits(record.token), record.attempt, record.afterUnknown }
+`,
+})
+
+const EXTEND = batched({
+  name: 'extend',
+  header: `
+-- Extends the run of each request.
+--
+-- KEYS    the record of each request
+-- ARGV    ttlMs, retentionMs; the claim of each request
+-- Answer  OK or LOST
+`,
+  setUp: `
+local ttlUs, retentionUs = ARGV[1] * 1000, ARGV[2] * 1000
+`,
+  parameters: ['claim'],
+  body: `
+${GET}${PARSE}${WRITE}${ALLOW_WRITES}
+local isRunning = exists and record.state == RUNNING and record.claim == claim and nowUs < record.runEndsUs
+if not isRunning then
+  return LOST
+end
 allowWrites(key)
-if ending >= 2 then
-  write(ending, 0, keptUntil, token, attempt, after, claim, fingerprint, holder, result)
-elseif ending == 1 or after == 1 then
-  write(1, math.min(expires, now), keptUntil, token, attempt, after, claim, fingerprint, holder, '')
+record.runEndsUs = math.max(record.runEndsUs, nowUs + ttlUs)
+record.keepUs = record.runEndsUs + retentionUs
+write(record)
+return OK
+`,
+})
+
+const FINISH = batched({
+  name: 'finish',
+  header: `
+-- Records how the run of each request has ended.
+--
+-- KEYS    the record of each request
+-- ARGV    ending, retentionMs; the claim and the result of each request
+-- Answer  OK or LOST
+`,
+  setUp: `
+-- An ending is the state RETURNED or THREW, or one of these:
+local ENDING_FORGOTTEN = ${ENDING.forgotten} -- the run had no effect. Equal to FREE
+local ENDING_UNKNOWN = ${ENDING.unknown}
+
+local ending, retentionMs = ARGV[1] + 0, ARGV[2]
+local hasResult = ending == RETURNED or ending == THREW
+local keepUs = nowUs + retentionMs * 1000
+local doneUpToKeep = struct.pack(UP_TO_KEEP, MARK, ending, 0, keepUs)
+`,
+  parameters: ['claim', 'result'],
+  body: `
+${GET}
+
+-- The fast path: most runs end with a result. It copies the bytes of the fields that do not change.
+if hasResult and type(bytes) == 'string' and string.byte(bytes) == MARK then
+  local _mark, state, _runEndsUs, storedKeepUs, _token, _attempt, _afterUnknown, storedClaim, _fingerprint, _holder,
+    resultPosition = struct.unpack(FORMAT, bytes)
+  if state == RUNNING and storedClaim == claim and nowUs < storedKeepUs then
+    local done = doneUpToKeep .. string.sub(bytes, TOKEN_POSITION, resultPosition - 1) .. result
+    -- If a full server rejects the write, the general path takes over.
+    if redis.pcall('SET', key, done, 'PX', retentionMs).ok then
+      return OK
+    end
+  end
+end
+${PARSE}${WRITE}${FREE}${ALLOW_WRITES}
+if not exists or record.claim ~= claim then
+  return LOST
+end
+if record.state ~= RUNNING then
+  local isRepeat = record.state == ending
+  return isRepeat and OK or LOST
+end
+
+allowWrites(key)
+if hasResult then
+  record.state, record.runEndsUs, record.keepUs, record.result = ending, 0, keepUs, result
+  write(record)
+elseif ending == ENDING_FORGOTTEN and record.afterUnknown == 0 then
+  free(record)
 else
-  free()
+  -- This run, or the run from which it took over, may have had its effect. An expired run counts as unknown.
+  record.runEndsUs, record.keepUs = math.min(record.runEndsUs, nowUs), keepUs
+  write(record)
 end
-return 1
-`
+return OK
+`,
+})
 
-const WITHDRAW = `${START}${ALLOW_WRITES}
+const WITHDRAW = batched({
+  name: 'withdraw',
+  header: `
+-- Ends the claim of each request, whose begin may have arrived or may still arrive.
+--
+-- KEYS    the record of each request
+-- ARGV    the claim of each request
+-- Answer  OK
+`,
+  parameters: ['claim'],
+  body: `
+${GET}${PARSE}${WRITE}${FREE}${ALLOW_WRITES}
 allowWrites(key)
-if state == nil then
-  expires, token, attempt, claim = 0, token or 0, 0, ownClaim
-  free()
-elseif state == 1 and claim == ownClaim then
-  if after == 1 then
-    write(1, math.min(expires, now), keep, token, attempt, after, claim, fingerprint, holder, '')
+if not exists then
+  free({ runEndsUs = 0, token = record and record.token or 0, attempt = 0, claim = claim })
+elseif record.state == RUNNING and record.claim == claim then
+  if record.afterUnknown == 0 then
+    free(record)
   else
-    free()
+    -- The run from which this claim took over may have had its effect. An expired run counts as unknown.
+    record.runEndsUs = math.min(record.runEndsUs, nowUs)
+    write(record)
   end
 end
-return 1
-`
+return OK
+`,
+})
 
-/**
- * Returns the state, fingerprint, holder, token, attempt, remaining ms and result text, or nil if there is no record. A
- * run that has expired without a result is reported as state 4 (unknown).
- */
-const INSPECT = `${START}
-if state == nil or attempt == 0 then return false end
-local over = state == 1 and now >= expires
-local left = math.ceil(((state == 1 and not over and expires or keep) - now) / 1000)
-return { over and 4 or state, fingerprint, holder, number(token), attempt, number(left), string.sub(v, at) }
-`
-
-/**
- * Builds a script that runs `body` once for each key. ARGV begins with the arguments that all keys share, which the Lua
- * code in `setUp` reads. The arguments of each key follow. `body` sees them under the names listed in `own`. For a
- * single key, the reply is not wrapped in a list.
- */
-function batched(body: string, own: readonly string[], setUp = ''): Script {
-  const values = own.map((_, n) => `, ARGV[at + ${n + 1}]`).join('')
-  return scriptOf(`local time = redis.call('TIME')
-local now = time[1] * 1000000 + time[2]
-${setUp}
-local function one(${['key', ...own].join(', ')})
-${body}
+const INSPECT = batched({
+  name: 'inspect',
+  header: `
+-- Reads each record.
+--
+-- KEYS    the records
+-- Answer  { state or UNKNOWN, fingerprint, holder, token, attempt, remainingMs, result }, or nil if the key has no run
+`,
+  setUp: `
+local UNKNOWN = ${STATE.unknown} -- the run has expired without a result
+`,
+  parameters: [],
+  body: `
+${GET}${PARSE}${DIGITS}
+if not exists or record.attempt == 0 then
+  return false
 end
-local at = #ARGV - #KEYS * ${own.length}
-if #KEYS == 1 then return one(KEYS[1]${values}) end
-local out = {}
-for i = 1, #KEYS do out[i], at = one(KEYS[i]${values}), at + ${own.length} end
-return out
-`)
+local state, untilUs = record.state, record.keepUs
+if state == RUNNING and nowUs >= record.runEndsUs then
+  state = UNKNOWN
+elseif state == RUNNING then
+  untilUs = record.runEndsUs
+end
+local remainingMs = math.ceil((untilUs - nowUs) / 1000)
+local result = string.sub(bytes, record.resultPosition)
+return { state, record.fingerprint, record.holder, digits(record.token), record.attempt, digits(remainingMs), result }
+`,
+})
+
+interface Operation {
+  readonly name: string
+  /** A Lua comment with the script's purpose, arguments and reply. */
+  readonly header: string
+  /** Runs once for the batch, and names the arguments that its requests share. They come first in ARGV. */
+  readonly setUp?: string
+  /** The names of the arguments that each request has for itself. */
+  readonly parameters: readonly string[]
+  /** Answers one request. Can read `key`, `nowUs` and the parameters. */
+  readonly body: string
+}
+
+/** Builds a script that runs the operation once for each key. */
+function batched({ name, header, setUp = '', parameters, body }: Operation): Script {
+  const values = parameters.map((_, n) => `, ARGV[argumentsBefore + ${n + 1}]`).join('')
+  return scriptOf(
+    withConstantsInlined(`${header}${LAYOUT}
+local time = redis.call('TIME') -- seconds and microseconds
+local nowUs = time[1] * 1000000 + time[2]
+${setUp}
+local function ${name}(${['key', ...parameters].join(', ')})
+  ${indented(1, body)}
+end
+
+local ARGUMENTS_PER_REQUEST = ${parameters.length}
+local argumentsBefore = #ARGV - #KEYS * ARGUMENTS_PER_REQUEST
+-- The answer to a single request is not wrapped in a list.
+if #KEYS == 1 then
+  return ${name}(KEYS[1]${values})
+end
+local answers = {}
+for place = 1, #KEYS do
+  answers[place] = ${name}(KEYS[place]${values})
+  argumentsBefore = argumentsBefore + ARGUMENTS_PER_REQUEST
+end
+return answers
+`),
+  )
 }
 
 /** One script for each operation. */
 export const recordScripts: Readonly<Record<'begin' | 'extend' | 'finish' | 'withdraw' | 'inspect', Script>> = {
-  begin: batched(BEGIN, ['ownClaim', 'ownFingerprint'], BEFORE_BEGIN),
-  extend: batched(EXTEND, ['ownClaim'], BEFORE_EXTEND),
-  finish: batched(FINISH, ['ownClaim', 'result'], BEFORE_FINISH),
-  withdraw: batched(WITHDRAW, ['ownClaim']),
-  inspect: batched(INSPECT, []),
+  begin: BEGIN,
+  extend: EXTEND,
+  finish: FINISH,
+  withdraw: WITHDRAW,
+  inspect: INSPECT,
 }

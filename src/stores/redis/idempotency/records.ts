@@ -13,7 +13,7 @@ import { driverOf, type RedisClient } from '../driver/client.js'
 import { Server } from '../driver/server.js'
 import { ScriptBatcher, type ScriptCall } from '../leases/batches.js'
 import { isForeign } from '../leases/reply.js'
-import { recordScripts } from './lua.js'
+import { APPLIED, BEGUN, ENDING, REUSED_UNKNOWN, recordScripts, STATE } from './lua.js'
 
 /** Options of `redisRecords`. */
 export interface RedisRecordsOptions {
@@ -47,8 +47,13 @@ const LABELS: Readonly<Record<Kind, string>> = {
   withdraw: 'a withdrawal',
   inspect: 'an inspection',
 }
-const ENDS = { forgotten: '0', unknown: '1', returned: '2', threw: '3' } as const
-const STATES = ['free', 'running', 'done', 'done', 'unknown'] as const
+const VIEW_STATES: Readonly<Record<number, RecordView['state']>> = {
+  [STATE.free]: 'free',
+  [STATE.running]: 'running',
+  [STATE.returned]: 'done',
+  [STATE.threw]: 'done',
+  [STATE.unknown]: 'unknown',
+}
 
 /**
  * Records of `once` in Redis 6.2 or newer, through the application's own client. Redis must not evict them
@@ -104,12 +109,12 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
 
     extend: ({ key, claim }, ttlMs, retentionMs) =>
       run(callOf('extend', [`${ttlMs}`, `${retentionMs}`]), key, [claim], (reply) =>
-        Number(reply) === 1 ? 'extended' : 'lost',
+        Number(reply) === APPLIED.ok ? 'extended' : 'lost',
       ),
 
     finish({ key, claim }, end, retentionMs) {
       const text = 'text' in end ? end.text : ''
-      const call = callOf('finish', [ENDS[end.is], `${retentionMs}`])
+      const call = callOf('finish', [`${ENDING[end.is]}`, `${retentionMs}`])
       // A large result is not put in a batch, where other operations would wait for its bytes.
       return run(text.length > LARGE ? { ...call, id: `large ${++large}` } : call, key, [claim, text], readFinished)
     },
@@ -147,33 +152,47 @@ function callOf(kind: Kind, args: readonly string[]): ScriptCall {
   return call
 }
 
-const readFinished = (reply: unknown) => (Number(reply) === 1 ? 'recorded' : 'lost')
+const readFinished = (reply: unknown) => (Number(reply) === APPLIED.ok ? 'recorded' : 'lost')
 
 /** For a new key, the reply is the token alone. Otherwise it is a list. */
 function readBegun(reply: unknown): Begun {
   if (!Array.isArray(reply)) return { is: 'run', token: Number(reply), attempt: 1, afterUnknown: false }
-  const [kind, ...rest] = reply as unknown[]
-  const [a, b, c, d] = rest
-  switch (Number(kind)) {
-    case 1:
-      return { is: 'run', token: Number(a), attempt: Number(b), afterUnknown: Number(c) === 1 }
-    case 2:
-      return { is: 'done', end: endOf(Number(a), d), token: Number(b), attempt: Number(c) }
-    case 3:
-      return { is: 'running', holder: String(a), token: Number(b), remainingMs: Number(c) }
-    case 4:
-      return { is: 'unknown', holder: String(a), token: Number(b), attempt: Number(c), forMs: Number(d) }
-    case -2:
-      return { is: 'reused', state: REUSED[Number(a)] ?? 'done' }
+  const [code, ...fields] = reply as unknown[]
+  switch (Number(code)) {
+    case BEGUN.run: {
+      const [token, attempt, afterUnknown] = fields
+      return { is: 'run', token: Number(token), attempt: Number(attempt), afterUnknown: Number(afterUnknown) === 1 }
+    }
+    case BEGUN.done: {
+      const [state, token, attempt, result] = fields
+      return { is: 'done', end: endOf(Number(state), result), token: Number(token), attempt: Number(attempt) }
+    }
+    case BEGUN.running: {
+      const [holder, token, remainingMs] = fields
+      return { is: 'running', holder: String(holder), token: Number(token), remainingMs: Number(remainingMs) }
+    }
+    case BEGUN.unknown: {
+      const [holder, token, attempt, forMs] = fields
+      return {
+        is: 'unknown',
+        holder: String(holder),
+        token: Number(token),
+        attempt: Number(attempt),
+        forMs: Number(forMs),
+      }
+    }
+    case BEGUN.reused: {
+      const state = Number(fields[0])
+      if (state === REUSED_UNKNOWN) return { is: 'reused', state: 'unknown' }
+      return { is: 'reused', state: state === STATE.running ? 'running' : 'done' }
+    }
     default:
       return { is: 'ended' }
   }
 }
 
-const REUSED = ['unknown', 'running'] as const
-
 const endOf = (state: number, text: unknown): StoredEnd => ({
-  is: state === 3 ? 'threw' : 'returned',
+  is: state === STATE.threw ? 'threw' : 'returned',
   text: String(text),
 })
 
@@ -183,12 +202,12 @@ function readView(key: string, reply: unknown): RecordView | null {
   const code = Number(state)
   return {
     key,
-    state: STATES[code] ?? 'unknown',
+    state: VIEW_STATES[code] ?? 'unknown',
     fingerprint: String(fingerprint),
     holder: String(holder),
     token: Number(token),
     attempt: Number(attempt),
     remainingMs: Number(remainingMs),
-    end: code === 2 || code === 3 ? endOf(code, text) : null,
+    end: code === STATE.returned || code === STATE.threw ? endOf(code, text) : null,
   }
 }

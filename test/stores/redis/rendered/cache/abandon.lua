@@ -1,23 +1,35 @@
 
+-- Ends the tickets that were granted to this token.
+--
+-- KEYS    the tickets
+-- ARGV    token
+local ticketKeys, token = KEYS, ARGV[1]
+
+-- A ticket is one load's permission to store its value. Its key ends with ':load':
+--
+--   +-------+-------+-----------+
+--   | token | space | grantedAt |    token is the id of the request, not a fencing token
+--   +-------+-------+-----------+
+
 local call = redis.call
-local function digits(number) return string.format('%.0f', number) end
-local function clock()
-  local time = call('TIME')
-  return time[1] * 1000 + math.floor(time[2] / 1000)
-end
-local function startsWith(text, start) return string.sub(text, 1, #start) == start end
--- Hex digits that differ for each key and microsecond. math.random repeats itself in scripts before Redis 7.
-local function unique(key, length)
-  local time = call('TIME')
-  return string.sub(redis.sha1hex(key .. time[1] .. '.' .. time[2]), 1, length)
-end
-local function startCounter(key)
-  local value = digits(1e14 + tonumber(unique(key, 12), 16))
-  call('SET', key, value)
-  return value
+
+local function digits(number)
+  return string.format('%.0f', number)
 end
 
-for _, load in ipairs(KEYS) do
-  if startsWith(call('GET', load) or '', ARGV[1] .. ' ') then call('DEL', load) end
+local function clockMs()
+  local time = call('TIME') -- seconds and microseconds
+  return time[1] * 1000 + math.floor(time[2] / 1000)
+end
+
+local function startsWith(text, start)
+  return string.sub(text, 1, #start) == start
+end
+
+for _, ticketKey in ipairs(ticketKeys) do
+  local ticket = call('GET', ticketKey)
+  if ticket and startsWith(ticket, token .. ' ') then
+    call('DEL', ticketKey)
+  end
 end
 return {}

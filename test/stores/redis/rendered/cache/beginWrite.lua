@@ -1,51 +1,92 @@
 
+-- Sets the marker of a write, optionally locks the entry, and deletes its text and its ticket.
+--
+-- KEYS    the entry's text, ticket and writes
+-- ARGV    token, timeoutMs, whether to lock
+-- Answer  BEGUN or LOCKED
+--   BEGUN = 1
+--   LOCKED = 0 -- another write has the lock, or is next in line
+
+local entryKey, ticketKey, writesKey = KEYS[1], KEYS[2], KEYS[3]
+local token, timeoutMs, needsLock = ARGV[1], ARGV[2], ARGV[3] == 'true'
+
+-- The key that ends with ':writes' is a hash for the writes of a namespace with the consistency 'strong'. A token is the
+-- id of such a write, not a fencing token. Instants are ms of the server's clock.
+--
+--   +---------+---------------------+
+--   | <token> | expiresAt           |    a marker, one for each running write
+--   | lock    | <token>             |    the write that has locked the entry
+--   | next    | <token> waitsUntil  |    the first write that is waiting for the lock
+--   +---------+---------------------+
+--   LOCK_FIELD = 'lock'
+--   NEXT_FIELD = 'next'
+--   NEXT_WRITER_MS = 100 -- how long the lock is reserved for the next write
+
 local call = redis.call
-local function digits(number) return string.format('%.0f', number) end
-local function clock()
-  local time = call('TIME')
+
+local function digits(number)
+  return string.format('%.0f', number)
+end
+
+local function clockMs()
+  local time = call('TIME') -- seconds and microseconds
   return time[1] * 1000 + math.floor(time[2] / 1000)
 end
-local function startsWith(text, start) return string.sub(text, 1, #start) == start end
--- Hex digits that differ for each key and microsecond. math.random repeats itself in scripts before Redis 7.
-local function unique(key, length)
-  local time = call('TIME')
-  return string.sub(redis.sha1hex(key .. time[1] .. '.' .. time[2]), 1, length)
-end
-local function startCounter(key)
-  local value = digits(1e14 + tonumber(unique(key, 12), 16))
-  call('SET', key, value)
-  return value
+
+local function startsWith(text, start)
+  return string.sub(text, 1, #start) == start
 end
 
-local function prune(writes, now)
-  local fields, last = call('HGETALL', writes), 0
-  for i = 1, #fields, 2 do
-    if fields[i] ~= 'lock' and fields[i] ~= 'next' then
-      local expiry = tonumber(fields[i + 1])
-      if expiry <= now then call('HDEL', writes, fields[i]) else last = math.max(last, expiry) end
+-- Removes expired markers, and sets the hash to expire with its latest marker. Returns whether any marker is left.
+local function pruneMarkers(writesKey, nowMs)
+  local fieldsAndValues = call('HGETALL', writesKey)
+  local latestMs = 0
+  for place = 1, #fieldsAndValues, 2 do
+    local field = fieldsAndValues[place]
+    if field ~= --[[LOCK_FIELD]]'lock' and field ~= --[[NEXT_FIELD]]'next' then
+      local expiresAtMs = tonumber(fieldsAndValues[place + 1])
+      if expiresAtMs <= nowMs then
+        call('HDEL', writesKey, field)
+      else
+        latestMs = math.max(latestMs, expiresAtMs)
+      end
     end
   end
-  if #fields > 0 then call('PEXPIREAT', writes, digits(math.max(last, now + 100))) end
-  return last > 0
+  if #fieldsAndValues > 0 then
+    call('PEXPIREAT', writesKey, digits(math.max(latestMs, nowMs + --[[NEXT_WRITER_MS]]100)))
+  end
+  return latestMs > 0
 end
 
-local now, writes, token = clock(), KEYS[3], ARGV[1]
--- This deletes nothing. Redis allows it at maxmemory, and then allows the rest of the script too.
-call('HDEL', writes, '')
-if ARGV[3] == 'true' then
-  local holder, line = unpack(call('HMGET', writes, 'lock', 'next'))
-  if holder ~= token then
-    local waiter, waitsUntil = string.match(line or '', '^(%S+) (%d+)$')
-    if waiter and waiter ~= token and tonumber(waitsUntil) > now then return 0 end
-    if holder and tonumber(call('HGET', writes, holder) or 0) > now then
-      call('HSET', writes, 'next', token .. ' ' .. digits(now + 100))
-      return 0
-    end
-    call('HSET', writes, 'lock', token)
-    call('HDEL', writes, 'next')
+local nowMs = clockMs()
+
+local function tryLock()
+  local holder, nextInLine = unpack(call('HMGET', writesKey, --[[LOCK_FIELD]]'lock', --[[NEXT_FIELD]]'next'))
+  if holder == token then
+    return true
   end
+  local waiter, waitsUntil = string.match(nextInLine or '', '^(%S+) (%d+)$')
+  local isReservedForOther = waiter and waiter ~= token and tonumber(waitsUntil) > nowMs
+  if isReservedForOther then
+    return false
+  end
+  -- A lock lasts as long as its holder's marker.
+  local isHeld = holder and tonumber(call('HGET', writesKey, holder) or 0) > nowMs
+  if isHeld then
+    call('HSET', writesKey, --[[NEXT_FIELD]]'next', token .. ' ' .. digits(nowMs + --[[NEXT_WRITER_MS]]100))
+    return false
+  end
+  call('HSET', writesKey, --[[LOCK_FIELD]]'lock', token)
+  call('HDEL', writesKey, --[[NEXT_FIELD]]'next')
+  return true
 end
-call('HSET', writes, token, digits(now + ARGV[2]))
-prune(writes, now)
-call('DEL', KEYS[1], KEYS[2])
-return 1
+
+-- This deletes nothing. A full server allows it, and then allows the rest of the script too.
+call('HDEL', writesKey, '')
+if needsLock and not tryLock() then
+  return --[[LOCKED]]0
+end
+call('HSET', writesKey, token, digits(nowMs + timeoutMs))
+pruneMarkers(writesKey, nowMs)
+call('DEL', entryKey, ticketKey)
+return --[[BEGUN]]1

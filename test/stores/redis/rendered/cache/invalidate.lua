@@ -1,86 +1,210 @@
 
+-- Runs a list of steps. Each step takes the next keys and arguments, and its first argument is its kind:
+--
+--   kind        KEYS                                     further ARGV
+--   entry       text, ticket
+--   end-write   text, ticket, writes                     token, whether to keep the marker
+--   replace     text, ticket                             format, fingerprint, version, tags, ttlMs, payload
+--   tag         tag, tag counter, recent invalidations
+--   epoch       epoch
+--   checkpoint  checkpoint                               from, to
+--   publish     the number of the last message           the invalidated names
+--
+-- A full server checks only a script's first write. So every step begins with a write that such a server allows.
+--   CHECKPOINT_SECONDS = 86400 -- a checkpoint expires this long after its last follower has stopped
+
+-- The text of an entry is a header line and the payload. Each field of the header ends with a space, the last with \n:
+--
+--   +--------+-------+------------+-----------------------------+---------+------+---------+
+--   | format | epoch | freshUntil | tagVersions,ttl&fingerprint | version | tags | payload |
+--   +--------+-------+------------+-----------------------------+---------+------+---------+
+--
+--   format       '1', or '2 <name of the shape>'
+--   freshUntil   the end of the TTL, in ms of the server's clock
+--   tagVersions  one number and a comma for each tag
+--   fingerprint  identifies the codec and the types. Optional, with its '&'
+--   version      the row's version in decimal digits, or ''
+--   tags         separated by commas
+--
+-- A bundle has the entries of several shapes, newest first. The fields before each entry end with a space:
+--
+--   +---+-----------+-----------------+-------+ - - - - - + - - - - - - - - + - - - +
+--   | 3 | expiresAt | length in bytes | entry | expiresAt | length in bytes | entry | ...
+--   +---+-----------+-----------------+-------+ - - - - - + - - - - - - - - + - - - +
+--   BUNDLE_FORMAT = '3 '
+--   ANY_FORMAT_PATTERN = '^[123] '
+--   SHAPES_MAX = 4 -- the most entries in a bundle
+
+-- The key that ends with ':writes' is a hash for the writes of a namespace with the consistency 'strong'. A token is the
+-- id of such a write, not a fencing token. Instants are ms of the server's clock.
+--
+--   +---------+---------------------+
+--   | <token> | expiresAt           |    a marker, one for each running write
+--   | lock    | <token>             |    the write that has locked the entry
+--   | next    | <token> waitsUntil  |    the first write that is waiting for the lock
+--   +---------+---------------------+
+--   LOCK_FIELD = 'lock'
+--   NEXT_FIELD = 'next'
+--   NEXT_WRITER_MS = 100 -- how long the lock is reserved for the next write
+
+-- Every invalidation of a tag increments the tag counter. The key of a tag has its version, which is a value of that
+-- counter. A hash remembers the recent invalidations, as a ring buffer:
+--
+--   +--------------------------+-----------------------------------+
+--   | number % RECENT_TAGS_MAX | <number> <SHA-1 of the tag's key> |    number is the counter after the invalidation
+--   +--------------------------+-----------------------------------+
+--   RECENT_TAGS_MAX = 500
+--   RECENT_TAGS_MS = 600000 -- the hash expires this long after its last update
+--   SHA1_POSITION = -40 -- counted from the end
+
 local call = redis.call
-local function digits(number) return string.format('%.0f', number) end
-local function clock()
-  local time = call('TIME')
+
+local function digits(number)
+  return string.format('%.0f', number)
+end
+
+local function clockMs()
+  local time = call('TIME') -- seconds and microseconds
   return time[1] * 1000 + math.floor(time[2] / 1000)
 end
-local function startsWith(text, start) return string.sub(text, 1, #start) == start end
+
+local function startsWith(text, start)
+  return string.sub(text, 1, #start) == start
+end
+
 -- Hex digits that differ for each key and microsecond. math.random repeats itself in scripts before Redis 7.
-local function unique(key, length)
+local function uniqueHex(key, length)
   local time = call('TIME')
   return string.sub(redis.sha1hex(key .. time[1] .. '.' .. time[2]), 1, length)
 end
+
+-- Starts a counter at a value far from that of any lost counter, and returns the value.
 local function startCounter(key)
-  local value = digits(1e14 + tonumber(unique(key, 12), 16))
+  local value = digits(1e14 + tonumber(uniqueHex(key, 12), 16))
   call('SET', key, value)
   return value
 end
 
-local function prune(writes, now)
-  local fields, last = call('HGETALL', writes), 0
-  for i = 1, #fields, 2 do
-    if fields[i] ~= 'lock' and fields[i] ~= 'next' then
-      local expiry = tonumber(fields[i + 1])
-      if expiry <= now then call('HDEL', writes, fields[i]) else last = math.max(last, expiry) end
-    end
-  end
-  if #fields > 0 then call('PEXPIREAT', writes, digits(math.max(last, now + 100))) end
-  return last > 0
-end
-
-local keysTaken, argsTaken = 0, 0
-local function key() keysTaken = keysTaken + 1 return KEYS[keysTaken] end
-local function arg() argsTaken = argsTaken + 1 return ARGV[argsTaken] end
-local function increment(counter)
-  if argsTaken <= 2 then call('PERSIST', counter) end
-  local value = call('INCR', counter)
-  return value == 1 and startCounter(counter) or digits(value)
-end
-
-while argsTaken < #ARGV do
-  local kind = arg()
-  if kind == 'entry' then
-    call('DEL', key(), key())
-  elseif kind == 'publish' then
-    local counter, names = key(), arg()
-    -- Without the right to publish, readers still notice that the number has grown.
-    redis.pcall('PUBLISH', counter, increment(counter) .. ' ' .. names)
-  elseif kind == 'tag' then
-    local tag, counter, recent = key(), key(), key()
-    local number = increment(counter)
-    call('SET', tag, number, 'XX', 'KEEPTTL')
-    call('HSET', recent, digits(number % 500), number .. ' ' .. redis.sha1hex(tag))
-    call('PEXPIREAT', recent, digits(clock() + 600000))
-  elseif kind == 'epoch' then
-    call('DEL', key())
-  elseif kind == 'checkpoint' then
-    local checkpoint, from, to = key(), arg(), arg()
-    -- The checkpoint expires a day after its last follower has stopped.
-    call('EXPIRE', checkpoint, 86400)
-    if (call('GET', checkpoint) or '') == from then call('SET', checkpoint, to, 'EX', 86400) end
-  elseif kind == 'end-write' then
-    call('DEL', key(), key())
-    local writes, token, keepMarker = key(), arg(), arg()
-    if call('HGET', writes, 'lock') == token then call('HDEL', writes, 'lock') end
-    if keepMarker ~= 'true' then call('HDEL', writes, token) end
-    prune(writes, clock())
-  elseif kind == 'replace' then
-    local entry, format, fingerprint, version, tags, ttl, payload = key(), arg(), arg(), arg(), arg(), arg(), arg()
-    call('DEL', key())
-    local text = call('MGET', entry)[1] or ''
-    local kept, freshUntil, old, oldTags =
-      string.match(startsWith(text, format) and text or '', '^([^ ]+ (%d+) [^ ]* )(%d+) ([^\n]*)\n', #format + 1)
-    if kept and (string.match(kept, '&%S*') or '') ~= fingerprint then kept = nil end
-    -- Versions are compared as text, because a Lua number cannot hold 64 bits.
-    local isOutdated = kept and (#old > #version or (#old == #version and old > version))
-    if not isOutdated then
-      if kept and old ~= version and oldTags == tags and tonumber(freshUntil) <= clock() + ttl then
-        call('SET', entry, format .. kept .. version .. ' ' .. tags .. '\n' .. payload, 'XX', 'KEEPTTL')
+-- Removes expired markers, and sets the hash to expire with its latest marker. Returns whether any marker is left.
+local function pruneMarkers(writesKey, nowMs)
+  local fieldsAndValues = call('HGETALL', writesKey)
+  local latestMs = 0
+  for place = 1, #fieldsAndValues, 2 do
+    local field = fieldsAndValues[place]
+    if field ~= --[[LOCK_FIELD]]'lock' and field ~= --[[NEXT_FIELD]]'next' then
+      local expiresAtMs = tonumber(fieldsAndValues[place + 1])
+      if expiresAtMs <= nowMs then
+        call('HDEL', writesKey, field)
       else
-        call('DEL', entry)
+        latestMs = math.max(latestMs, expiresAtMs)
       end
     end
+  end
+  if #fieldsAndValues > 0 then
+    call('PEXPIREAT', writesKey, digits(math.max(latestMs, nowMs + --[[NEXT_WRITER_MS]]100)))
+  end
+  return latestMs > 0
+end
+
+-- Offers a newer value for an entry. The rules are those of Replacement in cache/backend/contract.ts.
+local function replace(entryKey, offer)
+  local text = call('MGET', entryKey)[1] or '' -- unlike GET, MGET treats a value of another type as missing
+  local keptFields, freshUntil, version, tags
+  if startsWith(text, offer.format) then
+    -- keptFields are the fields between format and version.
+    keptFields, freshUntil, version, tags =
+      string.match(text, '^([^ ]+ (%d+) [^ ]* )(%d+) ([^\n]*)\n', #offer.format + 1)
+  end
+  local isComparable = keptFields and (string.match(keptFields, '&%S*') or '') == offer.fingerprint
+  if not isComparable then
+    call('DEL', entryKey)
+    return
+  end
+
+  -- Versions are compared as text, because a Lua number cannot hold 64 bits.
+  local isStoredNewer = #version > #offer.version or (#version == #offer.version and version > offer.version)
+  if isStoredNewer then
+    return
+  end
+  if version == offer.version or tags ~= offer.tags or tonumber(freshUntil) > clockMs() + offer.ttlMs then
+    call('DEL', entryKey)
+    return
+  end
+  local header = offer.format .. keptFields .. offer.version .. ' ' .. tags
+  call('SET', entryKey, header .. '\n' .. offer.payload, 'XX', 'KEEPTTL')
+end
+
+local keysTaken, argumentsTaken = 0, 0
+
+local function nextKey()
+  keysTaken = keysTaken + 1
+  return KEYS[keysTaken]
+end
+
+local function nextArgument()
+  argumentsTaken = argumentsTaken + 1
+  return ARGV[argumentsTaken]
+end
+
+local function increment(counterKey)
+  local mayBeFirstStep = argumentsTaken <= 2 -- the steps that call this function have at most two arguments
+  if mayBeFirstStep then
+    call('PERSIST', counterKey) -- changes nothing, but a full server then allows the INCR
+  end
+  local value = call('INCR', counterKey)
+  local wasMissing = value == 1
+  return wasMissing and startCounter(counterKey) or digits(value)
+end
+
+while argumentsTaken < #ARGV do
+  local kind = nextArgument()
+  if kind == 'entry' then
+    local entryKey, ticketKey = nextKey(), nextKey()
+    call('DEL', entryKey, ticketKey)
+
+  elseif kind == 'publish' then
+    local messagesKey, names = nextKey(), nextArgument()
+    -- Without the privilege to publish, other processes still notice that the number has grown.
+    redis.pcall('PUBLISH', messagesKey, increment(messagesKey) .. ' ' .. names)
+
+  elseif kind == 'tag' then
+    local tagKey, counterKey, recentKey = nextKey(), nextKey(), nextKey()
+    local number = increment(counterKey)
+    call('SET', tagKey, number, 'XX', 'KEEPTTL')
+    call('HSET', recentKey, digits(number % --[[RECENT_TAGS_MAX]]500), number .. ' ' .. redis.sha1hex(tagKey))
+    call('PEXPIREAT', recentKey, digits(clockMs() + --[[RECENT_TAGS_MS]]600000))
+
+  elseif kind == 'epoch' then
+    local epochKey = nextKey()
+    call('DEL', epochKey)
+
+  elseif kind == 'checkpoint' then
+    local checkpointKey, from, to = nextKey(), nextArgument(), nextArgument()
+    call('EXPIRE', checkpointKey, --[[CHECKPOINT_SECONDS]]86400)
+    if (call('GET', checkpointKey) or '') == from then
+      call('SET', checkpointKey, to, 'EX', --[[CHECKPOINT_SECONDS]]86400)
+    end
+
+  elseif kind == 'end-write' then
+    local entryKey, ticketKey, writesKey = nextKey(), nextKey(), nextKey()
+    local token, keepsMarker = nextArgument(), nextArgument() == 'true'
+    call('DEL', entryKey, ticketKey)
+    if call('HGET', writesKey, --[[LOCK_FIELD]]'lock') == token then
+      call('HDEL', writesKey, --[[LOCK_FIELD]]'lock')
+    end
+    if not keepsMarker then
+      call('HDEL', writesKey, token)
+    end
+    pruneMarkers(writesKey, clockMs())
+
+  elseif kind == 'replace' then
+    local entryKey, ticketKey = nextKey(), nextKey()
+    local offer = {
+      format = nextArgument(), fingerprint = nextArgument(), version = nextArgument(), tags = nextArgument(),
+      ttlMs = nextArgument(), payload = nextArgument(),
+    }
+    call('DEL', ticketKey)
+    replace(entryKey, offer)
   end
 end
 return {}

@@ -1,1 +1,4 @@
-return redis.call('DEL', KEYS[1])
+
+-- Succeeds if the server accepts invalidations.
+local unusedKey = KEYS[1]
+return redis.call('DEL', unusedKey)

@@ -1,4 +1,13 @@
-local time = redis.call('TIME')
-if redis.call('SET', KEYS[1], string.format('%.1f', time[1] * 1000000 + time[2]), 'NX') then return 1 end
-local born = tonumber(redis.pcall('GET', KEYS[1])) or 0
-return math.floor(born / 1000) == time[1] * 1000 + math.floor(time[2] / 1000) and 1 or 0
+
+-- Stores the birth mark if it is missing.
+--
+-- KEYS    the birth mark
+-- Answer  1 if the mark was set in the current millisecond, otherwise 0
+local birthKey = KEYS[1]
+local time = redis.call('TIME') -- seconds and microseconds
+if redis.call('SET', birthKey, string.format('%.1f', time[1] * 1000000 + time[2]), 'NX') then
+  return 1
+end
+local birthUs = tonumber(redis.pcall('GET', birthKey)) or 0
+local nowMs = time[1] * 1000 + math.floor(time[2] / 1000)
+return math.floor(birthUs / 1000) == nowMs and 1 or 0

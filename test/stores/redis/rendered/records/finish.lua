@@ -1,67 +1,157 @@
-local time = redis.call('TIME')
-local now = time[1] * 1000000 + time[2]
-local ending, keptMs = ARGV[1] + 0, ARGV[2]
-local keptUntil = now + keptMs * 1000
-local front = struct.pack('>BBdd', 0xF2, ending, 0, keptUntil)
-local function one(key, ownClaim, result)
-local v = redis.pcall('GET', key)
 
-if ending >= 2 and type(v) == 'string' and string.byte(v) == 0xF2 then
-  local _, state, expires, keep, token, attempt, after, claim, _, _, at = struct.unpack('>BBdddI4BHc0Hc0Hc0', v)
-  if state == 1 and claim == ownClaim and now < keep
-    and redis.pcall('SET', key, front .. string.sub(v, 19, at - 1) .. result, 'PX', keptMs).ok then
-    return 1
-  end
-end
-local state, expires, keep, token, attempt, after, claim, fingerprint, holder, at, _
-if v then
-  if type(v) ~= 'string' or string.byte(v) ~= 0xF2 then return { -9 } end
-  _, state, expires, keep, token, attempt, after, claim, fingerprint, holder, at = struct.unpack('>BBdddI4BHc0Hc0Hc0', v)
-  if now >= keep then state = nil end
-end
-local function write(state, expires, keep, token, attempt, after, claim, fingerprint, holder, text)
-  redis.call('SET', key, struct.pack('>BBdddI4BHc0Hc0Hc0', 0xF2, state, expires, keep, token, attempt, after, #claim, claim,
-    #fingerprint, fingerprint, #holder, holder) .. text, 'PX', string.format('%.0f', math.ceil((keep - now) / 1000)))
-end
-local function number(n) return string.format('%.0f', n) end
-local function free() write(0, 0, math.max(expires, now) + 60000000, token, attempt, 0, claim, '', '', '') end
+-- Records how the run of each request has ended.
+--
+-- KEYS    the record of each request
+-- ARGV    ending, retentionMs; the claim and the result of each request
+-- Answer  OK or LOST
+--
+-- A record is one Redis string. Processes of other versions share it, so its layout must not change. Sizes are in bytes:
+--
+--   +------+-------+---------+------+-------+---------+--------------+-------+-------------+--------+ - - - -+
+--   | mark | state | runEnds | keep | token | attempt | afterUnknown | claim | fingerprint | holder | result |
+--   |  1   |   1   |    8    |  8   |   8   |    4    |      1       | 2 + n |    2 + n    | 2 + n  |        |
+--   +------+-------+---------+------+-------+---------+--------------+-------+-------------+--------+ - - - -+
+--
+--   runEnds       when the run expires, or 0 if the state is not RUNNING
+--   keep          when the record expires
+--   afterUnknown  1 if this run took over from a run whose outcome is unknown, otherwise 0
+--   claim         the claim that is running, ran last, or was withdrawn
+--   result        the text of the returned value or of the thrown error
+--
+-- Numbers are big-endian, and a string follows its length. Instants are microseconds of the server's clock.
+-- In the code, a constant appears as its name in a comment, followed by its value.
+--   MARK = 0xF2 -- shows that Holdfast wrote the value
+--   FORMAT = '>BBdddI4BHc0Hc0Hc0' -- all fields before the result, for struct.pack and struct.unpack
+--   UP_TO_KEEP = '>BBdd'
+--   TOKEN_POSITION = 19 -- the first byte after keep, counted from 1
 
--- Lets the script write to any key, even if the server has reached maxmemory. Such a server checks only a script's
--- first write, so this function runs a write that changes nothing and is always accepted.
-local function allowWrites(key)
-  local isFull = type(redis.pcall('SETRANGE', key, '0', '')) ~= 'number' -- writes no bytes
-  if not isFull then
-    return
-  end
-  local remainingMs = redis.pcall('PTTL', key)
-  local isMissing = remainingMs == -2 -- the reply of PTTL for a key that does not exist
-  local hasTtl = type(remainingMs) == 'number' and remainingMs >= 0
-  if isMissing or hasTtl then
-    local sameTtl = string.format('%.0f', math.max(remainingMs, 1))
-    if type(redis.pcall('PEXPIRE', key, sameTtl)) == 'number' then
-      return
+-- States:
+--   FREE = 0
+--   RUNNING = 1
+--   RETURNED = 2
+--   THREW = 3
+
+-- A free record rejects a delayed begin of its claim. It is kept this long after the run would have expired.
+--   ENDED_RETENTION_US = 60000000
+
+-- Answers:
+--   OK = 1
+--   LOST = 0 -- the claim is not the record's run
+--   FOREIGN = -9 -- any script answers { FOREIGN } for a value that Holdfast did not write
+
+local time = redis.call('TIME') -- seconds and microseconds
+local nowUs = time[1] * 1000000 + time[2]
+
+-- An ending is the state RETURNED or THREW, or one of these:
+--   ENDING_FORGOTTEN = 0 -- the run had no effect. Equal to FREE
+--   ENDING_UNKNOWN = 1
+
+local ending, retentionMs = ARGV[1] + 0, ARGV[2]
+local hasResult = ending == --[[RETURNED]]2 or ending == --[[THREW]]3
+local keepUs = nowUs + retentionMs * 1000
+local doneUpToKeep = struct.pack(--[[UP_TO_KEEP]]'>BBdd', --[[MARK]]0xF2, ending, 0, keepUs)
+
+local function finish(key, claim, result)
+  local bytes = redis.pcall('GET', key)
+
+  -- The fast path: most runs end with a result. It copies the bytes of the fields that do not change.
+  if hasResult and type(bytes) == 'string' and string.byte(bytes) == --[[MARK]]0xF2 then
+    local _mark, state, _runEndsUs, storedKeepUs, _token, _attempt, _afterUnknown, storedClaim, _fingerprint, _holder,
+      resultPosition = struct.unpack(--[[FORMAT]]'>BBdddI4BHc0Hc0Hc0', bytes)
+    if state == --[[RUNNING]]1 and storedClaim == claim and nowUs < storedKeepUs then
+      local done = doneUpToKeep .. string.sub(bytes, --[[TOKEN_POSITION]]19, resultPosition - 1) .. result
+      -- If a full server rejects the write, the general path takes over.
+      if redis.pcall('SET', key, done, 'PX', retentionMs).ok then
+        return --[[OK]]1
+      end
     end
   end
-  -- An ACL may forbid PEXPIRE. Deleting an absent key serves too, though in a Cluster it may be on another shard. The
-  -- record itself is never deleted, since a later write could still fail.
-  redis.pcall('DEL', key .. '\0absent')
+
+  local record, exists = nil, false
+  if bytes then
+    if type(bytes) ~= 'string' or string.byte(bytes) ~= --[[MARK]]0xF2 then
+      return { --[[FOREIGN]]-9 }
+    end
+    local _mark, state, runEndsUs, keepUs, token, attempt, afterUnknown, storedClaim, storedFingerprint, storedHolder,
+      resultPosition = struct.unpack(--[[FORMAT]]'>BBdddI4BHc0Hc0Hc0', bytes)
+    record = {
+      state = state, runEndsUs = runEndsUs, keepUs = keepUs, token = token, attempt = attempt,
+      afterUnknown = afterUnknown, claim = storedClaim, fingerprint = storedFingerprint, holder = storedHolder,
+      resultPosition = resultPosition,
+    }
+    exists = nowUs < keepUs
+  end
+
+  local function digits(number)
+    return string.format('%.0f', number)
+  end
+
+  local function write(new)
+    local fields = struct.pack(--[[FORMAT]]'>BBdddI4BHc0Hc0Hc0', --[[MARK]]0xF2, new.state, new.runEndsUs, new.keepUs, new.token, new.attempt,
+      new.afterUnknown, #new.claim, new.claim, #new.fingerprint, new.fingerprint, #new.holder, new.holder)
+    redis.call('SET', key, fields .. (new.result or ''), 'PX', digits(math.ceil((new.keepUs - nowUs) / 1000)))
+  end
+
+  -- Frees the key, but remembers the run's token, attempt and claim.
+  local function free(run)
+    write({
+      state = --[[FREE]]0, runEndsUs = 0, keepUs = math.max(run.runEndsUs, nowUs) + --[[ENDED_RETENTION_US]]60000000, token = run.token,
+      attempt = run.attempt, afterUnknown = 0, claim = run.claim, fingerprint = '', holder = '',
+    })
+  end
+
+  -- Lets the script write to any key, even if the server has reached maxmemory. Such a server checks only a script's
+  -- first write, so this function runs a write that changes nothing and is always accepted.
+  local function allowWrites(key)
+    local isFull = type(redis.pcall('SETRANGE', key, '0', '')) ~= 'number' -- writes no bytes
+    if not isFull then
+      return
+    end
+    local remainingMs = redis.pcall('PTTL', key)
+    local isMissing = remainingMs == -2 -- the reply of PTTL for a key that does not exist
+    local hasTtl = type(remainingMs) == 'number' and remainingMs >= 0
+    if isMissing or hasTtl then
+      local sameTtl = string.format('%.0f', math.max(remainingMs, 1))
+      if type(redis.pcall('PEXPIRE', key, sameTtl)) == 'number' then
+        return
+      end
+    end
+    -- An ACL may forbid PEXPIRE. Deleting an absent key serves too, though in a Cluster it may be on another shard. The
+    -- record itself is never deleted, since a later write could still fail.
+    redis.pcall('DEL', key .. '\0absent')
+  end
+
+  if not exists or record.claim ~= claim then
+    return --[[LOST]]0
+  end
+  if record.state ~= --[[RUNNING]]1 then
+    local isRepeat = record.state == ending
+    return isRepeat and --[[OK]]1 or --[[LOST]]0
+  end
+
+  allowWrites(key)
+  if hasResult then
+    record.state, record.runEndsUs, record.keepUs, record.result = ending, 0, keepUs, result
+    write(record)
+  elseif ending == --[[ENDING_FORGOTTEN]]0 and record.afterUnknown == 0 then
+    free(record)
+  else
+    -- This run, or the run from which it took over, may have had its effect. An expired run counts as unknown.
+    record.runEndsUs, record.keepUs = math.min(record.runEndsUs, nowUs), keepUs
+    write(record)
+  end
+  return --[[OK]]1
 end
 
-if state == nil or claim ~= ownClaim then return 0 end
-if state ~= 1 then return state == ending and 1 or 0 end
-allowWrites(key)
-if ending >= 2 then
-  write(ending, 0, keptUntil, token, attempt, after, claim, fingerprint, holder, result)
-elseif ending == 1 or after == 1 then
-  write(1, math.min(expires, now), keptUntil, token, attempt, after, claim, fingerprint, holder, '')
-else
-  free()
+--   ARGUMENTS_PER_REQUEST = 2
+local argumentsBefore = #ARGV - #KEYS * --[[ARGUMENTS_PER_REQUEST]]2
+-- The answer to a single request is not wrapped in a list.
+if #KEYS == 1 then
+  return finish(KEYS[1], ARGV[argumentsBefore + 1], ARGV[argumentsBefore + 2])
 end
-return 1
-
+local answers = {}
+for place = 1, #KEYS do
+  answers[place] = finish(KEYS[place], ARGV[argumentsBefore + 1], ARGV[argumentsBefore + 2])
+  argumentsBefore = argumentsBefore + --[[ARGUMENTS_PER_REQUEST]]2
 end
-local at = #ARGV - #KEYS * 2
-if #KEYS == 1 then return one(KEYS[1], ARGV[at + 1], ARGV[at + 2]) end
-local out = {}
-for i = 1, #KEYS do out[i], at = one(KEYS[i], ARGV[at + 1], ARGV[at + 2]), at + 2 end
-return out
+return answers

@@ -1,29 +1,92 @@
-local time = redis.call('TIME')
-local now = time[1] * 1000000 + time[2]
 
-local function one(key)
-local v = redis.pcall('GET', key)
-local state, expires, keep, token, attempt, after, claim, fingerprint, holder, at, _
-if v then
-  if type(v) ~= 'string' or string.byte(v) ~= 0xF2 then return { -9 } end
-  _, state, expires, keep, token, attempt, after, claim, fingerprint, holder, at = struct.unpack('>BBdddI4BHc0Hc0Hc0', v)
-  if now >= keep then state = nil end
-end
-local function write(state, expires, keep, token, attempt, after, claim, fingerprint, holder, text)
-  redis.call('SET', key, struct.pack('>BBdddI4BHc0Hc0Hc0', 0xF2, state, expires, keep, token, attempt, after, #claim, claim,
-    #fingerprint, fingerprint, #holder, holder) .. text, 'PX', string.format('%.0f', math.ceil((keep - now) / 1000)))
-end
-local function number(n) return string.format('%.0f', n) end
-local function free() write(0, 0, math.max(expires, now) + 60000000, token, attempt, 0, claim, '', '', '') end
+-- Reads each record.
+--
+-- KEYS    the records
+-- Answer  { state or UNKNOWN, fingerprint, holder, token, attempt, remainingMs, result }, or nil if the key has no run
+--
+-- A record is one Redis string. Processes of other versions share it, so its layout must not change. Sizes are in bytes:
+--
+--   +------+-------+---------+------+-------+---------+--------------+-------+-------------+--------+ - - - -+
+--   | mark | state | runEnds | keep | token | attempt | afterUnknown | claim | fingerprint | holder | result |
+--   |  1   |   1   |    8    |  8   |   8   |    4    |      1       | 2 + n |    2 + n    | 2 + n  |        |
+--   +------+-------+---------+------+-------+---------+--------------+-------+-------------+--------+ - - - -+
+--
+--   runEnds       when the run expires, or 0 if the state is not RUNNING
+--   keep          when the record expires
+--   afterUnknown  1 if this run took over from a run whose outcome is unknown, otherwise 0
+--   claim         the claim that is running, ran last, or was withdrawn
+--   result        the text of the returned value or of the thrown error
+--
+-- Numbers are big-endian, and a string follows its length. Instants are microseconds of the server's clock.
+-- In the code, a constant appears as its name in a comment, followed by its value.
+--   MARK = 0xF2 -- shows that Holdfast wrote the value
+--   FORMAT = '>BBdddI4BHc0Hc0Hc0' -- all fields before the result, for struct.pack and struct.unpack
+--   UP_TO_KEEP = '>BBdd'
+--   TOKEN_POSITION = 19 -- the first byte after keep, counted from 1
 
-if state == nil or attempt == 0 then return false end
-local over = state == 1 and now >= expires
-local left = math.ceil(((state == 1 and not over and expires or keep) - now) / 1000)
-return { over and 4 or state, fingerprint, holder, number(token), attempt, number(left), string.sub(v, at) }
+-- States:
+--   FREE = 0
+--   RUNNING = 1
+--   RETURNED = 2
+--   THREW = 3
 
+-- A free record rejects a delayed begin of its claim. It is kept this long after the run would have expired.
+--   ENDED_RETENTION_US = 60000000
+
+-- Answers:
+--   OK = 1
+--   LOST = 0 -- the claim is not the record's run
+--   FOREIGN = -9 -- any script answers { FOREIGN } for a value that Holdfast did not write
+
+local time = redis.call('TIME') -- seconds and microseconds
+local nowUs = time[1] * 1000000 + time[2]
+
+--   UNKNOWN = 4 -- the run has expired without a result
+
+local function inspect(key)
+  local bytes = redis.pcall('GET', key)
+  local record, exists = nil, false
+  if bytes then
+    if type(bytes) ~= 'string' or string.byte(bytes) ~= --[[MARK]]0xF2 then
+      return { --[[FOREIGN]]-9 }
+    end
+    local _mark, state, runEndsUs, keepUs, token, attempt, afterUnknown, storedClaim, storedFingerprint, storedHolder,
+      resultPosition = struct.unpack(--[[FORMAT]]'>BBdddI4BHc0Hc0Hc0', bytes)
+    record = {
+      state = state, runEndsUs = runEndsUs, keepUs = keepUs, token = token, attempt = attempt,
+      afterUnknown = afterUnknown, claim = storedClaim, fingerprint = storedFingerprint, holder = storedHolder,
+      resultPosition = resultPosition,
+    }
+    exists = nowUs < keepUs
+  end
+
+  local function digits(number)
+    return string.format('%.0f', number)
+  end
+
+  if not exists or record.attempt == 0 then
+    return false
+  end
+  local state, untilUs = record.state, record.keepUs
+  if state == --[[RUNNING]]1 and nowUs >= record.runEndsUs then
+    state = --[[UNKNOWN]]4
+  elseif state == --[[RUNNING]]1 then
+    untilUs = record.runEndsUs
+  end
+  local remainingMs = math.ceil((untilUs - nowUs) / 1000)
+  local result = string.sub(bytes, record.resultPosition)
+  return { state, record.fingerprint, record.holder, digits(record.token), record.attempt, digits(remainingMs), result }
 end
-local at = #ARGV - #KEYS * 0
-if #KEYS == 1 then return one(KEYS[1]) end
-local out = {}
-for i = 1, #KEYS do out[i], at = one(KEYS[i]), at + 0 end
-return out
+
+--   ARGUMENTS_PER_REQUEST = 0
+local argumentsBefore = #ARGV - #KEYS * --[[ARGUMENTS_PER_REQUEST]]0
+-- The answer to a single request is not wrapped in a list.
+if #KEYS == 1 then
+  return inspect(KEYS[1])
+end
+local answers = {}
+for place = 1, #KEYS do
+  answers[place] = inspect(KEYS[place])
+  argumentsBefore = argumentsBefore + --[[ARGUMENTS_PER_REQUEST]]0
+end
+return answers

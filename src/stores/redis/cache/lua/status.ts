@@ -1,0 +1,76 @@
+// The script that reads the epochs, and replaces the cache's epoch if invalidations may have been lost.
+import { SAME_COUNTER_MAX } from '../../../../cache/backend/contract.js'
+import { COUNTERS, HELPERS } from './helpers.js'
+
+const DAY_MS = 86_400_000
+const EPOCH_MS = 30 * DAY_MS
+
+export const STATUS: string = `
+-- Reads the epochs, and creates the missing ones.
+--
+-- KEYS    the number of the last invalidation message, the history, the cache's epoch; the epochs to read
+-- ARGV    the servers' identity, another form of it, the history and the message number that the caller last saw, and
+--         whether the caller suspects a restart
+-- Answer  { nowMs, message number, history, 1 if the cache's epoch was deleted, each epoch... }
+--
+-- The history is a digest of the servers' identity, which changes with a restart or a failover.
+--
+-- A full server rejects SET but allows DEL, and checks only a script's first write. So a DEL comes before each SET.
+local FIRST_EPOCH_KEY = 4
+local EPOCH_DIGITS = 8
+local HISTORY_DIGITS = 16
+local EPOCH_MS = '${EPOCH_MS}' -- the epoch of a namespace expires if no process has read it for this long
+local RENEW_BELOW_MS = ${EPOCH_MS - DAY_MS} -- so that an epoch is written once a day at most
+local SAME_COUNTER_MAX = ${SAME_COUNTER_MAX} -- values that are further apart come from different counters
+
+local messagesKey, historyKey, cacheEpochKey = KEYS[1], KEYS[2], KEYS[3]
+local identity, otherIdentity = ARGV[1], ARGV[2]
+local seenHistory, seenSequence, mayHaveRestarted = ARGV[3], ARGV[4], ARGV[5] == 'true'
+${HELPERS}${COUNTERS}
+local function historyOf(anIdentity)
+  return anIdentity == '' and '' or string.sub(redis.sha1hex(anIdentity), 1, HISTORY_DIGITS)
+end
+
+local function epochAt(epochKey)
+  local isOfCache = epochKey == cacheEpochKey
+  local epoch = call('GET', epochKey)
+  if epoch and (isOfCache or call('PTTL', epochKey) >= RENEW_BELOW_MS) then
+    return epoch
+  end
+  epoch = epoch or uniqueHex(epochKey, EPOCH_DIGITS)
+  call('DEL', epochKey)
+  if isOfCache then
+    call('SET', epochKey, epoch)
+  else
+    call('SET', epochKey, epoch, 'PX', EPOCH_MS)
+  end
+  return epoch
+end
+
+local sequence = call('GET', messagesKey)
+if not sequence then
+  call('DEL', messagesKey)
+  sequence = startCounter(messagesKey)
+end
+
+local history = historyOf(identity)
+local storedHistory = call('GET', historyKey)
+local callerHasMoved = seenHistory ~= '' and seenHistory ~= history
+local dataHasMoved = storedHistory ~= history and storedHistory ~= historyOf(otherIdentity)
+local lostMessages = seenSequence - sequence
+local hasLostMessages = lostMessages > 0 and lostMessages < SAME_COUNTER_MAX
+
+local cleared = 0
+if history ~= '' and (callerHasMoved or dataHasMoved) then
+  cleared = call('DEL', cacheEpochKey)
+  call('SET', historyKey, history)
+elseif mayHaveRestarted or hasLostMessages then
+  cleared = call('DEL', cacheEpochKey)
+end
+
+local answer = { digits(clockMs()), sequence, history, cleared }
+for place = FIRST_EPOCH_KEY, #KEYS do
+  answer[#answer + 1] = epochAt(KEYS[place])
+end
+return answer
+`

@@ -1,0 +1,52 @@
+// The script that begins a write in a namespace with the consistency 'strong'. invalidate.ts has the step that ends it.
+import { HELPERS, PRUNE_MARKERS } from './helpers.js'
+import { WRITES_LAYOUT } from './layout.js'
+
+/** The reply of `beginWrite`. */
+export const WRITE = { begun: 1, locked: 0 } as const
+
+export const BEGIN_WRITE: string = `
+-- Sets the marker of a write, optionally locks the entry, and deletes its text and its ticket.
+--
+-- KEYS    the entry's text, ticket and writes
+-- ARGV    token, timeoutMs, whether to lock
+-- Answer  BEGUN or LOCKED
+local BEGUN = ${WRITE.begun}
+local LOCKED = ${WRITE.locked} -- another write has the lock, or is next in line
+
+local entryKey, ticketKey, writesKey = KEYS[1], KEYS[2], KEYS[3]
+local token, timeoutMs, needsLock = ARGV[1], ARGV[2], ARGV[3] == 'true'
+${WRITES_LAYOUT}${HELPERS}${PRUNE_MARKERS}
+local nowMs = clockMs()
+
+local function tryLock()
+  local holder, nextInLine = unpack(call('HMGET', writesKey, LOCK_FIELD, NEXT_FIELD))
+  if holder == token then
+    return true
+  end
+  local waiter, waitsUntil = string.match(nextInLine or '', '^(%S+) (%d+)$')
+  local isReservedForOther = waiter and waiter ~= token and tonumber(waitsUntil) > nowMs
+  if isReservedForOther then
+    return false
+  end
+  -- A lock lasts as long as its holder's marker.
+  local isHeld = holder and tonumber(call('HGET', writesKey, holder) or 0) > nowMs
+  if isHeld then
+    call('HSET', writesKey, NEXT_FIELD, token .. ' ' .. digits(nowMs + NEXT_WRITER_MS))
+    return false
+  end
+  call('HSET', writesKey, LOCK_FIELD, token)
+  call('HDEL', writesKey, NEXT_FIELD)
+  return true
+end
+
+-- This deletes nothing. A full server allows it, and then allows the rest of the script too.
+call('HDEL', writesKey, '')
+if needsLock and not tryLock() then
+  return LOCKED
+end
+call('HSET', writesKey, token, digits(nowMs + timeoutMs))
+pruneMarkers(writesKey, nowMs)
+call('DEL', entryKey, ticketKey)
+return BEGUN
+`

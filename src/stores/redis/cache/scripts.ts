@@ -1,0 +1,31 @@
+// The Lua scripts of the cache. `Backend` in cache/backend/contract.ts specifies each operation.
+//
+// To review them, read lua/layout.ts for the stored keys, and then the file of an operation.
+// test/stores/redis/rendered/cache has each script as the server receives it.
+import { type Script, scriptOf } from '../driver/script.js'
+import { withConstantsInlined } from '../leases/lua/render.js'
+import { INVALIDATE, INVALIDATE_ONE } from './lua/invalidate.js'
+import { ABANDON, CLAIM, FILL } from './lua/loads.js'
+import { STATUS } from './lua/status.js'
+import { TAG_VERSIONS } from './lua/tags.js'
+import { BEGIN_WRITE } from './lua/writes.js'
+
+const PROBE = `
+-- Succeeds if the server accepts invalidations.
+local unusedKey = KEYS[1]
+return redis.call('DEL', unusedKey)
+`
+
+const rendered = (source: string): Script => scriptOf(withConstantsInlined(source))
+
+export const cacheScripts = {
+  invalidateOne: rendered(INVALIDATE_ONE),
+  status: rendered(STATUS),
+  claim: rendered(CLAIM),
+  fill: rendered(FILL),
+  abandon: rendered(ABANDON),
+  tagVersions: rendered(TAG_VERSIONS),
+  beginWrite: rendered(BEGIN_WRITE),
+  invalidate: rendered(INVALIDATE),
+  probe: rendered(PROBE),
+}

@@ -1,0 +1,205 @@
+// The Lua scripts of the fence. test/stores/redis/rendered/fence has them as the server receives them.
+//
+// The fence stores three kinds of strings. Processes of other versions share them, so their layouts must not change:
+//
+//   token key    +-------+---+-------+    One for each resource, without a TTL. It has the highest admitted token in
+//                | token | : | claim |    decimal digits, and the claim of that token's grant.
+//                +-------+---+-------+
+//
+//   birth mark   +------+ - - +           One for each slot, without a TTL. It has the server's time in µs when the
+//                | time | .0  |           fence first used the dataset. The suffix exempts tokens that are counters.
+//                +------+ - - +           Older versions write no suffix, and such a mark rejects counters too.
+//
+//   call key     +-----------+ - - - - +  One for each concurrent call (deduplicate.ts). It has the number of the last
+//                | number    | reply   |  call, and its reply as MessagePack. The reply is missing if it was too large,
+//                | 16 digits |         |  or if the script failed.
+//                +-----------+ - - - - +
+//
+// Every script of the application is sent with its own copy of the check, so long comments stay outside the Lua text.
+import { CLOCK_TOKEN_MIN } from '../../../fence/prune.js'
+import { CODE } from '../../shared/answer-codes.js'
+import { RAN_BEFORE } from '../driver/failure.js'
+import { type Script, scriptOf } from '../driver/script.js'
+import { withConstantsInlined } from '../leases/lua/render.js'
+
+/** The reply of a fenced script is one of these codes, and a value. */
+export const FENCED = {
+  /** The value is the result of the application's script. */
+  admitted: 1,
+  /** The value is the highest admitted token. */
+  stale: 0,
+  /** The value is the birth mark. */
+  olderThanDataset: -2,
+  /** The value is the name of a key of the fence that has data which Holdfast did not write. */
+  foreign: CODE.foreign,
+} as const
+
+/** The Lua expression for a new birth mark, from `time`. All versions can parse both of its forms as a number. */
+const NEW_BIRTH_MARK = "string.format('%.1f', time[1] * 1000000 + time[2])"
+
+const CHECK_TOKEN = withConstantsInlined(`
+-- Calls write, the application's script, only if the token is admitted.
+--
+-- KEYS    the token key, the birth mark, the application's keys, the call key
+-- ARGV    token, claim, whether to check the birth mark, the application's arguments, the call's number
+-- Answer  { code, value }
+local ADMITTED = ${FENCED.admitted}
+local STALE = ${FENCED.stale}
+local OLDER_THAN_DATASET = ${FENCED.olderThanDataset}
+local FOREIGN = ${FENCED.foreign}
+local CLOCK_TOKEN_MIN = ${CLOCK_TOKEN_MIN} -- a smaller token is a counter
+local FENCE_KEYS = 2 -- how many keys precede the application's
+local FENCE_ARGUMENTS = 3
+
+local tokenKey, birthKey = KEYS[1], KEYS[2]
+local tokenDigits, claim, checksBirthMark = ARGV[1], ARGV[2], ARGV[3] == '1'
+local token = tonumber(tokenDigits)
+
+-- For a value that is not a string, returns a text that fits no layout.
+local function get(key)
+  local valueOrError = redis.pcall('GET', key)
+  if type(valueOrError) ~= 'table' then
+    return valueOrError
+  end
+  if string.find(valueOrError.err, 'WRONGTYPE', 1, true) then
+    return 'of another type'
+  end
+  error(valueOrError.err)
+end
+
+local stored = get(tokenKey)
+if stored then
+  local admittedToken, admittedClaim = string.match(stored, '^(%d+):(.+)$')
+  if not admittedToken then
+    return { FOREIGN, tokenKey }
+  end
+  local isOlder = token < tonumber(admittedToken)
+  local isOtherClaim = token == tonumber(admittedToken) and claim ~= admittedClaim
+  if isOlder or isOtherClaim then
+    return { STALE, admittedToken }
+  end
+elseif checksBirthMark then
+  local birthMark = get(birthKey)
+  if not birthMark then
+    local time = redis.call('TIME')
+    birthMark = ${NEW_BIRTH_MARK}
+    redis.call('SET', birthKey, birthMark)
+  elseif not tonumber(birthMark) then
+    return { FOREIGN, birthKey }
+  end
+  local isExemptCounter = token < CLOCK_TOKEN_MIN and string.sub(birthMark, -2) == '.0'
+  if token < tonumber(birthMark) and not isExemptCounter then
+    return { OLDER_THAN_DATASET, birthMark }
+  end
+end
+
+local admitted = tokenDigits .. ':' .. claim
+if stored ~= admitted then
+  redis.call('SET', tokenKey, admitted)
+end
+
+local keys, arguments = {}, {}
+for place = FENCE_KEYS + 1, #KEYS - 1 do
+  keys[place - FENCE_KEYS] = KEYS[place]
+end
+for place = FENCE_ARGUMENTS + 1, #ARGV - 1 do
+  arguments[place - FENCE_ARGUMENTS] = ARGV[place]
+end
+local result = write(keys, arguments)
+return { ADMITTED, result }
+`)
+
+const RUN_ONCE = withConstantsInlined(`
+-- Calls checkAndWrite once for each call, even if the command arrives again.
+local NUMBER_DIGITS = 16
+local CALL_TTL_MS = 86400000 -- most repeats come within seconds, a few after a long outage
+local REPLY_BYTES_MAX = 10000
+
+local callKey, number = KEYS[#KEYS], ARGV[#ARGV]
+local lastCall = redis.call('GET', callKey)
+local lastNumber = lastCall and string.sub(lastCall, 1, NUMBER_DIGITS)
+if lastNumber and lastNumber >= number then
+  local hasReply = lastNumber == number and #lastCall > NUMBER_DIGITS
+  if hasReply then
+    return cmsgpack.unpack(string.sub(lastCall, NUMBER_DIGITS + 1))
+  end
+  return redis.error_reply('${RAN_BEFORE} it has run before')
+end
+
+-- A script that fails may already have written data, so its number is stored too.
+local hasSucceeded, replyOrError = pcall(checkAndWrite)
+local packedReply = hasSucceeded and cmsgpack.pack(replyOrError) or ''
+if #packedReply > REPLY_BYTES_MAX then
+  packedReply = ''
+end
+redis.call('SET', callKey, number .. packedReply, 'PX', CALL_TTL_MS)
+if not hasSucceeded then
+  error(replyOrError, 0)
+end
+return replyOrError
+`)
+
+/**
+ * Wraps an application's script, so that it runs only if the token is admitted, and only once for each call. The
+ * application's text comes first, so that it sees none of the fence's variables, and its errors name nearby lines.
+ */
+export const fencedScript = (application: string): Script =>
+  scriptOf(`local function checkAndWrite()
+local function write(KEYS, ARGV)
+${application}
+end -- of write
+${CHECK_TOKEN}end -- of checkAndWrite
+${RUN_ONCE}`)
+
+/** The application's script of `fence.set`. */
+export const SET = `local key, value = KEYS[1], ARGV[1]
+redis.call('SET', key, value, unpack(ARGV, 2)) -- any further arguments are options of SET
+return 1`
+
+/** The application's script of `fence.del`. */
+export const DEL = `local keysPerCommand = 1000 -- unpack is limited to a few thousand values
+local deleted = 0
+for first = 1, #KEYS, keysPerCommand do
+  local last = math.min(first + keysPerCommand - 1, #KEYS)
+  deleted = deleted + redis.call('DEL', unpack(KEYS, first, last))
+end
+return deleted`
+
+export const INSTALL: Script = scriptOf(`
+-- Stores the birth mark if it is missing.
+--
+-- KEYS    the birth mark
+-- Answer  1 if the mark was set in the current millisecond, otherwise 0
+local birthKey = KEYS[1]
+local time = redis.call('TIME') -- seconds and microseconds
+if redis.call('SET', birthKey, ${NEW_BIRTH_MARK}, 'NX') then
+  return 1
+end
+local birthUs = tonumber(redis.pcall('GET', birthKey)) or 0
+local nowMs = time[1] * 1000 + math.floor(time[2] / 1000)
+return math.floor(birthUs / 1000) == nowMs and 1 or 0
+`)
+
+export const DELETE_OLD: Script = scriptOf(
+  withConstantsInlined(`
+-- Deletes the token keys whose token is a time before the cutoff. It only reads and deletes, so a full server runs it.
+--
+-- KEYS    token keys
+-- ARGV    the minimum age in microseconds
+-- Answer  the number of deleted keys
+local CLOCK_TOKEN_MIN = ${CLOCK_TOKEN_MIN} -- a smaller token is a counter
+
+local tokenKeys, olderThanUs = KEYS, tonumber(ARGV[1])
+local time = redis.call('TIME') -- seconds and microseconds
+local cutoffUs = time[1] * 1000000 + time[2] - olderThanUs
+local deleted = 0
+for _, tokenKey in ipairs(tokenKeys) do
+  local tokenDigits = string.match(redis.call('GET', tokenKey) or '', '^(%d+):.')
+  local token = tonumber(tokenDigits or '0')
+  if token >= CLOCK_TOKEN_MIN and token < cutoffUs then
+    deleted = deleted + redis.call('DEL', tokenKey)
+  end
+end
+return deleted
+`),
+)
