@@ -11,6 +11,9 @@ import type { Servers } from './servers.js'
 const AT_ONCE = 4
 const folder = join(out, 'pages')
 
+/** An example with a clean-up runs from a second file, because other examples import it without the clean-up. */
+const entryOf = ({ name, cleanUp }: Example): string => (cleanUp === '' ? name : `${name}-with-clean-up`)
+
 /** Checks the pages whose path contains `filter`. Returns the failures. */
 export async function checkPages(servers: Servers, filter: string): Promise<string[]> {
   const examples = ofPages.filter(({ from }) => from.includes(filter))
@@ -20,9 +23,14 @@ export async function checkPages(servers: Servers, filter: string): Promise<stri
   const checkPage = async (page: string) => {
     const env = { ...(await servers.environmentOf(page)), PORT: String(await freePort()) }
     let server: Program | undefined
-    for (const { name, isServer, untilSignal } of examples.filter(({ from }) => from === page)) {
+    for (const example of examples.filter(({ from }) => from === page)) {
+      const { name, isServer, untilSignal } = example
       if (isServer) await server?.kill()
-      const args = ['--import', join(folder, 'js/reader.mjs'), join(folder, 'js', slugOf(page), `${name}.mjs`)]
+      const args = [
+        '--import',
+        join(folder, 'js/reader.mjs'),
+        join(folder, 'js', slugOf(page), `${entryOf(example)}.mjs`),
+      ]
       const program = new Program(args, env, servers.files)
       if (isServer) server = program
       if (untilSignal) program.stopAfterOutput()
@@ -43,10 +51,12 @@ export async function checkPages(servers: Servers, filter: string): Promise<stri
 function compile(examples: readonly Example[]): void {
   copyFileSync(join(root, 'scripts/examples/reader.mts'), join(folder, 'reader.mts'))
   const clientOf = (page: string) => ofPages.find(({ from, name }) => from === page && name === 'leases')?.code
-  for (const { from, name, code, cleanUp, language } of examples) {
+  for (const example of examples) {
+    const { from, name, code, cleanUp, language } = example
     const page = join(folder, slugOf(from))
     mkdirSync(page, { recursive: true })
-    writeFileSync(join(page, `${name}.m${language}`), `${code}\n${cleanUp}export {}\n`)
+    writeFileSync(join(page, `${name}.m${language}`), `${code}\nexport {}\n`)
+    writeFileSync(join(page, `${entryOf(example)}.m${language}`), `${code}\n${cleanUp}export {}\n`)
     if (clientOf(from) === undefined) writeFileSync(join(page, 'leases.mjs'), clientOf('docs/getting-started.md') ?? '')
   }
   const compilerOptions = {
