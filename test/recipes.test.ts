@@ -1,0 +1,262 @@
+// Runs the programs of docs/guides/recipes.md unchanged on Postgres, and checks what the page says about them.
+import { type ChildProcess, fork } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { join } from 'node:path'
+import { text } from 'node:stream/consumers'
+import pg from 'pg'
+import { afterAll, beforeAll, describe, expect, it, onTestFailed, onTestFinished } from 'vitest'
+import { ofPages, root, sqlOf } from '../scripts/examples/found.js'
+import { createLeases } from '../src/index.js'
+import { postgresStore } from '../src/stores/postgres/index.js'
+import { fastStart } from './runner/fast-start.js'
+import { freePort, PostgresServer, waitUntil } from './servers/postgres.js'
+
+const PAGE = 'docs/guides/recipes.md'
+
+/** An application that uses `oauth.mjs`. It answers each message, a tenant's name, with that tenant's token. */
+const WORKER = `
+import { accessToken, close } from './oauth.mjs'
+process.on('message', async (tenant) => process.send(await accessToken(tenant).catch((error) => \`rejected: \${error}\`)))
+process.on('SIGTERM', () => {
+  close().then(() => process.disconnect())
+  console.log('closing')
+})
+process.send('ready')`
+
+// Inside the repository, where `holdfast` and the other packages are found.
+mkdirSync(join(root, '.cache'), { recursive: true })
+const cwd = mkdtempSync(join(root, '.cache/recipes-'))
+let postgres: PostgresServer
+
+beforeAll(async () => {
+  const examples = ofPages.filter(
+    ({ from, name }) => from === PAGE || `${from} ${name}` === 'docs/getting-started.md leases',
+  )
+  for (const { name, code } of [...examples, { name: 'worker', code: WORKER }])
+    writeFileSync(join(cwd, `${name}.mjs`), code)
+  postgres = await PostgresServer.start()
+  await postgres.sql(sqlOf(PAGE))
+})
+
+afterAll(async () => {
+  await postgres.stop()
+  rmSync(cwd, { recursive: true })
+})
+
+function start(name: string, variables: NodeJS.ProcessEnv): ChildProcess {
+  const env = { ...fastStart(), PGHOST: '127.0.0.1', PGPORT: String(postgres.port), PGUSER: 'postgres', ...variables }
+  const child = fork(`${name}.mjs`, { cwd, env, execArgv: [], silent: true })
+  let errors = ''
+  child.stderr?.on('data', (data) => (errors += data))
+  onTestFailed(() => console.error(errors))
+  onTestFinished(() => void child.kill('SIGKILL'))
+  return child
+}
+
+async function serve(name: string, variables: NodeJS.ProcessEnv = {}): Promise<{ child: ChildProcess; url: string }> {
+  const port = await freePort()
+  const [child, url] = [start(name, { ...variables, PORT: String(port) }), `http://127.0.0.1:${port}`]
+  await waitUntil(`${name} listens`, () => fetch(url, { method: 'HEAD' }).catch(() => false))
+  return { child, url }
+}
+
+async function exitCodeAfterSigterm(child: ChildProcess): Promise<unknown> {
+  child.kill('SIGTERM')
+  return (await once(child, 'exit'))[0]
+}
+
+/** Makes writes to a table wait, until the returned function is called or the database restarts. */
+async function blockWrites(table: string): Promise<() => Promise<void>> {
+  const client = new pg.Client(postgres.url).on('error', () => {})
+  await client.connect()
+  await client.query(`begin; lock table ${table} in exclusive mode`)
+  onTestFinished(() => client.end())
+  return async () => void (await client.query('commit'))
+}
+
+const untilBlocked = (count: number) =>
+  waitUntil(`${count} blocked statements`, async () => {
+    return (await postgres.sql("select from pg_stat_activity where wait_event_type = 'Lock'")).length >= count
+  })
+
+describe('the webhook', () => {
+  async function deliver(url: string, event: object): Promise<number> {
+    const request = { method: 'POST', headers: { 'content-type': 'application/json' }, body: JSON.stringify(event) }
+    return (await fetch(`${url}/webhooks/payments`, request)).status
+  }
+  const creditsOf = (account: string) => postgres.sql('select amount from credits where account = $1', [account])
+
+  it('credits an event once, although two processes get it concurrently in different envelopes', async () => {
+    const servers = await Promise.all([serve('webhook'), serve('webhook')])
+    const unblock = await blockWrites('credits')
+    const event = { id: 'event-1', account: 'ada', amount: 100 }
+    const statuses = [...servers, ...servers].map(({ url }, delivery) => deliver(url, { ...event, delivery }))
+    await untilBlocked(4)
+    await unblock()
+    expect(await Promise.all(statuses)).toEqual([204, 204, 204, 204])
+    expect(await deliver(servers[0].url, { ...event, id: 'event-2', amount: 5 })).toBe(204)
+    expect(await creditsOf('ada')).toEqual([{ amount: 100 }, { amount: 5 }])
+    expect(await exitCodeAfterSigterm(servers[0].child)).toBe(0)
+  })
+
+  it('responds with 500 if the database restarts in the handler, and processes the next delivery', async () => {
+    const { url } = await serve('webhook')
+    const event = { id: 'event-3', account: 'bob', amount: 7 }
+    await blockWrites('credits')
+    const first = deliver(url, event)
+    await untilBlocked(1)
+    await postgres.restart()
+    expect(await first).toBe(500)
+    await waitUntil('a delivery succeeds', async () => (await deliver(url, event)) === 204)
+    expect(await deliver(url, event)).toBe(204)
+    expect(await creditsOf('bob')).toEqual([{ amount: 7 }])
+  })
+})
+
+describe('the OAuth token', () => {
+  let tenants = 0
+
+  /** A tenant with an expired token, and a provider that accepts each refresh token once. */
+  async function newTenant() {
+    const name = `tenant-${++tenants}`
+    await postgres.sql("insert into oauth_tokens values ($1, 'access-0', 'refresh-0', now())", [name])
+    /** The refresh tokens that the provider was sent. */
+    const received: (string | null)[] = []
+    const responses: (() => void)[] = []
+    let generation = 0
+    const provider = createServer(async (request, response) => {
+      received.push(new URLSearchParams(await text(request)).get('refresh_token'))
+      if (received.at(-1) !== `refresh-${generation}`) return void response.writeHead(400).end('invalid_grant')
+      generation++
+      const tokens = { access_token: `access-${generation}`, refresh_token: `refresh-${generation}` }
+      responses.push((more = {}) => response.end(JSON.stringify({ ...tokens, expires_in: 3_600, ...more })))
+    })
+    await once(provider.listen(0, '127.0.0.1'), 'listening')
+    onTestFinished(() => void provider.close())
+    return {
+      name,
+      received,
+      /** Waits until the provider has used up a refresh token. Returns a function that sends the response. */
+      rotated: (): Promise<(fields?: object) => void> => waitUntil('a refresh', () => responses.shift()),
+      saved: async () => (await postgres.sql('select * from oauth_tokens where tenant = $1', [name]))[0]?.refresh_token,
+      async startWorker() {
+        const child = start('worker', { TOKEN_URL: `http://127.0.0.1:${(provider.address() as AddressInfo).port}` })
+        await once(child, 'message')
+        async function accessToken(): Promise<string> {
+          child.send(name)
+          return (await once(child, 'message'))[0]
+        }
+        return { child, accessToken }
+      },
+    }
+  }
+
+  it('is refreshed by one of two processes, and again at its next expiry', async () => {
+    const tenant = await newTenant()
+    const workers = await Promise.all([tenant.startWorker(), tenant.startWorker()])
+    for (const expected of ['access-1', 'access-2']) {
+      // Blocks the update, so that both processes read the old token.
+      const unblock = await blockWrites('oauth_tokens')
+      const tokens = Promise.all(workers.map((worker) => worker.accessToken()))
+      ;(await tenant.rotated())()
+      await untilBlocked(2)
+      await unblock()
+      expect(await tokens).toEqual([expected, expected])
+      expect(await workers[0].accessToken()).toBe(expected)
+      await postgres.sql('update oauth_tokens set expires_at = now() where tenant = $1', [tenant.name])
+    }
+    expect(tenant.received).toEqual(['refresh-0', 'refresh-1'])
+  })
+
+  it('is saved by a process that a deploy stops during the refresh', async () => {
+    const tenant = await newTenant()
+    const [old, next] = await Promise.all([tenant.startWorker(), tenant.startWorker()])
+    const token = old.accessToken()
+    const respond = await tenant.rotated()
+    const exitCode = exitCodeAfterSigterm(old.child)
+    await once(old.child.stdout as NodeJS.ReadableStream, 'data')
+    respond()
+    expect([await exitCode, await tenant.saved()]).toEqual([0, 'refresh-1'])
+    expect([await token, await next.accessToken()]).toEqual(['access-1', 'access-1'])
+    expect(tenant.received).toEqual(['refresh-0'])
+  })
+
+  it('is saved if the response arrives while the database is down', async () => {
+    const tenant = await newTenant()
+    const worker = await tenant.startWorker()
+    const token = worker.accessToken()
+    const respond = await tenant.rotated()
+    await postgres.kill()
+    respond()
+    await postgres.start()
+    expect([await token, await tenant.saved()]).toEqual(['access-1', 'refresh-1'])
+    expect(tenant.received).toEqual(['refresh-0'])
+  })
+
+  it.each([
+    ['is valid', 3_600, ['refresh-0']],
+    ['has expired', 0, ['refresh-0', 'refresh-1']],
+  ])('comes from the record if a restart of the database prevents the update, and it %s', async (_, seconds, sent) => {
+    const tenant = await newTenant()
+    const [first, second] = await Promise.all([tenant.startWorker(), tenant.startWorker()])
+    await blockWrites('oauth_tokens')
+    const token = first.accessToken()
+    ;(await tenant.rotated())({ expires_in: seconds })
+    await untilBlocked(1)
+    await postgres.kill()
+    expect(await token).toMatch(/^rejected/)
+    await postgres.start()
+    expect(await tenant.saved()).toBe('refresh-0')
+
+    const later = second.accessToken()
+    if (seconds === 0) (await tenant.rotated())()
+    expect([await later, await tenant.saved()]).toEqual([`access-${sent.length}`, `refresh-${sent.length}`])
+    expect(tenant.received).toEqual(sent)
+  })
+
+  it('does not overwrite the token of a tenant that authorizes again during the refresh', async () => {
+    const tenant = await newTenant()
+    const worker = await tenant.startWorker()
+    const token = worker.accessToken()
+    const respond = await tenant.rotated()
+    const authorize = "update oauth_tokens set access_token = 'new', refresh_token = 'new' where tenant = $1"
+    await postgres.sql(authorize, [tenant.name])
+    respond()
+    expect([await token, await tenant.saved()]).toEqual(['access-1', 'new'])
+  })
+})
+
+it('the health endpoint reports a missing leader, a late or failed run, and an unreachable store', async () => {
+  const skipTwoDays = encodeURIComponent('const { now } = Date; Date.now = () => now() + 2 * 86_400_000')
+  const [today, twoDaysLater] = await Promise.all([
+    serve('health'),
+    serve('health', { NODE_OPTIONS: `--import=data:text/javascript,${skipTwoDays}` }),
+  ])
+  async function health({ url } = today) {
+    const response = await fetch(`${url}/health/jobs`)
+    return [response.status, ...((await response.json()) as { problems: string[] }).problems]
+  }
+  expect(await health()).toEqual([503, 'mailer has no leader', 'nightly-report is not being started'])
+
+  const pool = new pg.Pool({ connectionString: postgres.url }).on('error', () => {})
+  const leases = createLeases({ store: postgresStore(pool), onEvent() {} })
+  const inTwelveHours = `0 ${(new Date().getUTCHours() + 12) % 24} * * *`
+  leases.elect('mailer', ({ signal }) => once(signal, 'abort'))
+  leases.schedule('nightly-report', inTwelveHours, () => Promise.reject(new Error('the disk is full')))
+  await expect.poll(health).toEqual([200])
+  expect(await health(twoDaysLater)).toEqual([503, 'nightly-report is not being started'])
+  await leases.runNow('nightly-report')
+  await expect.poll(health).toEqual([503, 'nightly-report has failed'])
+  await leases.pause('nightly-report')
+  expect([await health(), await health(twoDaysLater)]).toEqual([[200], [200]])
+  await leases.close()
+  await pool.end()
+
+  await postgres.kill()
+  onTestFinished(() => postgres.start())
+  expect(await health()).toEqual([503, 'the store cannot be read'])
+  expect(await exitCodeAfterSigterm(today.child)).toBe(0)
+})
