@@ -1,9 +1,10 @@
-// Keys, claims, isolation, clocks and sessions that break locks people write by hand in MySQL. Each test also runs such
-// a lock, and shows it fail.
+// The store under keys, claims, isolation levels, clocks and sessions that break simpler locks in MySQL. A negative
+// control proves that the fault which its neighbour stages really happens.
 
 import { crc32 } from 'node:zlib'
-import type { Pool, RowDataPacket } from 'mysql2/promise'
+import type { Pool, PoolOptions, ResultSetHeader, RowDataPacket } from 'mysql2/promise'
 import { beforeAll, describe, expect, it } from 'vitest'
+import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import { StoreError } from '../../../../src/core/errors.js'
 import { systemRandom } from '../../../../src/core/random.js'
 import { createLeases } from '../../../../src/index.js'
@@ -12,14 +13,22 @@ import { pass, waitUntil } from '../../../servers/mysql.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { expire, lenientClock } from '../../shared/sql/timing.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
-import { NaiveRowLock, NaiveSessionLock, naiveTransaction } from './naive.js'
 
 const bench = Bench.here()
 
-beforeAll(async () => {
-  await NaiveRowLock.install(bench.pool())
-  await bench.store().install()
-})
+beforeAll(() => bench.store().install())
+
+/** A pool whose sessions begin with `statement`. */
+function poolWith(statement: string, options: PoolOptions = { connectionLimit: 2 }): Pool {
+  const pool = bench.pool(options)
+  pool.on('connection', (connection) => (connection as unknown as { query(sql: string): void }).query(statement))
+  return pool
+}
+
+async function select(pool: Pool, expression: string, values: unknown[] = []): Promise<unknown> {
+  const [[row]] = await pool.query<RowDataPacket[]>(`SELECT ${expression} AS value`, values)
+  return row?.value
+}
 
 describe('keys', () => {
   const PAIRS = [
@@ -31,21 +40,13 @@ describe('keys', () => {
   ] as const
 
   it('keys that a collation considers equal are two leases, whatever the character set of the connection', async () => {
-    const naive = new NaiveRowLock(bench.pool())
-    let confused = 0
-    const latin1 = bench.pool()
-    latin1.on('connection', (connection) =>
-      (connection as unknown as { query(sql: string): void }).query('SET NAMES latin1'),
-    )
+    const latin1 = poolWith('SET NAMES latin1')
     for (const [one, two] of PAIRS) {
       const prefix = fresh()
       await granted(bench.store(), prefix + one, 'a')
       await granted(bench.store({}, latin1), prefix + two, 'b')
       expect(await bench.store().inspect(prefix + one)).toMatchObject({ key: prefix + one, claim: 'a' })
-      expect(await naive.acquire(prefix + one, 'a', 60)).toBeDefined()
-      if ((await naive.acquire(prefix + two, 'b', 60)) === undefined) confused++
     }
-    expect(confused).toBe(PAIRS.length)
   })
 })
 
@@ -62,17 +63,12 @@ describe('other users of the database', () => {
   })
 
   it('two keys with the same CRC32 are two leases, and a named lock of the application is none', async () => {
-    const hashed = (name: string) => String(crc32(name))
     const [one, two] = ['plumless', 'buckeroo']
-    expect(hashed(one)).toBe(hashed(two))
+    expect(crc32(one)).toBe(crc32(two))
     await Promise.all([one, two].map((name) => granted(bench.store(), name, 'a')))
 
-    const naive = [1, 2].map(() => new NaiveSessionLock(bench.pool({ connectionLimit: 1 })))
-    expect(await naive[0]?.acquire(hashed(one))).toBe(true)
-    expect(await naive[1]?.acquire(hashed(two))).toBe(false) // another key with the same CRC32
     const application = bench.pool({ connectionLimit: 1 })
-    await application.query("SELECT GET_LOCK('report', 0)")
-    expect(await naive[0]?.acquire('report')).toBe(false)
+    expect(await select(application, "GET_LOCK('report', 0)")).toBe(1)
     await granted(bench.store(), 'report', 'a')
   })
 })
@@ -101,11 +97,6 @@ describe('claims', () => {
     await write('second', second)
     expect(await reasonOf(write('first', first))).toMatchObject({ code: 'STALE_TOKEN', admitted: second })
     session.release()
-
-    const naive = new NaiveSessionLock(bench.pool({ connectionLimit: 1 }))
-    expect([await naive.acquire(key), await naive.acquire(key)]).toEqual([true, true]) // one session: both consider themselves the holder
-    expect(await naive.release(key)).toBe(true)
-    expect(await new NaiveSessionLock(bench.pool({ connectionLimit: 1 })).acquire(key)).toBe(false) // still locked
   })
 })
 
@@ -141,28 +132,11 @@ describe('acquire', () => {
     expect(lease.held).toBe(true)
     await lease.release()
     await leases.close()
-
-    // Negative control: the row stays taken, as an orphaned lock.
-    const lost = new NaiveRowLock(bench.pool({ port: proxy.port }))
-    const row = fresh()
-    await lost.acquire(row, 'a', 0)
-    proxy.swallowReplies()
-    const asked = lost.take(row, 'b', 60).catch(() => undefined)
-    await waitUntil('the orphaned lock', async () => (await naiveOwner(row)) === 'b')
-    proxy.cut()
-    proxy.heal()
-    expect(await asked).toBeUndefined()
-    expect(await new NaiveRowLock(bench.shared).acquire(row, 'c', 60)).toBeUndefined()
   })
 
   it('many clients acquire and release the same new keys at any isolation level without a deadlock or two holders', async () => {
     for (const level of ['REPEATABLE READ', 'READ COMMITTED']) {
-      const pool = bench.pool({ connectionLimit: 12 })
-      pool.on('connection', (connection) =>
-        (connection as unknown as { query(sql: string): void }).query(
-          `SET SESSION TRANSACTION ISOLATION LEVEL ${level}`,
-        ),
-      )
+      const pool = poolWith(`SET SESSION TRANSACTION ISOLATION LEVEL ${level}`, { connectionLimit: 12 })
       const names = Array.from({ length: 8 }, () => fresh())
       const stores = Array.from({ length: 6 }, () => bench.store({}, pool))
       const holders = new Map<string, string>()
@@ -189,24 +163,10 @@ describe('acquire', () => {
       )
       expect(grants).toBeGreaterThan(names.length)
     }
-    const failures = new Set<unknown>()
-    const pool = bench.pool({ connectionLimit: 12 })
-    await waitUntil('a deadlock of the negative control', async () => {
-      const name = fresh()
-      const runs = Array.from({ length: 12 }, (_, n) => naiveTransaction(pool, name, `owner ${n}`))
-      for (const run of await Promise.allSettled(runs)) if (run.status === 'rejected') failures.add(run.reason.errno)
-      return failures.size > 0
-    })
-    expect([...failures]).toContain(1213)
   })
 
   it('an acquire runs at READ COMMITTED, whatever the default of the session', async () => {
-    const pool = bench.pool({ connectionLimit: 2 })
-    pool.on('connection', (connection) =>
-      (connection as unknown as { query(sql: string): void }).query(
-        'SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE',
-      ),
-    )
+    const pool = poolWith('SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE')
     const key = fresh()
     const other = await bench.shared.getConnection()
     await other.beginTransaction()
@@ -225,39 +185,18 @@ describe('acquire', () => {
     expect(await waits).toMatchObject({ is: 'granted' })
   })
 
-  it('lock timeouts and old snapshots of the session do not affect the store', async () => {
-    const pool = bench.pool({ connectionLimit: 2 })
-    pool.on('connection', (connection) =>
-      (connection as unknown as { query(sql: string): void }).query('SET SESSION innodb_lock_wait_timeout = 1'),
-    )
-    const [key, name] = [fresh(), fresh()]
+  it("a release of a locked row has no effect under the session's short lock timeout, and succeeds later", async () => {
+    const store = bench.store({ clock: lenientClock() }, poolWith('SET SESSION innodb_lock_wait_timeout = 1'))
+    const key = fresh()
     await granted(bench.store(), key, 'a')
-    const naive = new NaiveRowLock(pool)
-    await naive.acquire(name, 'a', 0)
-
     const lock = await lockRow(bench.pool(), key)
-    const raw = await bench.shared.getConnection()
-    await raw.beginTransaction()
-    await raw.query('SELECT * FROM naive_lock WHERE name = ? FOR UPDATE', [name])
-    const asked = bench.store({ clock: lenientClock() }, pool).release(grantOf(key, 'a'), { timeoutMs: 1_500 })
+    const asked = store.release(grantOf(key, 'a'), { timeoutMs: 1_500 })
     expect(await reasonOf(asked)).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
-    expect(await reasonOf(naive.take(name, 'b', 60))).toMatchObject({ errno: 1205 })
     await lock.end()
-    await raw.rollback()
 
-    // A transaction with an old snapshot sees the old holder, an acquire sees the current one.
-    await raw.beginTransaction()
-    const owner = async () =>
-      (await raw.query<RowDataPacket[]>('SELECT owner FROM naive_lock WHERE name = ?', [name]))[0]
-    await raw.query('SELECT * FROM holdfast_lease')
-    const before = await owner()
-    await bench.store().release(grantOf(key, 'a'))
+    expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
     await granted(bench.store(), key, 'b')
-    expect(await naive.take(name, 'b', 60)).toBeDefined()
-    expect(await bench.store({}, pool).acquire(request(key, 'c'))).toMatchObject({ holder: 'holder of b' })
-    expect(await owner()).toEqual(before) // the negative control still sees the old holder
-    await raw.rollback()
-    raw.release()
+    expect(await store.acquire(request(key, 'c'))).toMatchObject({ holder: 'holder of b' })
   })
 
   it('no operation locks a gap', async () => {
@@ -284,28 +223,37 @@ describe('acquire', () => {
 })
 
 describe('clocks', () => {
-  it('clients whose clocks are hours apart agree on the holder', async () => {
-    const [ahead, behind] = [3_600_000, -3_600_000].map(
-      (offMs) => () => performance.timeOrigin + performance.now() + offMs,
-    )
-    const key = fresh()
-    await granted(bench.store(), key, 'a', { ttlMs: 60_000 })
-    expect(await bench.store().acquire(request(key, 'b'))).toMatchObject({ because: 'held' })
-    const naive = [behind, ahead].map((nowMs) => new NaiveRowLock(bench.pool(), nowMs))
-    expect(await naive[0]?.acquire(key, 'a', 60)).toBeDefined()
-    expect(await naive[1]?.acquire(key, 'b', 60)).toBeDefined() // two holders
-  })
+  function clientOffBy(offMs: number, holder: string) {
+    const clock: Clock = { ...systemClock, wallMs: () => systemClock.wallMs() + offMs }
+    return createLeases({ store: bench.store({ clock }), clock, holder, ttlMs: HOUR_MS / 2, closeStore: false })
+  }
 
-  it('neither time zones of sessions nor daylight saving change the expiry of a lease', async () => {
-    const zoned = (zone: string, at?: string) => {
-      const pool = bench.pool({ connectionLimit: 2 })
-      pool.on('connection', (connection) => {
-        const raw = connection as unknown as { query(sql: string): void }
-        raw.query(`SET time_zone = '${zone}'`)
-        if (at !== undefined) raw.query(`SET timestamp = ${at}`)
-      })
-      return pool
-    }
+  it.each([
+    ['behind', -HOUR_MS],
+    ['ahead', HOUR_MS],
+  ])(
+    'clients whose clocks are hours apart agree on the holder and its expiry, if its clock is %s',
+    async (_, offMs) => {
+      const [first, second] = [clientOffBy(offMs, 'first'), clientOffBy(-offMs, 'second')]
+      const key = fresh()
+      const lease = await first.acquire(key)
+      await lease.renew()
+      expect(await second.tryAcquire(key)).toBeNull()
+      for (const client of [first, second]) {
+        const [holder] = (await client.inspect(key)).holders
+        expect(holder).toMatchObject({ holder: 'first', token: lease.token })
+        expect(holder?.remainingMs).toBeGreaterThan(HOUR_MS / 4)
+        expect(holder?.remainingMs).toBeLessThanOrEqual(HOUR_MS / 2)
+      }
+      await lease.release()
+      expect(await second.hold(key, ({ token }) => token)).toBeGreaterThan(lease.token)
+      await Promise.all([first.close(), second.close()])
+    },
+  )
+
+  const zoned = (zone: string) => poolWith(`SET time_zone = '${zone}'`)
+
+  it('the time zones of sessions do not change the expiry of a lease', async () => {
     for (const [one, two] of [
       ['+09:00', '-05:00'],
       ['-05:00', '+09:00'],
@@ -317,25 +265,22 @@ describe('clocks', () => {
       if (held.is === 'held') expect(held.remainingMs).toBeGreaterThan(0)
       if (held.is === 'held') expect(held.remainingMs).toBeLessThanOrEqual(60_000)
     }
-    // 00:30 and 01:30 UTC of the night in which summer ends in Berlin are both 02:30 there.
-    const [[row]] = await zoned('+00:00').query<RowDataPacket[]>(
-      "SELECT UNIX_TIMESTAMP('2026-10-25 00:30:00') AS first",
-    )
-    const first = Number(row?.first)
-    const instants = []
-    for (const at of [first, first + 3_600]) {
-      const pool = zoned('SYSTEM', String(at))
-      const [[now]] = await pool.query<RowDataPacket[]>(
-        "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6)) AS us",
-      )
-      instants.push(Number(now?.us))
-    }
-    expect(instants).toEqual([first * 1e6, (first + 3_600) * 1e6])
+  })
 
-    const naive = [new NaiveRowLock(zoned('-05:00')), new NaiveRowLock(zoned('+09:00'))]
-    const key = fresh()
-    expect(await naive[0]?.acquire(key, 'a', 60)).toBeDefined()
-    expect(await naive[1]?.acquire(key, 'b', 60)).toBeDefined() // two holders
+  it('negative control: a session in another time zone has another local time', async () => {
+    expect(await select(zoned('+09:00'), 'TIMESTAMPDIFF(HOUR, UTC_TIMESTAMP(), NOW())')).toBe(9)
+  })
+
+  it('a lease expires although the local time repeats, as at the end of daylight saving', async () => {
+    const nowSeconds = Math.floor(Date.now() / 1_000)
+    const summer = poolWith(`SET time_zone = '+02:00', timestamp = ${nowSeconds}`)
+    const winter = poolWith(`SET time_zone = '+01:00', timestamp = ${nowSeconds + 3_600}`)
+    expect(await select(winter, 'NOW()')).toEqual(await select(summer, 'NOW()'))
+    const table = fresh('daylight')
+    await bench.store({ table }).install()
+    const token = await granted(bench.store({ table }, summer), 'key', 'a', { ttlMs: 60_000 })
+    expect(await bench.store({ table }, summer).acquire(request('key', 'b'))).toMatchObject({ because: 'held' })
+    expect(await granted(bench.store({ table }, winter), 'key', 'c')).toBeGreaterThan(token)
   })
 })
 
@@ -348,33 +293,24 @@ describe('sessions', () => {
     await killAll()
     expect(await bench.store().acquire(request(key, 'b'))).toMatchObject({ because: 'held' })
     expect(await store.acquire(request(key, 'a'))).toMatchObject({ is: 'granted', token })
+  })
 
-    const naivePool = bench.pool({ connectionLimit: 1 })
-    const naive = new NaiveSessionLock(naivePool)
-    expect(await naive.acquire(key)).toBe(true)
+  it('negative control: a named lock ends when all sessions are killed', async () => {
+    const key = fresh()
+    expect(await select(bench.pool({ connectionLimit: 1 }), 'GET_LOCK(?, 0)', [key])).toBe(1)
     await killAll()
-    const other = new NaiveSessionLock(bench.pool({ connectionLimit: 1 }))
-    await waitUntil('the end of the lock', () => other.acquire(key))
-    expect([naive.held, other.held]).toEqual([true, true]) // two holders at once
+    expect(await select(bench.pool({ connectionLimit: 1 }), 'GET_LOCK(?, 30)', [key])).toBe(1)
   })
 
   it('a lease survives when the server ends idle sessions (wait_timeout)', async () => {
-    const short = (pool: Pool) =>
-      pool.on('connection', (connection) =>
-        (connection as unknown as { query(sql: string): void }).query('SET SESSION wait_timeout = 1'),
-      )
-    const pool = bench.pool({ connectionLimit: 2 })
-    short(pool)
+    const pool = poolWith('SET SESSION wait_timeout = 1')
     const leases = createLeases({ store: bench.store({}, pool), closeStore: false })
     const key = fresh()
     const lease = await leases.acquire(key, { ttlMs: 60_000, renewEveryMs: 3_000 })
-    const naivePool = bench.pool({ connectionLimit: 1 })
-    short(naivePool)
-    const naive = new NaiveSessionLock(naivePool)
-    expect(await naive.acquire(key)).toBe(true)
-    const other = new NaiveSessionLock(bench.pool({ connectionLimit: 1 }))
-    await waitUntil('the end of the session', () => other.acquire(key))
-    expect([naive.held, other.held]).toEqual([true, true]) // two holders at once
+    const session = await select(pool, 'CONNECTION_ID()')
+    const isOpen = () =>
+      select(bench.shared, 'EXISTS (SELECT 1 FROM information_schema.processlist WHERE id = ?)', [session])
+    await waitUntil('the end of the session', async () => (await isOpen()) === 0)
     const deadlineMs = () => performance.now() + lease.remainingMs
     const beforeMs = deadlineMs()
     await waitUntil('a renewal', () => deadlineMs() > beforeMs + 1_000)
@@ -395,18 +331,6 @@ describe('sessions', () => {
       }
       expect(await bench.store().inspect(key)).toMatchObject({ state: 'free', changes: 10 })
     }
-    const pool = bench.pool({ connectionLimit: 2 })
-    const naive = new NaiveSessionLock(pool)
-    const key = fresh()
-    expect(await naive.acquire(key)).toBe(true)
-    const [busy, other] = [await pool.getConnection(), await pool.getConnection()]
-    const ids = await Promise.all(
-      [busy, other].map((c) => c.query<RowDataPacket[]>('SELECT IS_USED_LOCK(?) = CONNECTION_ID() AS mine', [key])),
-    )
-    const owner = ids.findIndex(([[row]]) => row?.mine === 1)
-    ;[busy, other][owner === 0 ? 1 : 0]?.release() // only the connection without the lock is free
-    expect(await naive.release(key)).toBe(false) // the lock stays, as an orphaned lock
-    ;[busy, other][owner]?.release()
   })
 
   it('a renewal that changes nothing succeeds, whether the connection counts found or changed rows', async () => {
@@ -429,17 +353,21 @@ describe('sessions', () => {
       const next = await Promise.all(keys.map((key) => granted(store, key, 'b')))
       for (const [n, token] of next.entries()) expect(token).toBeGreaterThan(tokens[n] ?? 0)
     }
-    const naive = new NaiveRowLock(bench.pool({ flags: ['-FOUND_ROWS'] }))
+  })
+
+  it('negative control: without FOUND_ROWS, an update that changes nothing counts no row', async () => {
     const key = fresh()
-    await naive.acquire(key, 'a', 60)
-    await waitUntil('two renewals within one second', async () => !(await naive.renew(key, 'a', 60))) // a renewal that is taken for a loss
+    await granted(bench.store(), key, 'a')
+    const update = 'UPDATE holdfast_lease SET lease_key = lease_key WHERE lease_key = ?'
+    for (const [flag, affectedRows] of [
+      ['-FOUND_ROWS', 0],
+      ['FOUND_ROWS', 1],
+    ] as const) {
+      const [result] = await bench.pool({ flags: [flag] }).query<ResultSetHeader>(update, [Buffer.from(key)])
+      expect(result, flag).toMatchObject({ affectedRows })
+    }
   })
 })
-
-async function naiveOwner(name: string): Promise<unknown> {
-  const [[row]] = await bench.shared.query<RowDataPacket[]>('SELECT owner FROM naive_lock WHERE name = ?', [name])
-  return row?.owner
-}
 
 /** Kills all other sessions. */
 async function killAll(): Promise<void> {
