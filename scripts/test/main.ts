@@ -45,7 +45,9 @@ function readPlan(): Plan {
     return planOf(args)
   } catch (error) {
     if (!(error instanceof UsageError)) throw error
-    console.error(`${error.message}\n\n${USAGE}\nnpm test -- --list        the steps, and the parts of the soak`)
+    console.error(
+      `${error.message}\n\n${USAGE}\nnpm test -- --list        the steps, engines, features and parts of the soak`,
+    )
     process.exit(EXIT_USAGE)
   }
 }

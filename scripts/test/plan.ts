@@ -1,13 +1,14 @@
 // Turns the words after `npm test --` into the steps to run, and the test files of each step.
 import { isMysqlSuite, projectOf, testFiles } from '../../test/runner/projects.js'
-import { type Size, SOAK_PARTS, select, soakPartOf } from '../../test/runner/sizes.js'
+import { SUBJECTS, select } from '../../test/runner/selection.js'
+import { type Size, SOAK_PARTS, soakPartOf } from '../../test/runner/sizes.js'
 import { QUICK, STEPS } from './steps.js'
 
 export const USAGE = `npm test                  linter, types, unit tests, and every store and feature on a real server
 npm test -- --full        everything but the soak
 npm test -- --rest        what --full adds to npm test
 npm test -- --soak NAME   one part of the soak
-npm test -- WORD...       steps, engines (postgres), features (schedule) or paths (test/client)
+npm test -- WORD...       steps, engines (postgres), features (schedule), paths (test/client) or whole words of paths
 npm test -- quick         the steps that need no server
 npm test -- --record      also writes the times by which test files are ordered`
 
@@ -56,7 +57,8 @@ function filesOfPart(name: string): string[] {
 
 function filesOfWord(word: string): string[] {
   const files = word.startsWith('-') ? [] : select(word)
-  if (files.length === 0) throw new UsageError(`"${word}" is no option, step, engine, feature or path of a test`)
+  if (files.length === 0)
+    throw new UsageError(`"${word}" is no option, step, engine or feature, and no whole word of a test's path`)
   return files
 }
 
@@ -64,5 +66,17 @@ function filesOfWord(word: string): string[] {
 export function listing(): string {
   const steps = STEPS.map(({ name, size = 'if needed', about }) => `  ${name.padEnd(13)} ${size.padEnd(10)} ${about}`)
   const parts = Object.entries(SOAK_PARTS).map(([name, { about }]) => `  ${name.padEnd(13)} ${about}`)
-  return [USAGE, '', 'Steps:', ...steps, '', 'Parts of the soak:', ...parts].join('\n')
+  const subjects = `  ${Object.keys(SUBJECTS).join(', ')}`
+  return [
+    USAGE,
+    '',
+    'Steps:',
+    ...steps,
+    '',
+    'Engines and features:',
+    subjects,
+    '',
+    'Parts of the soak:',
+    ...parts,
+  ].join('\n')
 }

@@ -1,6 +1,6 @@
 // A test file belongs to a project by what it imports.
 import { expect, it } from 'vitest'
-import { projectOf } from './projects.js'
+import { isSimulation, projectOf } from './projects.js'
 
 it.each([
   ['test/core/fifo.test.ts', 'unit'],
@@ -9,7 +9,12 @@ it.each([
   ['test/stores/redis/leases/conformance.test.ts', 'essentials'],
   ['test/stores/redis/leases/store.test.ts', 'stores'],
   ['test/protocol/model/model.test.ts', 'simulations'],
+  ['test/tasks/simulation.test.ts', 'simulations'],
   ['spec/cache/model.test.ts', 'spec'],
 ])('%s belongs to the project %s', (file, project) => {
   expect(projectOf(file)).toBe(project)
+})
+
+it.each(['prisma-model', 'model', 'mutations', 'simulation-clock'])('a file named %s is no simulation', (name) => {
+  expect(isSimulation(`test/cache/${name}.test.ts`)).toBe(false)
 })

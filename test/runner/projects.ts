@@ -43,7 +43,8 @@ export const ESSENTIALS: readonly string[] = [
  * workers would disturb the times that they measure.
  */
 const CROWDS = ['test/tasks/processes.test.ts', 'test/tasks/guides.test.ts', 'bench/test/torture.test.ts']
-const SIMULATION = /model|simulation|mutations/
+/** The simulations that have no folder of their own. */
+const LONE_SIMULATIONS = ['test/tasks/simulation.test.ts', 'test/stores/quorum/leases/lag-simulation.test.ts']
 /** Code that starts processes or threads, or loads a package of test/clients. */
 const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/node_modules/
 /** Code that changes or counts the state of its process, such as the warnings that were printed or the loaded modules. */
@@ -65,6 +66,10 @@ export const testFiles = (): string[] => FOLDERS.flatMap(testFilesIn)
 export const isMysqlSuite = (file: string): boolean =>
   /^test\/(cli\/)?stores\/mysql\b/.test(file) && ['essentials', 'stores'].includes(projectOf(file))
 
+/** Decides by folder, so that no file leaves the default run because of a word in its name. */
+export const isSimulation = (file: string): boolean =>
+  /\/(model|simulation)\//.test(file) || LONE_SIMULATIONS.includes(file)
+
 export function projectOf(file: string): Project {
   if (ESSENTIALS.includes(file)) return 'essentials'
   if (file.startsWith('spec/')) return 'spec'
@@ -73,7 +78,7 @@ export function projectOf(file: string): Project {
   // The rules of the repository start only git, and belong in every run.
   if (file === 'test/tidy.test.ts' || file === 'test/runner/sizes.test.ts') return 'unit-isolated'
   if ([...reachedFrom(file)].some((path) => SERVER.test(path))) return 'stores'
-  if (SIMULATION.test(file)) return 'simulations'
+  if (isSimulation(file)) return 'simulations'
   if (loads(file, PROCESS)) return 'processes'
   return loads(file, GLOBAL_STATE) ? 'unit-isolated' : 'unit'
 }

@@ -1,10 +1,10 @@
-// Every test file runs in one of the three sizes, and words select the files that they name.
+// Every test file runs in one of the three sizes.
 import { execFileSync } from 'node:child_process'
 import { readdirSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { STEPS } from '../../scripts/test/steps.js'
 import { ESSENTIALS, loads, ROOT, testFiles } from './projects.js'
-import { readsSoak, SIZES, select, sizeOf, soakPartOf } from './sizes.js'
+import { readsSoak, SIZES, sizeOf, soakPartOf } from './sizes.js'
 
 const files = testFiles()
 
@@ -32,17 +32,4 @@ it('npm test runs the conformance suite of every store', () => {
 it('the files that npm test lists exist, and load no package of test/clients', () => {
   expect(ESSENTIALS.filter((file) => !files.includes(file))).toEqual([])
   expect(ESSENTIALS.filter((file) => loads(file, /clients\/node_modules/))).toEqual([])
-})
-
-it.each([
-  ['postgres', 'test/stores/postgres/driver/failure.test.ts', 'test/stores/redis/leases/store.test.ts'],
-  ['postgres', 'test/cli/passwords.test.ts', 'test/core/fifo.test.ts'],
-  ['mariadb', 'test/stores/mysql/healing.test.ts', 'test/stores/postgres/healing.test.ts'],
-  ['once', 'test/stores/redis/idempotency/records.test.ts', 'test/client/acquire.test.ts'],
-  ['lock', 'test/client/acquire.test.ts', 'test/core/clock.test.ts'],
-  ['cache', 'test/stores/redis/cache/store.test.ts', 'spec/cache/model.test.ts'],
-  ['./test/core/', 'test/core/fifo.test.ts', 'test/client/acquire.test.ts'],
-])('the word %s selects %s, and not %s', (word, selected, other) => {
-  expect(select(word)).toContain(selected)
-  expect(select(word)).not.toContain(other)
 })

@@ -1,7 +1,5 @@
-// Says which test files belong to `npm test`, to the rest of the full run and to each part of the soak, and which
-// files a word on the command line selects.
-import { relative, resolve } from 'node:path'
-import { loads, type Project, projectOf, ROOT, testFiles } from './projects.js'
+// Says which test files belong to `npm test`, to the rest of the full run and to each part of the soak.
+import { loads, type Project, projectOf } from './projects.js'
 
 export type Size = 'default' | 'full' | 'soak'
 
@@ -46,35 +44,4 @@ export const readsSoak = (file: string): boolean => loads(file, /env\.HOLDFAST_S
 export function soakPartOf(file: string): SoakPart | undefined {
   const parts = Object.keys(SOAK_PARTS) as SoakPart[]
   return readsSoak(file) ? parts.find((part) => SOAK_PARTS[part].path.test(file)) : undefined
-}
-
-/** The classes in test/servers that start the servers of each engine. */
-const ENGINES = new Map([
-  ['postgres', /\bPostgresServer\b/],
-  ['mysql', /\bMysqlServer\b/],
-  ['mongodb', /\bMongodbServer\b/],
-  ['redis', /\bRedis(Server|Cluster|Replication)\b/],
-  ['etcd', /\bEtcd(Server|Cluster)\b/],
-  ['nats', /\bNatsServer\b/],
-  ['kubernetes', /\bKubernetesServer\b/],
-])
-
-/** Features whose name differs from the paths of their tests. */
-const FEATURES = new Map([
-  ['lock', /^test\/(client|protocol)\/|\/leases\//],
-  ['semaphore', /semaphore|\/limit|indexed|real-servers/],
-  ['once', /idempoten/],
-  ['follow', /\/(follow|changes)\//],
-  ['write-behind', /write-behind|saver|journal/],
-  ['command', /^test\/cli\//],
-])
-
-/** Returns the test files of an engine, a feature or a path, without those that only the soak runs. */
-export function select(word: string): string[] {
-  const name = word === 'mariadb' ? 'mysql' : word
-  const [server, feature] = [ENGINES.get(name), FEATURES.get(name)]
-  const path = relative(ROOT, resolve(ROOT, name))
-  const matches = (file: string): boolean =>
-    feature?.test(file) ?? (file.includes(path) || (server !== undefined && loads(file, server, /^test\/servers\//)))
-  return testFiles().filter((file) => sizeOf(file) !== 'soak' && matches(file))
 }
