@@ -60,6 +60,13 @@ export const cliOrNothing = (port: number, ...command: string[]) => cli(port, ..
 const promotionOf = ({ port }: RedisServer) =>
   waitUntil('the promotion', async () => (await cliOrNothing(port, 'role')).startsWith('master'), FAILOVER_MS)
 
+let usesValkey = false
+
+/** Makes every server that this test file starts from now on a Valkey. */
+export function useValkey(): void {
+  usesValkey = true
+}
+
 /** One process of Redis. */
 export class RedisServer {
   readonly port: number
@@ -77,7 +84,9 @@ export class RedisServer {
     const common = ['--port', String(port), '--bind', HOST, '--dir', folder]
     const unsaved = ['--save', '', '--appendonly', 'no', '--repl-diskless-sync-delay', '0']
     const all = program === 'redis-sentinel' ? args : [...common, ...unsaved, ...args]
-    this.#process = new ServerProcess({ program: programPath(program), args: all, folder })
+    const asSentinel = usesValkey && program === 'redis-sentinel' ? ['--sentinel'] : []
+    const path = programPath(usesValkey ? 'valkey-server' : program)
+    this.#process = new ServerProcess({ program: path, args: [...all, ...asSentinel], folder })
   }
 
   /** A sentinel with these lines in its configuration. */

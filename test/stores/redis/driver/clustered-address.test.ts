@@ -35,7 +35,7 @@ const sayingStandalone = (client: RedisClient): RedisClient => {
     duplicate: () => redis.duplicate(),
     async call(name, ...args) {
       const answer = await redis.call(name, ...args)
-      return name === 'info' ? String(answer).replace('redis_mode:cluster', 'redis_mode:standalone') : answer
+      return name === 'info' ? String(answer).replace('_mode:cluster', '_mode:standalone') : answer
     },
   }
 }

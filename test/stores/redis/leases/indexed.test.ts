@@ -48,6 +48,17 @@ function olderStore(redis: Redis): Store {
 }
 
 describe('an indexed record', () => {
+  it('a refusal has the time of the soonest expiry, if all holders repeat their acquire in the same batch', async () => {
+    const { store, redis, key } = await setUp()
+    const ask = (claim: string) => store.acquire(request(key, claim, { holder: 'one', limit: 2 }))
+    for (const claim of ['a', 'b']) await ask(claim)
+    await enlarge(redis, key)
+    expect(await isIndexed(redis, key)).toBe(true)
+    // The first operation goes alone, and the others form a batch.
+    const answers = await Promise.all([granted(store, fresh(), 'alone'), ask('a'), ask('b'), ask('c')])
+    expect(answers.at(-1)).toMatchObject({ is: 'refused', remainingMs: expect.closeTo(HOUR_MS, -2) })
+  })
+
   it('gives the same answers as the memory store in random histories', async () => {
     const { store, redis } = await setUp()
     const large = new Set<string>()

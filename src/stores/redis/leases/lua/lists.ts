@@ -171,6 +171,12 @@ local function soonestExpiry(list)
   if list.indexedCount > 0 then
     firstToExpire(list) -- makes list.soonestUs exact
     soonestUs = list.soonestUs
+    -- The log gets the expiries that this batch has changed only when the record is written.
+    for cell in pairs(list.changedCells) do
+      if cell.entry then
+        soonestUs = math.min(soonestUs, cell.entry[list.expiryField])
+      end
+    end
   end
   for _, entry in ipairs(list.entries) do
     soonestUs = math.min(soonestUs, entry[list.expiryField])

@@ -21,7 +21,9 @@ local function nextToken(lastToken, askedToken, restores)
       local bytes = redis.pcall('SET', floorKey, struct.pack(DOUBLE_FORMAT, nowUs), 'XX', 'GET')
       if not bytes then
         -- A node that imports the slot must not create the floor. Such a node refuses to delete two missing keys.
-        local mayCreate = redis.pcall('DEL', floorKey, floorKey .. '?') == 0
+        -- Only a hash tag puts both keys in one slot. After a command across slots, Valkey fails every later script.
+        local hasHashTag = string.find(floorKey, '^[^{]*{[^}]+}')
+        local mayCreate = not hasHashTag or redis.pcall('DEL', floorKey, floorKey .. '?') == 0
         if mayCreate then
           redis.pcall('SET', floorKey, struct.pack(DOUBLE_FORMAT, nowUs))
         end

@@ -146,7 +146,9 @@ local function nextToken(lastToken, askedToken, restores)
       local bytes = redis.pcall('SET', floorKey, struct.pack(--[[DOUBLE_FORMAT]]'>d', nowUs), 'XX', 'GET')
       if not bytes then
         -- A node that imports the slot must not create the floor. Such a node refuses to delete two missing keys.
-        local mayCreate = redis.pcall('DEL', floorKey, floorKey .. '?') == 0
+        -- Only a hash tag puts both keys in one slot. After a command across slots, Valkey fails every later script.
+        local hasHashTag = string.find(floorKey, '^[^{]*{[^}]+}')
+        local mayCreate = not hasHashTag or redis.pcall('DEL', floorKey, floorKey .. '?') == 0
         if mayCreate then
           redis.pcall('SET', floorKey, struct.pack(--[[DOUBLE_FORMAT]]'>d', nowUs))
         end
@@ -944,6 +946,12 @@ local function soonestExpiry(list)
   if list.indexedCount > 0 then
     firstToExpire(list) -- makes list.soonestUs exact
     soonestUs = list.soonestUs
+    -- The log gets the expiries that this batch has changed only when the record is written.
+    for cell in pairs(list.changedCells) do
+      if cell.entry then
+        soonestUs = math.min(soonestUs, cell.entry[list.expiryField])
+      end
+    end
   end
   for _, entry in ipairs(list.entries) do
     soonestUs = math.min(soonestUs, entry[list.expiryField])
