@@ -147,6 +147,8 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
   readonly #send: Send<T>
   readonly #options: RunOptions<T>
   #limit: RequestLimit | undefined
+  /** Set by `explainTimeout`. */
+  timeoutReason: TimeoutReason | undefined
   #controller: AbortController | undefined
   #phase: Phase = IN_TIME
   /** Ends the phase `overdue`. */
@@ -208,7 +210,7 @@ class Call<T> implements CallOptions, Alarm, LimitedRequest {
 
   /** The timeout has passed. */
   fire(): void {
-    const why = timeoutReasons.get(this)?.() ?? 'check that it is reachable and not overloaded'
+    const why = timeoutReasonOf(this) ?? 'check that it is reachable and not overloaded'
     const message = `the store did not respond to ${this.#what} within ${Math.round(this.#waitMs)} ms; ${why}`
     const cause = this.#options.key === undefined ? undefined : this.#shared.lateError
     const timeout = new StoreError(message, { outcome: 'unknown', ...(cause && { cause }) })
@@ -288,15 +290,23 @@ export function reportBlocked(call: CallOptions | undefined): void {
   if (call instanceof Call) call.leaveLimit()
 }
 
-const timeoutReasons = new WeakMap<CallOptions, () => string | undefined>()
+type TimeoutReason = () => string | undefined
+
+/** For the calls that a quorum sends to its nodes. A `Call` has a field instead, which is cheaper to set. */
+const timeoutReasons = new WeakMap<CallOptions, TimeoutReason>()
 
 /**
  * Lets a store say why it has not responded, if `call` times out. Renewals need this, because the store's own error
  * arrives near the end of `lateMs`, when the lease is already lost.
  */
-export function explainTimeout(call: CallOptions | undefined, reason: () => string | undefined): void {
-  if (call instanceof Call) timeoutReasons.set(call, reason)
+export function explainTimeout(call: CallOptions | undefined, reason: TimeoutReason): void {
+  if (call instanceof Call) call.timeoutReason = reason
+  else if (typeof call === 'object' && call !== null) timeoutReasons.set(call, reason)
 }
+
+/** The store's reason for the timeout of `call`, if it has given one. */
+export const timeoutReasonOf = (call: CallOptions): string | undefined =>
+  (call instanceof Call ? call.timeoutReason : timeoutReasons.get(call))?.()
 
 /** Whether the request that failed with this error may have reached the store, or may still reach it. */
 export const mayHaveBeenApplied = (error: unknown): boolean => error instanceof StoreError && error.outcome !== 'none'

@@ -1,31 +1,23 @@
-// A common interface for pg and postgres.js, whichever is installed.
+// Opens a pool of pg or postgres.js, whichever is installed.
 import type { ConnectionOptions } from 'node:tls'
-import type { PostgresClient, PostgresTransaction } from '../../../stores/postgres/index.js'
 import { importClient } from '../../clients.js'
 import { GREETINGS, silentLast } from '../silent-hosts.js'
 import { LOGIN_MS, unlessSilent } from '../slow-login.js'
 import type { SqlTls } from '../sql-tls.js'
 import { CONNECT_MS } from '../unreachable.js'
+import type { PostgresPool } from './pool.js'
+import { replacingPool } from './replacing-pool.js'
 import type { PostgresTarget } from './url.js'
-
-export type Row = Readonly<Record<string, unknown>>
-type Query = (text: string, values?: string[]) => Promise<readonly Row[]>
-
-/** A pool of connections. */
-export interface PostgresPool {
-  /** The driver's own object, for `postgresStore`. */
-  readonly client: PostgresClient
-  readonly query: Query
-  /** Makes the first connection. */
-  ready(): Promise<unknown>
-  /** Commits when `work` returns, and rolls back when it throws. `tx` is the driver's own object, for a fence. */
-  transaction<T>(work: (tx: PostgresTransaction, query: Query) => Promise<T>): Promise<T>
-  end(): void
-}
 
 const POOL_SIZE = 5
 
 export async function openPostgres(target: PostgresTarget): Promise<PostgresPool> {
+  const pool = await openOnce(target)
+  const isPostgresJs = typeof pool.client === 'function'
+  return isPostgresJs ? replacingPool(pool, () => openOnce(target)) : pool
+}
+
+async function openOnce(target: PostgresTarget): Promise<PostgresPool> {
   const [host, ...others] = target.hosts
   if (target.connectMs !== undefined || others.length > 0 || host.host.startsWith('/'))
     return openPool(target, target.connectMs ?? CONNECT_MS)

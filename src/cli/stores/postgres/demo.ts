@@ -2,7 +2,7 @@
 // accepts every write. The tables are in a schema with a unique name, which is dropped when the demo ends.
 import { postgresFence } from '../../../stores/postgres/index.js'
 import { type Registers, written } from '../../demo/registers.js'
-import type { PostgresPool } from './client.js'
+import type { PostgresPool } from './pool.js'
 
 export async function postgresRegisters(pool: PostgresPool, name: string): Promise<Registers> {
   const fence = postgresFence({ schema: name })

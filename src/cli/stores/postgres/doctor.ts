@@ -15,10 +15,10 @@ import { type Finding, finding, isOlder, note, problem, type Rating, warning } f
 import { rightsFinding, tryLease } from '../../doctor/rights.js'
 import { clockFinding, roundTripFinding } from '../../doctor/times.js'
 import { catalogOf, tablesFinding } from '../sql-doctor.js'
-import type { PostgresPool, Row } from './client.js'
 import { changeLogFindings } from './doctor-changes.js'
 import { keyFindings } from './doctor-keys.js'
 import { routineFindings } from './doctor-routines.js'
+import type { PostgresPool, Row } from './pool.js'
 
 /** Values of pg_settings by name. */
 type Settings = ReadonlyMap<string, string>

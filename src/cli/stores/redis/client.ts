@@ -3,7 +3,8 @@
 
 import { driverOf } from '../../../stores/redis/driver/client.js'
 import type { Command } from '../../../stores/redis/driver/driver.js'
-import type { RedisClient } from '../../../stores/redis/index.js'
+import type { RedisClient, RedisStore, RedisStoreOptions } from '../../../stores/redis/index.js'
+import { redisStoreOn } from '../../../stores/redis/leases/store.js'
 import { importClient } from '../../clients.js'
 import { findSilent, GREETINGS } from '../silent-hosts.js'
 import { type Advice, CONNECT_MS, unreachable } from '../unreachable.js'
@@ -11,12 +12,16 @@ import type { Host } from '../url.js'
 import type { Connector, RedisTarget } from './connector.js'
 import { ioredisConnector } from './ioredis.js'
 import { nodeRedisConnector } from './node-redis.js'
+import { type OpenClient, ReplacingDriver } from './replacing-driver.js'
 
 /** Sends a command to one server. */
 export type Send = (...command: Command) => Promise<unknown>
 
 export interface RedisConnection {
+  /** The current client. It is closed if its connection has to be replaced. */
   readonly client: RedisClient
+  /** Creates a store that always uses the current client. */
+  store(options: RedisStoreOptions): RedisStore
   /** Resolves when commands can be sent. Throws `CliError` 69. The client keeps trying in the background. */
   ready(shown: string): Promise<void>
   /** Sends a command to the server that has the key. */
@@ -26,24 +31,40 @@ export interface RedisConnection {
   close(): void
 }
 
-export async function openRedis(given: RedisTarget): Promise<RedisConnection> {
+export async function openRedis(target: RedisTarget): Promise<RedisConnection> {
   const found = await importClient('a redis: URL', ['ioredis', 'redis', 'iovalkey'])
-  const target = await avoidingSilent(given)
-  const connector =
-    found.name === 'redis' ? nodeRedisConnector(found.module, target) : ioredisConnector(found.module, target)
-  const driver = driverOf(connector.client)
+  const create = async (): Promise<OpenClient> => {
+    const usable = await avoidingSilent(target)
+    const connector =
+      found.name === 'redis' ? nodeRedisConnector(found.module, usable) : ioredisConnector(found.module, usable)
+    return { connector, driver: driverOf(connector.client) }
+  }
+  const first = await create()
+  const driver = new ReplacingDriver(first, async () => {
+    const next = await create()
+    try {
+      await waitForConnection(next.connector, target, 'Redis')
+      return next
+    } catch (error) {
+      next.connector.close()
+      throw error
+    }
+  })
   return {
-    client: connector.client,
-    ready: (shown) => waitForConnection(connector, target, shown),
+    get client() {
+      return driver.connector.client
+    },
+    store: (options) => redisStoreOn(driver, driver, options),
+    ready: (shown) => waitForConnection(first.connector, target, shown),
     send: (key, ...command) => driver.send(key, command),
     async servers() {
-      const addresses = connector.masters()
+      const addresses = driver.connector.masters()
       return (await driver.masters()).map((send, place) => ({
         where: addresses[place],
         send: (...command) => send(command),
       }))
     },
-    close: () => connector.close(),
+    close: () => driver.close(),
   }
 }
 

@@ -1,7 +1,7 @@
 // `doctor` on Redis: checks every server that stores leases, Sentinel or the Cluster, and this user's permissions.
 
 import { randomBytes } from 'node:crypto'
-import { type RedisStoreOptions, redisStore } from '../../../stores/redis/index.js'
+import type { RedisStoreOptions } from '../../../stores/redis/index.js'
 import { floorOf } from '../../../stores/redis/leases/token-floor.js'
 import { type ClockReading, readClock } from '../../doctor/clock.js'
 import type { Finding } from '../../doctor/finding.js'
@@ -47,7 +47,7 @@ export async function doctorOfRedis(
   // the application's prefix plus a random suffix. If the suffix does not fit, the check uses the application's prefix.
   const hasRoom = Buffer.byteLength(prefix) <= PREFIX_BYTES_WITH_ROOM
   const ownPrefix = hasRoom ? `${prefix}doctor-${randomBytes(4).toString('hex')}:` : prefix
-  const store = redisStore(connection.client, {
+  const store = connection.store({
     prefix: ownPrefix,
     retentionMs: PROBE_RETENTION_MS,
     endedRetentionMs: PROBE_RETENTION_MS,

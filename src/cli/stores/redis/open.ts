@@ -1,6 +1,6 @@
 // `redis:` and `rediss:` (TLS), each also with `+sentinel` or `+cluster`: leases in Redis.
 
-import { type RedisStoreOptions, redisStore } from '../../../stores/redis/index.js'
+import type { RedisStoreOptions } from '../../../stores/redis/index.js'
 import { usageError } from '../../exit.js'
 import { type ForeignParameters, placeNames, placeParameter } from '../foreign-parameters.js'
 import { type Open, owning } from '../scheme.js'
@@ -38,7 +38,7 @@ const SENTINEL_PORT = 26_379
 export const open: Open = async (url) => {
   const { target, shown, options } = readRedisUrl(url)
   const connection = await openRedis(target)
-  const store = owning(redisStore(connection.client, options), connection.close)
+  const store = owning(connection.store(options), connection.close)
   return {
     store,
     shown,

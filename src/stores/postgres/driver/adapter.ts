@@ -25,7 +25,7 @@ export interface RunOptions {
 export interface Adapter {
   /** The pool's maximum number of connections. */
   readonly connections: number
-  /** Returns the cause and the fix if statements are waiting for a connection. */
+  /** Returns the cause and the fix if statements are waiting for a connection, or if the client cannot tell. */
   explainFullPool(): string | undefined
   run(statement: Statement, options: RunOptions): Promise<readonly Cells[]>
   /** Runs several statements without parameters, as one transaction. */

@@ -5,7 +5,7 @@ import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { noFreeConnection } from '../../shared/full-pool.js'
 import { type Adapter, cellsOf, type ListenEvents, type Row } from './adapter.js'
-import { failure, timedOut } from './failure.js'
+import { failure } from './failure.js'
 
 interface PostgresJsQueries {
   unsafe(text: string, values?: never[], options?: { prepare?: boolean }): PromiseLike<readonly Row[]>
@@ -21,6 +21,13 @@ export interface PostgresJs extends PostgresJsQueries {
     onListening?: () => void,
   ): Promise<{ unlisten(): Promise<void> }>
 }
+
+const IF_SILENT =
+  'postgres.js has no option that replaces a connection that has gone silent, so prefer a Pool of pg for Holdfast'
+
+/** Silent connections also fill the pool. */
+const adviceOnTimeout = (query: object | undefined): string =>
+  `${isQueued(query) ? noFreeConnection('postgres.js') : 'check the server and the network'}. ${IF_SILENT}`
 
 export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
   const { max = 10 } = (sql as { options?: { max?: number } }).options ?? {}
@@ -50,7 +57,7 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
   return {
     connections: max,
 
-    explainFullPool: () => (isQueued(newest) ? noFreeConnection('postgres.js') : undefined),
+    explainFullPool: () => adviceOnTimeout(newest),
 
     async run({ text, values }, { label, timeoutMs, spareMs = 0, isolated, prepared = false }) {
       // Without a prepared statement, postgres.js spends a second round trip on the parameters' types.
@@ -105,9 +112,8 @@ function isQueued(query: { readonly state?: unknown } | undefined): boolean {
 
 /** A queued query is still sent when a connection becomes free, so its outcome is unknown too. */
 function timeoutError(query: object, label: string, timeoutMs: number): StoreError {
-  if (!isQueued(query)) return timedOut(label, timeoutMs, true)
   const summary = `Postgres did not respond to ${label} within ${Math.round(timeoutMs)} ms`
-  return new StoreError(`${summary}; ${noFreeConnection('postgres.js')}`, { outcome: 'unknown' })
+  return new StoreError(`${summary}; ${adviceOnTimeout(query)}`, { outcome: 'unknown' })
 }
 
 /**

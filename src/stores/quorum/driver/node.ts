@@ -4,6 +4,7 @@
 import { messageOf } from '../../../core/causes.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import { timeoutReasonOf } from '../../../core/store-call.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
 
 /** The answer of a node, or its error. The outcome of a StoreError says whether the request may have been applied. */
@@ -129,6 +130,8 @@ export class Node {
   /** How often the server id has been checked. */
   #idChecks = 0
   #identifying: Promise<void> | undefined
+  /** The call of the latest id check. */
+  #identifyCall: CallOptions = {}
   /** Requests that have neither been answered nor timed out. */
   #requestsInFlight = 0
   readonly #onIdle: (() => void)[] = []
@@ -159,7 +162,9 @@ export class Node {
       hasTimedOut = true
       this.lastReply = 'failed'
       this.#requireIdCheck(idChecks)
-      const text = `${this.label} did not respond to ${what} within ${Math.round(waitedMs)} ms (check that server, or raise nodeTimeoutMs)`
+      const reason = timeoutReasonOf(sent ? call : this.#identifyCall)
+      const advice = `check that server, or raise nodeTimeoutMs${reason === undefined ? '' : `; ${reason}`}`
+      const text = `${this.label} did not respond to ${what} within ${Math.round(waitedMs)} ms (${advice})`
       listener.reply({ is: 'failed', error: new StoreError(text, { outcome: sent ? 'unknown' : 'none' }) })
       this.#countReply()
     }
@@ -242,6 +247,7 @@ export class Node {
   }
 
   async #identify(call: CallOptions): Promise<void> {
+    this.#identifyCall = call
     let id: string | undefined
     try {
       id = await this.store.serverId?.(call)

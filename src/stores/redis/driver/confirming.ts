@@ -1,9 +1,10 @@
 // The connection on which stores wait for replicas. WAIT blocks its connection, so it must not run on the application's
-// connection.
+// connection. It is replaced after a failover and when it goes silent, whatever options the application's client has.
 import { systemClock, type Timer } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
+import { Replaceable } from '../../shared/replaceable.js'
 import type { Command, Confirmer, Driver } from './driver.js'
-import { codeOf } from './failure.js'
+import { codeOf, originOf } from './failure.js'
 
 /**
  * How often to check whether the application has closed its client. If it has, the connection for WAIT is closed too,
@@ -17,7 +18,7 @@ export const sharedConfirmingConnection = (client: object, driver: Driver): Conf
 
 export class ConfirmingConnection {
   readonly #driver: Driver
-  #own: Confirmer | undefined
+  #own: Replaceable<Confirmer> | undefined
   #timer: Timer | undefined
   #inFlight = 0
   /**
@@ -37,7 +38,7 @@ export class ConfirmingConnection {
     try {
       const database = this.#own === undefined ? await this.#database() : undefined
       this.#own ??= this.#open(database)
-      return await this.#own.send(key, command, replicas, timeoutMs)
+      return await this.#own.watch(this.#own.current.send(key, command, replicas, timeoutMs), timeoutMs)
     } finally {
       this.#inFlight--
       if (this.#isClosing) this.close()
@@ -49,9 +50,14 @@ export class ConfirmingConnection {
     if (this.#inFlight === 0) this.#drop()
   }
 
-  #open(database: number | undefined): Confirmer {
+  #open(database: number | undefined): Replaceable<Confirmer> {
     this.#check()
-    return this.#driver.confirmer(database)
+    return new Replaceable(this.#driver.confirmer(database), {
+      clock: systemClock,
+      open: async () => this.#driver.confirmer(database),
+      close: (confirmer) => confirmer.close(),
+      originOf,
+    })
   }
 
   /**
@@ -72,7 +78,7 @@ export class ConfirmingConnection {
   #check(): void {
     this.#timer?.cancel()
     this.#timer = systemClock.setTimer(CHECK_EVERY_MS, () => {
-      if (this.#own?.ended() === true || this.#driver.unusable() !== undefined) this.#drop()
+      if (this.#own?.current.ended() === true || this.#driver.unusable() !== undefined) this.#drop()
       else this.#check()
     })
     this.#timer.keepAlive(false)

@@ -1,5 +1,6 @@
 // The interface that hides the differences between ioredis and node-redis.
 import type { Breaks } from './breaks.js'
+import type { ReconnectAdvice } from './reconnect-advice.js'
 
 /** The name of a command, then its arguments. */
 export type Command = [name: string, ...args: string[]]
@@ -14,6 +15,7 @@ export interface Driver {
   readonly hasShardedPubSub: boolean
   /** Counts broken connections. Stays 0 for a client that never resends a command. */
   readonly breaks: Breaks
+  readonly advice: ReconnectAdvice
   /** Sends a command to the server that has the key. Without a key, any server gets it. */
   send(key: string | undefined, command: Command): Promise<unknown>
   /** Opens a second connection to `database`, for commands that replicas have to confirm. */

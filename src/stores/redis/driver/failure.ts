@@ -2,6 +2,8 @@
 // what to do. A command that the server refused was not applied. After a broken connection the outcome is unknown.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
+import type { ErrorOrigin } from '../../shared/replaceable.js'
+import { RECONNECTS, type ReconnectAdvice } from './reconnect-advice.js'
 
 /**
  * A client may resend a fenced script whose answer was lost. The server does not run the script again, and normally
@@ -16,8 +18,6 @@ const IF_REDIRECTED =
 
 /** Advice for the server's error codes. Each code means that the command was not applied. */
 const ADVICE: Record<string, string> = {
-  READONLY:
-    'this server is a replica, as after a failover: connect through Sentinel or as a Cluster, so that the client finds the new primary',
   LOADING: 'the server is still loading its data: try again',
   MASTERDOWN: 'this replica has lost its primary: try again, or connect to the primary',
   CLUSTERDOWN: 'the Cluster has no master for some slots: see CLUSTER INFO',
@@ -82,6 +82,13 @@ export function redirectionOf(error: unknown): { readonly asks: boolean; readonl
   return address === undefined ? undefined : { asks: kind === 'ASK', address }
 }
 
+/** Says whether an error of a client is a response, and whether that response came from a replica. */
+export function originOf(error: unknown): ErrorOrigin {
+  const code = codeOf(error)
+  if (code === undefined) return 'client'
+  return code === 'READONLY' || code === 'MASTERDOWN' ? 'replica' : 'server'
+}
+
 /** Unwraps the server's error from a StoreError. */
 export const serverErrorOf = (error: unknown): unknown => (error instanceof StoreError ? error.cause : error)
 
@@ -110,7 +117,12 @@ export const isForbidden = (error: unknown): boolean => ['NOPERM', 'NOAUTH', 'WR
  * Converts an error for the caller. `what` names the command, such as "an acquire". `mayApplyPartly` says that the
  * command can fail after some of its writes, as a batch or an application's script can.
  */
-export function failure(error: unknown, what: string, mayApplyPartly = false): HoldfastError {
+export function failure(
+  error: unknown,
+  what: string,
+  mayApplyPartly = false,
+  reconnect: ReconnectAdvice = RECONNECTS,
+): HoldfastError {
   if (error instanceof HoldfastError) return error
   const message = messageOf(error)
   for (const [pattern, advice] of NOT_SENT) {
@@ -126,7 +138,10 @@ export function failure(error: unknown, what: string, mayApplyPartly = false): H
       { outcome: 'unknown', cause: error },
     )
   }
-  const advice = code === undefined ? undefined : ADVICE[code]
+  const advice =
+    code === 'READONLY'
+      ? `this server is a replica, as after a failover: ${reconnect.afterFailover}`
+      : ADVICE[code ?? '']
   if (advice !== undefined) {
     const outcome = mayApplyPartly && isForbiddenInScript(message) ? 'unknown' : 'none'
     // A batch fails with NOPERM even if the ACL forbids only one of its keys. The operations on the other keys can
@@ -143,9 +158,10 @@ export function failure(error: unknown, what: string, mayApplyPartly = false): H
   }
   const answered = code !== undefined
   const refused = answered && !mayApplyPartly
+  const ifSilent = /timed out/.test(message) ? reconnect.afterSilence : undefined
   const how = answered
     ? `Redis aborted ${what}; whether part of it was applied is unknown (${message}). Check the server log`
-    : `Redis did not respond to ${what}; whether it was applied is unknown (${message}). Check the server and the network`
+    : `Redis did not respond to ${what}; whether it was applied is unknown (${message})${ifSilent ? `: ${ifSilent}` : '. Check the server and the network'}`
   return new StoreError(refused ? `Redis rejected ${what}: ${message}` : how, {
     outcome: refused ? 'none' : 'unknown',
     cause: error,

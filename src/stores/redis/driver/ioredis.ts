@@ -4,6 +4,7 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Breaks, breaksOf } from './breaks.js'
 import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
 import { redirectionOf } from './failure.js'
+import { ioredisAdvice } from './reconnect-advice.js'
 import { slotOf } from './slot.js'
 
 /** `Redis` of ioredis, connected directly or through Sentinel. */
@@ -67,6 +68,7 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
     // ioredis before 5.6 and iovalkey do not have this option, and send all subscriptions to one node.
     hasShardedPubSub: cluster && 'shardedSubscribers' in client.options,
     breaks,
+    advice: ioredisAdvice((cluster ? redisOptions : client.options) ?? {}, cluster),
 
     // ioredis sends a command without a key to a random node.
     send: (key, command) =>
@@ -135,10 +137,13 @@ function confirmer(
   breaks: Breaks,
   database: number | undefined,
 ): Confirmer {
+  // WAIT may block for longer than the application's `socketTimeout`. confirming.ts detects a silent connection.
+  const noTimeout = { socketTimeout: undefined }
+  const { redisOptions } = client.options as { redisOptions?: object }
+  const shards = { redisOptions: { ...redisOptions, ...noTimeout }, lazyConnect: false, enableAutoPipelining: false }
+  const options = { ...noTimeout, lazyConnect: false, ...(database !== undefined && { db: database }) }
   const own = (
-    cluster
-      ? (client as IoredisCluster).duplicate([], { lazyConnect: false, enableAutoPipelining: false })
-      : (client as IoredisClient).duplicate({ lazyConnect: false, ...(database !== undefined && { db: database }) })
+    cluster ? (client as IoredisCluster).duplicate([], shards) : (client as IoredisClient).duplicate(options)
   ) as IoredisClient & Listener
   own.on('error', () => {}) // The client reconnects by itself.
   breaksOf(own, cluster ? '-node' : 'close', breaks)

@@ -4,6 +4,7 @@ import { type Breaks, breaksOf } from './breaks.js'
 import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
 import { redirectionOf } from './failure.js'
 import { type Closable, destroyAfter } from './node-redis-close.js'
+import { nodeRedisAdvice } from './reconnect-advice.js'
 import { slotOf } from './slot.js'
 
 const NONE: Breaks = { count: 0 }
@@ -125,6 +126,7 @@ export function nodeRedisDriver(tagged: TaggedClient, store: string): Driver {
     hasShardedPubSub: kind === 'cluster',
     // Breaks matter only if the client may resend a command that was already applied. Only the Sentinel client does so.
     breaks: kind === 'sentinel' ? breaksOf(client, 'client-error') : NONE,
+    advice: nodeRedisAdvice(kind !== 'client'),
 
     send(key, command) {
       if (tagged.kind === 'client') return tagged.client.sendCommand(command)

@@ -56,6 +56,8 @@ export class Server {
    */
   clustered: boolean
   scripts: Scripts
+  /** The reason for `explainTimeout`. */
+  readonly explainSilence = (): string | undefined => this.driver.advice.afterSilence
   readonly #options: ServerOptions
   readonly #confirming: ConfirmingConnection | undefined
   readonly #checkOnce = singleFlight(() => this.#check())
@@ -94,7 +96,8 @@ export class Server {
     { mayApplyPartly = false, confirm = false }: RunOptions = {},
   ): Promise<unknown> {
     const ready = this.ready()
-    if (ready !== undefined) await ready.catch((error) => Promise.reject(failure(error, what, mayApplyPartly)))
+    if (ready !== undefined)
+      await ready.catch((error) => Promise.reject(failure(error, what, mayApplyPartly, this.driver.advice)))
     const { text, sha } = typeof script === 'string' ? this.scripts[script] : script
     const breaksBefore = this.driver.breaks.count
     this.#inFlight++
@@ -110,7 +113,7 @@ export class Server {
       return reply
     } catch (cause) {
       if (isCrossSlot(cause)) this.clustered = true
-      const error = failure(cause, what, mayApplyPartly)
+      const error = failure(cause, what, mayApplyPartly, this.driver.advice)
       throw this.driver.breaks.count === breaksBefore ? error : afterRepeat(error)
     } finally {
       this.#inFlight--
@@ -174,7 +177,7 @@ export class Server {
         { outcome: 'none', permanent: true },
       )
     }
-    if (/redis_mode:cluster/.test(info)) this.clustered = true
+    if (/^(redis|server)_mode:cluster/m.test(info)) this.clustered = true // Valkey uses the second name
     this.sharded = this.driver.hasShardedPubSub && major >= 7
     if (this.sharded) this.scripts = this.#scriptsFor('SPUBLISH')
     this.#checked = true

@@ -6,10 +6,12 @@ import { type Clock, systemClock } from '../../../core/clock.js'
 import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
+import { type CallOptions, explainTimeout } from '../../../core/store-call.js'
 import type { LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
 import { closedError, renewEach } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
+import type { Driver } from '../driver/driver.js'
 import { serverIdOf, uptimeMs } from '../driver/identity.js'
 import { Server } from '../driver/server.js'
 import { ScriptBatcher } from './batches.js'
@@ -105,7 +107,11 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     'clock',
     'random',
   ])
-  const driver = driverOf(client)
+  return redisStoreOn(client, driverOf(client), options)
+}
+
+/** The store on any driver. Stores with the same `client` share their extra connections. */
+export function redisStoreOn(client: object, driver: Driver, options: RedisStoreOptions): RedisStore {
   const { clock = systemClock, random = systemRandom, prefix = 'holdfast:' } = options
   checkKey('prefix', prefix, 128)
   const retentionMs = checkInteger('retentionMs', options.retentionMs ?? RETENTION_MS)
@@ -127,8 +133,10 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
   const fallbackId = random.claim()
   let closed = false
 
-  function check(): void {
+  /** Begins every operation. */
+  function check(call?: CallOptions): void {
     if (closed) throw closedError('redis')
+    explainTimeout(call, server.explainSilence)
   }
 
   const batcher = new ScriptBatcher(server, clock)
@@ -146,40 +154,40 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     capabilities: redisCapabilities,
     prefix,
 
-    async acquire(request) {
-      check()
+    async acquire(request, call) {
+      check(call)
       const { key, claim, holder, ttlMs, queue } = request
       const { generation } = watches
-      const call = calls.acquire(holder, ttlMs, queue?.pollMs)
-      const reply = await batcher.run(call, prefix + key, [claim], encodeAcquireOptions(request))
+      const script = calls.acquire(holder, ttlMs, queue?.pollMs)
+      const reply = await batcher.run(script, prefix + key, [claim], encodeAcquireOptions(request))
       const answer = readAcquire(reply, key, ttlMs)
       watches.answered(request, answer, generation)
       return answer
     },
 
-    async release(grant) {
-      check()
+    async release(grant, call) {
+      check(call)
       const breaksBefore = driver.breaks.count
       const reply = await batcher.run(calls.release, prefix + grant.key, [grant.claim])
       return driver.breaks.count === breaksBefore ? readRelease(reply, grant) : readSecondRelease(reply, grant)
     },
 
-    async renew(leases) {
-      check()
+    async renew(leases, call) {
+      check(call)
       return await renewEach(leases, async (lease) => {
         const { key, claim, ttlMs } = lease
         return readRenew(await batcher.run(calls.renew(ttlMs), prefix + key, [claim], encodeRenewOptions(lease)), lease)
       })
     },
 
-    async withdraw(key, claim) {
-      check()
+    async withdraw(key, claim, call) {
+      check(call)
       watches.unqueued(claim)
       checkNotForeign(await runUnbatched('a withdrawal', 'withdraw', key, [claim]), key)
     },
 
-    async inspect(key) {
-      check()
+    async inspect(key, call) {
+      check(call)
       const reply = await runUnbatched('an inspection', 'inspect', key, [])
       return readRecord((reply as unknown[])[0], key)
     },
@@ -189,8 +197,8 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
       yield* list(server, prefix, listOptions)
     },
 
-    async revoke(key, { force = false } = {}) {
-      check()
+    async revoke(key, { force = false } = {}, call) {
+      check(call)
       const args = [force ? '1' : '0', random.claim()]
       const reply = await runUnbatched('a revocation', 'revoke', key, args)
       checkNotForeign(reply, key)
@@ -199,18 +207,18 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
 
     watch: (key, { claim, signal }) => watches.watch(key, claim, signal),
 
-    async serverId() {
-      check()
+    async serverId(call?: CallOptions) {
+      check(call)
       return await serverIdOf(server, fallbackId)
     },
 
-    async timeMs(key) {
-      check()
+    async timeMs(key, call) {
+      check(call)
       return await timeMsOf(server, prefix + key)
     },
 
-    async keptForMs() {
-      check()
+    async keptForMs(call?: CallOptions) {
+      check(call)
       return await uptimeMs(server)
     },
 

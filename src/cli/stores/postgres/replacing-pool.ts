@@ -1,0 +1,50 @@
+// Opens a new pool of postgres.js when a connection has gone silent. Unlike pg, that client cannot close a single
+// connection, and keeps sending statements to it until the operating system gives up.
+import { systemClock } from '../../../core/clock.js'
+import { codeOf } from '../../../stores/postgres/driver/failure.js'
+import type { PostgresJs } from '../../../stores/postgres/driver/postgres-js.js'
+import { Replaceable } from '../../../stores/shared/replaceable.js'
+import { LOGIN_MS } from '../slow-login.js'
+import type { PostgresPool } from './pool.js'
+
+/** `first` and the pools of `open` are those of postgres.js. Only the statements of the store are watched. */
+export function replacingPool(first: PostgresPool, open: () => Promise<PostgresPool>): PostgresPool {
+  const pools = new Replaceable(first, {
+    clock: systemClock,
+    open: async () => connected(await open()),
+    close: (pool) => pool.end(),
+    // The store's driver handles a standby.
+    originOf: (error) => (codeOf(error) === undefined ? 'client' : 'server'),
+  })
+  const sql = () => pools.current.client as PostgresJs
+  const listen: PostgresJs['listen'] = (...args) => pools.watch(sql().listen(...args))
+  // Private API of postgres: listen.channels, from which the store removes a failed LISTEN.
+  Object.defineProperty(listen, 'channels', { get: () => Reflect.get(sql().listen, 'channels') })
+  const methods: Pick<PostgresJs, 'unsafe' | 'begin' | 'listen'> = {
+    unsafe: (...args) => pools.watch(sql().unsafe(...args)),
+    begin: (...args) => pools.watch(sql().begin(...args)),
+    listen,
+  }
+  const { options } = first.client as { options?: object }
+  return {
+    client: Object.assign((...args: never[]) => sql()(...args), methods, { options }),
+    ready: () => pools.current.ready(),
+    query: (text, values) => pools.current.query(text, values),
+    transaction: (work) => pools.current.transaction(work),
+    end: () => pools.close(),
+  }
+}
+
+async function connected(pool: PostgresPool): Promise<PostgresPool> {
+  // The new connection can go silent too. Ending the pool rejects `ready`.
+  const timer = setTimeout(pool.end, LOGIN_MS).unref()
+  try {
+    await pool.ready()
+    return pool
+  } catch (error) {
+    pool.end()
+    throw error
+  } finally {
+    clearTimeout(timer)
+  }
+}

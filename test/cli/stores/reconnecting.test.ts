@@ -1,0 +1,159 @@
+// The command replaces its connections after a failover behind one address, and when they go silent.
+import { mkdirSync, symlinkSync } from 'node:fs'
+import { describe, it, type TestContext, vi } from 'vitest'
+import { openRedis } from '../../../src/cli/stores/redis/client.js'
+import { readRedisUrl } from '../../../src/cli/stores/redis/open.js'
+import { redisStore } from '../../../src/stores/redis/index.js'
+import { VirtualClock } from '../../../src/testing/index.js'
+import { tcpProxy } from '../../../src/testing/proxy.js'
+import { SOAK } from '../../runner/soak.js'
+import { PostgresServer } from '../../servers/postgres.js'
+import { cli, RedisServer } from '../../servers/redis.js'
+import { RedisAddress } from '../../servers/redis-address.js'
+import { folderOf, OLDEST } from '../../stores/older-clients.js'
+import { clientKind } from '../../stores/redis/clients.js'
+import { granted, grantOf, HOUR_MS, request } from '../../stores/redis/harness.js'
+import { place, waitUntil } from '../harness.js'
+
+vi.setConfig({ maxConcurrency: 8 })
+
+const ROOT = `${OLDEST}/../../..`
+const RESUME_MS = 60_000
+
+interface Client {
+  readonly name: string
+  readonly isOldest?: boolean
+}
+
+const oldest = (...names: string[]): Client[] => (SOAK ? names.map((name) => ({ name, isOldest: true })) : [])
+
+/** Starts `holdfast schedule` in a project with one client. Resolves with a function that waits for new runs. */
+async function scheduleWith({ name, isOldest }: Client, url: string, { onTestFinished }: TestContext) {
+  const at = place(onTestFinished)
+  mkdirSync(at.file('node_modules'))
+  symlinkSync(isOldest ? folderOf(name) : `${ROOT}/node_modules/${name}`, at.file(`node_modules/${name}`))
+  const worker = at.start('schedule', 'job', '--every', '1s', '--ttl', '4s', '--store', url, '--', 'echo', 'run')
+  const runs = () => worker.stdout().split('\n').length - 1
+  const runsAgain = async () => {
+    const before = runs()
+    // One run may have begun earlier.
+    await waitUntil('the job runs', () => runs() >= before + 2, RESUME_MS).catch((error: Error) => {
+      throw new Error(`${error.message}\n${worker.stderr()}`)
+    })
+  }
+  await runsAgain()
+  return { runsAgain, stderr: worker.stderr }
+}
+
+async function startAddress({ onTestFinished }: TestContext): Promise<RedisAddress> {
+  const address = await RedisAddress.start()
+  onTestFinished(() => address.stop())
+  return address
+}
+
+describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
+  const redisClients: Client[] = [{ name: 'ioredis' }, { name: 'redis' }, ...oldest('ioredis', 'iovalkey', 'redis')]
+
+  it.for(redisClients)('with %o, runs again after a failover and after a silent connection', async (client, test) => {
+    const address = await startAddress(test)
+    const { runsAgain, stderr } = await scheduleWith(client, address.url, test)
+    await address.failOver()
+    await runsAgain()
+    address.silence()
+    await runsAgain()
+    // The user of the command cannot set options of the client.
+    test.expect(stderr()).not.toMatch(/reconnectOnError|socketTimeout/)
+  })
+
+  it.runIf(SOAK).for(redisClients)('with %o and replicas=1, runs again after both events', async (client, test) => {
+    const address = await startAddress(test)
+    const { runsAgain } = await scheduleWith(client, `${address.url}?replicas=1`, test)
+    await address.failOver()
+    await runsAgain()
+    address.silence()
+    await runsAgain()
+  })
+
+  it.for(redisClients.slice(0, SOAK ? undefined : 1))(
+    'with %o, runs again after all nodes of a quorum have gone silent',
+    async (client, test) => {
+      const servers = await Promise.all([1, 2, 3].map(() => RedisServer.start()))
+      const proxies = await Promise.all(servers.map(({ port }) => tcpProxy({ port })))
+      test.onTestFinished(async () => {
+        await Promise.all([...proxies.map((proxy) => proxy.close()), ...servers.map((server) => server.stop())])
+      })
+      const url = `quorum:${proxies.map(({ host, port }) => `redis://${host}:${port}`)}`
+      const { runsAgain } = await scheduleWith(client, url, test)
+      for (const proxy of proxies) proxy.halfOpen('server')
+      await runsAgain()
+    },
+  )
+
+  it.runIf(SOAK).for(redisClients.slice(0, 2))(
+    'with %o, runs again after its connection to a node of a Cluster has gone silent',
+    async (client, test) => {
+      const server = await RedisServer.clustered()
+      const proxy = await tcpProxy({ port: server.port })
+      test.onTestFinished(async () => void (await Promise.all([proxy.close(), server.stop()])))
+      await cli(server.port, 'config', 'set', 'cluster-announce-port', String(proxy.port))
+      await waitUntil('the node names the proxy', async () =>
+        (await cli(server.port, 'cluster', 'slots')).includes(String(proxy.port)),
+      )
+      const { runsAgain } = await scheduleWith(client, `redis+cluster://${proxy.host}:${proxy.port}`, test)
+      proxy.halfOpen('server')
+      await runsAgain()
+    },
+  )
+
+  it.runIf(SOAK).for(redisClients.slice(0, 2))(
+    'with %o, runs again after its connection to the primary that Sentinel names has gone silent',
+    async (client, test) => {
+      const { proxy } = await startAddress(test)
+      const monitor = `sentinel monitor main ${proxy.host} ${proxy.port} 2` // one sentinel never agrees on a failover
+      const sentinel = await RedisServer.sentinel(monitor)
+      test.onTestFinished(() => sentinel.stop())
+      const { runsAgain } = await scheduleWith(client, `redis+sentinel://127.0.0.1:${sentinel.port}/main`, test)
+      proxy.halfOpen('server')
+      await runsAgain()
+    },
+  )
+
+  it.for<Client>([{ name: 'postgres' }, ...oldest('postgres')])(
+    'with %o, runs again after its connections to Postgres have gone silent',
+    async (client, test) => {
+      const server = await PostgresServer.start()
+      const proxy = await tcpProxy({ port: server.port })
+      test.onTestFinished(async () => void (await Promise.all([proxy.close(), server.stop()])))
+      const url = server.url.replace(String(server.port), String(proxy.port))
+      const { runsAgain } = await scheduleWith(client, url, test)
+      // Silent connections stay in the pool of postgres.js, and it opens others until it is full.
+      for (const _ of SOAK ? [1, 2, 3] : [1]) {
+        proxy.halfOpen('server')
+        await runsAgain()
+      }
+    },
+  )
+
+  it('a waiter whose connections have gone silent is woken through new ones', async (test) => {
+    const address = await startAddress(test)
+    const connection = await openRedis(readRedisUrl(address.url).target)
+    const direct = await clientKind('ioredis 6').standalone(address.primary.port)
+    // This clock never moves, so the store does not probe its subscription.
+    const [store, holder] = [connection.store({ clock: new VirtualClock() }), redisStore(direct.client)]
+    test.onTestFinished(async () => {
+      await store.close()
+      connection.close()
+      await direct.close()
+    })
+    await connection.ready(address.url)
+    await granted(holder, 'key', 'a')
+    await store.acquire(request('key', 'b', { queue: { pollMs: HOUR_MS } }))
+    const wakeUps = store.watch('key', { claim: 'b', signal: test.signal })[Symbol.asyncIterator]()
+    await wakeUps.next() // the subscription is in place
+    address.silence()
+    store.inspect('key').catch(() => {})
+    await waitUntil('a new subscription', async () => (await cli(address.primary.port, 'pubsub', 'channels')) !== '')
+    await holder.release(grantOf('key', 'a'))
+    test.expect(await wakeUps.next()).toMatchObject({ done: false })
+  })
+})

@@ -1,0 +1,56 @@
+// A primary and a replica behind one address, as a provider's primary endpoint or HAProxy offers them.
+import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
+import { cli, cliOrNothing, RedisServer, waitUntil } from './redis.js'
+
+const hasInfo = async ({ port }: RedisServer, text: string) =>
+  (await cliOrNothing(port, 'info', 'replication')).includes(text)
+
+export class RedisAddress {
+  readonly proxy: TcpProxy
+  /** The primary comes first. */
+  readonly #servers: [RedisServer, RedisServer]
+
+  private constructor(proxy: TcpProxy, servers: [RedisServer, RedisServer]) {
+    this.proxy = proxy
+    this.#servers = servers
+  }
+
+  static async start(): Promise<RedisAddress> {
+    const primary = await RedisServer.start()
+    const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(primary.port))
+    await waitUntil('the replica', () => hasInfo(primary, 'state=online'))
+    const servers: [RedisServer, RedisServer] = [primary, replica]
+    const target = {
+      get port() {
+        return servers[0].port
+      },
+    }
+    return new RedisAddress(await tcpProxy(target), servers)
+  }
+
+  get url(): string {
+    return `redis://${this.proxy.host}:${this.proxy.port}`
+  }
+
+  get primary(): RedisServer {
+    return this.#servers[0]
+  }
+
+  /** Swaps the roles, and sends new connections to the new primary. Open connections stay with the old one. */
+  async failOver(): Promise<void> {
+    const [primary, replica] = this.#servers
+    await cli(primary.port, 'failover')
+    await waitUntil('the new primary', () => hasInfo(replica, 'role:master'))
+    await waitUntil('the new replica', () => hasInfo(primary, 'master_link_status:up'))
+    this.#servers.reverse()
+  }
+
+  /** The open connections deliver nothing any more, and are not closed. New connections work. */
+  silence(): void {
+    this.proxy.halfOpen('server')
+  }
+
+  async stop(): Promise<void> {
+    await Promise.all([this.proxy.close(), ...this.#servers.map((server) => server.stop())])
+  }
+}
