@@ -1,20 +1,41 @@
 // Finds mistakes in the text of a cron pattern. Each function returns the problem in words, or undefined.
-import { Cron } from 'croner'
+import { Cron, CronPattern } from 'croner'
 
 const NICKNAMES = /^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$/i
-const FORMS = 'or a list, range or step of those'
+
+interface Field {
+  readonly name: string
+  readonly min: number
+  readonly max: number
+  readonly longestStep: number
+  /** Two ranges that take the place of one that would wrap around. */
+  readonly split: string
+  readonly exampleName?: string
+  readonly otherForms?: string
+}
+
 /** What each of the six fields accepts. */
-const RULES = [
-  `the second must be from 0 to 59, ${FORMS}`,
-  `the minute must be from 0 to 59, ${FORMS}`,
-  `the hour must be from 0 to 23, ${FORMS}`,
-  `the day of the month must be from 1 to 31, ${FORMS}, or a form such as L, LW or 15W`,
-  `the month must be from 1 to 12, ${FORMS}`,
-  `the weekday must be from 0 to 7, ${FORMS}, or a form such as 5L, or 5#1 to 5#5`,
+const FIELDS: readonly Field[] = [
+  { name: 'second', min: 0, max: 59, longestStep: 60, split: '50-59,0-10' },
+  { name: 'minute', min: 0, max: 59, longestStep: 60, split: '50-59,0-10' },
+  { name: 'hour', min: 0, max: 23, longestStep: 24, split: '22-23,0-2' },
+  { name: 'day of the month', min: 1, max: 31, longestStep: 31, split: '28-31,1-3', otherForms: 'L, LW or 15W' },
+  { name: 'month', min: 1, max: 12, longestStep: 12, split: 'NOV-DEC,JAN-MAR', exampleName: 'JAN' },
+  {
+    name: 'weekday',
+    min: 0,
+    max: 7,
+    longestStep: 7,
+    split: 'FRI-SAT,SUN-MON',
+    exampleName: 'MON',
+    otherForms: '5L, or 5#1 to 5#5',
+  },
 ]
 
 const AWS =
-  'AWS reads its six fields as minute to year, but in Holdfast the first of six fields is seconds. Remove the year, and replace ? with *'
+  'AWS reads its six fields as minute to year, but in Holdfast the first of six fields is seconds. Remove the year, and replace ? with *. ' +
+  'AWS counts weekdays from Sunday as 1, but in Holdfast Monday is 1. Write names such as MON'
+const BOTH_DAYS = 'both the day and the weekday to match, but Holdfast requires only one. Put + before the weekday'
 
 /** Returns six fields, with the seconds first, or undefined if the pattern has neither five nor six. */
 function fieldsOf(pattern: string): string[] | undefined {
@@ -39,8 +60,23 @@ export function syntaxProblem(pattern: string): string | undefined {
   if (fields === undefined) return 'must have five or six fields, as in "0 3 * * *", or be a name such as @daily'
   const cron = cronOf(fields)
   if (cron !== undefined) return cron.nextRun(new Date(0)) === null ? 'is invalid: no date matches it' : undefined
-  const wrong = fields.findIndex((_, tried) => !cronOf(fields.map((field, index) => (index === tried ? field : '*'))))
-  return `is invalid: ${isFromAws(pattern) ? AWS : (RULES[wrong] ?? 'its fields contradict each other')}`
+  if (isFromAws(pattern)) return `is invalid: ${AWS}`
+  const problems = FIELDS.map((field, index) => fieldProblem(field, fields[index] ?? ''))
+  return `is invalid: ${problems.find((problem) => problem !== undefined) ?? 'its fields contradict each other'}`
+}
+
+function fieldProblem(field: Field, text: string): string | undefined {
+  const isValid = (tried: string) => cronOf(FIELDS.map((each) => (each === field ? tried : '*'))) !== undefined
+  if (isValid(text)) return undefined
+  const { name, min, max, longestStep, split, exampleName, otherForms } = field
+  if (exampleName !== undefined && isValid(text.replace(/([a-z]{3})[a-z]+/g, '$1')))
+    return `the name of a ${name} has three letters, as in ${exampleName}`
+  if (isValid(text.replace(/\/\d+/g, '/1'))) return `a step of the ${name} must be from 1 to ${longestStep}`
+  if (isValid(text.replace(/(\w+)-(\w+)/g, '$1,$2')) && !/\b(l|lw|\d+[lw])\b/.test(text))
+    return `a range of the ${name} cannot wrap around. Split it, as in ${split}`
+  const names = exampleName === undefined ? '' : `, a name such as ${exampleName}`
+  const others = otherForms === undefined ? '' : `, or a form such as ${otherForms}`
+  return `the ${name} must be from ${min} to ${max}${names}, or a list, range or step of those${others}`
 }
 
 /** Returns undefined if croner rejects the fields, or if it would take them for a date because of a colon. */
@@ -53,17 +89,36 @@ function cronOf(fields: readonly string[]): Cron | undefined {
   }
 }
 
-/**
- * Detects a valid pattern that was probably copied from AWS, Quartz or crontab, and would run at different times here.
- */
-export function dialectProblem(pattern: string): string | undefined {
+/** Detects a valid pattern that was probably copied from another dialect, and would run at different times here. */
+export const dialectProblem = (pattern: string): string | undefined => foreignProblem(pattern) ?? springProblem(pattern)
+
+/** Detects a valid pattern from AWS, Quartz or crontab. `schedule` rejects these. */
+export function foreignProblem(pattern: string): string | undefined {
   if (isFromAws(pattern)) return AWS
   const [, , , day = '*', , weekday = '*'] = fieldsOf(pattern) ?? []
   const hasSeconds = pattern.trim().split(/\s+/).length === 6
   if (hasSeconds && day === '?' && /(^|[,-])\d/.test(weekday))
     return 'Quartz counts weekdays from Sunday as 1, but in Holdfast Monday is 1. Write names such as MON'
-  const areBothRestricted = [day, weekday].every((field) => !/^[*?]$/.test(field)) && !weekday.startsWith('+')
-  if (areBothRestricted && [day, weekday].some((field) => field.startsWith('*')))
-    return 'crontab requires both the day and the weekday to match, but Holdfast requires only one. Put + before the weekday'
+  if (matchesEither(day, weekday) && [day, weekday].some((field) => field.startsWith('*')))
+    return `crontab requires ${BOTH_DAYS}`
   return undefined
 }
+
+/**
+ * Detects a pattern that makes sense only if both the day and the weekday must match: one of the two lists all its
+ * values, or the days are whole weeks, as in `1-7 * MON` for the first Monday. `schedule` only warns of these, because
+ * running programs may have them.
+ */
+export function springProblem(pattern: string): string | undefined {
+  const [, , , day = '*', , weekday = '*'] = fieldsOf(pattern) ?? []
+  if (!matchesEither(day, weekday)) return undefined
+  const parsed = new CronPattern(`0 0 ${day} * ${weekday}`, undefined, { sloppyRanges: true })
+  const isEveryDay = parsed.day.every(Boolean)
+  const isEveryWeekday = parsed.dayOfWeek.every(Boolean)
+  const isWholeWeeks = /^0*((1{7})+(0+|$))+$/.test(parsed.day.join(''))
+  return isEveryDay !== isEveryWeekday || isWholeWeeks ? `Spring and node-cron require ${BOTH_DAYS}` : undefined
+}
+
+/** Whether a date matches if either its day or its weekday does. */
+const matchesEither = (day: string, weekday: string): boolean =>
+  [day, weekday].every((field) => !/^[*?]$/.test(field)) && !weekday.startsWith('+')

@@ -2,7 +2,7 @@
 import { Cron } from 'croner'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
-import { dialectProblem, syntaxProblem } from './cron-pattern.js'
+import { dialectProblem, foreignProblem, springProblem, syntaxProblem } from './cron-pattern.js'
 import type { CronSchedule, Schedule, Timetable } from './times.js'
 
 /** A checked pattern without its `CRON_TZ=` prefix. */
@@ -17,7 +17,7 @@ export const isCron = (when: Schedule): when is string | CronSchedule =>
 /** Throws if the pattern is invalid, if it matches no date, or if other dialects of cron read it differently. */
 export function parseCron(when: string | CronSchedule): ParsedCron {
   const parsed = parseCronSyntax(when)
-  const problem = dialectProblem(parsed.pattern)
+  const problem = foreignProblem(parsed.pattern)
   if (problem !== undefined) throw new InvalidArgumentError('cron', parsed.pattern, `is ambiguous: ${problem}`)
   return parsed
 }
@@ -73,9 +73,10 @@ export interface CronObject extends Partial<Timetable> {
 
 /** Lists the reasons why a valid schedule may not run as intended. */
 export function problemsOf(when: Schedule): string[] {
-  const timezone = isCron(when) ? splitCron(when).timezone : (Object(when) as CronObject).options?.timezone
-  const problem = timezoneProblem(timezone)
-  return [...problemsOfCronObject(when), ...(problem === undefined ? [] : [problem])]
+  const parsed = isCron(when) ? splitCron(when) : undefined
+  const problems = parsed === undefined ? problemsOfCronObject(when) : [springProblem(parsed.pattern)]
+  const timezone = parsed?.timezone ?? (Object(when) as CronObject).options?.timezone
+  return [...problems, timezoneProblem(timezone)].filter((problem) => problem !== undefined)
 }
 
 /** Names of three letters that mean what their users expect. */

@@ -80,12 +80,24 @@ it.each([
   [{ cron: '0 0 L-2 * *' }, /the day of the month must be .* L, LW or 15W/],
   ['60 0 3 * * *', /the second must be from 0 to 59/],
   ['0 25 * * *', /the hour must be from 0 to 23/],
-  ['*/0 * * * *', /the minute must be/],
+  ['*/0 * * * *', /a step of the minute must be from 1 to 60/],
+  ['*/90 * * * *', /a step of the minute must be from 1 to 60/],
+  ['0 0-23/48 * * *', /a step of the hour must be from 1 to 24/],
+  ['0 22-2 * * *', /a range of the hour cannot wrap around. Split it, as in 22-23,0-2/],
+  ['0 8-10,22-2/2 * * *', /a range of the hour cannot wrap around/],
+  ['0 0 * * FRI-MON', /a range of the weekday cannot wrap around/],
+  ['0 0 * NOV-MAR *', /a range of the month cannot wrap around/],
+  ['0 22-25 * * *', /the hour must be from 0 to 23/],
+  ['0 0 * * Monday-Friday', /the name of a weekday has three letters, as in MON/],
+  ['0 0 1 January *', /the name of a month has three letters, as in JAN/],
+  ['0 0 * * Mo', /the weekday must be from 0 to 7, a name such as MON/],
   ['0 3 * *', /five or six fields/],
   ['0 03:00 * * *', /the hour must be/],
   ['@reboot', /five or six fields/],
   ['0 12 * * ? *', /AWS/],
   ['0 12 ? * MON *', /AWS/],
+  ['0 9 ? * 2-6 *', /AWS counts weekdays from Sunday as 1.* Write names/],
+  ['0 18 ? * 6L 2030', /AWS counts weekdays from Sunday as 1.* Write names/],
   ['0 0 12 ? * 2', /Quartz/],
   ['0 0 */2 * 1', /crontab requires both/],
   [{ cron: '@daily', timezone: 'Berlin' }, /timezone must be a name such as/],
@@ -109,6 +121,35 @@ it.each<[Schedule, RegExp[]]>([
   cluster.start().leases.schedule('report', when, () => {})
   const reported = cluster.events('schedule-misconfigured').map(({ problem }) => problem)
   expect(reported).toEqual(problems.map((problem) => expect.stringMatching(problem)))
+})
+
+it.each<[Schedule, boolean]>([
+  ['0 0 12 1-7 * MON', true],
+  ['CRON_TZ=Europe/Berlin 0 12 8-14 * 1', true],
+  [{ cron: '0 12 25-31 * FRI' }, true],
+  ['0 12 1,2,3,4,5,6,7 * MON', true],
+  ['0 12 1-7,15-21 * MON', true],
+  ['0 0 9 1/1 * MON', true],
+  ['0 9 1-31 * MON-FRI', true],
+  ['0 9 15 * MON-SUN', true],
+  [new Cron('0 12 1-7 * MON', { timezone: 'UTC' }), true],
+  [new Cron('0 12 1-7 * MON', { timezone: 'UTC', domAndDow: true }), false],
+  ['0 0 12 1-7 * +MON', false],
+  ['0 0 12 1-7 * ?', false],
+  ['0 12 1-7 * *', false],
+  ['0 12 1,15 * MON', false],
+  ['0 12 1-10 * MON', false],
+  ['0 12 L * MON', false],
+  ['0 12 1-31 * 0-6', false],
+])('a pattern that needs both its day and its weekday to match is reported with the advice of + (%#)', (when, is) => {
+  const cluster = new Cluster()
+  cluster.start().leases.schedule('report', when, () => {})
+  const reported = cluster.events('schedule-misconfigured').map(({ problem }) => problem)
+  expect(reported).toEqual(is ? [expect.stringMatching(/^Spring .* Put \+ before the weekday$/)] : [])
+})
+
+it('a reported pattern keeps its meaning: the day or the weekday matches', () => {
+  expect(timesOf('0 12 1-7 * MON', '2030-01-01T00:00Z', 15 * 24)).toHaveLength(8)
 })
 
 it('BST keeps its meaning of six hours ahead of UTC', () => {
