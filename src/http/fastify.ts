@@ -195,9 +195,13 @@ async function bodyOf(request: FastifyRequest, bytesMax: number): Promise<unknow
   return limitSize(body, bytesMax)
 }
 
+/** Fastify's own test. Unlike `instanceof`, it also accepts the Response class of a package such as undici. */
+const isResponse = (payload: unknown): payload is Response =>
+  Object.prototype.toString.call(payload) === '[object Response]'
+
 /** Fastify copies the status of a Response to the reply only after the hooks. */
 function statusOf(reply: FastifyReply, payload: unknown): number {
-  return payload instanceof Response ? payload.status : reply.statusCode
+  return isResponse(payload) ? payload.status : reply.statusCode
 }
 
 function clearHeaders(reply: FastifyReply): void {
@@ -235,7 +239,7 @@ async function captureOf(
   bytesMax: number,
   failed: boolean,
 ): Promise<{ response: Captured; sent: unknown }> {
-  const payload = given instanceof Response ? bodyOfResponse(reply, given) : given
+  const payload = isResponse(given) ? bodyOfResponse(reply, given) : given
   const head = { status: reply.statusCode, headers: headersIn(reply.getHeaders()), failed }
   if (payload === undefined || payload === null) return { response: { ...head, body: new Uint8Array() }, sent: payload }
   if (typeof payload === 'string') return { response: { ...head, body: encoder.encode(payload) }, sent: payload }

@@ -30,8 +30,15 @@ export interface FencedOptions {
   missing?: 428 | 400 | 401 | 403 | 'pass' | undefined
 }
 
-/** A web-standard handler behind the guard. */
-export type FencedHandler = (request: Request, grant: Grant | undefined) => Response | Promise<Response>
+/**
+ * A web-standard handler behind the guard. `further` holds the arguments that the framework passes after the request,
+ * such as the `{ params }` of Next.js.
+ */
+export type FencedHandler<Req extends Request = Request, Further extends unknown[] = []> = (
+  request: Req,
+  grant: Grant | undefined,
+  ...further: Further
+) => Response | Promise<Response>
 
 /**
  * Wraps a web-standard handler in a guard. The guard responds with a problem document (RFC 9457): 412 if the fence has
@@ -51,7 +58,13 @@ export type FencedHandler = (request: Request, grant: Grant | undefined) => Resp
  * const handler = guard(async (request, grant) => Response.json({ writtenUnder: grant?.token }))
  * ```
  */
-export function fenced(options: FencedOptions): (handler: FencedHandler) => (request: Request) => Promise<Response> {
+export function fenced(options: FencedOptions): {
+  <Req extends Request = Request, Further extends unknown[] = []>(
+    handler: FencedHandler<Req, Further>,
+  ): (request: Req, ...further: Further) => Promise<Response>
+  // `Parameters` and `ReturnType` use the last signature, so this one keeps derived types free of type parameters.
+  (handler: FencedHandler): (request: Request) => Promise<Response>
+} {
   checkOptions(options, ['key', 'admit', 'header', 'missing'])
   const { header = GRANT_HEADER, missing = 428 } = options
   checkFunction('key', options.key)
@@ -61,10 +74,10 @@ export function fenced(options: FencedOptions): (handler: FencedHandler) => (req
     throw new InvalidArgumentError('missing', missing, "must be 428, 400, 401, 403 or 'pass'")
   }
 
-  return (handler) => async (request) => {
+  async function guard(request: Request, respond: (grant: Grant | undefined) => Response | Promise<Response>) {
     const value = request.headers.get(header)
     if (value === null) {
-      if (missing === 'pass') return await handler(request, undefined)
+      if (missing === 'pass') return await respond(undefined)
       return refusal({
         status: missing,
         code: 'GRANT_MISSING',
@@ -99,7 +112,7 @@ export function fenced(options: FencedOptions): (handler: FencedHandler) => (req
           'Throw a StaleTokenError in admit to reject a grant',
         )
       }
-      return await handler(request, grant)
+      return await respond(grant)
     } catch (error) {
       if (!(error instanceof StaleTokenError)) throw error
       return refusal({
@@ -110,6 +123,10 @@ export function fenced(options: FencedOptions): (handler: FencedHandler) => (req
       })
     }
   }
+
+  return <Req extends Request, Further extends unknown[]>(handler: FencedHandler<Req, Further>) =>
+    (request: Req, ...further: Further) =>
+      guard(request, (grant) => handler(request, grant, ...further))
 }
 
 const refusal = (problem: Problem): Response => responseOf(problemAnswer(problem))

@@ -1,7 +1,7 @@
 // The `Idempotency-Key` middleware for Hono 4. The types are structural: Hono is not imported.
 import type { Records } from '../idempotency/contract.js'
 import { Gate, type IdempotentOptions } from './gate.js'
-import { bufferBody, capture, incomingOf } from './idempotent.js'
+import { capture, incomingOf, peekBody } from './idempotent.js'
 import { limitSize } from './node-request.js'
 import { responseOf } from './problem.js'
 
@@ -35,14 +35,10 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
       c.req.raw,
       () => options.scope(c),
       async (bytesMax) => {
-        if (c.req.raw.bodyUsed) {
-          // A validator has read the body, and Hono has cached it.
-          const { arrayBuffer } = c.req as unknown as Request
-          return limitSize(new Uint8Array(await arrayBuffer.call(c.req)), bytesMax)
-        }
-        const { bytes, request } = await bufferBody(c.req.raw, bytesMax)
-        c.req.raw = request
-        return bytes
+        if (!c.req.raw.bodyUsed) return await peekBody(c.req.raw, bytesMax)
+        // A validator has read the body, and Hono has cached it.
+        const { arrayBuffer } = c.req as unknown as Request
+        return limitSize(new Uint8Array(await arrayBuffer.call(c.req)), bytesMax)
       },
     )
     let ran = false

@@ -7,8 +7,15 @@ import { Gate, type IdempotentOptions, type Incoming, TOO_LARGE } from './gate.j
 import { readBounded, responseOf } from './problem.js'
 import type { Captured } from './stored-response.js'
 
-/** A web-standard handler. If the request needs no idempotency key, `run` is undefined. */
-export type IdempotentHandler = (request: Request, run: RunInfo | undefined) => Response | Promise<Response>
+/**
+ * A web-standard handler. If the request needs no idempotency key, `run` is undefined. `further` holds the arguments
+ * that the framework passes after the request, such as the `{ params }` of Next.js.
+ */
+export type IdempotentHandler<Req extends Request = Request, Further extends unknown[] = []> = (
+  request: Req,
+  run: RunInfo | undefined,
+  ...further: Further
+) => Response | Promise<Response>
 
 /**
  * Handles the `Idempotency-Key` header for a web-standard handler, following draft-ietf-httpapi-idempotency-key-header.
@@ -22,8 +29,9 @@ export type IdempotentHandler = (request: Request, run: RunInfo | undefined) => 
  * - 500: the outcome of the first request is unknown, for example because its handler threw.
  * - 503: the store is unreachable.
  *
- * The handler's second argument, `run`, describes this execution. Pass `run.key` to other services as their idempotency
- * key. The request body is buffered before the handler runs, up to `bodyBytesMax`.
+ * The handler gets the framework's own request, then `run`, then the route's further arguments. `run` describes this
+ * execution: pass `run.key` to other services as their idempotency key. The request body is buffered before the handler
+ * runs, up to `bodyBytesMax`.
  *
  * @example
  * ```ts
@@ -39,44 +47,56 @@ export type IdempotentHandler = (request: Request, run: RunInfo | undefined) => 
 export function idempotent(
   records: Records,
   options: IdempotentOptions<Request>,
-): (handler: IdempotentHandler) => (request: Request) => Promise<Response> {
+): {
+  <Req extends Request = Request, Further extends unknown[] = []>(
+    handler: IdempotentHandler<Req, Further>,
+  ): (request: Req, ...further: Further) => Promise<Response>
+  // `Parameters` and `ReturnType` use the last signature, so this one keeps derived types free of type parameters.
+  (handler: IdempotentHandler): (request: Request) => Promise<Response>
+} {
   const gate = new Gate(records, options)
-  return (handler) => async (request) => {
-    let again = request
-    const incoming = incomingOf(
-      request,
-      () => options.scope(request),
-      async (bytesMax) => {
-        const { bytes, request: copy } = await bufferBody(request, bytesMax)
-        again = copy
-        return bytes
-      },
-    )
-    const result = await gate.handle(incoming, async (run) => capture(await handler(again, run), gate.responseBytesMax))
-    return result === undefined ? await handler(request, undefined) : responseOf(result)
-  }
+  return <Req extends Request, Further extends unknown[]>(handler: IdempotentHandler<Req, Further>) =>
+    async (request: Req, ...further: Further) => {
+      const incoming = incomingOf(
+        request,
+        () => options.scope(request),
+        (bytesMax) => peekBody(request, bytesMax),
+      )
+      const respond = (run: RunInfo | undefined) => handler(request, run, ...further)
+      const result = await gate.handle(incoming, async (run) => capture(await respond(run), gate.responseBytesMax))
+      return result === undefined ? await respond(undefined) : responseOf(result)
+    }
 }
 
-/** Reads the body, and returns a copy of the request from which the handler can read it again. */
-export async function bufferBody(
-  request: Request,
-  bytesMax: number,
-): Promise<{ bytes: Uint8Array | typeof TOO_LARGE; request: Request }> {
-  const { body, bodyUsed, headers } = request
-  if (bodyUsed) {
+/**
+ * Keeps each clone alive as long as the body of its original. Some releases of Node, such as 20.19.0, cancel that body
+ * when the clone is garbage collected.
+ */
+const clonesByBody = new WeakMap<ReadableStream, Request>()
+
+/**
+ * Reads the body from a clone, so that the handler can read it from the framework's own request. `new Request(request)`
+ * would throw for a wrapper or a proxy, and would lose the framework's members.
+ */
+export async function peekBody(request: Request, bytesMax: number): Promise<Uint8Array | typeof TOO_LARGE> {
+  if (request.bodyUsed) {
     throw new InvalidArgumentError(
       'request.body',
-      body,
+      request.body,
       'must be unread: use request.clone() in code that reads it earlier',
     )
   }
-  const isLong = Number(headers.get('content-length') ?? 0) > bytesMax
-  const { bytes, rest } = isLong ? { bytes: new Uint8Array(), rest: body } : await readBounded(body, bytesMax)
-  if (isLong || rest) {
-    rest?.cancel().catch(() => {})
-    return { bytes: TOO_LARGE, request }
+  const isLong = Number(request.headers.get('content-length') ?? 0) > bytesMax
+  if (!isLong) {
+    const clone = request.clone()
+    if (request.body !== null) clonesByBody.set(request.body, clone)
+    const { bytes, rest } = await readBounded(clone.body, bytesMax)
+    if (rest === undefined) return bytes
+    rest.cancel().catch(() => {})
   }
-  return { bytes, request: body === null ? request : new Request(request, { body: bytes as Uint8Array<ArrayBuffer> }) }
+  // The upload is cancelled only when the bodies of both the clone and the original are.
+  request.body?.cancel().catch(() => {})
+  return TOO_LARGE
 }
 
 export function incomingOf(

@@ -29,8 +29,8 @@ const NEVER_KEPT = new Set([
   'date',
 ])
 
-/** Whether a header is kept by default: all but cookies. */
-export const keptByDefault = (name: string): boolean => name !== 'set-cookie'
+/** Whether a header is kept by default: all but cookies. Next.js repeats them in `x-middleware-set-cookie`. */
+export const keptByDefault = (name: string): boolean => name !== 'set-cookie' && name !== 'x-middleware-set-cookie'
 
 interface Kept {
   readonly status: number

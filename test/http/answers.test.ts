@@ -11,6 +11,7 @@ import fastify, { type FastifyReply, type FastifyRequest } from 'fastify'
 import { type Context, Hono } from 'hono'
 import { HTTPException } from 'hono/http-exception'
 import { stream, streamSSE, streamText } from 'hono/streaming'
+import { Response as UndiciResponse } from 'undici'
 import { afterAll, describe, expect, it } from 'vitest'
 import { expressIdempotent, fastifyIdempotent, honoIdempotent } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
@@ -65,6 +66,7 @@ const onFastify: Record<string, FastifyWay> = {
     reply.type('text/plain').send(Readable.from([Buffer.from('ab')])),
   'a web stream': async (_request, reply) => reply.type('text/plain').send(new Blob(['a']).stream()),
   'a Response': async () => new Response('web', { status: 201, headers: { 'x-a': '1' } }),
+  'a Response of another class': async () => new UndiciResponse('web', { status: 201, headers: { 'x-a': '1' } }),
   'a Response without a body': async () => new Response(null, { status: 204 }),
   'a chunked stream': async (_request, reply) =>
     reply.headers({ 'transfer-encoding': 'chunked', 'content-type': 'text/plain' }).send(createReadStream(file)),

@@ -10,6 +10,7 @@ import {
   fenced,
   fencedFetch,
   honoIdempotent,
+  type IdempotentHandler,
   idempotent,
 } from 'holdfast/http'
 import type { RunInfo } from 'holdfast/idempotency'
@@ -41,4 +42,26 @@ export function guarded(lease: Lease, db: DatabaseSync): (request: Request) => P
   void fencedFetch(lease)('https://billing.example/invoices/42', { method: 'PUT' })
   const admit = (grant: Grant) => sqliteFence().admit(db, grant)
   return fenced({ key: () => 'invoice:42', admit })(async (_request, grant) => Response.json({ token: grant?.token }))
+}
+
+/** A route with the signature that Next.js checks: its own request, and then its context. */
+type NextRequest = Request & { nextUrl: URL }
+type Context = { params: Promise<{ id: string }> }
+const handle = idempotent(records, { scope: () => 'all' })
+export const POST: (request: NextRequest, context: Context) => Promise<Response> = handle(
+  async (request: NextRequest, run, { params }: Context) => Response.json([request.nextUrl, run?.key, await params]),
+)
+
+/** Code that knows only the handler's first two arguments. */
+export function withTwoArguments(plain: IdempotentHandler, request: Request): Promise<Response>[] {
+  const unprotected: typeof handle = (inner: IdempotentHandler) => async (request: Request) => inner(request, undefined)
+  const derived: Parameters<typeof handle>[0] = (request, run) => plain(request, run)
+  const guard = fenced({ key: () => 'invoice:42', admit() {} })
+  const routes: ReturnType<typeof handle>[] = [
+    handle((...args) => plain(...args)),
+    guard(handle(async (request, run) => plain(request, run))),
+    unprotected(derived),
+    ...[plain].map(handle),
+  ]
+  return [guard(handle(plain))(request), ...routes.map((route) => route(request))]
 }
