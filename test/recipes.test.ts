@@ -142,8 +142,8 @@ describe('the OAuth token', () => {
       /** Waits until the provider has used up a refresh token. Returns a function that sends the response. */
       rotated: (): Promise<(fields?: object) => void> => waitUntil('a refresh', () => responses.shift()),
       saved: async () => (await postgres.sql('select * from oauth_tokens where tenant = $1', [name]))[0]?.refresh_token,
-      async startWorker() {
-        const child = start('worker', { TOKEN_URL: `http://127.0.0.1:${(provider.address() as AddressInfo).port}` })
+      async startWorker(server = provider) {
+        const child = start('worker', { TOKEN_URL: `http://127.0.0.1:${(server.address() as AddressInfo).port}` })
         await once(child, 'message')
         async function accessToken(): Promise<string> {
           child.send(name)
@@ -215,6 +215,23 @@ describe('the OAuth token', () => {
     if (seconds === 0) (await tenant.rotated())()
     expect([await later, await tenant.saved()]).toEqual([`access-${sent.length}`, `refresh-${sent.length}`])
     expect(tenant.received).toEqual(sent)
+  })
+
+  it('is refreshed by another process after a crash, if the provider has not used up the token', async () => {
+    const tenant = await newTenant()
+    const unresponsive = createServer()
+    await once(unresponsive.listen(0, '127.0.0.1'), 'listening')
+    onTestFinished(() => void unresponsive.close())
+    const [first, second] = await Promise.all([tenant.startWorker(unresponsive), tenant.startWorker()])
+    first.child.send(tenant.name)
+    await once(unresponsive, 'request')
+    first.child.kill('SIGKILL')
+    await once(first.child, 'exit')
+    await postgres.sql('update holdfast_record set term_us = 0') // lets the TTL pass
+
+    const token = second.accessToken()
+    ;(await tenant.rotated())()
+    expect([await token, await tenant.saved()]).toEqual(['access-1', 'refresh-1'])
   })
 
   it('does not overwrite the token of a tenant that authorizes again during the refresh', async () => {
