@@ -13,8 +13,11 @@ import { groupOf } from './tasks/partitions/group.js'
 import { LocalPartitions } from './tasks/partitions/partitions.js'
 import type { PartitionLease, PartitionOptions, Partitions } from './tasks/partitions/types.js'
 import { Calendar } from './tasks/schedule/calendar.js'
+import { ADD_SET } from './tasks/schedule/each/schedule-each.js'
+import { LocalSet } from './tasks/schedule/each/set.js'
+import type { EntryRun, ScheduleEachOptions, ScheduleSet } from './tasks/schedule/each/types.js'
 import { type RunNowOptions, wantedBy, warnOfBareTime } from './tasks/schedule/request.js'
-import { Schedules } from './tasks/schedule/schedule.js'
+import { Schedules } from './tasks/schedule/schedules.js'
 import type { Schedule } from './tasks/schedule/times.js'
 import type { CurrentRun, ScheduleOptions } from './tasks/schedule/types.js'
 import type { Task, TaskHost } from './tasks/task.js'
@@ -62,10 +65,10 @@ export interface LeaseClient extends LockClient {
   /**
    * Runs `work` once for each scheduled time, in one of the processes that have this schedule. `when` is a cron pattern
    * in UTC, `{ cron, timezone }`, or an interval in ms. A run that throws is reported as the event `work-failed`, and
-   * is not retried.
+   * starts again only with `retryFailed`.
    *
-   * Defaults: `maxLateMs` 3,600,000, so a missed run starts up to an hour late. `restartInterrupted` and
-   * `finishOnShutdown` false, so a shutdown aborts a run for good.
+   * Defaults: `maxLateMs` 3,600,000, so a missed run starts up to an hour late. `finishOnShutdown` false, and
+   * without `retryFailed` also `restartInterrupted`, so a shutdown aborts a run for good.
    *
    * @throws `InvalidArgumentError` for an invalid pattern, time zone or option.
    * @throws `ClosedError` after `close`.
@@ -78,10 +81,10 @@ export interface LeaseClient extends LockClient {
   /**
    * Runs `work` once for each scheduled time, in one of the processes that have this schedule. `when` is a cron pattern
    * in UTC, `{ cron, timezone }`, or an interval in ms. A run that throws is reported as the event `work-failed`, and
-   * is not retried.
+   * starts again only with `retryFailed`.
    *
-   * Defaults: `maxLateMs` 3,600,000, so a missed run starts up to an hour late. `restartInterrupted` and
-   * `finishOnShutdown` false, so a shutdown aborts a run for good.
+   * Defaults: `maxLateMs` 3,600,000, so a missed run starts up to an hour late. `finishOnShutdown` false, and
+   * without `retryFailed` also `restartInterrupted`, so a shutdown aborts a run for good.
    *
    * @throws `InvalidArgumentError` for an invalid pattern, time zone or option.
    * @throws `ClosedError` after `close`.
@@ -115,24 +118,13 @@ export interface LeaseClient extends LockClient {
  * them. They work from any client of the store, and return false if there was nothing to do.
  */
 export interface OperatorClient extends LeaseClient {
+  // One signature keeps wrappers of this method compiling. `valueOf` lets the index of `names.map(runNow)` fit too.
   /**
    * Requests one extra run of a schedule, also during a pause. A process starts it within 30 seconds, or after the run
-   * in progress. By default, it runs for the time of the request. Returns false if a request is already pending.
+   * in progress. It runs for `scheduledFor`, or with `retry` for the latest run that has not succeeded, and the schedule
+   * does not move. Returns false if a request is already pending, or if there is nothing to retry.
    *
-   * @throws `InvalidArgumentError` if no schedule of this name has been started on the store.
-   * @throws `StoreError` if the store fails.
-   * @example
-   * ```ts
-   * leases.schedule('report', '0 3 * * *', ({ signal }) => writeReport(signal))
-   * await leases.runNow('report')
-   * ```
-   */
-  runNow(name: string): Promise<boolean>
-  /**
-   * Requests a run for a past time, without moving the schedule: for `scheduledFor`, or with `retry` for the latest run
-   * that has not succeeded. Returns false if a request is already pending, or if there is nothing to retry.
-   *
-   * Defaults: without either option, the run is for the present time.
+   * Defaults: without either option, the run is for the time of the request.
    *
    * @throws `InvalidArgumentError` for an unknown name, a future time, a time without a zone, or both options together.
    * @throws `StoreError` if the store fails.
@@ -144,7 +136,7 @@ export interface OperatorClient extends LeaseClient {
    */
   runNow(
     name: string,
-    options?: { retry?: boolean | undefined; scheduledFor?: Date | string | undefined },
+    options?: { retry?: boolean | undefined; scheduledFor?: Date | string | undefined; valueOf?: unknown },
   ): Promise<boolean>
   /**
    * Keeps all processes from starting the scheduled runs until `resume`. A run in progress goes on.
@@ -230,6 +222,10 @@ class ClientWithTasks extends Client implements OperatorClient {
 
   schedule(name: string, when: Schedule, ...rest: OptionsAndWork<ScheduleOptions, (run: CurrentRun) => unknown>): Task {
     return this.#schedules.add(name, when, ...withOptions(rest))
+  }
+
+  [ADD_SET](name: string, options: ScheduleEachOptions, work: (run: EntryRun) => unknown): ScheduleSet {
+    return new LocalSet(this.#host, this.#schedules, name, options, work)
   }
 
   partition(name: string, options: PartitionOptions, work?: LeaderWork<PartitionLease>): Partitions {

@@ -44,7 +44,7 @@ export interface ScheduleDetails {
   readonly runs: readonly RecordedRun[]
   /** When the last successful run finished. */
   readonly lastSuccess: Date | undefined
-  /** The runs that have failed since then, or for later times. A run that a shutdown interrupted is not counted. */
+  /** The runs that have failed since then, or for later times. A series of attempts counts once, and a shutdown not at all. */
   readonly failuresInARow: number
   /** Set during a pause. */
   readonly pausedAt: Date | undefined
@@ -52,6 +52,8 @@ export interface ScheduleDetails {
   readonly requestedAt: Date | undefined
   /** If that request is a retry, the scheduled time that it repeats. */
   readonly retryFor?: Date | undefined
+  /** Set while a further attempt of `retryFailed` is planned. */
+  readonly nextAttemptAt?: Date | undefined
 }
 
 /** How a scheduled run finished. */
@@ -77,6 +79,8 @@ export interface RecordedRun extends LastRun {
   readonly requested: boolean
   /** True if the run was requested for a past time that had not succeeded. */
   readonly retry?: boolean
+  /** For a further attempt of `retryFailed`, its number. The first attempt has none. */
+  readonly attempt?: number
 }
 
 /** A process that holds a key. */

@@ -1,5 +1,5 @@
-// Retry policies decide when a waiting caller asks the store again. A policy is a pure function of the situation: the
-// number of attempts, the time, and the store's last answer.
+// Retry policies decide when a waiting caller asks the store again, and when a failed run of a schedule starts again. A
+// policy is a pure function of the situation: the number of attempts, the time, and the last result.
 
 import { backoffMs } from '../core/backoff.js'
 import { checkDuration, checkInteger, notString } from '../core/checks.js'
@@ -12,7 +12,7 @@ export interface Situation {
   // A caller that waits behind another caller of this client sends no request, but its attempts are counted too.
   /** The number of attempts so far, at least 1. Extra requests after wake-ups do not count. */
   readonly attempt: number
-  /** How long the caller has waited. */
+  /** How long the caller has waited. For `retryFailed`, the time since `scheduledFor`. */
   readonly elapsedMs: number
   /** The holder of the key, if the last attempt found it locked. */
   readonly holder: string | undefined
@@ -20,6 +20,8 @@ export interface Situation {
   readonly remainingMs: number | undefined
   /** The error, if the last attempt failed. */
   readonly error: StoreError | undefined
+  /** For `retryFailed`, the error of the scheduled job. */
+  readonly cause?: unknown
   /** A random number from 0 to just below 1. */
   readonly random: number
 }
@@ -34,7 +36,8 @@ export const noRetry: RetryPolicy = () => null
 export interface AttemptLimit {
   /**
    * The total number of attempts. The client also asks the store between attempts, after a wake-up or when the holder's
-   * lease expires. These extra requests do not count. Default: as many attempts as fit into `waitMs`.
+   * lease expires. These extra requests do not count. Default: as many attempts as fit into `waitMs`, or for
+   * `retryFailed` before the next scheduled time.
    */
   readonly maxAttempts?: number
 }

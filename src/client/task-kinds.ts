@@ -1,7 +1,7 @@
 // Records which keys belong to a client's tasks: its elections, schedules and partitions. Monitoring treats these keys
 // differently. A candidate in an election may wait for days and be healthy, whereas a wait of minutes for an ordinary
 // lock is a problem.
-import type { LeaseKind } from '../core/telemetry.js'
+import { type LeaseKind, telemetry } from '../core/telemetry.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 
 /**
@@ -12,6 +12,13 @@ import type { LeaseRecord } from '../protocol/contract.js'
 const LEADER_MARK = '.leader'
 
 export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_MARK)
+
+/** The permits of a set of schedules have the key `NAME#permits`. The names of its entries have a colon in that place. */
+export const PERMITS_SUFFIX = '#permits'
+/** Tells a set's permit from an application's lock of the same key, like `LEADER_MARK`. */
+const PERMIT_MARK = '.permit'
+
+export const isPermitClaim = (claim: string): boolean => claim.endsWith(PERMIT_MARK)
 
 const YEAR_MS = 365 * 86_400_000
 
@@ -27,6 +34,8 @@ export function storedNumber(record: LeaseRecord | null | undefined, field: stri
 
 export class TaskKinds {
   readonly #tasks = new Map<string, { readonly kind: LeaseKind; count: number }>()
+  /** The names of the sets of schedules. Their entries are tasks of their own. */
+  readonly #sets: string[] = []
   onAdd: (() => void) | undefined
 
   /** `done` resolves when the task has ended. */
@@ -38,7 +47,32 @@ export class TaskKinds {
     this.onAdd?.()
   }
 
+  /** `done` resolves when the set and its entries have ended. */
+  addSet(name: string, done: Promise<unknown>): void {
+    telemetry.sets ??= []
+    for (const names of [this.#sets, telemetry.sets]) {
+      names.push(name)
+      void done.then(() => names.splice(names.indexOf(name), 1))
+    }
+  }
+
+  /** The set that has the schedule `name` as an entry. */
+  setOf(name: string): string | undefined {
+    return this.#sets.find((set) => name.startsWith(`${set}:`))
+  }
+
+  /** The sets without any entry. */
+  emptySets(): string[] {
+    const names = this.#sets.length === 0 ? [] : [...this.#tasks.keys()]
+    return this.#sets.filter((set) => !names.some((name) => name.startsWith(`${set}:`)))
+  }
+
+  isPermits(key: string): boolean {
+    return this.#sets.length > 0 && this.#sets.some((set) => key === set + PERMITS_SUFFIX)
+  }
+
   kindOf(key: string): LeaseKind {
+    if (this.isPermits(key)) return 'schedule'
     if (this.#tasks.size === 0) return 'lease'
     const kind = this.#tasks.get(key)?.kind
     if (kind !== undefined) return kind
@@ -47,6 +81,7 @@ export class TaskKinds {
 
   /** The text to append to a new claim for this key. */
   markOf(key: string): string {
+    if (this.isPermits(key)) return PERMIT_MARK
     return this.#tasks.size > 0 && this.#tasks.get(key)?.kind === 'leader' ? LEADER_MARK : ''
   }
 

@@ -39,7 +39,7 @@ export type LeaseEvent =
   | { readonly type: 'store-failing'; readonly key: string; readonly failingForMs: number; readonly cause: unknown }
   /** A function given to Holdfast threw or rejected. */
   | { readonly type: 'callback-failed'; readonly callback: string; readonly cause: unknown }
-  /** The function of a task threw, or the task could not reach the store. `retryInMs` is set if it tries again. */
+  /** The function of a task or the `list` of a set threw, or the store failed. `retryInMs` is set if it is tried again. */
   | { readonly type: 'work-failed'; readonly key: string; readonly cause: unknown; readonly retryInMs?: number }
   /**
    * The function of a task was asked to stop through its signal, but did not end within `drainMs`. `overdueMs` is the
@@ -56,9 +56,9 @@ export type LeaseEvent =
       readonly holder: string
       readonly because: InterruptReason
     }
-  /** `restartInterrupted` is set, but a run is too old for a restart or was interrupted too often. */
+  /** A run is too old for a restart or was interrupted too often, or another time came before its planned attempt. */
   | { readonly type: 'run-given-up'; readonly key: string; readonly scheduledFor: Date; readonly starts: number }
-  /** A schedule runs, but probably not as it was meant to. */
+  /** A schedule probably does not run as it was meant to, or an entry of `scheduleEach` is invalid. */
   | { readonly type: 'schedule-misconfigured'; readonly key: string; readonly problem: string }
   /**
    * This machine's clock differs from the store's clock, or a schedule's last run is recorded in the future. `skewMs`

@@ -105,6 +105,8 @@ export interface Readable {
 interface Telemetry {
   observer: Observer | undefined
   readonly readables: Set<WeakRef<Readable>>
+  /** The names of this process's sets of schedules. Metrics count the entries of a set under its name. */
+  sets?: string[]
 }
 
 const shared = globalThis as { [name: symbol]: Telemetry | undefined }

@@ -4,7 +4,7 @@
 import type { Attributes } from '@opentelemetry/api'
 import { getOrInsert } from '../core/maps.js'
 import { type CacheCounter, type HealthReading, type Reading, telemetry } from '../core/telemetry.js'
-import type { Groups } from './groups.js'
+import { type Groups, isPermit } from './groups.js'
 import type { ObservedName, Point } from './instruments.js'
 import { TROUBLES } from './troubles.js'
 
@@ -91,7 +91,7 @@ export class Collector {
       // The processes that divide a set of partitions among themselves each hold a lease on the key `<name>#members`,
       // to announce their presence. That lease is not a partition, so it is not counted.
       const isMembership = kind === 'partition' && name.endsWith('#members')
-      totals.at('held', attributes).value += is === 'held' && !isMembership ? 1 : 0
+      totals.at('held', attributes).value += is === 'held' && !isMembership && !isPermit(name, kind) ? 1 : 0
       if (is === 'task') totals.at('active', attributes).value++
       else if (kind === 'lease') totals.raise('oldestAge', attributes, (reading.ageMs ?? 0) / 1_000)
       if (kind === 'schedule')

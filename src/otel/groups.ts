@@ -1,8 +1,9 @@
 // Chooses the group under which a key is counted in metrics. Each group creates time series, so ids are kept out of
 // group names, and the number of groups is limited. When the limit is reached, new names are counted under `other`.
+import { PERMITS_SUFFIX } from '../client/task-kinds.js'
 import { systemClock } from '../core/clock.js'
 import { getOrInsert } from '../core/maps.js'
-import type { LeaseKind } from '../core/telemetry.js'
+import { type LeaseKind, telemetry } from '../core/telemetry.js'
 import { warn } from '../core/warnings.js'
 
 const GROUPS_MAX = 100
@@ -36,10 +37,11 @@ export class Groups {
    * - The keys of partitions lose their suffix: `orders#3` and `orders#members` count under `orders`.
    * - An election or a schedule keeps its whole name. If the elections `mailer:eu` and `mailer:us` shared a group, the
    *   sum would not show which election has no leader.
+   * - The entries and permits of `scheduleEach` count under the name of their set.
    */
   ofLease(key: string, kind: LeaseKind): LeaseAttributes {
-    const name = kind === 'partition' ? key.replace(/(?<=.)#(\d+|members)$/, '') : key
-    return { 'holdfast.group': kind === 'lease' ? this.#ofLock(key) : this.#limited(kind, name), 'holdfast.kind': kind }
+    const group = kind === 'lease' ? this.#ofLock(key) : this.#limited(kind, taskNameOf(key, kind))
+    return { 'holdfast.group': group, 'holdfast.kind': kind }
   }
 
   ofCache(namespace: string): { readonly 'holdfast.group': string } {
@@ -86,6 +88,15 @@ export class Groups {
     return 'other'
   }
 }
+
+function taskNameOf(key: string, kind: LeaseKind): string {
+  if (kind === 'partition') return key.replace(/(?<=.)#(\d+|members)$/, '')
+  if (kind !== 'schedule') return key
+  return telemetry.sets?.find((set) => key.startsWith(`${set}:`) || key === set + PERMITS_SUFFIX) ?? key
+}
+
+/** A permit accompanies a run of its set. Counting it as held would count that run twice. */
+export const isPermit = (key: string, kind: LeaseKind): boolean => kind === 'schedule' && key.endsWith(PERMITS_SUFFIX)
 
 /** An email address can contain separators itself, so only the first word before it is kept. */
 function withoutId(prefix: string): string {

@@ -21,7 +21,7 @@ const OBSERVED = {
   partitions: ['partition.count', 'Gauge', '{partition}', 'Number of partitions in a set'],
   lastSuccess: ['schedule.last_success', 'Gauge', 's', 'Unix time at which the last successful run finished'],
   failures: ['schedule.failures', 'Gauge', '{run}', 'Runs that have failed in a row'],
-  paused: ['schedule.paused', 'Gauge', '{schedule}', 'Whether a schedule is paused'],
+  paused: ['schedule.paused', 'Gauge', '{schedule}', 'Whether a schedule, or every entry of a set, is paused'],
   rejections: ['fence.rejections', 'Counter', '{write}', 'Stale writes rejected by a fence'],
   skips: ['schedule.skips', 'Counter', '{run}', 'Scheduled times that passed without a run'],
   requests: ['cache.requests', 'Counter', '{request}', 'Reads of the cache, by where the value came from'],

@@ -4,7 +4,7 @@ import { context, type MeterProvider, metrics, ROOT_CONTEXT } from '@opentelemet
 import { systemClock } from '../core/clock.js'
 import type { LeaseKind, ObservedLease, ObservedRun, ObservedWait, Observer } from '../core/telemetry.js'
 import { Collector } from './collect.js'
-import { Groups } from './groups.js'
+import { Groups, isPermit } from './groups.js'
 import { createInstruments, type Histograms } from './instruments.js'
 import { runOnce, Spans } from './spans.js'
 import { TROUBLES, WRITE_REJECTED } from './troubles.js'
@@ -48,7 +48,7 @@ export class OtelObserver implements Observer {
     // The wait time is recorded only for ordinary locks, because the standby process of a task can wait for days.
     const end = (lease: ObservedLease | undefined, error?: string): void => {
       finish()
-      if (kind === 'schedule' && lease !== undefined) this.#spans.scheduleGranted(lease)
+      if (kind === 'schedule' && lease !== undefined && !isPermit(key, kind)) this.#spans.scheduleGranted(lease)
       if (kind !== 'lease') return
       if (error === 'LEASE_HELD') refusals.value++
       const waitedMs = systemClock.monoMs() - startMs
@@ -98,6 +98,7 @@ export class OtelObserver implements Observer {
   }
 
   holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void {
+    if (isPermit(lease.key, lease.kind)) return
     const error = lostReason ?? (this.#failedGrants.has(lease.grant) ? 'failed' : undefined)
     this.#histograms().hold.record(heldMs / 1_000, withError(this.#groups.ofLease(lease.key, lease.kind), error))
     this.#spans.holdEnded(lease.grant, lostReason)

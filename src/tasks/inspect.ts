@@ -20,17 +20,20 @@ export type ScheduleFields = Required<Pick<LeaseInfo, 'schedule' | 'scheduleDeta
 export function scheduleInfoOf(name: string, records: Records): ScheduleFields | undefined {
   const facts = scheduleFactsOf(name, records)
   if (facts === undefined) return undefined
-  const runs = facts.runs.map(({ scheduledMs, startMs, durationMs, holder, outcome, error, isRequested, isRetry }) => ({
-    scheduledFor: new Date(scheduledMs),
-    startedAt: new Date(startMs),
-    durationMs,
-    holder,
-    outcome: outcome === 'running' ? undefined : outcome,
-    error,
-    requested: isRequested,
-    ...(isRetry && { retry: true }),
-  }))
-  const [lastRun] = runs.map(({ error: _, requested: __, retry: ___, ...run }) => run)
+  const runs = facts.runs.map(
+    ({ scheduledMs, startMs, durationMs, holder, outcome, error, isRequested, isRetry, attempt = 1 }) => ({
+      scheduledFor: new Date(scheduledMs),
+      startedAt: new Date(startMs),
+      durationMs,
+      holder,
+      outcome: outcome === 'running' ? undefined : outcome,
+      error,
+      requested: isRequested,
+      ...(isRetry && { retry: true }),
+      ...(attempt > 1 && { attempt }),
+    }),
+  )
+  const [lastRun] = runs.map(({ error: _, requested: __, retry: ___, attempt: ____, ...run }) => run)
   const scheduleDetails = {
     pattern: facts.pattern,
     timezone: facts.timezone,
@@ -40,6 +43,7 @@ export function scheduleInfoOf(name: string, records: Records): ScheduleFields |
     pausedAt: dateOf(facts.pausedMs),
     requestedAt: dateOf(facts.requestedMs),
     ...(facts.retryMs !== undefined && { retryFor: new Date(facts.retryMs) }),
+    ...(facts.nextAttemptMs !== undefined && { nextAttemptAt: new Date(facts.nextAttemptMs) }),
   }
   return { schedule: { lastRun, nextRun: dateOf(facts.nextMs) }, scheduleDetails }
 }

@@ -12,13 +12,11 @@ import { parseTerms, TERMS_SUFFIX } from './election/terms.js'
 import type { RunFacts } from './health/facts.js'
 import { held, isRegister, partitionCount, scheduleFactsOf } from './health/records.js'
 import { Calendar } from './schedule/calendar.js'
-import { CONTROL_POLL_MS, CONTROL_SUFFIX, type Control, encodeControl, parseControl } from './schedule/control.js'
+import { ANSWER_MS, CONTROL_SUFFIX, type Control, encodeControl, parseControl } from './schedule/control.js'
 import { PROGRESS_SUFFIX } from './schedule/progress.js'
 import { requestFor, type Wanted } from './schedule/request.js'
 import type { Scheduler } from './schedule/scheduler.js'
 
-/** How long `forget` waits for a process to say that it has the schedule. */
-const ANSWER_MS = CONTROL_POLL_MS + 5_000
 const ANSWER_POLL_MS = 1_000
 /** The record that makes a task visible comes last, so that a `forget` that failed halfway can be repeated. */
 export const REGISTER_SUFFIXES: readonly string[] = [CONTROL_SUFFIX, TERMS_SUFFIX, PROGRESS_SUFFIX, '#plan']

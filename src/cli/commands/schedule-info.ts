@@ -41,7 +41,7 @@ export function runsTable(runs: readonly RecordedRun[]): string {
   const rows = runs.map((run) => {
     const [time, ...cells] = runCells(run)
     return [
-      `${time}${run.retry ? ' (retry)' : run.requested ? ' (requested)' : ''}`,
+      `${time}${run.retry ? ' (retry)' : run.requested ? ' (requested)' : ''}${run.attempt ? ` (attempt ${run.attempt})` : ''}`,
       ...cells,
       printable(run.error ?? ''),
     ]
@@ -51,9 +51,12 @@ export function runsTable(runs: readonly RecordedRun[]): string {
 
 /** A paragraph with a command for a missed time, and for each listed time that has not succeeded. It can be empty. */
 export function rerunAdvice(facts: ScheduleFacts, nowMs: number): string {
+  // The time of a planned attempt runs again by itself.
+  const plannedMs = facts.nextAttemptMs === undefined ? undefined : facts.runs[0]?.scheduledMs
+  const failed = unsuccessfulOf(facts.runs).filter(({ scheduledMs }) => scheduledMs !== plannedMs)
   const commands = new Set([
     ...problemsOf({ nowMs, tasks: [facts], locks: [] }).flatMap(({ command }) => command ?? []),
-    ...unsuccessfulOf(facts.runs).map(({ scheduledMs }) => rerunCommand(facts.key, scheduledMs)),
+    ...failed.map(({ scheduledMs }) => rerunCommand(facts.key, scheduledMs)),
   ])
   if (commands.size === 0) return ''
   return `\nTo run a time that has not succeeded (one request at a time):\n  ${[...commands].join('\n  ')}\n`

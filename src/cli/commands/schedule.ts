@@ -1,7 +1,7 @@
 // `holdfast schedule KEY "CRON" -- COMMAND…`: runs a command at each scheduled time, on one machine.
 
 import { type Command, Option } from 'commander'
-import { type CurrentRun, InvalidArgumentError } from '../../index.js'
+import { type CurrentRun, exponential, InvalidArgumentError, nextTimes, type RetryPolicy } from '../../index.js'
 import { parseCron, parseCronSyntax, timetableOf, timezoneProblem } from '../../tasks/schedule/cron.js'
 import { dialectProblem } from '../../tasks/schedule/cron-pattern.js'
 import type { Timetable } from '../../tasks/schedule/times.js'
@@ -27,7 +27,8 @@ Examples, on every machine:
   holdfast schedule cleanup --every 5m -- ./cleanup
 
 holdfast keeps running, and each scheduled time starts COMMAND on one machine. If the previous run is still in
-progress, the new one is skipped. A failed run is only reported, with the command that repeats it.
+progress, the new one is skipped. A failed run is reported, with the command that repeats it. With --retry-failed, it
+first starts again after 5 to 10 seconds. The delay doubles up to 10 minutes, and the next scheduled time ends the attempts.
 
 SIGINT and SIGTERM are forwarded to COMMAND. Once it has exited, holdfast exits with 0. COMMAND gets the scheduled time
 in HOLDFAST_SCHEDULED_FOR. The other variables and the watchdog work as in run: see holdfast run --help.`
@@ -36,6 +37,7 @@ interface ScheduleFlags extends JobOptions {
   every?: string
   timezone?: string
   maxLate?: string
+  retryFailed?: string
   restartInterrupted?: boolean
   finishOnShutdown?: boolean
 }
@@ -55,6 +57,7 @@ export function addSchedule(program: Command): void {
       ),
     )
     .option('--max-late <duration>', 'how late a run may start if no machine was up when it was due (default: 1h)')
+    .option('--retry-failed <n>', 'give a failed run up to N further attempts; implies --restart-interrupted')
     .option('--restart-interrupted', 'start a run again if it was killed or stopped, unless it exited with 0')
     .option(
       '--finish-on-shutdown',
@@ -63,14 +66,15 @@ export function addSchedule(program: Command): void {
     .addHelpText('after', HELP)
   withJobOptions(command).action(async () => {
     const options = command.opts<ScheduleFlags>()
-    const { maxLate = '1h', restartInterrupted = false } = options
+    const retryFailed = readRetries(options.retryFailed)
+    const { maxLate = '1h', restartInterrupted = retryFailed !== undefined } = options
     const [[key = '', ...cron], after] = splitWords(command.args, USAGE)
     checkKey(key, '#last')
     const job = readJob([[key], after], options, USAGE)
     const when = readSchedule(cron, options)
-    const settings = { maxLateMs: parseDuration('--max-late', maxLate), restartInterrupted }
-    await serve(job, options, (leases, run) => {
-      if (process.stderr.isTTY && !options.quiet) log(`the next scheduled time is ${nextTime(when)?.toISOString()}`)
+    const settings = { maxLateMs: parseDuration('--max-late', maxLate), retryFailed, restartInterrupted }
+    await serve(job, { ...options, restartInterrupted }, (leases, run) => {
+      if (process.stderr.isTTY && !options.quiet) log(`the next scheduled time is ${nextTimes(when)[0]?.toISOString()}`)
       return leases.schedule(key, when, settings, (lease) => runOnce(lease, run, restartInterrupted))
     })
   })
@@ -92,8 +96,12 @@ async function runOnce(lease: CurrentRun, run: RunCommand, restartInterrupted: b
   }
 }
 
-const nextTime = (when: Schedule): Date | null =>
-  typeof when === 'number' ? new Date((Math.floor(Date.now() / when) + 1) * when) : when.nextRun(new Date())
+function readRetries(text: string | undefined): RetryPolicy | undefined {
+  if (text === undefined) return undefined
+  if (!/^\d{1,9}$/.test(text))
+    throw usageError(`--retry-failed must be a whole number of further attempts; got ${quote(text)}`)
+  return exponential({ minMs: 10_000, maxMs: 600_000, maxAttempts: Number(text) + 1 })
+}
 
 /** `words` are the arguments between KEY and `--`. */
 function readSchedule(words: readonly string[], { every, timezone }: ScheduleFlags): Schedule {

@@ -56,12 +56,13 @@ export function addShow(program: Command): void {
 type Line = [name: string, value: string]
 
 function scheduleLines(schedule: ScheduleFields, nowMs: number): Line[] {
-  const { pattern = '-', timezone, lastSuccess, failuresInARow } = schedule.scheduleDetails
+  const { pattern = '-', timezone, lastSuccess, failuresInARow, nextAttemptAt } = schedule.scheduleDetails
   return [
     ['schedule', printable(timezone === undefined ? pattern : `${pattern} (${timezone})`)],
     ['last success', timeOf(lastSuccess)],
     ['failures', `${failuresInARow} in a row`],
     ...scheduleCells(schedule, nowMs).map((cell, i): Line => [SCHEDULE_FIELDS[i] ?? '', cell]),
+    ...(nextAttemptAt === undefined ? [] : [['next attempt', timeOf(nextAttemptAt)] satisfies Line]),
   ]
 }
 

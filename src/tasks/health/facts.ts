@@ -51,6 +51,8 @@ export interface RunFacts {
   readonly isRetry: boolean
   /** A shutdown interrupted this run. Such a run does not count as a failure. */
   readonly isShutdown: boolean
+  /** With `retryFailed`, the number of the attempt, if an earlier start of the same series has failed. */
+  readonly attempt?: number | undefined
 }
 
 export interface ScheduleFacts extends KeyFacts {
@@ -75,6 +77,14 @@ export interface ScheduleFacts extends KeyFacts {
   readonly retryMs: number | undefined
   /** The scheduled time that a retry would repeat. Undefined if there is nothing to retry. */
   readonly retryableMs: number | undefined
+  /** When the next attempt of `retryFailed` is to start. */
+  readonly nextAttemptMs?: number | undefined
+  /** The latest run was interrupted, and is to be restarted. */
+  readonly willRestart?: boolean
+  /** The schedule is an entry of a set whose permits are in use, so a due run may be waiting for one. */
+  readonly mayWaitForPermit?: boolean
+  /** The schedule is marked for deletion, and no process has objected. */
+  readonly isRemoved?: boolean
 }
 
 /**

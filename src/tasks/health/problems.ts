@@ -54,6 +54,8 @@ const STEP_BACK_MS = 60_000
 const PAUSE_RACE_MS = 5_000
 /** A request never expires, so a forgotten one would start a run days later, whenever a worker comes up. */
 const REQUEST_WAIT_MS = 3_600_000
+/** While a set's permits are in use, its due runs are waiting. This limit shows runs that hang with all permits. */
+const PERMIT_WAIT_MS = 3_600_000
 
 /** The detail of a problem with one run. `time` is its scheduled time, unless that time is running again. */
 interface AboutRun {
@@ -95,9 +97,12 @@ function check(facts: TaskFacts | LockFacts, nowMs: number, thresholds: Threshol
       return { ...found, 'Leader keeps changing': keepsChanging(facts, nowMs) }
     }
     case 'schedule': {
-      const failed = { ...found, 'Run failed': runFailed(facts) ?? runCutOff(facts, nowMs) }
+      if (facts.isRemoved) return {}
+      const missedMs = Math.max(thresholds.missedMs, facts.mayWaitForPermit ? PERMIT_WAIT_MS : 0)
+      const failure = isBeingRetried(facts, nowMs, missedMs) ? undefined : runFailed(facts)
+      const failed = { ...found, 'Run failed': failure ?? runCutOff(facts, nowMs) }
       const waits = requestWaits(facts, nowMs)
-      if (facts.pausedMs === undefined) return { ...failed, 'Run missed': waits ?? runMissed(facts, nowMs, thresholds) }
+      if (facts.pausedMs === undefined) return { ...failed, 'Run missed': waits ?? runMissed(facts, nowMs, missedMs) }
       const ignored = pauseIgnored(facts, facts.pausedMs)
       return { ...(ignored !== undefined && failed), 'Run missed': waits, 'Pause ignored': ignored }
     }
@@ -165,6 +170,20 @@ function withoutCatchUps(runs: readonly RunFacts[]): RunFacts[] {
   return runs.filter(({ scheduledMs }) => !caughtUp.includes(scheduledMs))
 }
 
+/**
+ * Whether the only failure belongs to a series of attempts that goes on. After an earlier failure the problem stays, or
+ * the alert of a broken job would clear at each scheduled time.
+ */
+function isBeingRetried(facts: ScheduleFacts, nowMs: number, missedMs: number): boolean {
+  const { runs, failuresInARow, nextAttemptMs, willRestart, resumedMs = 0 } = facts
+  const [last] = runs
+  if (last === undefined || failuresInARow > 1) return false
+  const isInSeries = last.attempt !== undefined
+  if (last.outcome === 'running') return isInSeries
+  const dueMs = isInSeries && willRestart ? last.startMs + (last.durationMs ?? 0) : nextAttemptMs
+  return dueMs !== undefined && nowMs - Math.max(dueMs, resumedMs) < missedMs
+}
+
 function runFailed({ runs, failuresInARow }: ScheduleFacts): AboutRun | undefined {
   if (failuresInARow === 0) return undefined
   const run = withoutCatchUps(runs).find(
@@ -180,15 +199,17 @@ function runFailed({ runs, failuresInARow }: ScheduleFacts): AboutRun | undefine
 }
 
 /** Shutdowns are no failures, unless they keep the job from finishing. */
-function runCutOff({ runs, shutdowns }: ScheduleFacts, nowMs: number): AboutRun | undefined {
+function runCutOff(facts: ScheduleFacts, nowMs: number): AboutRun | undefined {
+  const { runs, shutdowns, willRestart, mayWaitForPermit } = facts
   // Holdfast 1.0.0 stores no count, but keeps every start in the history.
-  const listed = runs.every(({ outcome }) => outcome !== 'ok') ? runs.length : 0
+  const listed = runs.every(({ outcome, isShutdown }) => isShutdown || outcome === 'running') ? runs.length : 0
   if (Math.max(listed, shutdowns + Number(runs[0]?.outcome === 'running')) >= ENTRIES_MAX) {
     const detail = `None of the last ${ENTRIES_MAX} runs has finished, because shutdowns keep interrupting them.`
     return { detail, time: unsuccessfulOf(runs)[0]?.scheduledMs }
   }
   const [last] = withoutCatchUps(runs)
-  if (!last?.isShutdown || nowMs - last.startMs - (last.durationMs ?? 0) < RESTART_MS) return undefined
+  const restartMs = willRestart && mayWaitForPermit ? PERMIT_WAIT_MS : RESTART_MS
+  if (!last?.isShutdown || nowMs - last.startMs - (last.durationMs ?? 0) < restartMs) return undefined
   const detail = `The last run was interrupted by a shutdown of ${last.holder}, and no later run has started.`
   return { detail, time: last.scheduledMs }
 }
@@ -205,7 +226,7 @@ function requestWaits({ requestedMs, runs: [last] }: ScheduleFacts, nowMs: numbe
   return waitedMs < REQUEST_WAIT_MS ? undefined : `A requested run has waited ${duration(waitedMs)} for a worker.`
 }
 
-function runMissed(facts: ScheduleFacts, nowMs: number, { missedMs }: Thresholds): string | AboutRun | undefined {
+function runMissed(facts: ScheduleFacts, nowMs: number, missedMs: number): string | AboutRun | undefined {
   const { nextMs, resumedMs = Number.NEGATIVE_INFINITY, failuresInARow, runs } = facts
   if (nextMs === undefined) return undefined
   const running = runs[0]?.outcome === 'running' ? runs[0] : undefined
@@ -216,9 +237,11 @@ function runMissed(facts: ScheduleFacts, nowMs: number, { missedMs }: Thresholds
   // the command would then run that time twice.
   if (running !== undefined) {
     const detail = `${due}, but the previous run is still in progress on ${running.holder}.`
-    return running.isRequested ? detail : { detail, time: nextMs }
+    return running.isRequested || (running.attempt ?? 1) > 1 ? detail : { detail, time: nextMs }
   }
   // The stored next time fell into a pause. A live process replaces it within seconds of the resume.
   if (nextMs <= resumedMs) return `The schedule was resumed ${duration(lateMs)} ago, and no process has picked it up.`
+  if (facts.mayWaitForPermit)
+    return `${due}, and still waits for a permit. Look for runs that hang, or raise the limit.`
   return `${due}, and no process has started it.`
 }

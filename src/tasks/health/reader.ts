@@ -6,7 +6,7 @@ import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord, ListOptions } from '../../protocol/contract.js'
 import { Calendar } from '../schedule/calendar.js'
 import type { Facts, LockFacts, TaskFacts } from './facts.js'
-import { isRegister, nameOf, taskFactsOf } from './records.js'
+import { isPermits, isRegister, nameOf, permitKeysOf, taskFactsOf } from './records.js'
 
 /** A caller that was seen waiting counts for this long, because callers give up and come back. */
 export const LOOK_MS = 30_000
@@ -74,7 +74,7 @@ export class FactsReader {
       record?.state === 'held' && newestOf(record).heldMs >= stuckMs
     const suspects = [...records.values()]
       .filter((record) => isSuspect(record) && !known.has(nameOf(record.key, (key) => records.get(key))))
-      .filter((record) => !isRegister(record.key, record))
+      .filter((record) => !isRegister(record.key, record) && !isPermits(record))
       .map(({ key }) => key)
     const locks = [...facts.locks]
     while (store.capabilities.fair && suspects.length > 0 && timeline.now() < untilMs) {
@@ -95,7 +95,7 @@ export class FactsReader {
 
   /** Returns the time at which the listing began. */
   async #list(options: ReadOptions, records: Map<string, LeaseRecord>, ended: AbortSignal): Promise<number> {
-    const { store, prefix, timeline } = this.#context
+    const { caller, store, prefix, timeline } = this.#context
     const startMs = timeline.now()
     let register: string | undefined
     const listing = store.list({ prefix: prefix + (options.prefix ?? ''), free: options.free === true })
@@ -106,6 +106,11 @@ export class FactsReader {
       records.set(record.key, record)
       if (isRegister(record.key, record)) register = listed.key
       options.onRecord?.(record)
+    }
+    // A listing of `sync:` omits `sync#permits`, without which waiting runs would count as missed.
+    for (const key of register === undefined ? [] : permitKeysOf(options.prefix ?? '')) {
+      const permits = await caller.run('an inspect', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
+      if (permits !== null && isPermits(permits)) records.set(key, permits)
     }
     // Only tasks store times. Without one, the store's clock is left alone: an older NATS tells it only after a write.
     if (register !== undefined) await this.#calendar.measure(register, { callTimeoutMs: SILENCE_MS, lateMs: 0 })
@@ -137,7 +142,7 @@ export class FactsReader {
       const task = taskFactsOf(key, get, nowMs)
       const record = records.get(key)
       if (task !== undefined) tasks.push(task)
-      if (task !== undefined || record?.state !== 'held') continue
+      if (task !== undefined || record?.state !== 'held' || isPermits(record)) continue
       const { token } = newestOf(record)
       const waited = record.waiters.length > 0 ? { token, waiters: record.waiters.length, seenMs } : earlier.get(key)
       if (waited?.token !== token || seenMs - waited.seenMs > LOOK_MS) continue

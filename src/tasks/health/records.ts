@@ -1,5 +1,5 @@
 // Turns the store's records into the facts of tasks, as pure functions.
-import { isLeaderClaim, storedNumber } from '../../client/task-kinds.js'
+import { isLeaderClaim, isPermitClaim, PERMITS_SUFFIX, storedNumber } from '../../client/task-kinds.js'
 import type { LeaseRecord } from '../../protocol/contract.js'
 import { electionFactsOf, JUST_WRITTEN_MS, parseTerms, TERMS_SUFFIX } from '../election/terms.js'
 import { parseFailures, unownedOf } from '../partitions/failures.js'
@@ -98,9 +98,24 @@ export function scheduleFactsOf(name: string, records: Records): ScheduleFacts |
     pausedMs: control.pausedAt,
     resumedMs: control.resumedAt,
     ...requestFactsOf(control, runFacts),
+    nextAttemptMs: timeOrNone(progress.run?.nextAttemptAt),
+    willRestart: !isRunning && progress.unfinished !== undefined && progress.unfinished.time === run?.time,
+    mayWaitForPermit: !isRunning && permitKeysOf(name).some((key) => arePermitsInUse(records(key))),
+    isRemoved: control.askedAt !== undefined,
     late: isRunning ? lateOf(lease) : undefined,
   }
 }
+
+/** The keys of the permits of each set that can have `name` as an entry. An id can contain colons too. */
+export const permitKeysOf = (name: string): string[] =>
+  Array.from(name.matchAll(/(?<=.):/gs), ({ index }) => name.slice(0, index) + PERMITS_SUFFIX)
+
+export const isPermits = (record: LeaseRecord): boolean =>
+  record.key.endsWith(PERMITS_SUFFIX) && isPermitClaim(record.claim)
+
+/** Between two runs, a free permit is reserved for the next waiting process. */
+const arePermitsInUse = (record: LeaseRecord | null | undefined): boolean =>
+  held(record) !== undefined || Boolean(record?.waiters.length)
 
 function partitionFactsOf(name: string, records: Records, nowMs: number, read?: readonly number[]): PartitionFacts {
   const count = partitionCount(name, records)

@@ -8,6 +8,8 @@ import { timeOrNone } from '../health/stored-text.js'
 export const CONTROL_SUFFIX = '#ctrl'
 /** How often each process reads the record between scheduled times. */
 export const CONTROL_POLL_MS = 25_000
+/** A process that has the schedule answers `askedAt` within this time, unless its run is in progress. */
+export const ANSWER_MS = CONTROL_POLL_MS + 5_000
 
 /** The stored format. Times are milliseconds since 1970. */
 export type Control = {
@@ -20,7 +22,10 @@ export type Control = {
   readonly retriedAt?: number | undefined
   /** When the request was made, if it repeats a time that has succeeded. Holdfast 1.0.0 sees a plain request. */
   readonly repeatedAt?: number | undefined
-  /** `forget` asks whether the schedule is in use. A process that has the schedule replaces it with `usedBy`. */
+  /**
+   * `forget`, or a set that does not list the schedule, asks whether it is in use before deleting its records. A process
+   * that has the schedule replaces this mark with `usedBy`.
+   */
   readonly askedAt?: number | undefined
   readonly usedBy?: string | undefined
 }

@@ -9,14 +9,15 @@ import type { Past, PastRun, Progress } from './progress.js'
 /** The past, including the latest run. */
 export function pastWith({ past = { runs: [], failures: 0 }, run }: Pick<Progress, 'past' | 'run'>): Past {
   if (run === undefined) return past
-  const { token: _, kept: __, ...entry } = run
+  const { token: _, kept: __, nextAttemptAt: ___, ...entry } = run
   const runs = [{ ...entry, holder: shortened(String(run.holder), HOLDER_BYTES_MAX) }, ...past.runs]
   if (run.outcome === 'ok') {
     const failures = run.requested ? Math.min(past.failures, failuresAfter(run.time, runs)) : 0
     return { runs, okAt: run.startedAt + (run.durationMs ?? 0), failures }
   }
   if (isShutdown(run)) return { ...past, runs, shutdowns: (past.shutdowns ?? 0) + 1 }
-  return { ...past, runs, failures: past.failures + Number(run.outcome !== undefined) }
+  const isNewFailure = run.outcome !== undefined && (run.attempt === undefined || past.failures === 0)
+  return { ...past, runs, failures: past.failures + Number(isNewFailure) }
 }
 
 const isShutdown = ({ outcome, shutdown }: PastRun): boolean => outcome === 'interrupted' && shutdown === true
@@ -63,6 +64,7 @@ export const runFactsOf = (run: PastRun): RunFacts & { readonly isRetry: boolean
   isRequested: run.requested === true,
   isRetry: run.retry === true,
   isShutdown: isShutdown(run),
+  attempt: Number.isSafeInteger(run.attempt) ? run.attempt : undefined,
 })
 
 /** The time of the latest run that ended without success, and that no later run has completed or is repeating. */

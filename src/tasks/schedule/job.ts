@@ -7,23 +7,41 @@ import { sleep } from '../../core/sleep.js'
 import type { CasRegister } from '../cas-register.js'
 import type { Calendar } from './calendar.js'
 import type { Description } from './description.js'
+import type { Turn } from './each/permits.js'
 import { AHEAD_MS_MAX, type Rules } from './progress.js'
 import type { Reports } from './reports.js'
+import type { NextTime } from './times.js'
 import type { CurrentRun } from './types.js'
 
-export interface Job extends Omit<Rules, 'upSinceMs'> {
+/** When a job runs. An entry of `scheduleEach` gets new times when its pattern is edited. */
+export interface Times {
+  next: NextTime
+  description: Description
+  /** When the job got these times, on the client's timeline. */
+  addedMs: number
+}
+
+export interface Job extends Times, Omit<Rules, 'next' | 'upSinceMs' | 'waitingFromMs'> {
   readonly name: string
-  readonly description: Description
   readonly finishOnShutdown: boolean
-  /** When `schedule` was called, on the client's timeline. */
-  readonly addedMs: number
   readonly leaseOptions: LeaseOptions
   readonly ttlMs: number
   readonly callTimes: CallTimes
   readonly register: CasRegister
   readonly calendar: Calendar
   readonly reports: Reports
+  /** Set if the job is an entry of `scheduleEach`. */
+  readonly entry: EntryState | undefined
   work(run: CurrentRun): unknown
+}
+
+/** What the set of an entry tells the entry's loop. The loop acts on a change after the run in progress. */
+export interface EntryState {
+  /** The entry's place in the queue for the set's permits. Undefined without `limit`. */
+  readonly turn: Turn | undefined
+  /** The times of an edited pattern, until the loop has taken them. */
+  edit: Times | undefined
+  isRemoved: boolean
 }
 
 /**

@@ -1,14 +1,23 @@
 // The stored progress of a job, kept under the key `<name>#last`, and the pure functions that decide the next step.
 import type { RunOutcome } from '../../client/inspect.js'
+import type { RetryPolicy } from '../../client/retry.js'
 import type { Json } from '../../protocol/contract.js'
-import { entriesWith } from '../health/stored-text.js'
+import { entriesWith, timeOrNone } from '../health/stored-text.js'
 import type { Control } from './control.js'
 import { latestTime, type NextTime } from './times.js'
 
 export const PROGRESS_SUFFIX = '#last'
 
-/** A run's scheduled time, and how often the run was started. A start that a shutdown interrupted is not counted. */
-export type Run = { readonly time: number; readonly starts: number; readonly requested?: true; readonly retry?: true }
+/** A run that is to start, or to restart. */
+export type Run = {
+  readonly time: number
+  /** How often this attempt was started. A start that a shutdown interrupted is not counted. */
+  readonly starts: number
+  readonly requested?: true
+  readonly retry?: true
+  /** As in `RunRecord`. */
+  readonly attempt?: number
+}
 
 /**
  * The latest start of the job. `outcome` is missing if the run is still going, or if its process died during the run.
@@ -25,13 +34,20 @@ export type RunRecord = {
   /** An operator asked for the run. `time` is then the time of the request, or the past time that it names. */
   readonly requested?: true
   readonly retry?: true
+  /**
+   * With `retryFailed`, the attempts for one time form a series, which counts as one failure. This is the number of the
+   * attempt. It is missing until the series has had a failure, so it is 1 only in the restart of a first attempt.
+   */
+  readonly attempt?: number
+  /** When the next attempt of the series is to start. */
+  readonly nextAttemptAt?: number
   /** A shutdown interrupted the run. */
   readonly shutdown?: true
   /** The function has returned, and only `minHoldMs` keeps the lease. An outcome alone can come from `markDone`. */
   readonly kept?: true
 }
 
-export type PastRun = Omit<RunRecord, 'token' | 'kept'>
+export type PastRun = Omit<RunRecord, 'token' | 'kept' | 'nextAttemptAt'>
 
 /**
  * The runs before `Progress.run`. The outcome of that run can still change, so it enters these fields only when the
@@ -74,8 +90,11 @@ export interface Rules {
   readonly maxLateMs: number
   readonly minHoldMs: number
   readonly restartInterrupted: boolean
-  /** When this process called `schedule`. */
+  readonly retryFailed?: RetryPolicy | undefined
+  /** When this process called `schedule`, or last changed the schedule's pattern. */
   readonly upSinceMs: number
+  /** Set while this process waits for a permit to start a run. Scheduled times from this one on are never too late. */
+  readonly waitingFromMs?: number | undefined
 }
 
 export type Decision =
@@ -87,6 +106,9 @@ export type Decision =
   | { readonly is: 'drop-request'; readonly requestedAt: number }
   | { readonly is: 'record-crash'; readonly run: RunRecord }
   | { readonly is: 'give-up'; readonly run: Run }
+  /** The next scheduled time has passed before the planned attempt could start. */
+  | { readonly is: 'drop-attempt'; readonly run: RunRecord }
+  /** `restart` also starts a further attempt. */
   | { readonly is: 'start' | 'restart'; readonly run: Run }
 
 export const STARTS_MAX = 3
@@ -94,8 +116,8 @@ export const STARTS_MAX = 3
 export const ON_TIME_MS = 5_000
 /** A run that is this late shows as "Run missed". */
 const MISSED_MS = 60_000
-/** A time that had to wait for a requested run may start this long after that run, even if `maxLateMs` is smaller. */
-const AFTER_REQUEST_MS = 30_000
+/** A time that had to wait for another run may start this long after that run, even if `maxLateMs` is smaller. */
+const AFTER_WAIT_MS = 30_000
 /**
  * An interrupted run is restarted only if its age is at most `maxLateMs` or one day, whichever is longer. `maxLateMs`
  * alone would be too strict. The time of a crash is unknown, so the age of a crashed run is measured from its start. A
@@ -149,6 +171,14 @@ export function dueAfter(progress: Progress, rules: Rules): number {
   return Math.max(last, isForeign(progress, rules) ? rules.upSinceMs : Math.min(next - 1, rules.upSinceMs))
 }
 
+/**
+ * The rules for an entry of `scheduleEach` whose pattern has changed while its run for `time` was due. That run keeps
+ * its place, and the new pattern follows it.
+ */
+export function withDueTime(rules: Rules, time: number): Rules {
+  return { ...rules, next: (afterMs) => (afterMs < time ? time : rules.next(Math.max(afterMs, rules.upSinceMs))) }
+}
+
 /** Sets `next` to the first time of this process's schedule after `afterMs`, or removes it if there is none. */
 export function withNext({ next: _, ...progress }: Progress, afterMs: number, rules: Rules): Progress {
   const next = rules.next(afterMs)
@@ -167,6 +197,15 @@ export function mayRecordLate({ run }: Progress, ended: Progress): boolean {
   return run?.token === ended.run?.token && run?.startedAt === ended.run?.startedAt && run?.outcome !== 'given-up'
 }
 
+/** A scheduled time that arrives during a requested run or a further attempt waits. Any other run skips it. */
+export const makesTimesWait = ({ requested, attempt = 1 }: Run | RunRecord): boolean =>
+  requested === true || attempt > 1
+
+/** When this process is to start the next attempt. Undefined if none is planned, or a pause holds it back. */
+export function attemptDueAt({ run }: Progress, rules: Rules, { pausedAt }: Control): number | undefined {
+  return rules.retryFailed === undefined || pausedAt !== undefined ? undefined : timeOrNone(run?.nextAttemptAt)
+}
+
 /**
  * Decides the next step. A run without a recorded end is treated as crashed. That is certain only if the caller holds
  * the job's lease; otherwise the run may still be going.
@@ -181,10 +220,12 @@ export function decide(progress: Progress, nowMs: number, rules: Rules, control:
     const lastSeenMs = run?.time === unfinished.time ? run.startedAt + (run.durationMs ?? 0) : unfinished.time
     const isTooOld = nowMs - lastSeenMs > Math.max(rules.maxLateMs, RESTART_LATE_MS_MIN)
     if (isTooOld || unfinished.starts >= STARTS_MAX) return { is: 'give-up', run: unfinished }
-    return { is: 'restart', run: { ...unfinished, starts: unfinished.starts + 1 } }
+    const series = rules.retryFailed !== undefined && unfinished.starts > 0 && { attempt: 1 }
+    return { is: 'restart', run: { ...series, ...unfinished, starts: unfinished.starts + 1 } }
   }
   const scheduled: Decision = pausedAt === undefined ? decideByTime(progress, nowMs, rules) : { is: 'wait' }
-  if (requestedAt === undefined) return scheduled
+  if (requestedAt === undefined)
+    return (scheduled.is !== 'start' && decideAttempt(progress, nowMs, rules, control)) || scheduled
   if (scheduled.is === 'too-late') return { is: 'skip', time: scheduled.time }
   const isServed =
     retriedAt === undefined
@@ -200,6 +241,21 @@ export function decide(progress: Progress, nowMs: number, rules: Rules, control:
   return { is: 'start', run: { time: requestedAt, starts: 1, requested: true, ...retry } }
 }
 
+/** The step for a planned attempt. Undefined if there is none to take yet. */
+function decideAttempt(progress: Progress, nowMs: number, rules: Rules, control: Control): Decision | undefined {
+  const { run } = progress
+  const dueMs = attemptDueAt(progress, rules, control)
+  if (run === undefined || dueMs === undefined) return undefined
+  // A time since the failure is either too late, or a pause has skipped it.
+  const failedMs = run.startedAt + (run.durationMs ?? 0)
+  if (rules.next(dueAfter(progress, rules)) <= nowMs || rules.next(failedMs) <= progress.last)
+    return { is: 'drop-attempt', run }
+  if (nowMs < dueMs) return undefined
+  const { time, requested, retry, attempt = 1 } = run
+  const kind = { ...(requested && { requested }), ...(retry && { retry }) }
+  return { is: 'restart', run: { time, starts: 1, attempt: attempt + 1, ...kind } }
+}
+
 /** Whether a run was already missed at the time of a request, and both have waited for this process. */
 function isForMissedRun(requestedAt: number, progress: Progress, rules: Rules): boolean {
   return requestedAt <= rules.upSinceMs && rules.next(dueAfter(progress, rules)) <= requestedAt - MISSED_MS
@@ -210,11 +266,11 @@ function decideByTime(progress: Progress, nowMs: number, rules: Rules): Decision
   if (time === undefined) return { is: 'wait' }
   const allowedMs = time >= rules.upSinceMs ? Math.max(rules.maxLateMs, ON_TIME_MS) : rules.maxLateMs
   const start = { is: 'start', run: { time, starts: 1 } } as const
-  if (nowMs - time <= allowedMs) return start
+  if (nowMs - time <= allowedMs || time >= (rules.waitingFromMs ?? Number.POSITIVE_INFINITY)) return start
   const { run } = progress
-  if (!run?.requested) return { is: 'too-late', time }
-  // A time that had to wait for a requested run is late only from the release of that run's lease.
+  if (run === undefined || !makesTimesWait(run)) return { is: 'too-late', time }
+  // A time that had to wait for another run is late only from the release of that run's lease.
   const freeMs = run.startedAt + Math.max(run.durationMs ?? 0, rules.minHoldMs)
   const hasWaited = time >= run.startedAt - allowedMs && time <= freeMs
-  return hasWaited && nowMs - freeMs <= Math.max(allowedMs, AFTER_REQUEST_MS) ? start : { is: 'too-late', time }
+  return hasWaited && nowMs - freeMs <= Math.max(allowedMs, AFTER_WAIT_MS) ? start : { is: 'too-late', time }
 }

@@ -38,17 +38,14 @@ export class JobRecords {
   readonly started = new Promise<void>((resolve) => {
     this.markStarted = resolve
   })
+  /** The records as this process has last read or written them. */
+  latest: Stored | undefined
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #job: Job
   readonly #control: CasRegister
-  /** The latest `Progress.last` that this process has seen. It is used if the register is missing. */
-  #knownLast: number | undefined
-  /** The operator's record and its version, as the latest `read` returned them. */
-  #knownControl: Control = {}
+  /** The version of the operator's record that the latest `read` returned. */
   #controlClaim: string | undefined
-  /** The version of the progress that this process has last read or written. */
-  #progressClaim = ''
   #polls = 0
   #controlReadMs = Number.NEGATIVE_INFINITY
 
@@ -64,7 +61,6 @@ export class JobRecords {
     const [version, record] = await Promise.all([register.read(), this.#readControl()])
     const control = this.#controlOf(record)
     this.#controlClaim = record?.claim
-    this.#progressClaim = version.claim
     // If this write fails, the next read tries again.
     if (control.askedAt !== undefined) this.#answer().catch(() => {})
     const nowMs = calendar.now()
@@ -72,13 +68,12 @@ export class JobRecords {
     const aheadMs = (found?.last ?? nowMs) - nowMs
     if (aheadMs > AHEAD_MS_NORMAL) reports.recordFromFuture(aheadMs)
     const exists = found !== undefined && aheadMs <= AHEAD_MS_MAX
-    const known = exists ? found : { last: Math.min(this.#knownLast ?? rules.upSinceMs, nowMs) }
-    const isPauseLost = isLostPause(this.#knownControl, control)
+    const known = exists ? found : { last: Math.min(this.latest?.progress.last ?? rules.upSinceMs, nowMs) }
+    const isPauseLost = isLostPause(this.latest?.control ?? {}, control)
     if (isPauseLost) reports.misconfigured('the store has lost its pause, so it runs again', 'Pause it again')
-    this.#knownControl = control
     const progress = afterPause(known, isPauseLost ? { resumedAt: nowMs } : control, nowMs, rules)
-    this.#knownLast = progress.last
-    return { progress, version, control, isCurrent: progress === found }
+    this.latest = { progress, version, control, isCurrent: progress === found }
+    return this.latest
   }
 
   /** Returns undefined if another process has written since `previous`. Without a lease, it makes one attempt. */
@@ -86,10 +81,9 @@ export class JobRecords {
     const { register, description } = this.#job
     const version = await register.write(encodeProgress(progress, description), previous.version, this.#patience(lease))
     if (version === undefined) return undefined
-    this.#knownLast = progress.last
-    this.#progressClaim = version.claim
     this.markStarted()
-    return { ...previous, progress, version, isCurrent: true }
+    this.latest = { progress, version, control: (this.latest ?? previous).control, isCurrent: true }
+    return this.latest
   }
 
   /** Removes the request for `time`. Returns false if it is gone. */
@@ -118,7 +112,8 @@ export class JobRecords {
         if (record?.claim !== this.#controlClaim || this.#controlOf(record).askedAt !== undefined) return
         // The store may have lost the progress, or a process with another schedule may have written it.
         const isTurn = ++this.#polls % Math.ceil(this.#host.tasks.size / POLLED_TASKS_MAX) === 0
-        if (isTurn && !signal.aborted && (await this.#job.register.read()).claim !== this.#progressClaim) return
+        if (!isTurn || signal.aborted) continue
+        if ((await this.#job.register.read()).claim !== (this.latest?.version.claim ?? '')) return
       } catch {
         // The client reports a store that keeps failing, and the next poll tries again.
       }
@@ -134,11 +129,12 @@ export class JobRecords {
     return record !== undefined && isRegister(CONTROL_SUFFIX, record) ? parseControl(record.meta) : {}
   }
 
-  /** Tells `forget` that this process has the schedule. */
+  /** Tells `forget`, or a set that is about to delete the records, that this process has the schedule. */
   #answer(): Promise<unknown> {
     return this.#control.update((record) => {
       const { askedAt, ...control } = this.#controlOf(record)
-      return askedAt === undefined ? undefined : encodeControl({ ...control, usedBy: this.#host.context.holder })
+      if (askedAt === undefined || this.#job.entry?.isRemoved) return undefined
+      return encodeControl({ ...control, usedBy: this.#host.context.holder })
     }, this.#patience(undefined))
   }
 

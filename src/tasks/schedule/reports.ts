@@ -2,7 +2,7 @@
 import type { Context } from '../../client/context.js'
 import { describeDuration } from '../../core/durations.js'
 import type { Events, InterruptReason, SkipReason } from '../../core/events.js'
-import { STARTS_MAX } from './progress.js'
+import { type RunRecord, STARTS_MAX } from './progress.js'
 import { loggedRerunCommand } from './rerun-command.js'
 import { type NextTime, timesBetween } from './times.js'
 
@@ -10,12 +10,16 @@ const SKIP_EVENTS_MAX = 100
 
 type Explanation = readonly [why: string, nextStep: string]
 
-export const SKIP_REASONS: Record<SkipReason, Explanation> = {
+/** Events report `no-permit` as `too-late`. */
+export type SkipCause = SkipReason | 'no-permit'
+
+export const SKIP_REASONS: Record<SkipCause, Explanation> = {
   'still-running': ['the previous run was still in progress', 'If that run hangs, limit it with maxHoldMs'],
   'too-late': [
     'no process could start it in time',
     'Keep a process running: only the latest missed time is started, and only within maxLateMs',
   ],
+  'no-permit': ['it was still waiting for a permit at the next scheduled time', 'Raise limit, or shorten the runs'],
   'store-failed': ['the store failed', 'Check the store with `holdfast doctor`'],
 }
 
@@ -34,7 +38,7 @@ export class Reports {
   /** Skipped times up to this one have been reported. */
   #reportedUntil = Number.NEGATIVE_INFINITY
 
-  constructor({ events, prefix }: Context, key: string, restartsInterrupted: boolean) {
+  constructor({ events, prefix }: Context, key: string, restartsInterrupted = false) {
     this.#prefix = prefix
     this.#restartsInterrupted = restartsInterrupted
     this.#events = events
@@ -48,15 +52,16 @@ export class Reports {
   }
 
   /** Reports the scheduled times in (afterMs, untilMs] that have not been reported yet. */
-  skippedBetween(next: NextTime, afterMs: number, untilMs: number, because: SkipReason): void {
+  skippedBetween(next: NextTime, afterMs: number, untilMs: number, because: SkipCause): void {
     const times = timesBetween(next, Math.max(afterMs, this.#reportedUntil), untilMs, SKIP_EVENTS_MAX)
     this.#reportedUntil = untilMs
     for (const time of times) this.skipped(time, because)
   }
 
-  skipped(time: number, because: SkipReason): void {
+  skipped(time: number, cause: SkipCause): void {
     const key = this.#key
-    const [why, remedy] = SKIP_REASONS[because]
+    const because = cause === 'no-permit' ? 'too-late' : cause
+    const [why, remedy] = SKIP_REASONS[cause]
     const nextStep = `${remedy}. Make up for the run with ${this.commandFor(time)}`
     this.#events.report(
       { type: 'run-skipped', key, scheduledFor: new Date(time), because },
@@ -76,8 +81,34 @@ export class Reports {
   }
 
   givenUp(time: number, starts: number): void {
+    this.#givenUp(
+      time,
+      starts,
+      starts >= STARTS_MAX ? `it was interrupted ${starts} times` : 'it is too old to restart',
+    )
+  }
+
+  /** The planned attempt of `run` will not start. */
+  attemptDropped({ time, attempt = 1 }: RunRecord, because: 'next-time' | 'other-run'): void {
+    const why = because === 'next-time' ? 'the next scheduled time came' : 'a run for another time started'
+    this.#givenUp(time, attempt, `${why} before attempt ${attempt + 1}`)
+  }
+
+  policyFailed(time: number, cause: unknown): void {
+    this.#events.report(
+      { type: 'callback-failed', callback: 'retryFailed', cause },
+      {
+        code: 'HOLDFAST_SCHEDULE_MISCONFIGURED',
+        key: this.#key,
+        summary: `${this.#run(time)} gets no further attempt, because its retryFailed policy failed`,
+        cause,
+        nextStep: 'Correct the policy',
+      },
+    )
+  }
+
+  #givenUp(time: number, starts: number, why: string): void {
     const key = this.#key
-    const why = starts >= STARTS_MAX ? `it was interrupted ${starts} times` : 'it is too old to restart'
     this.#events.report(
       { type: 'run-given-up', key, scheduledFor: new Date(time), starts },
       {
@@ -99,14 +130,23 @@ export class Reports {
     this.#skew(-aheadMs, `the last run of ${this.#name} is recorded ${describeDuration(aheadMs)} in the future`)
   }
 
+  /** An entry of `scheduleEach` that is not started. */
+  invalidEntry(problem: string): void {
+    this.#misconfigured(problem, `the entry ${this.#name} does not run`, 'Correct it in the list')
+  }
+
   misconfigured(problem: string, nextStep = 'Correct the schedule'): void {
+    this.#misconfigured(problem, `the schedule ${this.#name} may not run as intended`, nextStep)
+  }
+
+  #misconfigured(problem: string, consequence: string, nextStep: string): void {
     const key = this.#key
     this.#events.report(
       { type: 'schedule-misconfigured', key, problem },
       {
         code: 'HOLDFAST_SCHEDULE_MISCONFIGURED',
         key,
-        summary: `the schedule ${this.#name} may not run as intended: ${problem}`,
+        summary: `${consequence}: ${problem}`,
         nextStep,
       },
     )

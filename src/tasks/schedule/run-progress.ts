@@ -4,7 +4,7 @@ import { pastWith } from './history.js'
 import { dueAfter, type Progress, type Rules, type Run, type RunRecord, withNext } from './progress.js'
 
 /** One start of a run. */
-export interface Attempt {
+export interface Start {
   readonly run: Run
   /** The progress that the start replaces. */
   readonly before: Progress
@@ -13,32 +13,32 @@ export interface Attempt {
   readonly token: number
 }
 
-/** How an attempt has ended. */
+/** How a start has ended. */
 export interface Ending {
   readonly outcome: RunOutcome
   readonly durationMs: number
   readonly error: string | undefined
-  /** A shutdown interrupted the attempt. */
+  /** A shutdown interrupted the run. */
   readonly isShutdown: boolean
-  /** The latest scheduled time that was skipped because it passed during the attempt. */
+  /** The latest scheduled time that was skipped because it passed during the run. */
   readonly passed: number | undefined
 }
 
 /** The run is stored as unfinished, so that it is restarted if its process dies. */
-export function startedProgress(attempt: Attempt, rules: Rules): Progress {
-  return progressWith(attempt, rules, { record: recordOf(attempt), toRestart: attempt.run })
+export function startedProgress(start: Start, rules: Rules): Progress {
+  return progressWith(start, rules, { record: recordOf(start), toRestart: start.run })
 }
 
 /** The mark is stored as the run's end, so that processes of every version leave the run alone after a crash. */
-export function markedProgress(attempt: Attempt, durationMs: number, rules: Rules): Progress {
-  return progressWith(attempt, rules, { record: { ...recordOf(attempt), durationMs, outcome: 'ok' } })
+export function markedProgress(start: Start, durationMs: number, rules: Rules): Progress {
+  return progressWith(start, rules, { record: { ...recordOf(start), durationMs, outcome: 'ok' } })
 }
 
-export function endedProgress(attempt: Attempt, ending: Ending, rules: Rules): Progress {
-  const { run } = attempt
+export function endedProgress(start: Start, ending: Ending, rules: Rules): Progress {
+  const { run } = start
   const { outcome, durationMs, error, isShutdown, passed } = ending
   const record: RunRecord = {
-    ...recordOf(attempt),
+    ...recordOf(start),
     durationMs,
     outcome,
     ...(error !== undefined && { error }),
@@ -47,11 +47,18 @@ export function endedProgress(attempt: Attempt, ending: Ending, rules: Rules): P
   }
   const starts = isShutdown ? run.starts - 1 : run.starts
   const toRestart = outcome === 'interrupted' ? { ...run, starts } : undefined
-  return progressWith(attempt, rules, { record, toRestart, passed })
+  return progressWith(start, rules, { record, toRestart, passed })
 }
 
-function recordOf({ run: { time, requested, retry }, startedAt, holder, token }: Attempt): RunRecord {
-  return { time, startedAt, holder, token, ...(requested && { requested }), ...(retry && { retry }) }
+/** Plans the next attempt of the latest run, or removes the plan. */
+export function withNextAttempt(progress: Progress, nextAttemptAt: number | undefined): Progress {
+  if (progress.run === undefined) return progress
+  const { nextAttemptAt: _, ...run } = progress.run
+  return { ...progress, run: nextAttemptAt === undefined ? run : { ...run, nextAttemptAt } }
+}
+
+function recordOf({ run: { starts: _, ...run }, startedAt, holder, token }: Start): RunRecord {
+  return { ...run, startedAt, holder, token }
 }
 
 interface Changes {
@@ -61,7 +68,7 @@ interface Changes {
   readonly passed?: number | undefined
 }
 
-function progressWith({ run, before }: Attempt, rules: Rules, { record, toRestart, passed }: Changes): Progress {
+function progressWith({ run, before }: Start, rules: Rules, { record, toRestart, passed }: Changes): Progress {
   // A requested run stands beside the schedule: it neither takes the place of a scheduled time nor skips one.
   const last = run.requested ? before.last : (passed ?? Math.max(before.last, run.time))
   // A restart that a pause holds back keeps its place while a requested run goes ahead.

@@ -1,25 +1,42 @@
 // The runs of one job in one process: each records its start, calls the job's function, and records its end.
 import type { LeaseHandle } from '../../client/lease-handle.js'
+import { describeDuration } from '../../core/durations.js'
 import { LeaseLostError, StoreError } from '../../core/errors.js'
-import type { SkipReason } from '../../core/events.js'
 import { errorSummary } from '../health/stored-text.js'
 import type { BackgroundTask, Failure, TaskHost } from '../task.js'
+import type { Permit } from './each/permits.js'
 import { type Job, sleepUntil } from './job.js'
-import { dueAfter, mayRecordLate, type Progress, type Rules, type Run } from './progress.js'
+import { planAttempt } from './next-attempt.js'
+import { dueAfter, makesTimesWait, mayRecordLate, type Progress, type Rules, type Run } from './progress.js'
 import type { JobRecords, Stored } from './records.js'
-import { INTERRUPT_REASONS } from './reports.js'
-import { type Attempt, type Ending, endedProgress, markedProgress, startedProgress } from './run-progress.js'
+import { INTERRUPT_REASONS, type SkipCause } from './reports.js'
+import {
+  type Ending,
+  endedProgress,
+  markedProgress,
+  type Start,
+  startedProgress,
+  withNextAttempt,
+} from './run-progress.js'
 import { latestTime } from './times.js'
 
 /** What a call of the job's function has led to. */
 interface WorkResult extends Pick<Ending, 'outcome' | 'durationMs' | 'passed'> {
   readonly failure: Failure | undefined
+  /** The function threw before `markDone`, and its signal had not aborted. */
+  readonly mayBeRetried: boolean
+}
+
+/** The leases under which a run starts. `permit` is set for an entry of a set with a limit. */
+export interface Holding {
+  readonly lease: LeaseHandle
+  readonly permit: Permit | undefined
 }
 
 export class Runs {
   /** How often this process has called the job's function. */
   count = 0
-  /** The failures of this process's own runs. */
+  /** The failures of this process's own runs. A series of attempts counts once. */
   failuresInARow = 0
   /** When the job's function last ended, on the client's timeline. */
   endedMs = Number.NEGATIVE_INFINITY
@@ -53,19 +70,20 @@ export class Runs {
 
   /** Records the start, runs the job, and records the end. Returns true if nothing else is due. */
   async start(
-    lease: LeaseHandle,
+    holding: Holding,
     { is, run }: { readonly is: 'start' | 'restart'; readonly run: Run },
     before: Stored,
     rules: Rules,
-    missedBecause: SkipReason,
+    missedBecause: SkipCause,
   ): Promise<boolean> {
-    const { restartInterrupted, finishOnShutdown, next, reports, calendar } = this.#job
+    const { lease, permit } = holding
+    const { restartInterrupted, finishOnShutdown, reports, calendar } = this.#job
     const { holder } = this.#host.context
-    const attempt: Attempt = { run, before: before.progress, startedAt: calendar.now(), holder, token: lease.token }
+    const start: Start = { run, before: before.progress, startedAt: calendar.now(), holder, token: lease.token }
     const isRestart = is === 'restart'
     this.#task.mayFinish = finishOnShutdown && !this.#task.stopped ? lease : undefined
 
-    const started = await this.#recordStart(lease, attempt, before, rules)
+    const started = await this.#recordStart(lease, start, before, rules)
     if (started === undefined) return false
     if (run.requested && !isRestart) {
       // The request is removed after the start is recorded, so that a crash cannot lose it unnoticed.
@@ -75,14 +93,17 @@ export class Runs {
       await this.#records.write(lease, before.progress, started)
       return false
     }
-    if (!lease.held) {
-      this.#reportLost(attempt, rules)
+    if (!lease.held || permit?.isLost) {
+      this.#reportLost(start, rules)
       return false
     }
     if (!run.requested && !isRestart)
-      reports.skippedBetween(next, dueAfter(before.progress, rules), run.time - 1, missedBecause)
+      reports.skippedBetween(rules.next, dueAfter(before.progress, rules), run.time - 1, missedBecause)
+    const previous = before.progress.run
+    if (previous?.nextAttemptAt !== undefined && previous.time !== run.time)
+      reports.attemptDropped(previous, run.requested ? 'other-run' : 'next-time')
 
-    const { outcome } = await this.#runToEnd(lease, attempt, started, rules)
+    const { outcome } = await this.#runToEnd(holding, start, started, withFallback(rules, started.progress))
     const needsRestart = restartInterrupted && outcome === 'interrupted'
     // Another run may be due after a restart, and if an operator has requested a run.
     const mayHaveMore = needsRestart || isRestart || before.control.requestedAt !== undefined
@@ -90,43 +111,54 @@ export class Runs {
   }
 
   /** Returns undefined if another process has written since `before`. */
-  async #recordStart(lease: LeaseHandle, attempt: Attempt, before: Stored, rules: Rules): Promise<Stored | undefined> {
+  async #recordStart(lease: LeaseHandle, start: Start, before: Stored, rules: Rules): Promise<Stored | undefined> {
     try {
-      return await this.#records.write(lease, startedProgress(attempt, rules), before)
+      return await this.#records.write(lease, startedProgress(start, rules), before)
     } catch (error) {
-      if (error instanceof StoreError && error.outcome === 'unknown') this.#reportLost(attempt, rules)
+      if (error instanceof StoreError && error.outcome === 'unknown') this.#reportLost(start, rules)
       throw error
     }
   }
 
   /** Reports a scheduled time whose start may be recorded, although the job's function is never called for it. */
-  #reportLost({ run, before }: Attempt, rules: Rules): void {
+  #reportLost({ run, before }: Start, rules: Rules): void {
     if (rules.restartInterrupted || run.requested) return
     this.#job.reports.skippedBetween(rules.next, dueAfter(before, rules), run.time, 'store-failed')
   }
 
   /** Runs the job, and records its mark and its end. */
-  async #runToEnd(lease: LeaseHandle, attempt: Attempt, started: Stored, rules: Rules): Promise<Ending> {
-    const { run, before } = attempt
+  async #runToEnd({ lease, permit }: Holding, start: Start, started: Stored, rules: Rules): Promise<Ending> {
+    const { run, before } = start
     let marked: Promise<Stored | undefined> | undefined
     const storeMark = (durationMs: number): void => {
-      marked ??= this.#records.write(lease, markedProgress(attempt, durationMs, rules), started).catch(() => undefined)
+      marked ??= this.#records.write(lease, markedProgress(start, durationMs, rules), started).catch(() => undefined)
     }
     const result = await this.#work(lease, run, Math.max(started.progress.last, dueAfter(before, rules)), storeMark)
+    // The limit counts working runs, so the next run need not wait for this run's record.
+    permit?.passOn()
     const isShutdown = result.outcome === 'interrupted' && this.#task.stopped && lease.held
     const ending: Ending = { ...result, isShutdown, error: this.#errorOf(lease, result, isShutdown) }
-    const writing = this.#recordEnd(lease, endedProgress(attempt, ending, rules), started, marked)
+    const ended = endedProgress(start, ending, rules)
+    // During a pause, `ended.next` can be a time that the pause has skipped.
+    const nextMs = started.control.pausedAt === undefined ? ended.next : rules.next(start.startedAt)
+    const plan = result.mayBeRetried
+      ? planAttempt(this.#host, this.#job, start, result.failure?.cause, nextMs)
+      : undefined
+    const writing = this.#recordEnd(lease, withNextAttempt(ended, plan?.atMs), started, marked)
     // The report does not wait for the store, which may be down. A listener that requests a retry does.
     const { outcomeWrites } = this.#host
     outcomeWrites.set(this.#job.name, writing)
-    this.#reportEnd(attempt, ending, result.failure)
+    this.#reportEnd(start, ending, result.failure, plan?.delayMs)
     await writing.finally(() => outcomeWrites.delete(this.#job.name))
     return ending
   }
 
-  #reportEnd({ run, holder }: Attempt, { outcome, isShutdown }: Ending, failure: Failure | undefined): void {
+  #reportEnd({ run, holder }: Start, { outcome, isShutdown }: Ending, failure?: Failure, retryInMs?: number): void {
     const { reports, restartInterrupted } = this.#job
-    if (failure !== undefined) {
+    if (failure !== undefined && retryInMs !== undefined) {
+      const nextStep = `Attempt ${(run.attempt ?? 1) + 1} starts in ${describeDuration(retryInMs)}. Fix the cause if it lasts`
+      this.#task.reportFailure(failure.cause, retryInMs, nextStep)
+    } else if (failure !== undefined) {
       const restarts = restartInterrupted && outcome === 'interrupted'
       const nextStep = restarts ? undefined : `Fix the cause and repeat the run with ${reports.commandFor(run.time)}`
       this.#task.reportFailure(failure.cause, undefined, nextStep)
@@ -146,26 +178,28 @@ export class Runs {
     if (written !== undefined) this.#unrecorded = undefined
   }
 
-  /** Calls the job's function. Scheduled times that pass while it runs are skipped, unless the run was requested. */
+  /** Calls the job's function. Scheduled times that pass while it runs are skipped, unless they wait for it. */
   async #work(
     lease: LeaseHandle,
-    { time, requested }: Run,
+    run: Run,
     afterMs: number,
     storeMark: (durationMs: number) => void,
   ): Promise<WorkResult> {
-    const { next, reports, restartInterrupted, calendar, work } = this.#job
+    const { next, reports, restartInterrupted, calendar, work, entry } = this.#job
     const { timeline } = this.#host.context
     const fromMs = Math.max(afterMs, calendar.now())
     const startedMs = timeline.now()
     let passed: number | undefined
+    // After an edit or a removal, the times of `next` are not scheduled any more.
+    const skipsTimes = (): boolean => lease.held && !makesTimesWait(run) && !entry?.edit && !entry?.isRemoved
     const skipPassedTimes = (): void => {
-      if (!lease.held || requested) return
+      if (!skipsTimes()) return
       passed = latestTime(next, passed ?? fromMs, calendar.now()) ?? passed
       if (passed !== undefined) reports.skippedBetween(next, afterMs, passed, 'still-running')
     }
     const ended = new AbortController()
     const watchTimes = async (): Promise<void> => {
-      while (!ended.signal.aborted && lease.held && !requested) {
+      while (!ended.signal.aborted && skipsTimes()) {
         await sleepUntil(this.#host.context, this.#job, next(passed ?? fromMs), ended.signal)
         if (!ended.signal.aborted) skipPassedTimes()
       }
@@ -180,18 +214,24 @@ export class Runs {
       isDone = true
       if (!ended.signal.aborted) storeMark(Math.round(timeline.now() - startedMs))
     }
-    const run = Object.assign(lease, { scheduledFor: new Date(time), markDone })
-    const failure = await this.#task.runWork(lease, () => work(run))
+    const current = Object.assign(lease, { scheduledFor: new Date(run.time), markDone })
+    const failure = await this.#task.runWork(lease, () => work(current))
     ended.abort()
-    skipPassedTimes()
+    try {
+      skipPassedTimes()
+    } catch {
+      // `nextRun` has thrown, as above.
+    }
     const { aborted, reason } = lease.signal
     const hasReleased = reason instanceof LeaseLostError && reason.reason === 'released'
     const isCutOff = aborted && !isDone && (restartInterrupted || (failure === undefined && !hasReleased))
     const hasFailed = failure !== undefined || (isCutOff && !lease.held)
-    this.failuresInARow = hasFailed ? this.failuresInARow + 1 : 0
+    const isCounted = run.attempt !== undefined && this.failuresInARow > 0
+    this.failuresInARow = hasFailed ? this.failuresInARow + Number(!isCounted) : 0
     this.endedMs = timeline.now()
     const outcome = isCutOff ? 'interrupted' : failure === undefined ? 'ok' : 'failed'
-    return { outcome, failure, durationMs: Math.round(this.endedMs - startedMs), passed }
+    const mayBeRetried = outcome === 'failed' && !isDone && (!aborted || hasReleased)
+    return { outcome, failure, mayBeRetried, durationMs: Math.round(this.endedMs - startedMs), passed }
   }
 
   /** The stored reason why a run did not succeed. */
@@ -201,4 +241,16 @@ export class Runs {
     if (failure === undefined) return errorSummary(lease.signal.reason)
     return this.#host.recordErrors ? errorSummary(failure.cause) : undefined
   }
+}
+
+/** The end of a run is recorded even if the schedule's `nextRun` throws. The next time of the run's start then stays. */
+function withFallback(rules: Rules, { next = Number.POSITIVE_INFINITY }: Progress): Rules {
+  const nextOrFallback = (afterMs: number): number => {
+    try {
+      return rules.next(afterMs)
+    } catch {
+      return next
+    }
+  }
+  return { ...rules, next: nextOrFallback }
 }

@@ -10,7 +10,7 @@ export interface CronSchedule {
 }
 
 /** An object that tells the next time, such as croner's `Cron`. */
-export type Timetable = { nextRun(after: Date): Date | null }
+export type Timetable = { nextRun(after: Date): Date | null | undefined }
 
 /**
  * A cron pattern, the milliseconds between runs, or an object that returns the next time. Intervals count from 1970, so
@@ -37,11 +37,11 @@ export function nextTimeOf(when: number | Timetable): NextTime {
     throw new InvalidArgumentError('when', when, expected)
   }
   return (afterMs) => {
-    let next: Date | null = null
+    let next: Date | null | undefined
     for (const laterMs of ASK_LATER_BY_MS) {
       next = when.nextRun(new Date(afterMs + laterMs))
-      if (next === null) return Number.POSITIVE_INFINITY
-      if (typeof next?.getTime !== 'function') break
+      if (next === null || next === undefined) return Number.POSITIVE_INFINITY
+      if (typeof next.getTime !== 'function') break
       if (next.getTime() > afterMs) return next.getTime()
     }
     throw new InvalidArgumentError('when.nextRun', next, 'must return a Date after its argument, or null')

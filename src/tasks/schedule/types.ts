@@ -1,6 +1,7 @@
 // The public types of `leases.schedule`.
 import type { Lease } from '../../client/lease.js'
 import type { LeaseOptions } from '../../client/options.js'
+import type { RetryPolicy } from '../../client/retry.js'
 
 /** Options of `schedule`. */
 export interface ScheduleOptions extends LeaseOptions {
@@ -12,8 +13,13 @@ export interface ScheduleOptions extends LeaseOptions {
    */
   maxLateMs?: number | undefined
   /**
-   * Restarts a run that crashed or was aborted. A run gets three attempts. Attempts interrupted by `stop` or `close` do
-   * not count. Default false.
+   * Starts a run that throws again, after this policy's delay and only before the next scheduled time. The work must be
+   * safe to repeat. Default none.
+   */
+  retryFailed?: RetryPolicy | undefined
+  /**
+   * Restarts a run that crashed or was aborted, up to three starts. Starts interrupted by `stop` or `close` do not
+   * count. Default: true with `retryFailed`, otherwise false.
    */
   restartInterrupted?: boolean | undefined
   /** If true, `stop` and `close` give a run 90 % of `drainMs` to finish before they abort its signal. Default false. */
@@ -22,7 +28,7 @@ export interface ScheduleOptions extends LeaseOptions {
 
 /** The lease of a scheduled run. */
 export interface ScheduledRun extends Lease {
-  /** The time for which this run was scheduled. A restarted run has the same time. */
+  /** The time for which this run was scheduled. A restart or a further attempt has the same time. */
   readonly scheduledFor: Date
 }
 

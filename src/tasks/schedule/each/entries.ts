@@ -1,0 +1,124 @@
+// The schedules of one set in one process. Starts, edits and removes them to match the rows of the list.
+import { messageOf } from '../../../core/causes.js'
+import { getOrInsert } from '../../../core/maps.js'
+import { sleep } from '../../../core/sleep.js'
+import type { BackgroundTask, TaskHost } from '../../task.js'
+import { problemsOf } from '../cron.js'
+import type { EntryState } from '../job.js'
+import { Reports } from '../reports.js'
+import type { Scheduler } from '../scheduler.js'
+import type { Schedules } from '../schedules.js'
+import { checkName, type Settings, type Timing, timingOf } from '../settings.js'
+import type { CronSchedule } from '../times.js'
+import type { CurrentRun } from '../types.js'
+import { type Permits, Turn } from './permits.js'
+import type { Row } from './rows.js'
+import type { EntryId, EntryRun } from './types.js'
+
+/** Parsing a pattern takes about a millisecond. After this many changes, other timers get a turn, such as renewals. */
+const CHANGES_PER_TURN = 50
+
+/** What the entries of a set have in common. */
+export interface Shared {
+  readonly host: TaskHost
+  readonly schedules: Schedules
+  readonly task: BackgroundTask
+  readonly settings: Settings
+  readonly permits: Permits | undefined
+  work(run: EntryRun): unknown
+}
+
+interface Entry {
+  id: EntryId
+  readonly state: EntryState
+  readonly scheduler: Scheduler
+}
+
+export class Entries {
+  /** The tasks of the entries. That of a removed entry stays until its run has ended. */
+  readonly tasks = new Set<BackgroundTask>()
+  readonly #shared: Shared
+  readonly #entries = new Map<string, Entry>()
+  /** The rows that were applied last. An unchanged row is neither parsed nor reported again. */
+  #rows: ReadonlyMap<string, Row> = new Map()
+
+  constructor(shared: Shared) {
+    this.#shared = shared
+  }
+
+  /** Returns the names of the schedules that have left the list. */
+  async match(rows: ReadonlyMap<string, Row>): Promise<string[]> {
+    const { host, task } = this.#shared
+    const removed = [...this.#rows.keys()].filter((name) => !rows.has(name))
+    const stopped = removed.filter((name) => this.#entries.has(name))
+    const changed = [...rows].filter(([name, row]) => !isSame(this.#rows.get(name), row)).map(([name]) => name)
+    // Tenants tend to choose the same patterns, which then share their computed times.
+    const timings = new Map<string, Timing>()
+    for (const [index, name] of [...removed, ...changed].entries()) {
+      if (index > 0 && index % CHANGES_PER_TURN === 0) await sleep(host.context.alarms, 0)
+      if (task.stopped) break
+      const row = rows.get(name)
+      if (row === undefined) this.#remove(name)
+      else if ('problem' in row) this.#reject(name, row.problem)
+      else this.#apply(name, row.id, row.when, timings)
+    }
+    this.#rows = rows
+    return stopped
+  }
+
+  #apply(name: string, id: EntryId, when: CronSchedule, timings: Map<string, Timing>): void {
+    const { host } = this.#shared
+    let timing: Timing
+    try {
+      checkName(host, name)
+      timing = getOrInsert(timings, JSON.stringify(when), () => timingOf(when))
+    } catch (error) {
+      this.#reject(name, messageOf(error))
+      return
+    }
+    for (const problem of problemsOf(when)) new Reports(host.context, name).misconfigured(problem)
+    const entry = this.#entries.get(name)
+    if (entry === undefined) this.#start(name, id, timing)
+    else {
+      entry.id = id
+      entry.state.edit = { ...timing, addedMs: host.context.timeline.now() }
+      entry.scheduler.wake()
+    }
+  }
+
+  #start(name: string, id: EntryId, timing: Timing): void {
+    const { schedules, settings, permits, work } = this.#shared
+    const state = { turn: permits && new Turn(permits, () => scheduler.wake()), edit: undefined, isRemoved: false }
+    const run = (current: CurrentRun): unknown => work(Object.assign(current, { id: entry.id }))
+    const { task, scheduler } = schedules.start(name, timing, settings, run, state)
+    const entry: Entry = { id, state, scheduler }
+    this.#entries.set(name, entry)
+    this.tasks.add(task)
+    void task.done.then(() => this.tasks.delete(task))
+  }
+
+  /** An invalid entry stops like a removed one, but its records stay. */
+  #reject(name: string, problem: string): void {
+    this.#remove(name)
+    new Reports(this.#shared.host.context, name).invalidEntry(problem)
+  }
+
+  #remove(name: string): void {
+    const entry = this.#entries.get(name)
+    if (entry === undefined) return
+    this.#entries.delete(name)
+    entry.state.isRemoved = true
+    entry.state.turn?.leave()
+    entry.scheduler.wake()
+  }
+}
+
+function isSame(before: Row | undefined, row: Row): boolean {
+  if (before === undefined) return false
+  if ('problem' in before || 'problem' in row) return 'problem' in before && 'problem' in row
+  // An object is invalid, and each read returns a new one.
+  const isEqual = (a: unknown, b: unknown): boolean => a === b || (typeof a === 'object' && typeof b === 'object')
+  return (
+    before.id === row.id && isEqual(before.when.cron, row.when.cron) && isEqual(before.when.timezone, row.when.timezone)
+  )
+}

@@ -1,0 +1,146 @@
+// The loop of one `scheduleEach` call: it reads the list, makes the schedules match it, and waits for the next read.
+import { checkLimit } from '../../../client/options.js'
+import { defaultRetry } from '../../../client/retry.js'
+import { PERMITS_SUFFIX } from '../../../client/task-kinds.js'
+import { checkFunction, checkWorkIsLast } from '../../../core/checks.js'
+import { describeDuration } from '../../../core/durations.js'
+import { checkOptions } from '../../../core/options.js'
+import { sleep } from '../../../core/sleep.js'
+import { withTimeLimit } from '../../../core/time-limit.js'
+import { BackgroundTask, type TaskHost } from '../../task.js'
+import type { Schedules } from '../schedules.js'
+import { SCHEDULE_OPTIONS, type Settings, settingsOf } from '../settings.js'
+import { Entries } from './entries.js'
+import { type PermitOptions, Permits } from './permits.js'
+import { type Row, rowsOf } from './rows.js'
+import { Sweeper } from './sweeper.js'
+import type { EntryRun, ScheduleEachOptions, ScheduleSet } from './types.js'
+
+const READ_EVERY_MS = 10_000
+const READ_MS_MAX = 30_000
+
+interface Refresh {
+  resolve(): void
+  reject(error: unknown): void
+}
+
+export class LocalSet implements ScheduleSet {
+  readonly #host: TaskHost
+  readonly #task: BackgroundTask
+  readonly #list: () => unknown
+  readonly #entries: Entries
+  readonly #sweeper: Sweeper
+  /** The calls of `refresh` that wait for the next read. A read in progress may have missed their edits. */
+  readonly #refreshes: Refresh[] = []
+  #woken = new AbortController()
+
+  constructor(
+    host: TaskHost,
+    schedules: Schedules,
+    name: string,
+    options: ScheduleEachOptions,
+    work: (run: EntryRun) => unknown,
+  ) {
+    host.checkKey(name)
+    host.checkKey(name + PERMITS_SUFFIX)
+    checkWorkIsLast(options, work)
+    checkOptions(options, ['list', 'limit', ...SCHEDULE_OPTIONS])
+    const { list, limit, ...scheduleOptions } = options
+    checkFunction('list', list)
+    checkFunction('work', work)
+    const settings = settingsOf(host, scheduleOptions)
+    const permitOptions = limit === undefined ? undefined : permitOptionsOf(host, settings, limit)
+    schedules.checkSetName(name)
+
+    const task = new BackgroundTask(host, name, () => this.#run())
+    const permits = permitOptions && new Permits(host, task, name + PERMITS_SUFFIX, permitOptions)
+    this.#host = host
+    this.#task = task
+    this.#list = () => list.call(options)
+    this.#entries = new Entries({ host, schedules, task, settings, permits, work })
+    this.#sweeper = new Sweeper(host, task, settings.callTimes)
+    task.signal.addEventListener('abort', () => this.#woken.abort(null))
+    schedules.addSet(name, task.signal)
+    const entriesDone = task.done.then(() => Promise.all(Array.from(this.#entries.tasks, ({ done }) => done)))
+    host.context.taskKinds.addSet(name, entriesDone)
+  }
+
+  // These are properties, so that `const { refresh } = scheduleEach(…)` works.
+
+  /** The loop does the reading, so that new schedules do not inherit the caller's async context. */
+  readonly refresh = (): Promise<void> =>
+    new Promise((resolve, reject) => {
+      this.#task.signal.throwIfAborted()
+      this.#refreshes.push({ resolve, reject })
+      this.#woken.abort(null)
+    })
+
+  readonly stop = async (): Promise<void> => {
+    await Promise.all([this.#task, ...this.#entries.tasks].map((task) => task.stop()))
+  };
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.stop()
+  }
+
+  async #run(): Promise<void> {
+    const { signal } = this.#task
+    while (!signal.aborted) {
+      this.#woken = new AbortController()
+      const refreshes = this.#refreshes.splice(0)
+      try {
+        await this.#follow(await this.#read())
+        for (const { resolve } of refreshes) resolve()
+      } catch (cause) {
+        if (!signal.aborted) this.#reportFailedRead(cause)
+        for (const { reject } of refreshes) reject(cause)
+      }
+      await sleep(this.#host.context.alarms, READ_EVERY_MS, { signal: this.#woken.signal })
+    }
+    for (const { reject } of this.#refreshes) reject(signal.reason)
+  }
+
+  async #read(): Promise<Map<string, Row>> {
+    const { key, signal } = this.#task
+    const timedOut = () => new Error(`list has not returned within ${describeDuration(READ_MS_MAX)}`)
+    const limit = { ms: READ_MS_MAX, timedOut, signal }
+    return rowsOf(key, await withTimeLimit(this.#host.context.alarms, limit, async () => this.#list()))
+  }
+
+  async #follow(rows: ReadonlyMap<string, Row>): Promise<void> {
+    const { key, signal } = this.#task
+    const removed = await this.#entries.match(rows)
+    signal.throwIfAborted()
+    // If no row has an id, the query has probably misnamed that column. The records must survive such a mistake.
+    if (rows.size !== 1 || !rows.has(key)) this.#sweeper.sweep(rows, removed)
+  }
+
+  #reportFailedRead(cause: unknown): void {
+    const { key } = this.#task
+    this.#host.context.events.report(
+      { type: 'work-failed', key, cause, retryInMs: READ_EVERY_MS },
+      {
+        code: 'HOLDFAST_WORK_FAILED',
+        key,
+        summary: `the list of the set ${JSON.stringify(key)} could not be read`,
+        cause,
+        nextStep: 'Until you fix the cause, this process keeps the entries that it has',
+      },
+    )
+  }
+}
+
+/** A permit lasts for as long as its run works, whatever the client's or the schedule's options say. */
+function permitOptionsOf(host: TaskHost, { leaseOptions }: Settings, limit: number): PermitOptions {
+  const options = {
+    ...leaseOptions,
+    limit: checkLimit('limit', limit, host.context.store),
+    renew: true,
+    minHoldMs: 0,
+    maxHoldMs: Number.POSITIVE_INFINITY,
+    waitMs: Number.POSITIVE_INFINITY,
+    retry: defaultRetry,
+  }
+  host.settings(options)
+  return options
+}

@@ -1,0 +1,47 @@
+// The public types of `scheduleEach`.
+import type { CurrentRun, ScheduleOptions } from '../types.js'
+
+/** The id of an entry: a string without `#`, or an integer. */
+export type EntryId = string | number | bigint
+
+/** One element of the list of `scheduleEach`. Other properties are ignored. */
+export interface ScheduleEntry<Id extends EntryId = EntryId> {
+  readonly id: Id
+  /** A cron pattern, as for `schedule`. */
+  readonly cron: string
+  /** A name such as `Europe/Berlin`. Without one, the pattern is in UTC, or in the zone of its prefix `CRON_TZ=`. */
+  readonly timezone?: string | null | undefined
+}
+
+/** Options of `scheduleEach`. Those of `schedule` apply to each entry. */
+export interface ScheduleEachOptions<Id extends EntryId = EntryId> extends ScheduleOptions {
+  /** Returns all entries, at most 20,000. Each process calls it every 10 seconds, and waits up to 30 seconds for it. */
+  list: () => readonly ScheduleEntry<Id>[] | PromiseLike<readonly ScheduleEntry<Id>[]>
+  /** How many runs may work at once across all processes, up to 1,000. Further runs wait. Default: no limit. */
+  limit?: number | undefined
+}
+
+/** The argument of the function of `scheduleEach`. */
+export interface EntryRun<Id extends EntryId = EntryId> extends CurrentRun {
+  /** The entry's id, as it is listed. */
+  readonly id: Id
+}
+
+/** The schedules of one `scheduleEach` call. `leases.close()` stops them too. */
+export interface ScheduleSet {
+  /**
+   * Reads the list in this process immediately, and resolves when its schedules match it. Working runs are not awaited.
+   *
+   * @throws the error of `list`, if the read fails.
+   * @throws `ClosedError` after `stop` or `close`.
+   */
+  refresh(): Promise<void>
+  /**
+   * Stops reading the list, and stops each schedule like `task.stop()`. The records stay.
+   *
+   * @throws `DrainTimeoutError` if a run has not returned after `drainMs`.
+   */
+  stop(): Promise<void>
+  /** The same as `stop`, for `await using`. */
+  [Symbol.asyncDispose](): Promise<void>
+}

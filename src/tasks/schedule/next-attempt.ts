@@ -1,0 +1,42 @@
+// Asks the policy of `retryFailed` when a failed run is to start again.
+import { InvalidArgumentError } from '../../core/errors.js'
+import type { TaskHost } from '../task.js'
+import type { Job } from './job.js'
+import type { Start } from './run-progress.js'
+
+export interface PlannedAttempt {
+  readonly atMs: number
+  readonly delayMs: number
+}
+
+/** Returns undefined if the policy gives up, or if the attempt would not start before `nextMs`, the next scheduled time. */
+export function planAttempt(
+  { context }: TaskHost,
+  { retryFailed, minHoldMs, calendar, reports, entry }: Job,
+  { run, startedAt }: Start,
+  cause: unknown,
+  nextMs = Number.POSITIVE_INFINITY,
+): PlannedAttempt | undefined {
+  if (retryFailed === undefined || entry?.isRemoved) return undefined
+  const nowMs = calendar.now()
+  try {
+    const delayMs: unknown = retryFailed({
+      attempt: run.attempt ?? 1,
+      elapsedMs: nowMs - run.time,
+      cause,
+      random: context.random.unit(),
+      holder: undefined,
+      remainingMs: undefined,
+      error: undefined,
+    })
+    if (delayMs === null) return undefined
+    if (typeof delayMs !== 'number' || !(delayMs >= 0))
+      throw new InvalidArgumentError('retryFailed', delayMs, 'must return a number of ms (0 or more), or null to stop')
+    // `minHoldMs` keeps the lease, so the attempt cannot start earlier.
+    const atMs = Math.ceil(Math.max(nowMs + delayMs, startedAt + minHoldMs))
+    return atMs < nextMs ? { atMs, delayMs: atMs - nowMs } : undefined
+  } catch (error) {
+    reports.policyFailed(run.time, error)
+    return undefined
+  }
+}

@@ -1,0 +1,97 @@
+// The schedules of one client, and the names that its sets own.
+import { checkFunction } from '../../core/checks.js'
+import { InvalidArgumentError } from '../../core/errors.js'
+import { checkOptions } from '../../core/options.js'
+import { CasRegister } from '../cas-register.js'
+import { BackgroundTask, type Task, type TaskHost } from '../task.js'
+import { problemsOf } from './cron.js'
+import type { EntryState, Job } from './job.js'
+import { PROGRESS_SUFFIX } from './progress.js'
+import { Reports } from './reports.js'
+import { Scheduler } from './scheduler.js'
+import { checkName, SCHEDULE_OPTIONS, type Settings, settingsOf, type Timing, timingOf } from './settings.js'
+import type { Schedule } from './times.js'
+import type { ScheduleOptions } from './types.js'
+
+const SAME_NAME =
+  'this client has another schedule with the same name, so only one of the two runs at each scheduled time'
+
+export class Schedules {
+  readonly #host: TaskHost
+  /** For each schedule name, the loop that was added last, until it is stopped or ends. */
+  readonly active = new Map<string, Scheduler>()
+  /** The names of the sets that have not been stopped. */
+  readonly #sets = new Set<string>()
+
+  constructor(host: TaskHost) {
+    this.#host = host
+  }
+
+  /** `leases.schedule`. */
+  add(name: string, when: Schedule, options: ScheduleOptions, work: Job['work']): Task {
+    const host = this.#host
+    checkName(host, name)
+    const timing = timingOf(when)
+    // A faulty `nextRun` throws to the caller here, not later in the background.
+    timing.next(host.calendar.now())
+    checkOptions(options, SCHEDULE_OPTIONS)
+    checkFunction('work', work)
+    this.#checkOutsideSets(name, name)
+    const problems = [...problemsOf(when), ...(this.active.has(name) ? [SAME_NAME] : [])]
+    const { task } = this.start(name, timing, settingsOf(host, options), work)
+    for (const problem of problems) new Reports(host.context, name).misconfigured(problem)
+    return task
+  }
+
+  /** Starts a schedule whose arguments have been checked. */
+  start(
+    name: string,
+    timing: Timing,
+    settings: Settings,
+    work: Job['work'],
+    entry?: EntryState,
+  ): { readonly task: BackgroundTask; readonly scheduler: Scheduler } {
+    const host = this.#host
+    const job: Job = {
+      ...settings,
+      ...timing,
+      name,
+      addedMs: host.context.timeline.now(),
+      register: new CasRegister(host, name + PROGRESS_SUFFIX, settings.callTimes),
+      calendar: host.calendar,
+      reports: new Reports(host.context, name, settings.restartInterrupted),
+      entry,
+      work,
+    }
+    const task = new BackgroundTask(host, name, () => scheduler.run())
+    const scheduler: Scheduler = new Scheduler(host, task, job)
+    this.active.set(name, scheduler)
+    host.context.taskKinds.add(name, 'schedule', task.done)
+    const remove = () => this.active.get(name) === scheduler && this.active.delete(name)
+    task.signal.addEventListener('abort', remove)
+    void task.done.then(remove)
+    return { task, scheduler }
+  }
+
+  /** Throws if a set of this name would delete the records of another schedule or set, or the other way round. */
+  checkSetName(name: string): void {
+    this.#checkOutsideSets(name, `${name}:`)
+    const inside = [...this.#sets, ...this.active.keys()].find((other) => other.startsWith(`${name}:`))
+    if (inside === undefined) return
+    const rule = `cannot be used for a set, because the set would own this client's ${JSON.stringify(inside)} and delete its records`
+    throw new InvalidArgumentError('name', name, rule)
+  }
+
+  addSet(name: string, stopped: AbortSignal): void {
+    this.#sets.add(name)
+    stopped.addEventListener('abort', () => this.#sets.delete(name))
+  }
+
+  /** `start` is the start of the names that `name` needs. */
+  #checkOutsideSets(name: string, start: string): void {
+    const set = [...this.#sets].find((each) => start.startsWith(`${each}:`))
+    if (set === undefined) return
+    const rule = `must lie outside this client's set ${JSON.stringify(set)}, which owns the names that begin with ${JSON.stringify(`${set}:`)}`
+    throw new InvalidArgumentError('name', name, rule)
+  }
+}
