@@ -4,7 +4,7 @@ import { duration } from '../src/tasks/health/words.js'
 import type { Partitions, Schedule } from '../src/ui/views.js'
 import { colourOf, moment, shown } from './format.js'
 
-const OUTCOMES: Record<RunFacts['outcome'], string> = {
+export const OUTCOMES: Record<RunFacts['outcome'], string> = {
   running: 'running',
   ok: 'ok',
   failed: 'failed',

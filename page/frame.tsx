@@ -1,10 +1,9 @@
-// The parts that both views have: the header, the state of the connection, and the problems.
+// The parts that both views have: the header, the state of the connection, and the legend.
 import type { ComponentChildren } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
-import type { ProblemName } from '../src/tasks/health/problems.js'
-import { duration, stuckText } from '../src/tasks/health/words.js'
-import type { ProblemView, Status } from '../src/ui/views.js'
-import { colourOf, linkTo, shown } from './format.js'
+import { duration } from '../src/tasks/health/words.js'
+import type { Status } from '../src/ui/views.js'
+import { colourOf, shown } from './format.js'
 import type { Polled } from './server.js'
 
 export function Frame({ polled, children }: { polled: Polled<Status>; children: ComponentChildren }) {
@@ -43,6 +42,7 @@ function Footer() {
     <footer>
       <span class="legend is-unknown">not observed</span>
       <span class="legend is-stopped">stopped renewing</span>
+      <span class="legend is-unsuccessful">run failed or was interrupted</span>
       {zone && <span class="zone">Times are in {zone}.</span>}
     </footer>
   )
@@ -54,76 +54,3 @@ function ageText(polledMs: number | undefined, nowMs: number): string {
 }
 
 export const Process = ({ name }: { name: string }) => <span class={`process ${colourOf(name)}`}>{shown(name)}</span>
-
-const ADVICE: Record<ProblemName, string> = {
-  'Store down': 'The data below may be stale. Check the server and the credentials with "holdfast doctor".',
-  'Key stuck':
-    'The holder is alive but has not finished. Check its log for the cause. Ask it to stop, here or with ' +
-    '"holdfast revoke", and restart it if it keeps working. The option maxHoldMs prevents this.',
-  'No leader':
-    'No process is a candidate, or the function fails in all of them. Start a candidate, or fix the error. If you have ' +
-    'removed the election from the code, forget it, here or with "holdfast forget".',
-  'No owner':
-    'No process has joined, or the function fails for these partitions. Start a process, or fix the error. If you have ' +
-    'removed the partitions from the code, forget them, here or with "holdfast forget".',
-  'Run failed':
-    'Fix the error, and then repeat the run. The log of the process has the stack trace. The problem stays until this ' +
-    'run or a later one succeeds.',
-  'Run missed':
-    'No process with this schedule is up, or the previous run hangs. Start a process, or ask the run to stop. If you ' +
-    'have removed the schedule from the code, forget it, here or with "holdfast forget".',
-  'Pause ignored': 'Stop or upgrade that process. Then resume the schedule and pause it again, to clear the problem.',
-  'Leader keeps changing':
-    'Check the last terms. "Returned" or "failed" means that the function exits too early. "Died" or "lost its lease" ' +
-    'means that the process ' +
-    'crashed, froze, or could not reach the store. Clean shutdowns are not counted.',
-  'Renewals late':
-    'The process is busy or gone, or the store is slow. Compare its event loop delay with the response time of the ' +
-    'store. Until that is fixed, raise ttlMs to avoid losing leases.',
-}
-
-/** In the list each problem leads to its key. There it comes with advice. */
-export function Problems({ problems, nowMs, more = 0, isOfKey = false }: ProblemsProps) {
-  if (problems.length === 0) return null
-  const current = problems.map(({ hold, ...problem }) =>
-    hold ? { ...problem, detail: stuckText(hold.holder, nowMs - hold.sinceMs, hold.waiters) } : problem,
-  )
-  return (
-    <section class="card problems" aria-label="Problems">
-      <ul>
-        {current.map(({ name, key, detail, command }) => (
-          <li key={name + key}>
-            {isOfKey || key === '' ? (
-              <div class="problem is-explained">
-                <strong class="warning">{name}</strong>
-                <span>
-                  {shown(detail)}
-                  <span class="advice">{ADVICE[name]}</span>
-                  {command && (
-                    <span class="advice">
-                      To run that time: <code class="command">{command}</code>
-                    </span>
-                  )}
-                </span>
-              </div>
-            ) : (
-              <a class="problem" href={linkTo(key)}>
-                <strong class="warning">{name}</strong>
-                <span class="key">{shown(key)}</span>
-                <span>{shown(detail)}</span>
-              </a>
-            )}
-          </li>
-        ))}
-        {more > 0 && <li class="problem">and {more} more</li>}
-      </ul>
-    </section>
-  )
-}
-
-interface ProblemsProps {
-  problems: readonly ProblemView[]
-  nowMs: number
-  more?: number
-  isOfKey?: boolean
-}

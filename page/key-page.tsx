@@ -6,8 +6,9 @@ import { type Ending, type KeyView, RANGES_MS, rangeFor, type Term } from '../sr
 import { Actions } from './actions.js'
 import { LastRunText, NextRunText, PatternText } from './cells.js'
 import { KIND_NAMES, moment, numberRanges, RANGE_NAMES, shown } from './format.js'
-import { Frame, Problems, Process } from './frame.js'
+import { Frame, Process } from './frame.js'
 import { Past } from './past.js'
+import { Problems } from './problems.js'
 import { usePolled } from './server.js'
 import { groupPartitions, rangeOf, type TermGroup, Timeline } from './timeline.js'
 

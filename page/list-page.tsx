@@ -4,7 +4,8 @@ import { counted, duration } from '../src/tasks/health/words.js'
 import type { Kind, ListView, RowWithTerms } from '../src/ui/views.js'
 import { LastRunText, NextRunText, PatternText, Shares, tookText } from './cells.js'
 import { KIND_NAMES, linkTo, RANGE_NAMES, shown, withCommas } from './format.js'
-import { Frame, Problems, Process } from './frame.js'
+import { Frame, Process } from './frame.js'
+import { Problems } from './problems.js'
 import { usePolled } from './server.js'
 import { type Range, rangeOf, Track } from './timeline.js'
 
@@ -27,6 +28,7 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
   const isPartial = view?.polledMs === undefined
   if (view === undefined || (isPartial && total === 0 && view.error === undefined))
     return <Frame polled={polled}>{null}</Frame>
+  const isCutOff = view.matches > view.rows.length
   const search = filter.search.trim()
   const tabs = TABS.filter(([kind]) => kind === filter.kind || (view.counts[kind] > 0 && view.counts[kind] < total))
   const tab = (kind: string, name: string, count: number) => (
@@ -37,9 +39,11 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
   return (
     <Frame polled={polled}>
       <h1 class={view.problemCount > 0 || isPartial || view.error || polled.failure ? '' : 'is-good'}>
-        {view.problemCount > 0 ? counted(view.problemCount, 'problem') : `No problems ${isPartial ? 'so far' : 'seen'}`}
+        {view.problemCount > 0
+          ? `${withCommas(view.problemCount)} ${view.problemCount > 1 ? 'problems' : 'problem'}`
+          : `No problems ${isPartial ? 'so far' : 'seen'}`}
       </h1>
-      <Problems problems={view.problems} nowMs={nowMs} more={view.problemCount - view.problems.length} />
+      <Problems problems={view.problems} nowMs={nowMs} count={view.problemCount} />
       <section class="card" aria-label="Keys">
         <div class="tools">
           <input
@@ -57,7 +61,7 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
           )}
         </div>
         {view.rows.length > 0 ? (
-          <Tables rows={view.rows} range={rangeOf(view, nowMs, view.rangeMs)} />
+          <Tables rows={view.rows} range={rangeOf(view, nowMs, view.rangeMs)} isCutOff={isCutOff} />
         ) : (
           <p class="empty">
             {search
@@ -68,7 +72,7 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
             {search && <a href={linkTo(search)}>Look up {shown(search)} in the store</a>}
           </p>
         )}
-        {view.matches > view.rows.length && (
+        {isCutOff && (
           <p class="more">
             First {view.rows.length} of {withCommas(view.matches)}
             {isPartial && ' read so far'}. Search to see others.
@@ -79,8 +83,11 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
   )
 }
 
-/** Schedules have a table of their own. The table with the most urgent row comes first. */
-function Tables({ rows, range }: { rows: readonly RowWithTerms[]; range: Range }) {
+/**
+ * Schedules have a table of their own. The table with the most urgent row comes first. If the list is cut off, the
+ * shorter table does, because it would be far down behind the other.
+ */
+function Tables({ rows, range, isCutOff }: { rows: readonly RowWithTerms[]; range: Range; isCutOff: boolean }) {
   // While the pointer is over the rows, they keep their places.
   const [isPointedAt, setPointedAt] = useState(false)
   const placed = useRef(rows)
@@ -89,15 +96,15 @@ function Tables({ rows, range }: { rows: readonly RowWithTerms[]; range: Range }
   const isSteady = isPointedAt && document.activeElement?.tagName !== 'INPUT'
   placed.current = isSteady ? placed.current.map((row) => current.get(row.key) ?? gone(row)) : rows
   const isSchedule = ({ kind }: RowWithTerms): boolean => kind === 'schedule'
+  const tables = [...new Set(placed.current.map(isSchedule))].map((isOfSchedules) => ({
+    isOfSchedules,
+    rows: placed.current.filter((row) => isSchedule(row) === isOfSchedules),
+  }))
+  if (isCutOff) tables.sort((a, b) => a.rows.length - b.rows.length)
   return (
     <div onPointerEnter={() => setPointedAt(true)} onPointerLeave={() => setPointedAt(false)}>
-      {[...new Set(placed.current.map(isSchedule))].map((isOfSchedules) => (
-        <Table
-          key={isOfSchedules}
-          rows={placed.current.filter((row) => isSchedule(row) === isOfSchedules)}
-          range={range}
-          isOfSchedules={isOfSchedules}
-        />
+      {tables.map((table) => (
+        <Table key={table.isOfSchedules} {...table} range={range} />
       ))}
     </div>
   )

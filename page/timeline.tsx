@@ -1,5 +1,6 @@
 // Bars that show which process held a key when. Screen readers skip them, because a table says the same.
 import type { Status, Term } from '../src/ui/views.js'
+import { OUTCOMES } from './cells.js'
 import { colourOf, shown, timeOfDay } from './format.js'
 import { Process } from './frame.js'
 
@@ -65,14 +66,15 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: Range }
     <div class="track" aria-hidden="true">
       <span class="unknown" style={{ width: `${percent(range, range.sinceMs)}%` }} />
       <span class="unknown is-recent" style={{ width: `${100 - percent(range, range.untilMs)}%` }} />
-      {bars.map(({ term: { holder, token, partition, startMs, end }, lane }) => {
+      {bars.map(({ term: { holder, token, partition, startMs, run, end }, lane }) => {
+        const isUnsuccessful = run !== undefined && run.outcome !== 'ok' && run.outcome !== 'running'
         const [from, to] = [percent(range, startMs), percent(range, end?.atMs ?? range.untilMs)]
         return (
           <span
             key={`${partition} ${token}`}
-            class={`term ${colourOf(holder)} is-${end?.how ?? 'held'}`}
+            class={`term ${colourOf(holder)} is-${end?.how ?? 'held'} ${isUnsuccessful ? 'is-unsuccessful' : ''}`}
             style={{ right: `${100 - to}%`, width: `${to - from}%`, top: `${lane * height}%`, height: `${height}%` }}
-            title={`${shown(holder)}, from ${timeOfDay(startMs)}`}
+            title={`${shown(holder)}, from ${timeOfDay(startMs)}${run ? `: ${OUTCOMES[run.outcome]}` : ''}`}
           />
         )
       })}

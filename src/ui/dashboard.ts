@@ -7,6 +7,7 @@ import { problemsOf, type Thresholds } from '../tasks/health/problems.js'
 import { isRegister } from '../tasks/health/records.js'
 import { Operator, REGISTER_SUFFIXES } from '../tasks/operator.js'
 import { CONTROL_SUFFIX } from '../tasks/schedule/control.js'
+import { firstOfEachKind, foldProblems } from './overview.js'
 import { Poller } from './poller.js'
 import { allRows, rowOf, type Snapshot, taskOf, termsOf } from './rows.js'
 import {
@@ -20,7 +21,7 @@ import {
 } from './views.js'
 
 const ROWS_MAX = 100
-const PROBLEMS_MAX = 20
+const PROBLEM_LINES_MAX = 20
 const TERMS_PER_ROW_MAX = 40
 const TERMS_PER_KEY_MAX = 2_000
 
@@ -69,16 +70,16 @@ export class Dashboard {
       (row) => (kind === '' || row.kind === kind) && (has(row.key) || processesOf(row).some(has)),
     )
     const foundEnded = text === '' || (kind !== '' && kind !== 'lease') ? [] : ended.filter(has)
-    const rows = [...found.slice(0, ROWS_MAX), ...foundEnded.slice(0, ROWS_MAX).map((key) => rowOf(snapshot, key))]
+    const rows = [...found, ...foundEnded.slice(0, ROWS_MAX).map((key) => rowOf(snapshot, key))]
     const rangeMs = rangeFor(status.nowMs - status.sinceMs)
     return {
       ...status,
       counts,
-      problems: problems.slice(0, PROBLEMS_MAX),
+      problems: foldProblems(problems).slice(0, PROBLEM_LINES_MAX),
       problemCount: problems.length,
       matches: found.length + foundEnded.length,
       rangeMs,
-      rows: rows.slice(0, ROWS_MAX).map((row) => ({
+      rows: firstOfEachKind(rows, ROWS_MAX).map((row) => ({
         ...row,
         terms: row.kind === 'partition' ? [] : termsOf(snapshot, row, status.nowMs - rangeMs, TERMS_PER_ROW_MAX),
       })),

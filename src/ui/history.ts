@@ -2,6 +2,7 @@
 // which one holder had the key. A store does not say how a lease ended. The ending is inferred from the last poll that
 // saw the lease and the first poll that did not.
 import type { LeaseRecord } from '../protocol/contract.js'
+import type { RunFacts } from '../tasks/health/facts.js'
 import { LATE_SHARE } from '../tasks/health/records.js'
 import type { Ending, Term } from './views.js'
 
@@ -21,9 +22,12 @@ const OVERDUE_SHARE = 0.4
 const EXPIRY_ERROR_MS = 1_000
 /** If a caller gives up and tries again within this time, the two attempts count as one wait. */
 const BREAK_MS = 10_000
+/** A run starts within this time of the grant of its lease. */
+const SAME_START_MS = 900
 
 export interface SeenTerm extends Term {
   end: Term['end']
+  run?: Term['run']
   /** The time left at the last poll. */
   remainingMs: number
   ttlMs: number
@@ -94,6 +98,11 @@ export class KeyHistory {
     this.seenMs = atMs
   }
 
+  /** Notes each term's run. The store records only a schedule's last runs, and a timeline reaches back further. */
+  seeRuns(runs: readonly RunFacts[]): void {
+    for (const term of this.terms) term.run = runOf(term, runs)
+  }
+
   /**
    * Adds a term, and removes any earlier term with the same token. Such a duplicate arises when a quorum omits a live
    * lease from one listing. The history ends the term by mistake, and the next listing shows the lease again.
@@ -125,6 +134,17 @@ export class KeyHistory {
       this.#waiting = { sinceMs: Math.min(this.#waiting?.sinceMs ?? atMs, atMs - longestMs), seenMs: atMs }
     } else if (atMs - (this.#waiting?.seenMs ?? atMs) >= BREAK_MS) this.#waiting = undefined
   }
+}
+
+/** The run of the term's holder that started closest to the term. It may be the one that the term already has. */
+export function runOf(term: Term, runs: readonly RunFacts[]): Term['run'] {
+  const distanceOf = ({ startMs }: Pick<RunFacts, 'startMs'>): number => Math.abs(startMs - term.startMs)
+  let { run } = term
+  for (const { holder, startMs, outcome } of runs) {
+    const isCloser = distanceOf({ startMs }) <= (run === undefined ? SAME_START_MS : distanceOf(run))
+    if (holder === term.holder && isCloser) run = { startMs, outcome }
+  }
+  return run
 }
 
 /** Infers how a lease ended. `gapMs` is the time from the last poll that saw the lease to the poll that missed it. */

@@ -131,6 +131,7 @@ export class Poller {
       },
     })
     this.history.finishListing(listed, startMs)
+    for (const task of facts.tasks) if (task.kind === 'schedule') this.history.keys.get(task.key)?.seeRuns(task.runs)
     this.polledMs = startMs
     return facts
   }

@@ -3,12 +3,10 @@ import { getOrInsert } from '../core/maps.js'
 import type { ScheduleFacts, TaskFacts } from '../tasks/health/facts.js'
 import { PROBLEM_NAMES, type Problem } from '../tasks/health/problems.js'
 import { nameOf, partitionCount, taskFactsOf } from '../tasks/health/records.js'
-import type { History, KeyHistory } from './history.js'
+import { type History, type KeyHistory, runOf } from './history.js'
 import type { Kind, Partitions, ProblemView, Row, Schedule, Term } from './views.js'
 
 const WAITERS_SHOWN = 10
-/** A run starts within this time of the grant of its lease. */
-const SAME_START_MS = 900
 const ORDER: readonly Kind[] = ['leader', 'schedule', 'partition', 'lease']
 
 /** The state of the store at one poll. */
@@ -82,8 +80,8 @@ export function termsOf(snapshot: Snapshot, { key, kind }: Row, afterMs: number,
   const { history } = snapshot
   const histories = kind === 'partition' ? partitionsOf(history, key) : [history.keys.get(key)]
   const seen = histories.flatMap((each, partition) =>
-    (each?.terms ?? []).map(({ holder, token, startMs, unseen, unrenewedMs, end }): Term => {
-      const term = { holder, token, startMs, unseen, unrenewedMs, end }
+    (each?.terms ?? []).map(({ holder, token, startMs, unseen, unrenewedMs, run, end }): Term => {
+      const term = { holder, token, startMs, unseen, unrenewedMs, run, end }
       return kind === 'partition' ? { ...term, partition } : term
     }),
   )
@@ -97,12 +95,16 @@ export function termsOf(snapshot: Snapshot, { key, kind }: Row, afterMs: number,
     .sort((a, b) => a.startMs - b.startMs)
 }
 
-/** Adds the recorded runs that no poll has seen, because they were short or came before the first poll. */
-function withRuns(seen: readonly Term[], { runs }: ScheduleFacts): Term[] {
-  const unseen = runs.flatMap(({ holder, startMs, durationMs }): Term[] => {
-    const isSeen = seen.some((term) => term.holder === holder && Math.abs(term.startMs - startMs) < SAME_START_MS)
-    if (isSeen || durationMs === undefined) return []
-    return [{ holder, token: startMs, startMs, unseen: 0, end: { atMs: startMs + durationMs, how: 'released' } }]
+/**
+ * Gives each term its run, and adds the recorded runs that no poll has seen, because they were short or came before the
+ * first poll.
+ */
+function withRuns(terms: readonly Term[], { runs }: ScheduleFacts): Term[] {
+  const seen = terms.map((term) => ({ ...term, run: runOf(term, runs) }))
+  const unseen = runs.flatMap(({ holder, startMs, durationMs = 0, outcome }): Term[] => {
+    if (outcome === 'running' || seen.some(({ run }) => run?.startMs === startMs)) return []
+    const end = { atMs: startMs + durationMs, how: 'released' } as const
+    return [{ holder, token: startMs, startMs, unseen: 0, run: { startMs, outcome }, end }]
   })
   return [...seen, ...unseen]
 }

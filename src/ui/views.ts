@@ -23,6 +23,8 @@ export interface Term {
   readonly partition?: number
   /** The longest time without a renewal, if a renewal was seen to be late. */
   readonly unrenewedMs?: number | undefined
+  /** For a schedule, the run that the term was for. */
+  readonly run?: Pick<RunFacts, 'startMs' | 'outcome'> | undefined
   /** Absent while the key is held. */
   readonly end?: { readonly atMs: number; readonly how: Ending } | undefined
 }
@@ -30,6 +32,20 @@ export interface Term {
 export interface ProblemView extends Problem {
   /** For a stuck key. The page writes the detail from this, so that its duration counts on with that of the key's row. */
   readonly hold?: { readonly holder: string; readonly sinceMs: number; readonly waiters: number }
+}
+
+/** One problem, or the first of several that are folded into one line. */
+export interface ProblemLine extends ProblemView {
+  readonly fold?: Fold
+}
+
+/** Problems with the same name, whose keys agree up to the first colon. */
+export interface Fold {
+  /** The shared start of the keys, with the colon. */
+  readonly prefix: string
+  readonly count: number
+  /** The first of them, by key. */
+  readonly problems: readonly ProblemView[]
 }
 
 export interface Waiting {
@@ -90,7 +106,8 @@ export interface Status {
 
 export interface ListView extends Status {
   readonly counts: Readonly<Record<Kind, number>>
-  readonly problems: readonly ProblemView[]
+  readonly problems: readonly ProblemLine[]
+  /** Counts each problem, also those that are folded or left out. */
   readonly problemCount: number
   /** How many rows match the search and the filter. */
   readonly matches: number

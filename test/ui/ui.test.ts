@@ -231,6 +231,32 @@ describe('problems', () => {
     expect(task).toMatchObject({ failuresInARow: 3, runs: Array(3).fill({ outcome: 'failed', error: 'Error: no' }) })
   })
 
+  it('a term keeps the outcome of its run after the store has dropped that run', async () => {
+    const { client, watch, ui, pause } = world()
+    let runs = 0
+    client('a').schedule('report', 10_000, async () => {
+      await pause(3_000)
+      if (++runs === 2) throw new Error('no')
+    })
+    await watch(166_000)
+    const outcomes = (await keyOf(ui, 'report')).row.terms.map(({ run }) => run?.outcome)
+    expect(outcomes).toEqual(['ok', 'failed', ...Array(14).fill('ok')])
+  })
+
+  it('runs that start within a second of each other have one term each, with their own outcome', async () => {
+    const { client, watch, ui, pause } = world()
+    let runs = 0
+    client('a').schedule('report', 400, async () => {
+      await pause(300)
+      if (++runs === 6) throw new Error('no')
+    })
+    await watch(3_100)
+    const { row, task } = await keyOf(ui, 'report')
+    const recorded = task?.kind === 'schedule' ? task.runs.map(({ outcome }) => outcome).reverse() : []
+    expect(recorded).toContain('failed')
+    expect(row.terms.map(({ run }) => run?.outcome)).toEqual(recorded)
+  })
+
   it('a store that does not respond is the only problem within 10 s, and the rows stay', async () => {
     const { client, watch, ui, list, inspect, clock } = world()
     await client('a').acquire('key')

@@ -1,0 +1,111 @@
+// The problems: in the list each leads to its key, and there it comes with advice.
+import type { ProblemName } from '../src/tasks/health/problems.js'
+import { stuckText } from '../src/tasks/health/words.js'
+import type { Fold, ProblemLine, ProblemView } from '../src/ui/views.js'
+import { linkTo, shown, withCommas } from './format.js'
+
+const ADVICE: Record<ProblemName, string> = {
+  'Store down': 'The data below may be stale. Check the server and the credentials with "holdfast doctor".',
+  'Key stuck':
+    'The holder is alive but has not finished. Check its log for the cause. Ask it to stop, here or with ' +
+    '"holdfast revoke", and restart it if it keeps working. The option maxHoldMs prevents this.',
+  'No leader':
+    'No process is a candidate, or the function fails in all of them. Start a candidate, or fix the error. If you have ' +
+    'removed the election from the code, forget it, here or with "holdfast forget".',
+  'No owner':
+    'No process has joined, or the function fails for these partitions. Start a process, or fix the error. If you have ' +
+    'removed the partitions from the code, forget them, here or with "holdfast forget".',
+  'Run failed':
+    'Fix the error, and then repeat the run. The log of the process has the stack trace. The problem stays until this ' +
+    'run or a later one succeeds.',
+  'Run missed':
+    'No process with this schedule is up, or the previous run hangs. Start a process, or ask the run to stop. If you ' +
+    'have removed the schedule from the code, forget it, here or with "holdfast forget".',
+  'Pause ignored': 'Stop or upgrade that process. Then resume the schedule and pause it again, to clear the problem.',
+  'Leader keeps changing':
+    'Check the last terms. "Returned" or "failed" means that the function exits too early. "Died" or "lost its lease" ' +
+    'means that the process ' +
+    'crashed, froze, or could not reach the store. Clean shutdowns are not counted.',
+  'Renewals late':
+    'The process is busy or gone, or the store is slow. Compare its event loop delay with the response time of the ' +
+    'store. Until that is fixed, raise ttlMs to avoid losing leases.',
+}
+
+interface ProblemsProps {
+  problems: readonly ProblemLine[]
+  nowMs: number
+  /** How many problems there are, including those that `problems` leaves out. */
+  count?: number
+  isOfKey?: boolean
+}
+
+export function Problems(props: ProblemsProps) {
+  if (props.problems.length === 0) return null
+  return (
+    <section class="card problems" aria-label="Problems">
+      <Lines {...props} />
+    </section>
+  )
+}
+
+function Lines({ problems, nowMs, count = 0, isOfKey = false }: ProblemsProps) {
+  const more = problems.reduce((left, { fold }) => left - (fold?.count ?? 1), count)
+  return (
+    <ul>
+      {problems.map((problem) => {
+        const { name, key, fold } = problem
+        return (
+          <li key={name + (fold?.prefix ?? key)}>
+            {fold ? (
+              <Folded problem={problem} fold={fold} nowMs={nowMs} />
+            ) : isOfKey || key === '' ? (
+              <Explained problem={problem} nowMs={nowMs} />
+            ) : (
+              <a class="problem" href={linkTo(key)}>
+                <strong class="warning">{name}</strong>
+                <span class="key">{shown(key)}</span>
+                <span>{detailOf(problem, nowMs)}</span>
+              </a>
+            )}
+          </li>
+        )
+      })}
+      {more > 0 && <li class="problem">and {withCommas(more)} more</li>}
+    </ul>
+  )
+}
+
+type LineProps = { problem: ProblemView; nowMs: number }
+
+const Folded = ({ problem, fold, nowMs }: LineProps & { fold: Fold }) => (
+  <details>
+    <summary class="problem">
+      <strong class="warning">{problem.name}</strong>
+      <span>
+        <span class="key">{shown(fold.prefix)}…</span> <span class="tag">{withCommas(fold.count)} keys</span>
+      </span>
+      <span>
+        <span class="quiet">For example, {shown(problem.key)}:</span> {detailOf(problem, nowMs)}
+      </span>
+    </summary>
+    <Lines problems={fold.problems} count={fold.count} nowMs={nowMs} />
+  </details>
+)
+
+const Explained = ({ problem, nowMs }: LineProps) => (
+  <div class="problem is-explained">
+    <strong class="warning">{problem.name}</strong>
+    <span>
+      {detailOf(problem, nowMs)}
+      <span class="advice">{ADVICE[problem.name]}</span>
+      {problem.command && (
+        <span class="advice">
+          To run that time: <code class="command">{problem.command}</code>
+        </span>
+      )}
+    </span>
+  </div>
+)
+
+const detailOf = ({ detail, hold }: ProblemView, nowMs: number): string =>
+  shown(hold ? stuckText(hold.holder, nowMs - hold.sinceMs, hold.waiters) : detail)

@@ -1,0 +1,97 @@
+// The page beside thousands of schedules, in Chromium. The screenshots go to .cache/screenshots.
+import { once } from 'node:events'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { fileURLToPath } from 'node:url'
+import type { Page } from 'playwright-core'
+import { expect, it, onTestFinished } from 'vitest'
+import { createLeases } from '../../src/index.js'
+import { memoryStore } from '../../src/stores/memory/index.js'
+import { VirtualClock } from '../../src/testing/index.js'
+import { createUi } from '../../src/ui/index.js'
+import { untilAborted } from '../tasks/cluster.js'
+import { listOf } from './answers.js'
+import { expectAccessible, newPage } from './browser.js'
+
+function world() {
+  const clock = new VirtualClock()
+  const leases = createLeases({ store: memoryStore({ clock }), clock, holder: 'web-1', onEvent() {} })
+  const ui = createUi({ leases })
+  const open = async (): Promise<Page> => {
+    await clock.advanceUntil(listOf(ui))
+    const server = createServer(ui)
+    await once(server.listen(0, '127.0.0.1'), 'listening')
+    onTestFinished(() => server.close().closeAllConnections())
+    const page = await newPage()
+    await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
+    return page
+  }
+  return { clock, leases, ui, open }
+}
+
+async function look(page: Page, name: string): Promise<void> {
+  for (const [width, colorScheme] of [
+    [390, 'dark'],
+    [1280, 'light'],
+  ] as const) {
+    await page.setViewportSize({ width, height: 800 })
+    await page.emulateMedia({ colorScheme })
+    const path = fileURLToPath(new URL(`../../.cache/screenshots/${name}-${width}.png`, import.meta.url))
+    await page.screenshot({ path })
+    expect(await page.evaluate('document.documentElement.scrollWidth <= innerWidth')).toBe(true)
+  }
+}
+
+const fail = () => Promise.reject(new Error('the API is down'))
+
+it('beside 2,000 schedules, the first screen has one line for their failures, a lock and partitions', async () => {
+  const { clock, leases, open } = world()
+  for (let id = 0; id < 2_000; id++) {
+    const isFailing = id < 120
+    leases.schedule(`sync:${id}`, isFailing ? 10_000 : '@daily', fail)
+  }
+  leases.schedule('report', 10_000, fail)
+  leases.partition('orders', { count: 4 }, untilAborted)
+  await leases.acquire('invoice:42')
+  await clock.advance(11_000)
+  const page = await open()
+  await page.getByRole('heading', { name: '121 problems' }).waitFor()
+  await page.getByText('First 100 of 2,003.').waitFor()
+  for (const name of ['orders', 'invoice:42'])
+    expect((await page.getByRole('link', { name, exact: true }).boundingBox())?.y).toBeLessThan(800)
+  await look(page, 'many')
+
+  const problems = page.getByRole('region', { name: 'Problems' })
+  expect(await problems.getByRole('link').allTextContents()).toEqual([expect.stringContaining('report')])
+  await problems.getByText('120 keys').click()
+  await page.waitForResponse(/data=list/)
+  await problems.getByText('and 20 more').waitFor()
+  expect(await problems.getByRole('link').count()).toBe(101)
+  await look(page, 'many-open')
+  await problems.getByRole('link', { name: /^Run failed sync:1 / }).click()
+  await page.getByRole('heading', { name: 'sync:1' }).waitFor()
+}, 120_000)
+
+it('a timeline marks the failed runs with a cross, and a folded line opens from the keyboard', async () => {
+  const { clock, leases, ui, open } = world()
+  let runs = 0
+  await listOf(ui)
+  leases.schedule('sync:1', 10_000, async () => {
+    await new Promise<void>((resolve) => clock.setTimer(runs < 2 ? 3_000 : 0, resolve))
+    if (++runs % 2 === 1) await fail()
+  })
+  leases.schedule('sync:2', 50_000, fail)
+  await clock.advance(58_000)
+  const page = await open()
+  await page.locator('summary').press('Enter')
+  await page.getByRole('link', { name: /^Run failed sync:1 / }).waitFor()
+  await look(page, 'outcomes-list')
+  await expectAccessible(page)
+  await page.getByRole('link', { name: 'sync:1', exact: true }).click()
+  await page.locator('.timeline').waitFor()
+  const bars = await page.evaluate(`[...document.querySelectorAll('.timeline .term')].map((bar) =>
+    [bar.title.split(': ')[1], getComputedStyle(bar, '::after').backgroundImage !== 'none'])`)
+  expect(bars).toEqual(['failed', 'ok', 'failed', 'ok', 'failed'].map((outcome) => [outcome, outcome === 'failed']))
+  await page.locator('.timeline').scrollIntoViewIfNeeded()
+  await look(page, 'outcomes')
+}, 120_000)
