@@ -1,4 +1,8 @@
 // `holdfast/cache`: a cache for the results of database queries that never returns a stale value after an invalidation.
+export { mikroOrmTransactions } from './adapters/mikro-orm.js'
+export { mongooseTransactions } from './adapters/mongoose.js'
+export { sequelizeTransactions } from './adapters/sequelize.js'
+export { typeormTransactions } from './adapters/typeorm.js'
 export type { CacheStore } from './backend/contract.js'
 export { createCache } from './create-cache.js'
 export { LoadTimeoutError, NotCacheableError } from './errors.js'
@@ -18,6 +22,7 @@ export type {
   CacheKey,
   CacheOptions,
   CacheType,
+  GetOptions,
   Load,
   Namespace,
   NamespaceOptions,

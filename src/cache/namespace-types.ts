@@ -6,6 +6,7 @@ import type { Journal } from './write/journal.js'
 // biome-ignore lint/suspicious/noExplicitAny: only an index signature of `any` accepts an interface
 export type CacheKey = string | number | bigint | boolean | null | { readonly [part: string]: any }
 
+/** The options of `get` and `getMany`. */
 export interface GetOptions {
   /** Aborts this caller's wait. The load continues for other callers. */
   readonly signal?: AbortSignal

@@ -50,6 +50,9 @@ export interface CacheOptions {
   /**
    * Tells the cache about transactions that queries join through the async context, as under `@Transactional()`. The
    * cache treats each one like a call of `cache.transaction`. Default: none.
+   *
+   * Pass the result of `typeormTransactions`, `sequelizeTransactions`, `mikroOrmTransactions` or
+   * `mongooseTransactions`, or your own object for another library.
    */
   readonly ambientTransactions?: AmbientTransactions
   /** For tests: a `VirtualClock`. Default: the clocks of this machine. */

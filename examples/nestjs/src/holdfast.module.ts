@@ -1,10 +1,9 @@
 import { Injectable, Module } from '@nestjs/common'
 import { createLeases } from 'holdfast'
-import { createCache } from 'holdfast/cache'
+import { createCache, typeormTransactions } from 'holdfast/cache'
 import { postgresFence, postgresRecords, postgresStore } from 'holdfast/postgres'
 import { Pool } from 'pg'
 import { DataSource } from 'typeorm'
-import { typeormTransactions } from './typeorm-transactions'
 
 @Injectable()
 export class Holdfast {

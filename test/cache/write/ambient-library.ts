@@ -1,14 +1,12 @@
 // The interface to the libraries of test/clients/orms/ambient.ts, which join transactions through the async context.
+import type * as holdfastCache from '../../../src/cache/index.js'
 import type { AmbientTransactions } from '../../../src/cache/types.js'
 import type { OrmObject } from '../../../src/stores/shared/sql/orms.js'
 
 export const LIBRARIES = ['typeorm-transactional', 'nestjs-cls', 'Sequelize', 'MikroORM'] as const
 
-/** The functions of docs/guides/cache-transactions.md. */
-export type Recipes = Record<
-  `${'typeorm' | 'sequelize' | 'mikroOrm'}Transactions`,
-  (from: unknown) => AmbientTransactions
->
+/** The adapters of `holdfast/cache`, or an application's copies. Compiling ambient.ts checks their types. */
+export type Recipes = Pick<typeof holdfastCache, `${'typeorm' | 'sequelize' | 'mikroOrm'}Transactions`>
 
 export interface Library {
   readonly ambientTransactions: AmbientTransactions

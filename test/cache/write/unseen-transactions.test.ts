@@ -1,12 +1,11 @@
 // The transactions that docs/guides/cache-transactions.md says to wrap in `cache.transaction`, on Postgres.
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import * as adapters from '../../../src/cache/index.js'
 import type { AmbientTransactions } from '../../../src/cache/types.js'
 import { Bench } from '../../stores/postgres/harness.js'
 import { loadLibraries } from '../../stores/shared/sql/opened-orm.js'
 import { Gate, LONG_MS, openCache } from '../helpers.js'
 import type { Library } from './ambient-library.js'
-
-const RECIPE = new URL('../../../examples/nestjs/src/typeorm-transactions.ts', import.meta.url)
 
 const bench = Bench.here()
 beforeAll(() =>
@@ -41,7 +40,7 @@ async function cachedAfter(change: Change, isWrapped: boolean, ambientTransactio
 describe('outside @Transactional()', () => {
   let library: Library
   beforeAll(async () => {
-    library = await (await loadLibraries())['typeorm-transactional'](bench.server.url, await import(RECIPE.href))
+    library = await (await loadLibraries())['typeorm-transactional'](bench.server.url, adapters)
   }, 180_000)
   afterAll(() => library?.close())
 

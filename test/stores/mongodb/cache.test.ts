@@ -1,13 +1,15 @@
-// Runs the recipes of docs/guides/cache-mongodb.md, as the page has them.
+// The recipe for change streams of docs/guides/cache-mongodb.md, as the page has it, and the adapter for Mongoose.
 import { AsyncResource } from 'node:async_hooks'
 import { readFileSync } from 'node:fs'
-import { transformSync } from 'esbuild'
+import * as mongooseModule from 'mongoose'
 import { Schema } from 'mongoose'
 import { describe, expect, it } from 'vitest'
-import { type AmbientTransactions, createCache } from '../../../src/cache/index.js'
+import { createCache, mongooseTransactions } from '../../../src/cache/index.js'
 import { mongodbFence } from '../../../src/stores/mongodb/index.js'
+import * as copies from '../../cache/adapters/copies.js'
+import { recordingEnds } from '../../cache/adapters/ends.js'
 import { waitUntil } from '../../servers/waiting.js'
-import { fresh, grantOf, named, useMongodb } from './harness.js'
+import { failCommand, fresh, grantOf, named, useMongodb } from './harness.js'
 
 const h = useMongodb()
 const page = readFileSync(new URL('../../../docs/guides/cache-mongodb.md', import.meta.url), 'utf8')
@@ -55,28 +57,33 @@ describe('the recipe for change streams', () => {
   )
 })
 
-describe.each(['connection.transaction', 'fence.transaction'])('the recipe for Mongoose, in %s', (way) => {
+describe.each([
+  ['mongooseTransactions', 'connection.transaction', mongooseTransactions],
+  ['mongooseTransactions', 'fence.transaction', mongooseTransactions],
+  ['a copied adapter', 'connection.transaction', copies.mongooseTransactions],
+])('%s in %s', (_, way, adapterOf) => {
   async function setUp() {
-    const source = /^```ts\n([^`]*)^```/m.exec(page)?.[1] ?? ''
-    const module = { exports: {} as { mongooseTransactions(odm: unknown): AmbientTransactions } }
-    new Function('module', transformSync(source, { loader: 'ts', format: 'cjs' }).code)(module)
     const { odm, connection, open } = h.mongoose({ transactionAsyncLocalStorage: true })
     await open()
     const Price = odm.model(fresh(), new Schema({ cents: Number }))
     await Price.init()
     await Price.create({ cents: 1 })
-    const cache = createCache({ ambientTransactions: module.exports.mongooseTransactions(odm) })
-    h.defer(() => cache.close())
-    const prices = cache.namespace('prices', { load: async () => (await Price.findOne().lean())?.cents, ...LASTING })
+    const cacheWith = (adapter = adapterOf(odm)) => {
+      const { ambientTransactions, ends } = recordingEnds(adapter)
+      const cache = createCache({ ambientTransactions })
+      h.defer(() => cache.close())
+      const load = async () => (await Price.findOne().lean())?.cents
+      return { prices: cache.namespace('prices', { load, ...LASTING }), ends }
+    }
     const transaction = (work: () => Promise<void>) =>
       way === 'fence.transaction'
         ? mongodbFence(connection).transaction(grantOf(fresh(), 1), work)
         : connection.transaction(work)
-    return { Price, prices, transaction }
+    return { odm, Price, ...cacheWith(), cacheWith, transaction }
   }
 
-  it('does not cache a document that is rolled back, and ends the scope', async () => {
-    const { Price, prices, transaction } = await setUp()
+  it('does not cache a document that is rolled back, and reports the rollback', async () => {
+    const { Price, prices, ends, transaction } = await setUp()
     const failing = transaction(async () => {
       await Price.updateOne({}, { cents: 666 })
       expect(await prices.get('a')).toBe(666)
@@ -85,17 +92,75 @@ describe.each(['connection.transaction', 'fence.transaction'])('the recipe for M
     })
     await expect(failing).rejects.toThrow('mine')
     expect(await prices.get('a')).toBe(1)
-    await waitUntil('the invalidation', () => prices.stats.invalidations > 0)
+    await waitUntil('the end of the transaction', () => ends.length > 0)
+    expect(ends).toEqual([false])
   })
 
-  it('invalidates after the commit, although another request has cached the old document meanwhile', async () => {
-    const { Price, prices, transaction } = await setUp()
-    const outside = AsyncResource.bind(() => prices.get('a'))
+  it('invalidates each cache after the commit, although other requests have cached the old document', async () => {
+    const { odm, Price, cacheWith, transaction } = await setUp()
+    const shared = adapterOf(odm)
+    const all = [shared, shared, mongooseTransactions(odm), copies.mongooseTransactions(odm)].map(cacheWith)
+    const readAll = AsyncResource.bind(() => Promise.all(all.map(({ prices }) => prices.get('a'))))
     await transaction(async () => {
+      await Price.updateOne({}, { cents: 2 })
+      for (const { prices } of all) await prices.invalidate('a')
+      expect(await readAll()).toEqual([1, 1, 1, 1])
+    })
+    expect(all.flatMap(({ ends }) => ends)).toEqual([true, true, true, true])
+    expect(await readAll()).toEqual([2, 2, 2, 2])
+  })
+
+  it('invalidates after a commit that is applied, but reported as failed', async () => {
+    const { Price, prices, ends, transaction } = await setUp()
+    const outside = AsyncResource.bind(() => prices.get('a'))
+    const failing = transaction(async () => {
       await Price.updateOne({}, { cents: 2 })
       await prices.invalidate('a')
       expect(await outside()).toBe(1)
+      const writeConcernError = { code: 100, codeName: 'UnsatisfiableWriteConcern', errmsg: 'not enough members' }
+      h.defer(await failCommand(h.server, { times: 1 }, { failCommands: ['commitTransaction'], writeConcernError }))
     })
-    expect(await prices.get('a')).toBe(2)
+    await expect(failing).rejects.toThrow('not enough members')
+    await waitUntil('the end of the transaction', () => ends.length > 0)
+    expect([ends, await prices.get('a')]).toEqual([[false], 2])
+  })
+
+  it('invalidates immediately in code that outlives its transaction', async () => {
+    const { prices, transaction } = await setUp()
+    let late = async () => {}
+    await transaction(async () => {
+      late = AsyncResource.bind(() => prices.invalidate('a'))
+    })
+    await prices.get('a')
+    await late()
+    await prices.get('a')
+    expect(prices.stats.hits).toBe(0)
+  })
+})
+
+describe('mongooseTransactions', () => {
+  it('rejects a connection and a model', () => {
+    const { odm, connection } = h.mongoose()
+    const model = odm.model(fresh(), new Schema({}, { autoCreate: false, autoIndex: false }))
+    // @ts-expect-error
+    expect(() => mongooseTransactions(connection)).toThrow('mongoose must be Mongoose itself')
+    // @ts-expect-error
+    expect(() => mongooseTransactions(model)).toThrow('mongoose must be Mongoose itself')
+  })
+
+  it('rejects reads until transactionAsyncLocalStorage is set, and accepts import * as mongoose', async () => {
+    // A copy, because the test runner's module object sees later properties, and that of Node does not.
+    const cache = createCache({
+      ambientTransactions: mongooseTransactions({
+        ...mongooseModule,
+        createConnection: mongooseModule.createConnection,
+      }),
+    })
+    h.defer(() => cache.close())
+    const prices = cache.namespace('prices', { load: () => 1 })
+    await expect(prices.get('a')).rejects.toThrow("call mongoose.set('transactionAsyncLocalStorage', true)")
+    mongooseModule.default.set('transactionAsyncLocalStorage', true)
+    h.defer(() => mongooseModule.default.set('transactionAsyncLocalStorage', false))
+    expect(await prices.get('a')).toBe(1)
   })
 })

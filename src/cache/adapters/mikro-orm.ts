@@ -1,0 +1,72 @@
+// Tells the cache about MikroORM's transactions, through the ORM's own events.
+import { checkMethods } from '../../core/checks.js'
+import { InvalidArgumentError } from '../../core/errors.js'
+import { getOrInsert } from '../../core/maps.js'
+import type { AmbientTransactions } from '../types.js'
+
+/** A transaction or a savepoint. */
+interface Transaction {
+  readonly isCommitted?: boolean
+  readonly isRolledBack?: boolean
+}
+
+interface TransactionEvent {
+  readonly em: object
+  readonly transaction: Transaction
+}
+
+interface EntityManager {
+  readonly global: boolean
+  getEventManager(): { registerSubscriber(subscriber: object): void }
+  getTransactionContext(): unknown
+}
+
+type End = Parameters<AmbientTransactions['onEnd']>[1]
+
+/**
+ * The option `ambientTransactions` for MikroORM 7 on an SQL database. Call it at startup, before any transaction.
+ *
+ * @throws `InvalidArgumentError` if `em` is not `orm.em`.
+ * @example
+ * ```ts
+ * import { createCache, mikroOrmTransactions } from 'holdfast/cache'
+ * import type { MikroORM } from '@mikro-orm/core'
+ * const cacheOf = (orm: MikroORM) => createCache({ ambientTransactions: mikroOrmTransactions(orm.em) })
+ * ```
+ */
+export function mikroOrmTransactions(em: EntityManager): AmbientTransactions {
+  const expected = "must be MikroORM's global EntityManager, orm.em"
+  checkMethods('em', em, ['getEventManager', 'getTransactionContext'], expected)
+  if (!em.global) throw new InvalidArgumentError('em', em, `${expected}: a fork does not see the caller's transaction`)
+
+  /** For each savepoint, the transaction around it. */
+  const outermost = new WeakMap<Transaction, Transaction>()
+  /** For an entity manager that is beginning a savepoint, the transaction or savepoint in which it does so. */
+  const parents = new WeakMap<object, Transaction | undefined>()
+  /** Several caches can share an adapter. */
+  const ends = new WeakMap<Transaction, End[]>()
+  const outermostOf = (transaction: Transaction) => outermost.get(transaction) ?? transaction
+  const endAll = (transaction: Transaction, isCommitted: boolean) =>
+    Promise.all((ends.get(transaction) ?? []).map((end) => end(isCommitted)))
+
+  em.getEventManager().registerSubscriber({
+    beforeTransactionStart: (event: TransactionEvent) => void parents.set(event.em, event.transaction),
+    afterTransactionStart(event: TransactionEvent) {
+      const parent = parents.get(event.em)
+      if (parent !== undefined) outermost.set(event.transaction, outermostOf(parent))
+    },
+    afterTransactionCommit: (event: TransactionEvent) => endAll(event.transaction, true),
+    afterTransactionRollback: (event: TransactionEvent) => endAll(event.transaction, false),
+  })
+
+  return {
+    current() {
+      const innermost = em.getTransactionContext() as Transaction | undefined
+      if (!innermost) return undefined
+      const transaction = outermostOf(innermost)
+      // Private API of @mikro-orm/sql: the context is Kysely's transaction, whose flags show that it has finished.
+      return transaction.isCommitted || transaction.isRolledBack ? undefined : transaction
+    },
+    onEnd: (transaction: Transaction, end) => void getOrInsert(ends, transaction, () => []).push(end),
+  }
+}
