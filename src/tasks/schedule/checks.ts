@@ -17,13 +17,14 @@ import {
   type Progress,
   type Rules,
   type Run,
-  withDueTime,
+  withEarlierTimes,
   withNext,
 } from './progress.js'
 import type { JobRecords, Stored } from './records.js'
 import type { SkipCause } from './reports.js'
 import { withNextAttempt } from './run-progress.js'
 import type { Holding, Runs } from './runs.js'
+import type { NextTime } from './times.js'
 
 /** If the next time of another schedule is overdue by this much, no process has that schedule any more. */
 const FOREIGN_LATE_MS = 20_000
@@ -54,6 +55,8 @@ export class Checks {
   #missedBecause: SkipCause = 'too-late'
   /** The current check has found a run that cannot start without a permit. */
   #needsPermit = false
+  /** Set if the last edit came during a wait for a permit, in which several of these times may have passed. */
+  #timesBeforeEdit: NextTime | undefined
 
   constructor(host: TaskHost, task: BackgroundTask, job: Job, records: JobRecords, runs: Runs, shutdown: AbortSignal) {
     this.#host = host
@@ -90,6 +93,7 @@ export class Checks {
     const skewMs = calendar.skewMs()
     if (skewMs !== 0) reports.clockSkew(skewMs)
     if (entry?.edit !== undefined) {
+      this.#timesBeforeEdit = entry.turn?.wait && this.#rules.next
       Object.assign(job, entry.edit)
       entry.edit = undefined
       this.#isAnnounced = false
@@ -182,11 +186,11 @@ export class Checks {
    */
   #keepDueRun({ progress, control: { pausedAt, resumedAt = 0 } }: Stored): void {
     const rules = this.#rules
-    const isEdited = !this.#isDescribed(progress) || isForeign(progress, rules)
-    if (!isEdited || progress.next === undefined || pausedAt !== undefined) return
-    // If further times have passed during the wait, the run waits for the latest.
-    const time = Math.max(progress.next, this.#job.entry?.turn?.wait?.time ?? 0)
-    if (time > resumedAt && time <= rules.upSinceMs) this.#rules = withDueTime(rules, time)
+    const { next = Number.POSITIVE_INFINITY } = progress
+    const wasDue = next <= rules.upSinceMs && pausedAt === undefined && next > resumedAt
+    if (!wasDue || (this.#isDescribed(progress) && !isForeign(progress, rules))) return
+    const onlyNext = (afterMs: number): number => (afterMs < next ? next : Number.POSITIVE_INFINITY)
+    this.#rules = withEarlierTimes(rules, this.#timesBeforeEdit ?? onlyNext)
   }
 
   /** Joins the queue for a permit, if the run needs one and this check has none. */

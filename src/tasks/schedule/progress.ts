@@ -171,12 +171,13 @@ export function dueAfter(progress: Progress, rules: Rules): number {
   return Math.max(last, isForeign(progress, rules) ? rules.upSinceMs : Math.min(next - 1, rules.upSinceMs))
 }
 
-/**
- * The rules for an entry of `scheduleEach` whose pattern has changed while its run for `time` was due. That run keeps
- * its place, and the new pattern follows it.
- */
-export function withDueTime(rules: Rules, time: number): Rules {
-  return { ...rules, next: (afterMs) => (afterMs < time ? time : rules.next(Math.max(afterMs, rules.upSinceMs))) }
+/** The rules for an entry of `scheduleEach` that was edited while a run was due: the `earlier` times until the edit. */
+export function withEarlierTimes(rules: Rules, earlier: NextTime): Rules {
+  const next = (afterMs: number): number => {
+    const time = earlier(afterMs)
+    return time <= rules.upSinceMs ? time : rules.next(Math.max(afterMs, rules.upSinceMs))
+  }
+  return { ...rules, next }
 }
 
 /** Sets `next` to the first time of this process's schedule after `afterMs`, or removes it if there is none. */

@@ -1,0 +1,270 @@
+// The `limit` of `scheduleEach`, in virtual time. Six entries are due at 00:10, and each run takes two minutes.
+import { beforeEach, describe, expect, it } from 'vitest'
+import { fixed } from '../../../../src/index.js'
+import { problemsOf } from '../../../../src/tasks/health/problems.js'
+import { FactsReader } from '../../../../src/tasks/health/reader.js'
+import type { FaultyCall } from '../../../../src/testing/index.js'
+import { contextOf, DAY, HOUR, MINUTE, SECOND } from '../../health/world.js'
+import { AT_10, Tenants } from './tenants.js'
+
+const IDS = [1, 2, 3, 4, 5, 6]
+const DAILY = '10 0 * * *'
+let world: Tenants
+beforeEach(() => {
+  world = new Tenants()
+  world.add(DAILY, ...IDS)
+  world.runMs = 2 * MINUTE
+})
+
+const waiting = () => IDS.filter((id) => world.minutesOf(id).length === 0)
+const last = () => waiting().at(-1) ?? expect.unreachable()
+const troubles = () => world.troubles.map((event) => `${event.type} ${Object(event).key}`)
+const countFor = (key: string, calls: readonly FaultyCall[]) =>
+  calls.filter(({ request }) => JSON.stringify(request).includes(key)).length
+const expectEachRanOnce = () => expect(IDS.map((id) => world.minutesOf(id))).toEqual(IDS.map(() => [10]))
+
+describe('the limit', () => {
+  it('bounds the working runs of three processes, and waiting uses up neither maxHoldMs nor maxLateMs', async () => {
+    for (let count = 0; count < 3; count++) world.worker({ limit: 2, maxHoldMs: 2.5 * MINUTE, maxLateMs: 0 })
+    await world.advanceTo(10 * MINUTE)
+    expect(await world.watch(6.1 * MINUTE, 10 * SECOND)).toEqual([''])
+    expectEachRanOnce()
+    expect([world.mostAtOnce, world.working, world.troubles]).toEqual([2, [], []])
+    expect((await world.keys()).filter((key) => !key.endsWith('#last'))).toEqual([])
+  })
+
+  it("holds whatever the client's options for waiting and holding are", async () => {
+    const client = {
+      maxLocalWaiters: 0,
+      waitMs: 0,
+      retry: () => null,
+      maxHoldMs: MINUTE,
+      minHoldMs: MINUTE,
+      renew: false,
+    }
+    for (let count = 0; count < 2; count++) world.worker({ limit: 2, maxHoldMs: HOUR, renew: true }, client)
+    await world.advanceTo(16.1 * MINUTE)
+    expectEachRanOnce()
+    expect([world.mostAtOnce, world.working, world.troubles]).toEqual([2, [], []])
+  })
+
+  it('lets many short runs share the permits, and leaves each of two processes a part of them', async () => {
+    world.add(DAILY, ...Array(200).keys())
+    world.runMs = 50
+    const workers = [world.worker({ limit: 4 }), world.worker({ limit: 4 })]
+    await world.advanceTo(10 * MINUTE + 4 * SECOND)
+    expect([world.runs.length, world.mostAtOnce]).toEqual([200, 4])
+    expect(new Set(world.runs.map(({ holder }) => holder)).size).toBe(2)
+    const calls = workers.flatMap(({ network }) => network.calls)
+    expect(countFor('sync#permits', calls)).toBeLessThan(100)
+  })
+
+  it('above 1 is refused at the call on a store without semaphores', () => {
+    world.store = { ...world.store, capabilities: { ...world.store.capabilities, limit: false } }
+    for (const method of ['acquire', 'renew', 'release', 'withdraw', 'close']) Object(world.store)[method] ??= () => {}
+    expect(() => world.worker({ limit: 2 })).toThrow(/limit must be 1 on the memory store/)
+  })
+
+  it('also applies to the restart that follows the record of a crash', async () => {
+    const first = world.worker({ limit: 2, restartInterrupted: true })
+    await world.advanceTo(10.5 * MINUTE)
+    world.worker({ limit: 2, restartInterrupted: true })
+    world.crash(first)
+    await world.advanceTo(20 * MINUTE)
+    expect([world.runs.length, world.mostAtOnce, world.working]).toEqual([8, 2, []])
+  })
+
+  it('interrupts a run whose permit is lost', async () => {
+    world.worker({ limit: 2 })
+    await world.advanceTo(10.5 * MINUTE)
+    await world.finish(world.operator.revoke('sync#permits'))
+    await world.advance(20 * SECOND)
+    expect(world.runs.map(({ end }) => end)).toEqual(['aborted', 'aborted', undefined, undefined])
+    expect(world.troubles.filter(({ type }) => type === 'run-interrupted')).toMatchObject(
+      Array(2).fill({ because: 'lease-ended' }),
+    )
+  })
+
+  it('gives the permit of a run that reaches maxHoldMs to the next entry', async () => {
+    world.runMs = DAY
+    world.worker({ limit: 2, maxHoldMs: MINUTE })
+    await world.advanceTo(14 * MINUTE)
+    expectEachRanOnce()
+  })
+
+  it('lets a run finish at close with finishOnShutdown, and starts no waiting run', async () => {
+    world.runMs = 5 * SECOND
+    const { leases } = world.worker({ limit: 2, finishOnShutdown: true })
+    await world.advanceTo(10 * MINUTE + SECOND)
+    await world.finish(leases.close())
+    expect([world.runs.map(({ end }) => end), world.troubles]).toEqual([['finished', 'finished'], []])
+    expect(await world.keys()).not.toContain('sync#permits')
+  })
+
+  it('does not let a failed run keep its permit until its next attempt', async () => {
+    world.runMs = SECOND
+    world.fails = () => true
+    world.worker({ limit: 1, retryFailed: fixed({ delayMs: MINUTE, maxAttempts: 2 }) })
+    await world.advanceTo(10.5 * MINUTE)
+    expectEachRanOnce()
+    await world.advanceTo(15 * MINUTE)
+    expect([world.runs.length, world.mostAtOnce]).toEqual([12, 1])
+  })
+})
+
+describe('a run that waits for a permit', () => {
+  it.each(['shutdown', 'crash'])('is started by another process after a %s, without a warning', async (how) => {
+    const first = world.worker({ limit: 2 })
+    await world.advanceTo(11 * MINUTE)
+    const cut = world.working.map(({ id }) => `run-interrupted sync:${id}`)
+    if (how === 'crash') world.crash(first)
+    else await world.finish(first.leases.close())
+    world.worker({ limit: 2 })
+    await world.advanceTo(20 * MINUTE)
+    expectEachRanOnce()
+    expect(troubles().sort()).toEqual(cut.sort())
+  })
+
+  it.each(['0 12 * * *', '*/5 * * * *', '*/30 10-11 0 * * *'])('survives an edit to %s', async (cron) => {
+    for (let count = 0; count < 2; count++) world.worker({ limit: 2, maxLateMs: 0 })
+    await world.advanceTo(13 * MINUTE)
+    const id = last()
+    world.add(cron, id)
+    await world.advanceTo(14.5 * MINUTE)
+    expect([world.minutesOf(id), world.troubles]).toEqual([[10], []])
+  })
+
+  it('survives an edit and then a deploy', async () => {
+    const first = world.worker({ limit: 2 })
+    await world.advanceTo(11 * MINUTE)
+    const id = last()
+    world.add('0 12 * * *', id)
+    await world.advanceTo(11.5 * MINUTE)
+    await world.finish(first.leases.close())
+    world.worker({ limit: 2 })
+    await world.advanceTo(20 * MINUTE)
+    expect([world.minutesOf(id), troubles().filter((line) => line.endsWith(`:${id}`))]).toEqual([[10], []])
+    expect((await world.details(id))?.pattern).toBe('0 12 * * *')
+  })
+
+  it.each(['removal', 'pause'])('is dropped by a %s, without an event', async (how) => {
+    for (let count = 0; count < 2; count++) world.worker({ limit: 2 })
+    await world.advanceTo(11 * MINUTE)
+    const id = last()
+    if (how === 'removal') world.remove(id)
+    else await world.act('pause', `sync:${id}`)
+    await world.advanceTo(13 * MINUTE)
+    if (how === 'pause') await world.act('resume', `sync:${id}`)
+    await world.advanceTo(20 * MINUTE)
+    expect([waiting(), world.troubles, await world.problems()]).toEqual([[id], [], []])
+  })
+
+  it('is dropped by a pause that comes just before its permit', async () => {
+    world.remove(3, 4, 5, 6)
+    world.worker({ limit: 1 })
+    await world.advanceTo(12 * MINUTE - SECOND)
+    const [id = 0] = waiting()
+    await world.act('pause', `sync:${id}`)
+    await world.advanceTo(20 * MINUTE)
+    expect([world.runs.length, (await world.details(id))?.runs]).toEqual([1, []])
+  })
+
+  it('gives way to a later time, also across an edit, and the others are reported as skipped', async () => {
+    world.remove(...IDS)
+    world.add(DAILY, 'long')
+    world.add('11-13 0 * * *', 'short')
+    world.runMs = 5 * MINUTE
+    world.worker({ limit: 1, maxLateMs: 0 })
+    await world.advanceTo(14 * MINUTE)
+    world.add('0 12 * * *', 'short')
+    await world.advanceTo(16 * MINUTE)
+    expect(world.minutesOf('short')).toEqual([13])
+    expect(troubles()).toEqual(['run-skipped sync:short', 'run-skipped sync:short'])
+  })
+
+  it('is reported as skipped by a process that comes up after maxLateMs, and still starts in the other', async () => {
+    world.worker({ limit: 2, maxLateMs: MINUTE })
+    await world.advanceTo(13 * MINUTE)
+    world.worker({ limit: 2, maxLateMs: MINUTE })
+    await world.advanceTo(20 * MINUTE)
+    expectEachRanOnce()
+    expect(world.troubles).toMatchObject(Array(2).fill({ type: 'run-skipped' }))
+  })
+
+  it('costs no more requests than an idle schedule', async () => {
+    world.runMs = DAY
+    const { network } = world.worker({ limit: 1 })
+    await world.advanceTo(11 * MINUTE)
+    const before = network.calls.length
+    await world.advance(5 * MINUTE)
+    const key = `sync:${last()}`
+    expect(countFor(key, network.calls.slice(before))).toBe(24)
+  })
+
+  it('shows as missed after an hour, and the permits are never stuck', async () => {
+    world.runMs = DAY
+    for (let count = 0; count < 2; count++) world.worker({ limit: 1, ttlMs: 10 * MINUTE })
+    await world.advanceTo(69 * MINUTE)
+    const reader = new FactsReader(contextOf(world.observer))
+    for (const prefix of ['', 'sync', 'sync:', `sync:${last()}`])
+      expect(problemsOf(await world.finish(reader.look({ prefix }, MINUTE, 2 * SECOND)))).toEqual([])
+    await world.advanceTo(71 * MINUTE)
+    expect(await world.problems()).toEqual(Array(5).fill(expect.stringMatching(/^Run missed.*waits for a permit/)))
+  })
+
+  it('shows as missed when no permit is in use', async () => {
+    const only = world.worker({ limit: 2 })
+    await world.advanceTo(11 * MINUTE)
+    await world.finish(only.leases.close())
+    await world.advance(SECOND)
+    expect(await world.problems()).toEqual(Array(4).fill(expect.stringMatching(/^Run missed.*no process has started/)))
+  })
+})
+
+describe('a further attempt or a restart that waits for a permit', () => {
+  beforeEach(() => {
+    world.remove(...IDS)
+    world.add(AT_10, 'failing')
+    world.add('13 0 * * *', 'long')
+    world.fails = ({ id }) => id === 'failing'
+  })
+  const options = { limit: 1, retryFailed: fixed({ delayMs: 2 * MINUTE, maxAttempts: 2 }) }
+
+  it('is no problem, causes no extra requests, and is started by the next process', async () => {
+    const first = world.worker(options)
+    await world.advanceTo(12.5 * MINUTE)
+    world.runMs = HOUR
+    await world.advanceTo(14.5 * MINUTE)
+    const before = first.network.calls.length
+    expect(await world.watch(10 * MINUTE, 30 * SECOND)).toEqual([''])
+    expect(first.network.calls.length - before).toBeLessThan(200)
+    world.runMs = SECOND
+    await world.finish(first.leases.close())
+    world.worker(options)
+    await world.advance(MINUTE)
+    expect(world.minutesOf('failing')).toEqual([10, 10])
+  })
+
+  it('is given up for the next scheduled time', async () => {
+    world.worker(options)
+    await world.advanceTo(12.5 * MINUTE)
+    world.runMs = HOUR
+    await world.advanceTo(74 * MINUTE)
+    expect(world.minutesOf('failing')).toEqual([10, 70])
+    expect(troubles()).toEqual(['work-failed sync:failing', 'run-given-up sync:failing'])
+  })
+
+  it('is not taken for a run that a shutdown has left unfinished', async () => {
+    world.add(DAILY, 'failing', 'long')
+    world.runMs = 20 * MINUTE
+    const first = world.worker(options)
+    await world.advanceTo(11 * MINUTE)
+    await world.finish(first.leases.close())
+    // The entry that has not run yet gets the permit first.
+    const others = world.rows.filter(({ id }) => world.minutesOf(id).length === 0)
+    world.worker({ ...options, list: () => (world.runs.length === 1 ? others : world.rows) })
+    await world.advance(SECOND)
+    world.worker(options)
+    expect(await world.watch(10 * MINUTE, 30 * SECOND)).toEqual([''])
+  })
+})

@@ -1,0 +1,285 @@
+// How `scheduleEach` follows its list, in virtual time.
+import { AsyncLocalStorage } from 'node:async_hooks'
+import { beforeEach, describe, expect, it } from 'vitest'
+import { ClosedError, fixed, scheduleEach } from '../../../../src/index.js'
+import { MINUTE, SECOND } from '../../health/world.js'
+import { AT_10, Tenants } from './tenants.js'
+
+let world: Tenants
+beforeEach(() => {
+  world = new Tenants()
+})
+
+const EVERY_MINUTE = '* * * * *'
+const noWork = () => {}
+const list = () => []
+
+describe('an entry', () => {
+  it('is an ordinary schedule, whose job gets the id as it is listed', async () => {
+    world.rows = [
+      { id: 42, cron: AT_10, timezone: null },
+      { id: '43', cron: AT_10, plan: 'gold' } as never,
+      { id: 2n ** 63n, cron: AT_10 },
+      { id: 'a:b', cron: '42 5 * * *', timezone: 'Asia/Kolkata' },
+    ]
+    for (let count = 0; count < 3; count++) world.worker()
+    await world.advanceTo(15 * MINUTE)
+    expect(world.rows.map(({ id }) => world.minutesOf(id))).toEqual([[10], [10], [10], [12]])
+    await world.act('runNow', 'sync:42')
+    await world.advance(MINUTE)
+    expect([world.minutesOf(42), (await world.details(42))?.pattern, world.troubles]).toEqual([[10, 15], AT_10, []])
+  })
+
+  it('can be run and paused as soon as refresh has resolved', async () => {
+    const worker = world.worker()
+    await world.advance(SECOND)
+    world.add(AT_10, 1)
+    await world.finish(worker.refresh().then(() => Object(worker.leases).runNow('sync:1')))
+    await world.advance(2 * SECOND)
+    expect(world.minutesOf(1)).toEqual([0])
+  })
+
+  it('takes over from a plain schedule of the same name in a rolling deploy, with no time run twice', async () => {
+    const plain: number[] = []
+    const olds = [world.start(), world.start()]
+    for (const { leases } of olds)
+      leases.schedule('sync:1', EVERY_MINUTE, ({ scheduledFor }) => plain.push(scheduledFor.getUTCMinutes()))
+    world.add(EVERY_MINUTE, 1)
+    for (const { leases } of olds) {
+      await world.advance(2.25 * MINUTE)
+      world.worker({ limit: 2 })
+      await world.advance(2 * MINUTE)
+      await world.finish(leases.close())
+    }
+    await world.advanceTo(10.5 * MINUTE)
+    expect([...plain, ...world.minutesOf(1)].sort((a, b) => a - b)).toEqual([1, 2, 3, 4, 5, 6, 7, 8, 9, 10])
+    expect([(await world.details(1))?.runs.length, world.troubles]).toEqual([10, []])
+  })
+
+  it.each([
+    [{ id: 'x', cron: 'at noon' }, 'sync:x', /cron must have five or six fields/],
+    [{ id: 'x', cron: null }, 'sync:x', /cron must be a string/],
+    [{ id: 'x', cron: AT_10, timezone: 'Mars/Olympus' }, 'sync:x', /timezone must be a name/],
+    [{ id: 'x#last', cron: AT_10 }, 'sync:x#last', /without #/],
+    [{ id: 1.5, cron: AT_10 }, 'sync:1.5', /id must be an integer/],
+    [{ id: '', cron: AT_10 }, 'sync:', /non-empty/],
+    [{ id: 'a\0', cron: AT_10 }, 'sync:a\0', /NUL/],
+    [{ id: 'x'.repeat(503), cron: AT_10 }, `sync:${'x'.repeat(503)}`, /at most 507 bytes.*it is 508/],
+    [{ tenant: 7, cron: AT_10 }, 'sync', /id must be .*got undefined/],
+    [null, 'sync', /id must be/],
+  ])('that is invalid is reported once, and leaves the others alone (%#)', async (row, key, problem) => {
+    world.list = () => [structuredClone(row), { id: 'good', cron: AT_10 }]
+    world.worker()
+    await world.advanceTo(11 * MINUTE)
+    expect(world.troubles).toEqual([{ type: 'schedule-misconfigured', key, problem: expect.stringMatching(problem) }])
+    expect(world.runs.map(({ id }) => id)).toEqual(['good'])
+  })
+
+  it('whose id is listed as a number and as a string does not run until one of them is removed', async () => {
+    world.add(EVERY_MINUTE, 42, '42')
+    world.list = () => world.rows.reverse()
+    world.worker()
+    await world.advanceTo(2.5 * MINUTE)
+    world.remove(42)
+    await world.advanceTo(3.5 * MINUTE)
+    expect(world.troubles).toMatchObject([{ key: 'sync:42', problem: 'the list has its id more than once' }])
+    expect(world.runs).toMatchObject([{ id: '42', minute: 3 }])
+  })
+
+  it('that becomes invalid stops, keeps its records, and shows as missed', async () => {
+    world.add(EVERY_MINUTE, 1)
+    world.worker()
+    await world.advanceTo(1.5 * MINUTE)
+    world.add('often', 1)
+    await world.advanceTo(10 * MINUTE)
+    expect([world.minutesOf(1), await world.problems()]).toEqual([[1], [expect.stringMatching(/^Run missed/)]])
+  })
+})
+
+describe('an edit', () => {
+  it('lets a working run finish, and reports no skips of the earlier pattern', async () => {
+    world.add(EVERY_MINUTE, 1)
+    world.runMs = 3 * MINUTE
+    for (let count = 0; count < 2; count++) world.worker()
+    await world.advanceTo(1.5 * MINUTE)
+    world.add(AT_10, 1)
+    await world.advanceTo(14 * MINUTE)
+    expect(world.runs).toMatchObject([1, 10].map((minute) => ({ minute, end: 'finished' })))
+    expect([(await world.details(1))?.pattern, world.troubles]).toEqual([AT_10, []])
+  })
+
+  it('does not make up for the times that the new pattern had before it', async () => {
+    world.add(AT_10, 1)
+    world.worker()
+    await world.advanceTo(15.5 * MINUTE)
+    world.add(EVERY_MINUTE, 1)
+    await world.advanceTo(17.5 * MINUTE)
+    expect([world.minutesOf(1), world.troubles]).toEqual([[10, 16, 17], []])
+  })
+
+  it('keeps a pause, and the times of the pause stay skipped', async () => {
+    world.add(EVERY_MINUTE, 1)
+    world.worker()
+    await world.advanceTo(0.5 * MINUTE)
+    await world.act('pause', 'sync:1')
+    await world.advanceTo(3.5 * MINUTE)
+    world.add('*/2 * * * *', 1)
+    await world.advanceTo(6.5 * MINUTE)
+    await world.act('resume', 'sync:1')
+    await world.advanceTo(8.5 * MINUTE)
+    expect([world.minutesOf(1), world.troubles]).toEqual([[8], []])
+  })
+
+  it('made while no process runs does not bring back a time that a pause has skipped', async () => {
+    world.add(AT_10, 1)
+    const { leases } = world.worker()
+    await world.advanceTo(MINUTE)
+    await world.act('pause', 'sync:1')
+    await world.finish(leases.close())
+    await world.advanceTo(12 * MINUTE)
+    await world.act('resume', 'sync:1')
+    world.add('20 * * * *', 1)
+    world.worker()
+    await world.advanceTo(21 * MINUTE)
+    expect([world.minutesOf(1), world.troubles]).toEqual([[20], []])
+  })
+
+  it('keeps a planned attempt, even if the new pattern had a time since the failure', async () => {
+    world.add(AT_10, 1)
+    world.fails = () => world.runs.length === 1
+    world.worker({ retryFailed: fixed({ delayMs: 5 * MINUTE }) })
+    await world.advanceTo(13 * MINUTE)
+    world.add('12 * * * *', 1)
+    await world.advanceTo(20 * MINUTE)
+    expect([world.minutesOf(1), world.troubles.map(({ type }) => type)]).toEqual([[10, 10], ['work-failed']])
+  })
+})
+
+describe('the list', () => {
+  it.each([
+    ['throws', () => Promise.reject(new Error('no connection')), /no connection/],
+    ['hangs', () => new Promise(() => {}), /has not returned within 30 s/],
+    ['returns the result of a query', () => ({ rows: [] }), /must return an array/],
+    ['is too long', () => Array(20_001), /at most 20000 entries; got 20001/],
+  ])(
+    'that %s keeps the previous set, is reported again and again, and makes refresh reject',
+    async (_, faulty, why) => {
+      world.add(EVERY_MINUTE, 1)
+      const worker = world.worker()
+      await world.advanceTo(0.5 * MINUTE)
+      world.list = faulty
+      await expect(world.finish(worker.refresh())).rejects.toThrow(why)
+      await world.advanceTo(4.5 * MINUTE)
+      expect(world.troubles.length).toBeGreaterThan(4)
+      expect(world.troubles.at(-1)).toMatchObject({ type: 'work-failed', key: 'sync', retryInMs: 10 * SECOND })
+      world.list = () => [{ id: 2, cron: EVERY_MINUTE }]
+      await world.advanceTo(6.5 * MINUTE)
+      expect([world.minutesOf(1).slice(0, 4), world.minutesOf(2).at(-1)]).toEqual([[1, 2, 3, 4], 6])
+    },
+  )
+
+  it('is read every ten seconds, and may be any thenable, such as a query builder', async () => {
+    let reads = 0
+    // biome-ignore lint/suspicious/noThenProperty: query builders have one
+    world.list = () => ({ then: (resolve: (rows: unknown[]) => void) => resolve((reads++, [])) })
+    world.worker()
+    await world.advance(55 * SECOND)
+    expect([reads, world.troubles]).toEqual([6, []])
+  })
+
+  it('is read again for a refresh that comes during a read', async () => {
+    const worker = world.worker()
+    world.list = async () => {
+      const { rows } = world
+      await new Promise<void>((resolve) => world.clock.setTimer(SECOND, resolve))
+      return rows
+    }
+    await world.advance(0.5 * SECOND)
+    world.add(AT_10, 1)
+    await world.finish(worker.refresh().then(() => Object(worker.leases).pause('sync:1')))
+    expect((await world.details(1))?.pausedAt).toBeInstanceOf(Date)
+  })
+
+  it('passes no async context from refresh to the runs', async () => {
+    const request = new AsyncLocalStorage<string>()
+    const contexts: unknown[] = []
+    const { refresh } = scheduleEach(world.start().leases, 'sync', { list: () => world.rows, limit: 1 }, () =>
+      contexts.push(request.getStore()),
+    )
+    await world.advance(SECOND)
+    world.add(EVERY_MINUTE, 1)
+    await world.finish(request.run('an administrator', refresh))
+    await world.advanceTo(1.5 * MINUTE)
+    expect(contexts).toEqual([undefined])
+  })
+
+  it('starts its entries in batches, between which other timers fire', async () => {
+    world.add(AT_10, ...Array(200).keys())
+    const { leases, process } = world.worker()
+    const counts: number[] = []
+    const count = () => counts.push(Object(leases).internals.context.taskKinds.all().length)
+    process.clock.setTimer(0, count)
+    await world.advance(SECOND)
+    count()
+    expect(counts).toEqual([50, 200])
+  })
+})
+
+describe('a set', () => {
+  it.each(['stop', 'close'])('ends its runs and its reads at %s, and keeps its records', async (how) => {
+    world.add(EVERY_MINUTE, 1)
+    world.runMs = MINUTE
+    const worker = world.worker()
+    await world.advanceTo(1.5 * MINUTE)
+    await world.finish(how === 'stop' ? worker.stop() : worker.leases.close())
+    expect(world.runs).toMatchObject([{ end: 'aborted' }])
+    world.list = () => expect.unreachable()
+    await expect(worker.refresh()).rejects.toThrow(ClosedError)
+    await world.advanceTo(10 * MINUTE)
+    expect([world.runs.length, world.troubles.length, (await world.details(1))?.runs.length]).toEqual([1, 1, 1])
+  })
+
+  it('rejects a waiting refresh when it is stopped', async () => {
+    world.list = () => new Promise(() => {})
+    const worker = world.worker()
+    await world.advance(SECOND)
+    const results = await world.finish(Promise.allSettled([worker.refresh(), worker.stop()]))
+    expect([results.map(({ status }) => status), world.troubles]).toEqual([['rejected', 'fulfilled'], []])
+  })
+
+  it('owns the names that begin with its name and a colon, until it is stopped', async () => {
+    const worker = world.worker()
+    const { leases } = worker
+    expect(() => leases.schedule('sync:1', AT_10, noWork)).toThrow(/must lie outside this client's set "sync"/)
+    for (const name of ['sync', 'sync:eu'])
+      expect(() => scheduleEach(leases, name, { list }, noWork)).toThrow(/must lie outside/)
+    for (const name of ['sync', 'syncs:1']) leases.schedule(name, AT_10, noWork)
+    await world.finish(worker.stop())
+    leases.schedule('sync:1', AT_10, noWork)
+  })
+
+  it('is refused if it would own a schedule or a set that the client has', () => {
+    const { leases } = world.start()
+    leases.schedule('sync:1', AT_10, noWork)
+    scheduleEach(leases, 'mail:eu', { list }, noWork)
+    expect(() => scheduleEach(leases, 'sync', { list }, noWork)).toThrow(/would own this client's "sync:1"/)
+    expect(() => scheduleEach(leases, 'mail', { list }, noWork)).toThrow(/would own this client's "mail:eu"/)
+  })
+
+  it.each([
+    [{}, /list must be a function/],
+    [{ list, limits: 3 }, /use limit/],
+    [{ list, limit: 0 }, /limit must be a whole number/],
+    [{ list, ttlMs: -1 }, /ttlMs/],
+    [{ list, retryFailed: 5 }, /retryFailed must be a retry policy/],
+  ])('checks its options at the call (%#)', (options, message) => {
+    expect(() => scheduleEach(world.start().leases, 'sync', options as never, noWork)).toThrow(message)
+  })
+
+  it('needs a client, and an open one', async () => {
+    expect(() => scheduleEach('sync' as never, 'sync', { list }, noWork)).toThrow(/must be a client from createLeases/)
+    const { leases } = world.start()
+    await world.finish(leases.close())
+    expect(() => scheduleEach(leases, 'sync', { list }, noWork)).toThrow(ClosedError)
+  })
+})

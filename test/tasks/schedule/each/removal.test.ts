@@ -1,0 +1,151 @@
+// What happens to an entry of `scheduleEach` that leaves the list, in virtual time.
+import { beforeEach, expect, it } from 'vitest'
+import { fixed } from '../../../../src/index.js'
+import { MINUTE, SECOND } from '../../health/world.js'
+import { Tenants } from './tenants.js'
+
+const EVERY_MINUTE = '* * * * *'
+let world: Tenants
+beforeEach(() => {
+  world = new Tenants()
+  world.add(EVERY_MINUTE, 1)
+})
+
+it('a removed entry raises no problem although its last run has failed, and its records go within a minute', async () => {
+  world.fails = () => true
+  const workers = [world.worker(), world.worker(), world.worker()]
+  await world.advanceTo(1.5 * MINUTE)
+  world.remove(1)
+  await world.finish(Promise.all(workers.map(({ refresh }) => refresh())))
+  await world.advance(SECOND)
+  expect(await world.watch(MINUTE)).toEqual([''])
+  expect([await world.keys(), world.minutesOf(1), world.troubles.length]).toEqual([[], [1], 1])
+})
+
+it('a removal lets a long run finish without a warning, and deletes the records afterwards', async () => {
+  world.runMs = 5 * MINUTE
+  for (let count = 0; count < 2; count++) world.worker()
+  await world.advanceTo(1.5 * MINUTE)
+  world.remove(1)
+  expect(await world.watch(4 * MINUTE, 10 * SECOND)).toEqual([''])
+  expect((await world.details(1))?.runs.length).toBe(1)
+  await world.advanceTo(7 * MINUTE)
+  expect([world.runs, world.troubles, await world.keys()]).toMatchObject([[{ end: 'finished' }], [], []])
+})
+
+it('a run that fails after its removal announces no further attempt', async () => {
+  world.runMs = 30 * SECOND
+  world.fails = () => true
+  world.worker({ retryFailed: fixed({ delayMs: SECOND }) })
+  await world.advanceTo(MINUTE + 5 * SECOND)
+  world.remove(1)
+  await world.advanceTo(3 * MINUTE)
+  expect(world.troubles).toEqual([{ type: 'work-failed', key: 'sync:1', cause: expect.any(Error) }])
+})
+
+it('stop waits for the working run of a removed entry', async () => {
+  world.runMs = 20 * SECOND
+  const worker = world.worker({ finishOnShutdown: true })
+  await world.advanceTo(MINUTE + 15 * SECOND)
+  world.remove(1)
+  await world.finish(worker.refresh().then(worker.stop))
+  expect(world.runs).toMatchObject([{ end: 'finished' }])
+})
+
+it('an entry that returns during its last run does not overlap it, and keeps its history', async () => {
+  world.runMs = 50 * SECOND
+  const worker = world.worker()
+  await world.advanceTo(MINUTE + 5 * SECOND)
+  world.remove(1)
+  await world.finish(worker.refresh())
+  world.add(EVERY_MINUTE, 1)
+  await world.advanceTo(4.5 * MINUTE)
+  expect([world.minutesOf(1), world.mostAtOnce, world.troubles]).toEqual([[1, 2, 3, 4], 1, []])
+  expect((await world.details(1))?.runs.length).toBe(4)
+})
+
+it('another process finishes the deletion if the process that saw the removal exits', async () => {
+  const first = world.worker()
+  await world.advanceTo(1.5 * MINUTE)
+  world.remove(1)
+  await world.finish(first.refresh().then(() => first.leases.close()))
+  expect(await world.watch(5 * MINUTE, 10 * SECOND)).toEqual([''])
+  world.worker()
+  await world.advance(15 * SECOND)
+  expect(await world.keys()).toEqual([])
+})
+
+it('a running process finds the records of an entry that it has never seen', async () => {
+  world.worker({ list: () => [] })
+  await world.advanceTo(0.5 * MINUTE)
+  const other = world.worker()
+  await world.advance(SECOND)
+  world.crash(other)
+  expect(await world.keys()).toEqual(['sync:1#last'])
+  await world.advance(3 * MINUTE)
+  expect(await world.keys()).toEqual([])
+})
+
+it('a paused entry keeps its records and its pause, and they go after a resume', async () => {
+  world.worker()
+  await world.advanceTo(1.5 * MINUTE)
+  await world.act('pause', 'sync:1')
+  world.remove(1)
+  await world.advanceTo(10 * MINUTE)
+  world.add(EVERY_MINUTE, 1)
+  await world.advanceTo(12.5 * MINUTE)
+  world.remove(1)
+  await world.advanceTo(15 * MINUTE)
+  expect([world.minutesOf(1), await world.details(1)]).toMatchObject([[1], { pausedAt: expect.any(Date), runs: [{}] }])
+  await world.act('resume', 'sync:1')
+  expect(await world.watch(3 * MINUTE, 10 * SECOND)).toEqual([''])
+  expect(await world.keys()).toEqual([])
+})
+
+it.each([
+  ['fails', () => Promise.reject(new Error('no connection'))],
+  ['has no column id', () => [{ tenant: 1, cron: EVERY_MINUTE }]],
+])('nothing is deleted by a process whose list %s', async (_, list) => {
+  const { leases } = world.worker()
+  await world.advanceTo(1.5 * MINUTE)
+  await world.finish(leases.close())
+  world.list = list
+  world.worker()
+  await world.advanceTo(10 * MINUTE)
+  expect(await world.keys()).toEqual(['sync:1#last'])
+})
+
+it('records stay while a process with another list has the entry, and its failures still show', async () => {
+  world.add('1 * * * *', 1)
+  world.fails = () => true
+  world.worker()
+  world.worker({ list: () => [] })
+  await world.advanceTo(2 * MINUTE)
+  let shown = 0
+  for (let read = 0; read < 60; read++, await world.advance(10 * SECOND)) shown += (await world.problems()).length
+  expect(shown).toBeGreaterThan(45)
+  expect((await world.details(1))?.runs.length).toBe(1)
+})
+
+it('schedules and locks of other names, and locks inside the set, are left alone', async () => {
+  const other = world.start()
+  for (const name of ['sync', 'syncs:1', 'async:1']) other.leases.schedule(name, '0 0 1 6 *', () => {})
+  await world.finish(world.operator.acquire('sync:lock#last'))
+  await world.advance(SECOND)
+  await world.finish(other.leases.close())
+  world.remove(1)
+  world.worker()
+  await world.advanceTo(5 * MINUTE)
+  expect(await world.keys()).toEqual(['async:1#last', 'sync#last', 'sync:lock#last', 'syncs:1#last'])
+})
+
+it("a set leaves the records under another client's prefix alone", async () => {
+  const other = world.worker({}, { prefix: 'other/' })
+  await world.advance(SECOND)
+  await world.finish(other.leases.close())
+  world.worker({}, { prefix: 'own/' })
+  await world.advance(SECOND)
+  world.remove(1)
+  await world.advanceTo(5 * MINUTE)
+  expect(await world.keys()).toEqual(['other/sync:1#last'])
+})
