@@ -1,6 +1,7 @@
 // The commands on a real Postgres server.
 import { execFileSync } from 'node:child_process'
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import pg from 'pg'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { hasStandbys, PostgresServer } from '../../servers/postgres.js'
 import { programPath } from '../../servers/programs.js'
 import { expectWarningOfClock } from '../doctor/clock-offset.js'
@@ -123,7 +124,7 @@ describe.skipIf(!hasStandbys)('doctor on a primary and its standby', () => {
   let primary: PostgresServer
   let standby: PostgresServer
   beforeAll(async () => {
-    primary = await PostgresServer.start({ clock: true, settings: ['fsync = on'] })
+    primary = await PostgresServer.start({ clock: true, settings: ['fsync = on', 'wal_level = logical'] })
     standby = await PostgresServer.start({ standbyOf: { primary, name: 'other' } })
   })
   afterAll(() => Promise.all([primary.stop(), standby.stop()]))
@@ -149,6 +150,17 @@ describe.skipIf(!hasStandbys)('doctor on a primary and its standby', () => {
     expect((await doctor(primary)).replicas).toBe('warning: 1, 1 of them synchronous')
     await primary.sql('alter role postgres reset all')
     expect((await doctor(standby)).primary).toBe('problem: no, a standby')
+  })
+
+  it('does not count a stream of logical replication as a replica', async () => {
+    const streams = async () => (await primary.sql('select from pg_stat_replication')).length
+    await waitUntil('the standby', async () => (await streams()) === 1)
+    const follower = new pg.Client({ connectionString: primary.url, replication: 'database' } as pg.ClientConfig)
+    await follower.on('error', () => {}).connect()
+    onTestFinished(() => follower.end())
+    await follower.query('create_replication_slot follower temporary logical pgoutput')
+    expect(await streams()).toBe(2)
+    expect((await doctor(primary)).replicas).toMatch(/: 1, \d of them/)
   })
 
   it('says which tables are offered over HTTP, where there is a role for that', async () => {

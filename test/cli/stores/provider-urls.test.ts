@@ -186,6 +186,22 @@ it.each(['ioredis', 'redis'])('Redis URLs work through %s', async (client) => {
   }
 })
 
+it.each([
+  ['postgres://:5433/app?host=/run/postgresql', [{ host: '/run/postgresql', port: 5_433 }]],
+  ['postgres://app:@:5433/app?host=/run/postgresql', [{ host: '/run/postgresql', port: 5_433 }]],
+  ['postgres://db:/app', [{ host: 'db', port: 5_432 }]],
+  ['postgres://app:p@[::1]:', [{ host: '::1', port: 5_432 }]],
+  [
+    'postgres://a:,b:1/app',
+    [
+      { host: 'a', port: 5_432 },
+      { host: 'b', port: 1 },
+    ],
+  ],
+])('as in libpq, %s may leave out a host or a port', (url, hosts) => {
+  expect(readPostgresUrl(url).target.hosts).toEqual(hosts)
+})
+
 it('parameters of the drivers reach their options', () => {
   const ca = authority.file('ca.pem')
   expect(readPostgresUrl(`postgres://u:100%@db/a?sslmode=require&sslrootcert=${ca}&pgbouncer=true`)).toMatchObject({

@@ -167,7 +167,10 @@ function fsyncFinding(settings: Settings): Finding {
 async function replicasFinding(pool: PostgresPool, settings: Settings): Promise<Finding> {
   const [row] = await ask(
     pool,
-    "select count(*)::int as all, count(*) filter (where sync_state in ('sync', 'quorum'))::int as sync from pg_stat_replication",
+    // A logical stream, such as that of `cache.follow`, leads to no standby.
+    `select count(*)::int as all, count(*) filter (where sync_state in ('sync', 'quorum'))::int as sync
+    from pg_stat_replication
+    where not exists (select from pg_replication_slots where slot_type = 'logical' and active_pid = pid)`,
   )
   const [all, sync] = [Number(row?.all), Number(row?.sync)]
   const isAsync = sync === 0 || ['off', 'local'].includes(settings.get('synchronous_commit') ?? '')

@@ -45,9 +45,16 @@ function fromSocketUrl(url: string): string {
   return `postgres://${login}/${database}?host=${folder.replaceAll('&', '%26')}&${others.join('&')}`
 }
 
+/** libpq lets a URL leave out the port after a colon, and the host before a port. Rewrites both in the usual form. */
+const withoutEmptyParts = (url: string): string =>
+  url.replace(/^([^:]*:\/\/(?:[^/?]*@)?)([^/?@]*)(?=[/?]|$)/su, (_, start: string, hosts: string) => {
+    const defaultHost = encodeURIComponent(process.env.PGHOST || 'localhost')
+    return start + hosts.replaceAll(/:(?=,|$)/g, '').replace(/^(?=:\d+$)/, defaultHost)
+  })
+
 /** Throws `CliError` 64 for an invalid URL. */
 export function readPostgresUrl(url: string): { target: PostgresTarget; options: PostgresStoreOptions; shown: string } {
-  const given = readSqlUrl(fromSocketUrl(url), {
+  const given = readSqlUrl(withoutEmptyParts(fromSocketUrl(url)), {
     example: `postgres://user:password@host:${PORT}/database`,
     defaultPort: PORT,
     manyHosts: true,
