@@ -1,0 +1,48 @@
+// Two servers behind a proxy that sends each script to the server of its first key, and that rejects INFO. With a hash
+// tag in the prefix, a batch has keys of one server only.
+import { Redis } from 'ioredis'
+import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
+import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { type RedisClient, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
+import { asks } from '../../../idempotency/record-cases.js'
+import { RedisServer } from '../../../servers/redis.js'
+import { request } from '../harness.js'
+
+let servers: RedisServer[]
+beforeAll(async () => {
+  servers = await Promise.all([RedisServer.start(), RedisServer.start()])
+})
+afterAll(() => Promise.all(servers.map((server) => server.stop())))
+
+function sharding(): RedisClient {
+  const shards = servers.map(({ port }) => new Redis(port, '127.0.0.1'))
+  onTestFinished(() => {
+    for (const shard of shards) shard.disconnect()
+  })
+  return {
+    status: 'ready',
+    options: {},
+    duplicate: sharding,
+    async call(name, ...args) {
+      if (name === 'info') throw new Error("ERR unknown command 'info'")
+      const key = args[name.startsWith('eval') ? 2 : 0] ?? ''
+      return (shards[slotOf(key) % shards.length] as Redis).call(name, ...args)
+    },
+  }
+}
+
+const keys = Array.from({ length: 20 }, (_, i) => `order:${i}`)
+
+it('behind a sharding proxy, locks with a hash tag that were granted in a batch refuse a second holder', async () => {
+  const store = redisStore(sharding(), { prefix: '{locks}:' })
+  const first = await Promise.all(keys.map((key) => store.acquire(request(key, 'a'))))
+  expect(first.map(({ is }) => is)).toEqual(keys.map(() => 'granted'))
+  for (const key of keys) expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'refused' })
+})
+
+it('behind a sharding proxy, records with a hash tag that were begun in a batch do not run again', async () => {
+  const records = redisRecords(sharding(), { prefix: '{records}:' })
+  const first = await Promise.all(keys.map((key) => records.begin(asks({ key, claim: 'a' }))))
+  expect(first.map(({ is }) => is)).toEqual(keys.map(() => 'run'))
+  for (const key of keys) expect(await records.begin(asks({ key, claim: 'b' }))).toMatchObject({ is: 'running' })
+})
