@@ -158,7 +158,7 @@ describe.skipIf(!hasStandbys)('doctor on a primary and its standby', () => {
     const follower = new pg.Client({ connectionString: primary.url, replication: 'database' } as pg.ClientConfig)
     await follower.on('error', () => {}).connect()
     onTestFinished(() => follower.end())
-    await follower.query('create_replication_slot follower temporary logical pgoutput')
+    await follower.query('CREATE_REPLICATION_SLOT follower TEMPORARY LOGICAL pgoutput')
     expect(await streams()).toBe(2)
     expect((await doctor(primary)).replicas).toMatch(/: 1, \d of them/)
   })

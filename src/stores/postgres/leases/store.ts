@@ -154,6 +154,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
     capabilities: listens ? postgresCapabilities : { ...postgresCapabilities, wakeUp: 'poll' },
 
     acquire(request, call) {
+      explainTimeout(call, driver.adapter.explainFullPool)
       if (closed) return Promise.reject(closedError('postgres'))
       return (request.limit ?? 1) === 1
         ? acquire(request, call)

@@ -37,7 +37,7 @@ it('behind a sharding proxy, locks with a hash tag that were granted in a batch 
   const store = redisStore(sharding(), { prefix: '{locks}:' })
   const first = await Promise.all(keys.map((key) => store.acquire(request(key, 'a'))))
   expect(first.map(({ is }) => is)).toEqual(keys.map(() => 'granted'))
-  for (const key of keys) expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'refused' })
+  for (const key of keys) expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'held' })
 })
 
 it('behind a sharding proxy, records with a hash tag that were begun in a batch do not run again', async () => {

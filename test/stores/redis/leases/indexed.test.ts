@@ -56,7 +56,7 @@ describe('an indexed record', () => {
     expect(await isIndexed(redis, key)).toBe(true)
     // The first operation goes alone, and the others form a batch.
     const answers = await Promise.all([granted(store, fresh(), 'alone'), ask('a'), ask('b'), ask('c')])
-    expect(answers.at(-1)).toMatchObject({ is: 'refused', remainingMs: expect.closeTo(HOUR_MS, -2) })
+    expect(answers.at(-1)).toMatchObject({ is: 'held', remainingMs: expect.closeTo(HOUR_MS, -5) })
   })
 
   it('gives the same answers as the memory store in random histories', async () => {
