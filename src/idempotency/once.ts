@@ -6,6 +6,7 @@ import { backoffMs } from '../core/backoff.js'
 import { checkFunction, checkWorkIsLast } from '../core/checks.js'
 import { ClosedError, HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core/errors.js'
 import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
+import { isPoolEnded } from '../core/pool-ended.js'
 import { type CallTimes, Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import { type CallContext, type CallOptions, mayHaveBeenApplied } from '../core/store-call.js'
@@ -34,6 +35,8 @@ export interface OnceResult<T> {
   readonly token: number
 }
 
+/** How often one call begins a run, if each run is overdue before its work can start. */
+const OVERDUE_RUNS_MAX = 3
 /** The minimum number of attempts to record an outcome. */
 const FINISH_TRIES_MIN = 3
 const FINISH_BACKOFF = { minMs: 50, maxMs: Number.POSITIVE_INFINITY }
@@ -89,7 +92,7 @@ export async function onceResult<T>(
   const { key, fingerprint, holder, ttlMs, retentionMs, signal, waitMs, onUnknown, random } = settings
   const time = timeOf(settings.clock)
   const startMs = time.timeline.now()
-  const request: BeginRequest = {
+  let request: BeginRequest = {
     key,
     fingerprint,
     claim: random.claim(),
@@ -98,10 +101,21 @@ export async function onceResult<T>(
     retentionMs,
     takeOver: onUnknown !== 'stop',
   }
-  for (let asked = 1; ; asked++) {
+  for (let asked = 1, overdue = 0; ; asked++) {
     signal?.throwIfAborted()
     const { begun, sentAtMs } = await begin(records, settings, request, time)
-    if (begun.is === 'run') return await new OneRun(records, settings, request, begun, sentAtMs).execute(work)
+    if (begun.is === 'run') {
+      const run = new OneRun(records, settings, request, begun, sentAtMs)
+      if (!run.isOverdue) return await run.execute(work)
+      // The process was frozen, or the response was slow. Another run may have done the work meanwhile.
+      await run.discard()
+      if (++overdue === OVERDUE_RUNS_MAX)
+        throw new StoreError(`the claim on "${key}" was granted too late to use it; retry, or raise ttlMs`, {
+          outcome: 'unknown',
+        })
+      request = { ...request, claim: random.claim() }
+      continue
+    }
     if (begun.is === 'done') {
       const { end, token, attempt } = begun
       return { value: decodeEnd(end, settings), replayed: true, attempt, token }
@@ -197,6 +211,16 @@ class OneRun<T> {
     this.#lease = new RunLease(records, settings as OnceSettings<never>, run, sentAtMs)
   }
 
+  get isOverdue(): boolean {
+    return this.#lease.isOverdue
+  }
+
+  /** Ends a run whose work has not started. */
+  async discard(): Promise<void> {
+    this.#lease.end()
+    await this.#finish({ is: 'forgotten' }).catch(() => {})
+  }
+
   async execute(work: (run: RunInfo) => T | Promise<T>): Promise<OnceResult<T>> {
     try {
       const value = await this.#runWork(work)
@@ -211,7 +235,7 @@ class OneRun<T> {
     const { key, onUnknown } = this.#settings
     const { token, attempt, afterUnknown } = this.#begun
     if (this.#settings.signal?.aborted) {
-      await this.#finish({ is: 'forgotten' }).catch(() => {}) // nothing has been run
+      await this.discard()
       this.#settings.signal.throwIfAborted()
     }
     const run = withSignalOf(this.#lease, { key, token, attempt, afterUnknown })
@@ -222,6 +246,11 @@ class OneRun<T> {
         throw new UnknownOutcomeError(key, { holder: '', attempt: attempt - 1, token, forMs: 0 })
       }
       if (decision !== 'run') return await this.#recordResult(decision.value)
+      // The decision is out of date if another run may have taken over while it was made.
+      if (this.#lease.interrupted) {
+        await this.#leaveUnknown()
+        throw run.signal.reason
+      }
     }
     let value: T
     try {
@@ -306,7 +335,7 @@ class OneRun<T> {
         return (await repeats.ask(send, { limit: ends })).answer
       } catch (error) {
         if (!(error instanceof HoldfastError)) throw error
-        if (error.cause instanceof ClosedError) throw error // Closed records never reopen.
+        if (error.cause instanceof ClosedError || isPoolEnded(error.cause)) throw error // Neither ever reopens.
         const retryMs = backoffMs(tries, FINISH_BACKOFF)
         if (tries >= FINISH_TRIES_MIN && timeline.now() + retryMs >= giveUpMs) throw error
         await sleep(clock, retryMs)

@@ -87,6 +87,7 @@ export class RunLease {
    * short run.
    */
   get signal(): AbortSignal {
+    this.#checkDeadline()
     if (this.#controller === undefined) {
       this.#controller = new AbortController()
       if (this.#aborted !== undefined) this.#controller.abort(this.#aborted.reason)
@@ -96,7 +97,13 @@ export class RunLease {
 
   /** Whether the signal has aborted. */
   get interrupted(): boolean {
+    this.#checkDeadline()
     return this.#aborted !== undefined
+  }
+
+  /** Whether the deadline has passed, so that another run may have taken over. */
+  get isOverdue(): boolean {
+    return this.#time.timeline.now() >= this.#deadline.atMs
   }
 
   /** Stops the renewals, after the work has ended. */
@@ -111,6 +118,11 @@ export class RunLease {
   #abort(reason: unknown): void {
     this.#aborted ??= { reason }
     this.#controller?.abort(reason)
+  }
+
+  /** After a freeze, the timers of the work can fire before the deadline's alarm. So the getters read the clock. */
+  #checkDeadline(): void {
+    if (!this.#isStopped && this.isOverdue) this.#lose('deadline')
   }
 
   #lose(reason: 'deadline' | 'taken'): void {

@@ -4,6 +4,7 @@
 
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
+import { isPoolEnded } from '../../../core/pool-ended.js'
 import { wasNeverSent } from '../../../core/socket-errors.js'
 import { noFreeConnection } from '../../shared/full-pool.js'
 import type { FailureKind } from '../../shared/sql/driver.js'
@@ -96,9 +97,6 @@ const NOT_SENT =
 /** pg's error after `connectionTimeoutMillis` in the pool's queue. A slow handshake has a different message. */
 const POOL_FULL = /timeout exceeded when trying to connect/
 
-/** The application has ended its pool. */
-const POOL_ENDED = /Cannot use a pool after calling end|CONNECTION_ENDED/
-
 /** `sent`: whether the statement may have reached the server. */
 export function failure(error: unknown, label: string, sent: boolean): HoldfastError {
   return error instanceof HoldfastError ? error : statementError('Postgres', label, error, diagnose(error, sent))
@@ -109,11 +107,10 @@ function diagnose(error: unknown, sent: boolean): Diagnosis {
   const code = codeOf(error)
   const clientCode = String((error as { code?: unknown } | null)?.code ?? '')
   if (!sent || wasNeverSent(error) || NOT_SENT.test(message) || NOT_SENT.test(clientCode)) {
-    const isPoolEnded = POOL_ENDED.test(message) || POOL_ENDED.test(clientCode)
-    const advice = isPoolEnded
+    const advice = isPoolEnded(error)
       ? 'the pool has been ended: close Holdfast before the pool'
       : (adviceOn(code) ?? (POOL_FULL.test(message) ? noFreeConnection('pg') : UNREACHABLE))
-    return { is: 'not sent', advice, permanent: isPoolEnded || isPermanent(code) }
+    return { is: 'not sent', advice, permanent: isPoolEnded(error) || isPermanent(code) }
   }
   if (code === undefined || UNKNOWN_OUTCOME.test(code)) return { is: 'unanswered' }
   return { is: 'rejected', advice: adviceOn(code), permanent: isPermanent(code) }
