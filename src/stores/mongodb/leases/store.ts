@@ -89,7 +89,13 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
   const renewals = new Renewals(fastPath, clock)
   const waiters = new Waiters(documents, random)
   // A change stream would be faster, but occupies a connection of the pool and needs a replica set.
-  const watches = new PolledWatches({ clock, intervalMs: 50, batchMax: 500, poll: (watched) => waiters.poll(watched) })
+  const watches = new PolledWatches({
+    clock,
+    intervalMs: 50,
+    batchMax: 500,
+    skipsStandbys: true,
+    poll: (watched) => waiters.poll(watched),
+  })
   let closed = false
 
   function begin(what: string, call?: CallOptions): Request {

@@ -119,6 +119,7 @@ export function mysqlStore(pool: MysqlPool | MysqlCallbackPool, options: MysqlSt
     clock,
     intervalMs: 20,
     batchMax: 500,
+    skipsStandbys: true,
     async poll(watched) {
       const [ops] = releaseValues(watched)
       const { rows } = await procedures.call('look', [ops], { label: 'a poll', timeoutMs: 2_000 })

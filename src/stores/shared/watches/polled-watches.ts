@@ -2,6 +2,7 @@
 // keys in one read, at short intervals. Each waiter also repeats its acquire, at longer intervals. So a missed wake-up
 // only delays the waiter.
 import type { Clock, Timer } from '../../../core/clock.js'
+import { isLeaderClaim } from '../../../protocol/claims.js'
 import { type KeyWatcher, KeyWatchers } from './key-watchers.js'
 
 /** After a failed poll, the next one waits for this many intervals. */
@@ -12,6 +13,11 @@ export interface PolledWatchesOptions {
   readonly intervalMs: number
   /** The most watchers in one poll. The remaining watchers go first in the next poll. Default: no limit. */
   readonly batchMax?: number
+  /**
+   * Set this if a poll is a request to a server. A standby of an election may wait for months, so it is then left out
+   * of the polls. It finds a free key with its next acquire, within a second.
+   */
+  readonly skipsStandbys?: boolean
   /**
    * A cheap read whose result changes when another process writes. A watcher that has been polled is not polled again
    * until the result changes.
@@ -24,6 +30,8 @@ export interface PolledWatchesOptions {
 export class PolledWatches {
   readonly #options: PolledWatchesOptions
   readonly #watchers = new KeyWatchers((watcher) => this.#ended(watcher))
+  /** The watchers that take part in polls. */
+  readonly #polled = new Set<KeyWatcher>()
   /** The watchers that have to be polled, longest waiting first. */
   readonly #due = new Set<KeyWatcher>()
   #version: unknown
@@ -36,7 +44,9 @@ export class PolledWatches {
 
   watch(key: string, claim: string, signal: AbortSignal): AsyncIterableIterator<void> {
     const watcher = this.#watchers.add(key, claim, signal)
-    if (this.#watchers.all.has(watcher)) this.#due.add(watcher)
+    if (!this.#watchers.all.has(watcher) || (this.#options.skipsStandbys && isLeaderClaim(claim))) return watcher
+    this.#polled.add(watcher)
+    this.#due.add(watcher)
     this.#schedule(0)
     return watcher
   }
@@ -55,13 +65,14 @@ export class PolledWatches {
 
   #ended(watcher: KeyWatcher): void {
     this.#due.delete(watcher)
-    if (this.#watchers.all.size > 0) return
+    this.#polled.delete(watcher)
+    if (this.#polled.size > 0) return
     this.#timer?.cancel()
     this.#timer = undefined
   }
 
   #schedule(delayMs: number): void {
-    if (this.#timer !== undefined || this.#isPolling || this.#watchers.all.size === 0) return
+    if (this.#timer !== undefined || this.#isPolling || this.#polled.size === 0) return
     this.#timer = this.#options.clock.setTimer(delayMs, () => void this.#poll())
   }
 
@@ -84,8 +95,7 @@ export class PolledWatches {
 
   #nextBatch(): KeyWatcher[] {
     const version = this.#options.version?.()
-    if (version === undefined || version !== this.#version)
-      for (const watcher of this.#watchers.all) this.#due.add(watcher)
+    if (version === undefined || version !== this.#version) for (const watcher of this.#polled) this.#due.add(watcher)
     this.#version = version
     const batch = [...this.#due].slice(0, this.#options.batchMax)
     for (const watcher of batch) this.#due.delete(watcher)

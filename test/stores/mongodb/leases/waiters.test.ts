@@ -2,6 +2,7 @@
 import { setMaxListeners } from 'node:events'
 import { expect, it } from 'vitest'
 import { systemClock } from '../../../../src/index.js'
+import { LEADER_MARK } from '../../../../src/protocol/claims.js'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { asking, fresh, granted, named, useMongodb } from '../harness.js'
@@ -90,4 +91,29 @@ it('a repeated acquire that arrives after the expiry is granted only with a majo
   await waitUntil('the expiry', async () => (await holder.inspect(`${grants[0]?.key}`))?.state === 'free')
   expect(await store.acquire(requests[0] as never)).toMatchObject({ is: 'granted' })
   expect(writes.at(-1)).toEqual({ name: 'update', w: 'majority' })
+})
+
+it('standbys are not polled, and their repeated acquires share three commands even if others write the keys', async () => {
+  const [collection, db] = [fresh(), h.connect({ monitorCommands: true })]
+  const [others, store] = [mongodbStore(h.db, { collection }), mongodbStore(db, { collection })]
+  h.defer(() => Promise.all([others.close(), store.close()]))
+  const grants = await Promise.all(Array.from({ length: 20 }, () => granted(others, asking(fresh()))))
+  const queue = { pollMs: 600_000 }
+  const standbys = () => grants.map(({ key }) => asking(key, { claim: fresh() + LEADER_MARK, queue }))
+  const [own, rivals] = [standbys(), standbys()]
+  await Promise.all(own.map((request) => store.acquire(request)))
+  const commands: string[] = []
+  db.client.on('commandStarted', ({ commandName, command }) => {
+    const isPruning = ['hello', 'createIndexes'].includes(commandName) || command.filter?.stamp !== undefined
+    if (!isPruning) commands.push(commandName)
+  })
+  for (const { key, claim } of own) store.watch(key, { claim, signal: new AbortController().signal })
+  for (const _ of [1, 2]) {
+    await Promise.all(rivals.map((request) => others.acquire(request)))
+    const answers = await Promise.all(own.map((request) => store.acquire(request)))
+    expect(answers).toMatchObject(grants.map(({ token }) => ({ because: 'held', token })))
+    expect(commands.splice(0)).toEqual(['find', 'update', 'find'])
+  }
+  await Promise.all(grants.map((grant) => others.release(grant)))
+  await Promise.all(own.map((request) => granted(store, request)))
 })
