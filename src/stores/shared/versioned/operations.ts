@@ -52,19 +52,19 @@ export function withdraw(claim: string): Operation<unknown> {
   return { decide: (state, nowMs) => protocol.withdraw(state, claim, nowMs, RULES) }
 }
 
-/** Answers with the record from before the revocation, or null if the key was free. */
+/**
+ * Answers with the record from before the revocation, or null if the key was free. Only the holder that the first try
+ * has found is revoked. The response to that try may be lost, and the key may have its next holder before the retry.
+ */
 export function revoke(key: string, force: boolean): Operation<LeaseRecord | null> {
-  /** The lease that the latest try has revoked. */
-  let revoked: LeaseRecord | null = null
+  let found: LeaseRecord | null = null
   return {
+    skipsCache: true,
     decide(state, nowMs) {
-      // If the response to a forced revocation was lost, the retry finds the claim among the revoked claims. The key
-      // may already have its next holder.
-      const isDone = state.ended.some((entry) => entry.revoked && entry.claim === revoked?.claim)
-      if (isDone) return { state, answer: revoked }
+      if (found !== null && state.claim !== found.claim) return { state, answer: found }
       const next = protocol.revoke(state, force, nowMs, RULES)
-      revoked = next.answer ? protocol.record(key, state, nowMs) : null
-      return { ...next, answer: revoked }
+      if (next.answer) found ??= protocol.record(key, state, nowMs)
+      return { ...next, answer: found }
     },
   }
 }

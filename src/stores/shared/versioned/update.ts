@@ -32,6 +32,8 @@ export interface UpdateContext<Read extends Versioned> {
 }
 
 export interface Operation<Answer> {
+  /** Set if later tries rely on what the first try has read, which must then be current. */
+  readonly skipsCache?: boolean
   /** Applies the protocol, once in each try. If it returns the same state object, nothing is written. */
   decide(state: KeyState, nowMs: number): Step<Answer>
   /** The purpose of the write. Default `other`. */
@@ -82,7 +84,8 @@ export class Update<Read extends Versioned, Answer> {
   async run(): Promise<Done<Answer>> {
     const { observer, clock, random } = this.#context
     for (let tries = 1; ; tries++) {
-      const result = await this.#try(tries === 1 ? observer.cached(this.#key) : undefined)
+      const usesCache = tries === 1 && !this.#operation.skipsCache
+      const result = await this.#try(usesCache ? observer.cached(this.#key) : undefined)
       if (result.is === 'done') return result
       observer.invalidate(this.#key)
       const isLast = tries >= TRIES || this.#giveUpAtMs - clock.monoMs() <= OVER_MS

@@ -1,5 +1,5 @@
 // Faults of observed expiry that the simulation has found, each as the shortest story that shows it.
-import { expect, it } from 'vitest'
+import { describe, expect, it } from 'vitest'
 import { createLeases, StoreError } from '../../../../src/index.js'
 import { memoryCapabilities } from '../../../../src/stores/memory/leases/store.js'
 import type { Versioned } from '../../../../src/stores/shared/versioned/entries.js'
@@ -103,19 +103,50 @@ it("if the server does not tell its time, the machine's clock decides that a hol
   expect(answer).not.toEqual(await askWith(async () => found.writtenAtMs))
 })
 
-it('a forced revocation whose response was lost leaves the next holder alone', async () => {
+/** A key that `a` holds, and an operator whose first write has the fate `firstWrite`. */
+async function revoking(firstWrite: (write: () => Promise<unknown>, handOver: () => Promise<void>) => Promise<void>) {
   const clock = new VirtualClock()
   const records = new VersionedRegister().connect()
   const capabilities = { ...memoryCapabilities, clock: 'observed' as const, fair: false, tokenFloor: false }
   const holders = observedStore({ name: 'holders', capabilities, records, clock })
   const acquire = (claim: string) => holders.acquire({ key: 'k', claim, holder: claim, ttlMs: TTL_MS })
-  const write: typeof records.write = async (...args) => {
-    await records.write(...args)
+  async function handOver(): Promise<void> {
+    await holders.release({ key: 'k', claim: 'a', holder: 'a', token: 1 })
     await acquire('b')
-    throw new StoreError('the response was lost', { outcome: 'unknown' })
   }
-  const operator = observedStore({ name: 'operator', capabilities, records: { ...records, write }, clock })
+  let writes = 0
+  const write: typeof records.write = async (...args) => {
+    if (++writes > 1) return records.write(...args)
+    await firstWrite(() => records.write(...args), handOver)
+    return undefined // a conflict
+  }
   await acquire('a')
-  expect(await operator.revoke('k', { force: true })).toMatchObject({ holder: 'a' })
-  expect(await holders.inspect('k')).toMatchObject({ state: 'held', holder: 'b' })
+  const operator = observedStore({ name: 'operator', capabilities, records: { ...records, write }, clock })
+  return { holders, operator, handOver }
+}
+
+const lost = new StoreError('the response was lost', { outcome: 'unknown' })
+
+describe.each([{ force: false }, { force: true }])('a revocation with %o', (options) => {
+  it.each([
+    { fate: 'its response was lost', isApplied: true, error: lost },
+    { fate: 'its request was lost', isApplied: false, error: lost },
+    { fate: 'a proxy has repeated its write', isApplied: true, error: undefined },
+  ])('leaves the next holder alone if $fate', async ({ isApplied, error }) => {
+    const { holders, operator } = await revoking(async (write, handOver) => {
+      if (isApplied) await write()
+      await handOver()
+      if (error) throw error
+    })
+    expect(await operator.revoke('k', options)).toMatchObject({ holder: 'a', revoked: false })
+    expect(await holders.inspect('k')).toMatchObject({ state: 'held', holder: 'b', revoked: false })
+  })
+
+  it('reaches the present holder, although its request was lost and the process last saw an earlier one', async () => {
+    const { holders, operator, handOver } = await revoking(() => Promise.reject(lost))
+    await operator.inspect('k')
+    await handOver()
+    expect(await operator.revoke('k', options)).toMatchObject({ holder: 'b' })
+    expect(await holders.renew([{ key: 'k', claim: 'b', ttlMs: TTL_MS }])).toEqual([{ is: 'lost', reason: 'revoked' }])
+  })
 })
