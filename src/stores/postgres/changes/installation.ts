@@ -15,6 +15,7 @@ import { inspectTables, type Objects } from '../driver/catalog.js'
 import { codeOf } from '../driver/failure.js'
 import { identifier, literal } from '../driver/names.js'
 import { hasKeySql } from '../driver/restore.js'
+import { ChildTables } from './children.js'
 import {
   checkServer,
   createSlot,
@@ -65,11 +66,13 @@ export class Installation {
   readonly #own: CacheTables
   readonly #wanted: Wanted
   readonly #objects: Objects
+  readonly #children: ChildTables
   #hasWarned = false
 
   constructor(own: CacheTables, wanted: Wanted) {
     this.#own = own
     this.#wanted = wanted
+    this.#children = new ChildTables(own)
     this.#objects = changeLogObjects(own.name(), own.name('_log'), own.name('_record'))
     const schema: Schema = {
       name: 'the tables of the change log',
@@ -115,6 +118,7 @@ export class Installation {
     }
     this.#hasWarned = failures.length > 0
     if (this.#wanted.from === 'replication') await createSlot(own)
+    await this.#children.warnOfUnfollowed(tables)
     if (absent !== undefined) throw notATable(absent)
   }
 

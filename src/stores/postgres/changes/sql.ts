@@ -153,13 +153,13 @@ end`
 export const treeSql = (oid: string): string => `with recursive tree(id) as (
     select ${oid}::oid union all select inhrelid from pg_inherits join tree on inhparent = id) select id from tree`
 
-const oidOf = ({ quoted }: FollowedTable): string => `to_regclass(${literal(quoted)})`
+export const oidOf = ({ quoted }: FollowedTable): string => `to_regclass(${literal(quoted)})`
 
 /**
  * The `from` and `where` clauses of a query for Holdfast's triggers on a table and its partitions. Each trigger has the
  * table's name as its argument, so that a change in a partition is recorded under the table's name.
  */
-const ownTriggersSql = (table: FollowedTable, name: string): string => `from pg_trigger where tgname = '${name}'
+export const ownTriggersSql = (table: FollowedTable, name: string): string => `from pg_trigger where tgname = '${name}'
   and tgargs = convert_to(${literal(table.recordedName)}, getdatabaseencoding()) || decode('00', 'hex')`
 
 const DISABLED = "tgenabled not in ('O', 'A')"

@@ -310,3 +310,51 @@ describe('the option columns', () => {
     expect(() => openLog(world, { columns: { items: ['id'] }, from: 'replication' })).toThrow('triggers')
   })
 })
+
+const warningsIn = (printed: string[]) => printed.filter((line) => line.includes('CHILD_TABLES'))
+
+it('partitions, and children that have a copy of the trigger, get no warning', async () => {
+  const [world, printed] = [await newWorld(), printedWarnings()]
+  const follow = () => hurriedCache().follow(postgresChanges(world.pool), { split: () => {}, copied: () => {} })
+  await world.pool.query(`create table split (id int) partition by list (id); create table copied (id int);
+    create table split_1 partition of split for values in (1)`)
+  await (await follow()).close()
+  await world.pool.query(`create table chunk () inherits (copied); create trigger holdfast_changes
+    after insert or update or delete on chunk for each row execute function holdfast_changes_record('public.copied')`)
+  await follow()
+  expect(warningsIn(printed)).toEqual([])
+})
+
+describe.each(['triggers', 'replication'] as const)('a table with child tables, followed with %s', (from) => {
+  it('gets a warning that names the children, and is still followed', async () => {
+    const [world, printed] = [await newWorld(), printedWarnings()]
+    const parent = `parent_${from}` // Repeats of a warning are only counted, so each test has its own table.
+    await world.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
+    const [cache, rows] = [hurriedCache(), [] as unknown[]]
+    await cache.follow(postgresChanges(world.pool, { from }), { [parent]: (row) => rows.push(row.id) })
+    expect(warningsIn(printed)).toEqual([expect.stringMatching(`child tables of public.${parent} .*: old\\.`)])
+    await world.pool.query(`insert into ${parent} values (1)`)
+    await waitUntil('the row', () => rows.includes(1))
+  })
+
+  it('gets a warning at the next repair for a child that is added later', async () => {
+    const [world, printed, parent] = [await newWorld(), printedWarnings(), `later_${from}`]
+    await world.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
+    const cache = hurriedCache()
+    await cache.follow(postgresChanges(world.pool, { from }), { [parent]: () => {}, old: () => {} })
+    expect(warningsIn(printed)).toEqual([])
+    await world.pool.query('create table older () inherits (old)')
+    cache.skipToRepair()
+    await waitUntil('a warning', () => warningsIn(printed).some((line) => /later_.*: older\./.test(line)))
+  })
+
+  it('gets no warning if its children are followed too, and their changes reach the cache', async () => {
+    const [world, printed, rows] = [await newWorld(), printedWarnings(), [] as unknown[]]
+    await world.pool.query('create table old () inherits (items); insert into old values (100)')
+    const handler = (row: ChangedRow) => rows.push(row.id)
+    await hurriedCache().follow(postgresChanges(world.pool, { from }), { items: handler, old: handler })
+    await world.pool.query('update items set n = 1 where id = 100')
+    await waitUntil('the row', () => rows.includes(100))
+    expect(warningsIn(printed)).toEqual([])
+  })
+})
