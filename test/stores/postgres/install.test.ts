@@ -55,14 +55,12 @@ describe.each<[string, (pool: pg.Pool) => Promise<void>, string]>([
     expect(printed).toEqual([])
   })
 
-  it('restores the revocations and row security, or warns if it may not', async () => {
+  it('restores row security, or warns if it may not', async () => {
     const [{ owner, guest, ddlOf }, printed] = [await database(), printedWarnings()]
     await install(owner)
-    await owner.query(`grant select on ${table} to anon`)
+    await owner.query(`alter table ${table} disable row level security`)
     await install(guest)
     expect(printed).toEqual([expect.stringContaining(`HOLDFAST_SCHEMA_OUTDATED: could not close ${table} `)])
-    expect(await ddlOf(() => install(owner))).toEqual(['REVOKE'])
-    await owner.query(`alter table ${table} disable row level security`)
     expect(await ddlOf(() => install(owner))).toContain('ALTER TABLE')
     expect(await ddlOf(() => install(owner))).toEqual([])
   })

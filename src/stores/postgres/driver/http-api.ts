@@ -9,16 +9,13 @@ const ROLES = "('anon', 'anonymous', 'authenticated')"
 /** While a statement waits for a table lock, it blocks lease renewals in that table. So the wait is short. */
 const LOCK_TIMEOUT_MS = 200
 
-/** An operator who has added a policy, or changed Holdfast's, has opened the table on purpose. Its grants then stay. */
-const HAS_OPERATOR_POLICY = `exists (select from pg_policy where polrelid = pg_class.oid
-        and (pg_get_expr(polqual, polrelid) like '%anon%anonymous%authenticated%') is not true)`
-
-/** The `from` and `where` clauses of a query for the tables that have no row security, or a grant to an API role. */
+/**
+ * The `from` and `where` clauses of a query for the tables that have no row security, if an API role exists. A table
+ * with row security is left alone, because an application may rely on a later grant, for example by inheriting it.
+ */
 const openSql = (tables: readonly string[]): string =>
   `from pg_class where oid = any(array[${tables.map((table) => `to_regclass(${literal(table)})`).join(', ')}])
-    and exists (select from pg_roles api_role where rolname in ${ROLES} and (not relrowsecurity
-      or api_role.oid in (select grantee from aclexplode(relacl) where grantor = relowner)
-      and not ${HAS_OPERATOR_POLICY}))`
+    and not relrowsecurity and exists (select from pg_roles where rolname in ${ROLES})`
 
 /** Returns those of `tables` that `denyApiRolesSql` still has to close. */
 export async function openTables(executor: Executor, tables: readonly string[]): Promise<string[]> {
@@ -36,15 +33,13 @@ export const denyApiRolesSql = (tables: readonly string[]): string =>
   api text := (select string_agg(quote_ident(rolname), ', ') from pg_roles where rolname in ${ROLES});
   before text := current_setting('lock_timeout');
   t regclass;
-  has_row_security boolean;
 begin
   if api is null then return; end if;
   perform set_config('lock_timeout', '${LOCK_TIMEOUT_MS}', true);
-  for t, has_row_security in select oid, relrowsecurity ${openSql(tables)}
+  for t in select oid ${openSql(tables)}
     and pg_has_role(relowner, 'usage')
   loop
     execute format('revoke all on %s from %s', t, api);
-    continue when has_row_security;
     execute format('drop policy if exists holdfast on %s', t);
     execute format('create policy holdfast on %s using (current_user not in %s)', t, ${literal(ROLES)});
     execute format('alter table %s enable row level security', t);

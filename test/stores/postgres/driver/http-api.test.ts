@@ -93,3 +93,27 @@ it('other roles that share the tables can go on using them', async () => {
   await tx.query('commit')
   tx.release()
 })
+
+it('an application that inherits a later grant from such a role keeps it when the owner installs or starts', async () => {
+  const [table, records, fence] = [fresh('leases'), fresh('records'), fresh('fence')]
+  const [owner, clock] = [bench.pool({ max: 1 }), lenientClock()]
+  async function install() {
+    await bench.store({ table }, owner).install()
+    await postgresRecords(owner, { table: records }).install()
+    await postgresFence({ table: fence }).install(owner)
+  }
+  await install()
+  await bench.server.sql(
+    'create role heir in role authenticated; grant all on all tables in schema public to authenticated',
+  )
+  await install()
+  await granted(bench.store({ table, clock }, owner), 'first use', 'secret')
+  await untilIdle(owner)
+
+  const heir = as('heir')
+  await granted(bench.store({ table, migrate: false }, heir), 'held', 'a')
+  const paying = { key: 'a', fingerprint: 'a' }
+  expect(await once(postgresRecords(heir, { table: records }), paying, async () => 'paid')).toBe('paid')
+  await heir.query(`select from ${fence}`)
+  expect(await seenBy('authenticated', table)).toEqual({ rows: 0, granted: '42501' })
+})

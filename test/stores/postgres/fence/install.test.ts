@@ -35,7 +35,6 @@ it.each([
   `drop function ${markerOf('"public"', '"public"."holdfast_fence"').name}`,
   'drop function holdfast_fence',
   'alter table holdfast_fence disable row level security',
-  'grant select on holdfast_fence to anon',
   OTHER_BODY,
 ])('install sends DDL once after: %s', async (change) => {
   await bench.server.sql(change)
@@ -56,6 +55,10 @@ it('install names the command if the role may not create a missing table', async
 
 it.each([
   ['added', 'create policy own on added to anon using (true)'],
+  [
+    'widened',
+    "alter policy holdfast on widened using (current_user not in ('anon', 'anonymous', 'authenticated') or true)",
+  ],
   ['altered', 'alter policy holdfast on altered using (true)'],
 ])('install keeps the grant of an API role if the operator has %s a policy for it', async (table, policy) => {
   const opened = postgresFence({ table })

@@ -1400,19 +1400,14 @@ do 'declare
   api text := (select string_agg(quote_ident(rolname), '', '') from pg_roles where rolname in (''anon'', ''anonymous'', ''authenticated''));
   before text := current_setting(''lock_timeout'');
   t regclass;
-  has_row_security boolean;
 begin
   if api is null then return; end if;
   perform set_config(''lock_timeout'', ''200'', true);
-  for t, has_row_security in select oid, relrowsecurity from pg_class where oid = any(array[to_regclass(''"public"."holdfast_lease"''), to_regclass(''"public"."holdfast_lease_waiter"''), to_regclass(''"public"."holdfast_lease_holder"''), to_regclass(''"public"."holdfast_lease_ended"''), to_regclass(''"public"."holdfast_lease_meta"'')])
-    and exists (select from pg_roles api_role where rolname in (''anon'', ''anonymous'', ''authenticated'') and (not relrowsecurity
-      or api_role.oid in (select grantee from aclexplode(relacl) where grantor = relowner)
-      and not exists (select from pg_policy where polrelid = pg_class.oid
-        and (pg_get_expr(polqual, polrelid) like ''%anon%anonymous%authenticated%'') is not true)))
+  for t in select oid from pg_class where oid = any(array[to_regclass(''"public"."holdfast_lease"''), to_regclass(''"public"."holdfast_lease_waiter"''), to_regclass(''"public"."holdfast_lease_holder"''), to_regclass(''"public"."holdfast_lease_ended"''), to_regclass(''"public"."holdfast_lease_meta"'')])
+    and not relrowsecurity and exists (select from pg_roles where rolname in (''anon'', ''anonymous'', ''authenticated''))
     and pg_has_role(relowner, ''usage'')
   loop
     execute format(''revoke all on %s from %s'', t, api);
-    continue when has_row_security;
     execute format(''drop policy if exists holdfast on %s'', t);
     execute format(''create policy holdfast on %s using (current_user not in %s)'', t, ''(''''anon'''', ''''anonymous'''', ''''authenticated'''')'');
     execute format(''alter table %s enable row level security'', t);
