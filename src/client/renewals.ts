@@ -90,6 +90,8 @@ export class Renewals {
     const sinceMs = startMs - lease.settings.callTimeoutMs
     for (;;) {
       this.add(lease)
+      // A microtask still batches the calls of one `Promise.all`, and runs under the fake timers of a test runner.
+      void Promise.resolve().then(() => this.flush())
       const result = await this.pending(lease, sinceMs)
       if (result?.isOverdue !== true || timeline.now() >= startMs + lease.settings.lateMs) return result
     }

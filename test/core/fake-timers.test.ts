@@ -18,3 +18,13 @@ it('under fake timers, a held lease is renewed and an abandoned one expires', as
   await vi.advanceTimersByTimeAsync(31_000)
   expect(await second.tryHold('report', () => {})).toMatchObject({ held: true })
 })
+
+it('under fake timers, renew() resolves without advancing the time, and concurrent calls share a request', async () => {
+  vi.useFakeTimers()
+  const memory = memoryStore()
+  const renew = vi.fn(memory.renew)
+  const leases = createLeases({ store: { ...memory, renew } })
+  const held = await Promise.all(['a', 'b'].map((key) => leases.acquire(key)))
+  await Promise.all(held.map((lease) => lease.renew()))
+  expect(renew).toHaveBeenCalledTimes(1)
+})
