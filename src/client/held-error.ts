@@ -23,11 +23,17 @@ export class HeldErrors {
 
   async of(taken: Taken, { limit }: LeaseSettings): Promise<LeaseHeldError> {
     const isObserved = this.#context.store.capabilities.clock === 'observed'
-    const [details, task] = await Promise.all([
-      taken.own ?? this.#inspect(taken.key).then((record) => detailsOf(record, taken, limit)),
-      this.#taskOf(taken.key),
-    ])
+    const [details, task] = await Promise.all([this.#detailsOf(taken, limit), this.#taskOf(taken.key)])
     return new LeaseHeldError(taken.key, { ...taken, ...details, task }, taken.waitedMs, isObserved)
+  }
+
+  async #detailsOf(taken: Taken, limit: number): Promise<object> {
+    // A call that has not waited for this client's own lease fails without a request.
+    if (taken.own !== undefined && taken.waitedMs < INSPECT_TIMEOUT_MS) return taken.own
+    const record = await this.#inspect(taken.key)
+    if (taken.own === undefined) return detailsOf(record, taken, limit)
+    const holders = record?.state === 'held' ? (record.holders ?? [record]) : []
+    return { ...taken.own, hasEnded: record !== null && !holders.some(({ holder }) => holder === taken.holder) }
   }
 
   /**

@@ -91,6 +91,9 @@ const RETRY_ADVICE = '. Try again later, or allow a longer wait'
 const NESTED_HOLD_ADVICE =
   '. This client holds the key itself: check for a hold nested in a hold of the same key, which cannot succeed'
 
+const OWN_ENDED_ADVICE =
+  '. The store has ended that lease, probably because of a revoke with force, and this client notices at its next renewal: try again later'
+
 /** What is known of the holder of a key. */
 interface Holding {
   holder: string
@@ -100,6 +103,8 @@ interface Holding {
   permits?: number
   /** Whether the client that asked is the holder. */
   isOwn?: boolean
+  /** Whether the store has ended the lease that this client still considers its own. */
+  hasEnded?: boolean
   /** Set if the key is an internal key of a schedule or of partitions. Example: `the partitions "orders"`. */
   task?: string | undefined
 }
@@ -125,7 +130,8 @@ export class LeaseHeldError extends HoldfastError {
     const by = held.holder === '' ? 'another caller' : held.holder
     const since = held.heldMs === undefined ? '' : `; that holder has had it for ${describeDuration(held.heldMs)}`
     const free = `the lease expires in ${Math.round(held.remainingMs)} ms unless renewed${observed ? OBSERVED_EXPIRY_ADVICE : ''}`
-    const nested = held.isOwn === true ? NESTED_HOLD_ADVICE : RETRY_ADVICE
+    const own = held.hasEnded === true ? OWN_ENDED_ADVICE : NESTED_HOLD_ADVICE
+    const nested = held.isOwn === true ? own : RETRY_ADVICE
     const full =
       held.permits === undefined
         ? nested

@@ -27,6 +27,13 @@ it('the error names a nested hold', async () => {
   await expect(cluster.finish(nested)).rejects.toThrow(/has had it for 10 s.*nested in a hold of the same key/)
 })
 
+it('after a forced revocation, the error of the old holder names that cause instead of a nested hold', async () => {
+  const { leases } = cluster.start()
+  await cluster.finish(leases.acquire('k'))
+  await cluster.finish(cluster.start().leases.revoke('k', { force: true }))
+  await expect(cluster.finish(leases.hold('k', () => {}))).rejects.toThrow(/renewed\. The store has ended .*revoke/)
+})
+
 it.each(['this client', 'another client'])('the error names a semaphore that %s has filled', async (holder) => {
   const node = cluster.start()
   for (let i = 0; i < 2; i++) await cluster.finish(node.leases.acquire('k', { limit: 2 }))
