@@ -1,6 +1,7 @@
 // Records which keys belong to a client's tasks: its elections, schedules and partitions. Monitoring treats these keys
 // differently. A candidate in an election may wait for days and be healthy, whereas a wait of minutes for an ordinary
 // lock is a problem.
+import { PERMITS_SUFFIX } from '../core/keys.js'
 import { type LeaseKind, telemetry } from '../core/telemetry.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 
@@ -13,8 +14,6 @@ const LEADER_MARK = '.leader'
 
 export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_MARK)
 
-/** The permits of a set of schedules have the key `NAME#permits`. The names of its entries have a colon in that place. */
-export const PERMITS_SUFFIX = '#permits'
 /** Tells a set's permit from an application's lock of the same key, like `LEADER_MARK`. */
 const PERMIT_MARK = '.permit'
 

@@ -5,6 +5,9 @@ import { InvalidArgumentError } from './errors.js'
 /** The longest key, prefix included, in bytes of UTF-8. */
 export const KEY_BYTES_MAX = 512
 
+/** The permits of a set of schedules have the key `NAME#permits`. The names of its entries have a colon in that place. */
+export const PERMITS_SUFFIX = '#permits'
+
 /** The longest holder label, in characters. */
 const HOLDER_LENGTH_MAX = 256
 

@@ -1,7 +1,8 @@
 // Chooses the group under which a key is counted in metrics. Each group creates time series, so ids are kept out of
 // group names, and the number of groups is limited. When the limit is reached, new names are counted under `other`.
-import { PERMITS_SUFFIX } from '../client/task-kinds.js'
+
 import { systemClock } from '../core/clock.js'
+import { PERMITS_SUFFIX } from '../core/keys.js'
 import { getOrInsert } from '../core/maps.js'
 import { type LeaseKind, telemetry } from '../core/telemetry.js'
 import { warn } from '../core/warnings.js'

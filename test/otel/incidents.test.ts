@@ -11,10 +11,12 @@ import { addCheck } from '../../src/cli/commands/check.js'
 import { connectAs } from '../../src/cli/connect.js'
 import { telemetry } from '../../src/core/telemetry.js'
 import {
+  fixed,
   type LeaseClient,
   type OperatorClient,
   type Schedule,
   type ScheduleOptions,
+  scheduleEach,
   systemClock,
 } from '../../src/index.js'
 import { OtelObserver } from '../../src/otel/observer.js'
@@ -49,6 +51,7 @@ class Fleet extends Cluster {
     metrics.disable()
     metrics.setGlobalMeterProvider(new MeterProvider({ readers: [this.#reader] }))
     telemetry.readables.clear()
+    telemetry.sets = []
     telemetry.observer = new OtelObserver()
   }
 
@@ -83,6 +86,12 @@ class Fleet extends Cluster {
         this.#series.set(name, values)
       }
     }
+  }
+
+  /** The latest values of a metric, by group. */
+  valuesOf(metric: string): Record<string, unknown> {
+    const series = [...this.#series].filter(([name]) => name.startsWith(`${metric}{`))
+    return Object.fromEntries(series.map(([name, values]) => [/group="(.*?)"/.exec(name)?.[1], values.at(-1)]))
   }
 
   /** The alerts that fire now. With `isEver`, those that have fired at any time. */
@@ -179,6 +188,69 @@ const INCIDENTS: Incident[] = [
     play: inTwo((leases) => leases.schedule('billing', MINUTE, failing)),
     problems: ['Run failed billing'],
     alerts: ['HoldfastRunFailed billing'],
+  },
+  {
+    title: 'a job whose attempts all fail, every other minute',
+    play: inTwo((leases) =>
+      leases.schedule('billing', 2 * MINUTE, { retryFailed: fixed({ delayMs: 20_000, maxAttempts: 3 }) }, failing),
+    ),
+    problems: ['Run failed billing'],
+    alerts: ['HoldfastRunFailed billing'],
+  },
+  {
+    title: 'one failing entry among 120 of a set, beside a paused one',
+    async play(fleet) {
+      const list = () => Array.from({ length: 120 }, (_, id) => ({ id, cron: '1 * * * *' }))
+      const { leases } = fleet.launch((each) =>
+        scheduleEach(each, 'sync', { list, limit: 3 }, ({ id }) => id === 119 && failing()),
+      )
+      await fleet.pass(0.5)
+      await fleet.finish((leases as OperatorClient).pause('sync:0'))
+      await fleet.pass(8)
+      expect(fleet.valuesOf('holdfast_schedule_paused')).toEqual({ sync: '0' })
+      expect(fleet.valuesOf('holdfast_task_active')).toEqual({ sync: '120' })
+      expect(fleet.valuesOf('holdfast_lease_hold_duration_count')).toEqual({ sync: expect.any(String) })
+    },
+    problems: ['Run failed sync:119'],
+    alerts: ['HoldfastRunFailed sync'],
+  },
+  {
+    title: 'a set whose runs wait ten minutes for its permit',
+    async play(fleet) {
+      const list = () => [1, 2, 3].map((id) => ({ id, cron: '1 * * * *' }))
+      for (let count = 0; count < 2; count++)
+        fleet.launch((leases) => scheduleEach(leases, 'sync', { list, limit: 1 }, forever))
+      await fleet.pass(18)
+      expect(fleet.valuesOf('holdfast_lease_held')).toEqual({ sync: '1' })
+    },
+    problems: [],
+    alerts: [],
+  },
+  {
+    title: 'a set whose last entry is removed',
+    async play(fleet) {
+      const rows = [{ id: 1, cron: '* * * * *' }]
+      fleet.launch((leases) => scheduleEach(leases, 'sync', { list: () => rows }, () => {}))
+      await fleet.pass(2)
+      rows.pop()
+      await fleet.pass(8)
+    },
+    problems: [],
+    alerts: [],
+  },
+  {
+    title: 'a set whose list fails since a deploy',
+    async play(fleet) {
+      const old = fleet.launch((leases) =>
+        scheduleEach(leases, 'sync', { list: () => [{ id: 1, cron: '* * * * *' }] }, () => {}),
+      )
+      await fleet.pass(2)
+      await fleet.finish(old.leases.close())
+      fleet.launch((leases) => scheduleEach(leases, 'sync', { list: failing }, () => {}))
+      await fleet.pass(7)
+    },
+    problems: ['Run missed sync:1'],
+    alerts: ['HoldfastNoWorker sync'],
   },
   {
     title: 'a hung job',

@@ -9,7 +9,14 @@ import { Redis } from 'ioredis'
 import { MongoClient } from 'mongodb'
 import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { createLeases, type LeaseStore, type OperatorClient, systemClock } from '../../src/index.js'
+import {
+  createLeases,
+  fixed,
+  type LeaseStore,
+  type OperatorClient,
+  scheduleEach,
+  systemClock,
+} from '../../src/index.js'
 import { etcdStore } from '../../src/stores/etcd/index.js'
 import { kubernetesStore } from '../../src/stores/kubernetes/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
@@ -175,6 +182,74 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     await waitUntil('the restart', () => times.length === 2)
     expect(times[1]).toEqual(times[0])
     await Promise.all(tasks.map(stop))
+  })
+
+  it('a failed run is retried by the next process, with its count', async () => {
+    const time = new Date(Date.now() + 86_400_000)
+    const attempts: number[] = []
+    const retryFailed = ({ attempt }: { attempt: number }) => (attempts.push(attempt) < 3 ? 100 : null)
+    const [a] = clients as [OperatorClient]
+    for (const count of [1, 3]) {
+      await using leases = createLeases({
+        store: firstStore,
+        prefix: 'app/',
+        closeStore: false,
+        callTimeoutMs: 8_000,
+        onEvent() {},
+      })
+      leases.schedule('retried', { nextRun: (after) => (after < time ? time : null) }, { retryFailed }, () => {
+        throw new Error('broken')
+      })
+      if (count === 1) await leases.runNow('retried')
+      const isStored = async () => ((await a.inspect('retried')).scheduleDetails?.runs[0]?.attempt ?? 1) >= count
+      await waitUntil(`attempt ${count}`, async () => attempts.length >= count && isStored())
+    }
+    expect(attempts).toEqual([1, 2, 3])
+  })
+
+  it('a set runs each time once within its limit, retries, and deletes the records of an unlisted entry', async () => {
+    const limit = WITH_LIMIT.includes(name) ? 2 : 1
+    // The mark is that of an earlier process, so the deletion need not wait.
+    const stale = { claim: 'earlier', holder: 'earlier', ttlMs: 10 * 365 * 86_400_000 }
+    const plant = async (key: string, meta: Record<string, number>) =>
+      waitUntil(key, async () => (await firstStore.acquire({ ...stale, key, meta })).is === 'granted')
+    await plant('app/set:gone#last', { last: 1 })
+    await plant('app/set:gone#ctrl', { control: 1, askedAt: 1 })
+    const ids = [1, 2, 3, 4]
+    const started: number[] = []
+    const working = new Set<number>()
+    let mostAtOnce = 0
+    const options = {
+      list: () => ids.map((id) => ({ id, cron: '0 0 29 2 *' })),
+      limit,
+      retryFailed: fixed({ delayMs: 50 }),
+    }
+    const sets = ['a', 'b'].map((holder) => {
+      const leases = createLeases({
+        store: firstStore,
+        holder,
+        prefix: 'app/',
+        closeStore: false,
+        callTimeoutMs: 8_000,
+        onEvent() {},
+      })
+      const set = scheduleEach(leases, 'set', options, async ({ id }) => {
+        const isFirst = !started.includes(id)
+        started.push(id)
+        mostAtOnce = Math.max(mostAtOnce, working.add(id).size)
+        await waitUntil('the limit is reached', () => mostAtOnce >= limit)
+        await leases.inspect('set:1').finally(() => working.delete(id))
+        if (isFirst) throw new Error('broken')
+      })
+      return { leases: kept(leases, () => leases.close()), set }
+    })
+    await Promise.all(sets.map(({ set }) => set.refresh()))
+    await Promise.all(ids.map((id) => sets[id % 2]?.leases.runNow(`set:${id}`)))
+    const detailsOf = async (id: unknown) => (await clients[0]?.inspect(`set:${id}`))?.scheduleDetails
+    for (const id of ids) await waitUntil('a success', async () => (await detailsOf(id))?.lastSuccess)
+    await waitUntil('the deletion', async () => (await detailsOf('gone')) === undefined)
+    await Promise.all(sets.map(({ set }) => set.stop()))
+    expect([started.sort(), mostAtOnce]).toEqual([[1, 1, 2, 2, 3, 3, 4, 4], limit])
   })
 
   it('inspect and list show the last run of a schedule, and not its register', async () => {

@@ -1,7 +1,7 @@
 // Reads the facts of a client's own tasks for the metrics. It reads only the keys of those tasks, and only with
 // `holdfast/otel`. A collection never waits for the store: it reports the previous read, and starts the next.
 import { awaitRecord } from '../../client/inspect.js'
-import { PERMITS_SUFFIX } from '../../client/task-kinds.js'
+import { PERMITS_SUFFIX } from '../../core/keys.js'
 import { getOrInsert } from '../../core/maps.js'
 import {
   type HealthReading,

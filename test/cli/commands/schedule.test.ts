@@ -70,6 +70,27 @@ it('a run that exits with an error is reported and not repeated, even with --res
     .toMatch(/the run of (\S+Z) failed: COMMAND exited with 255\n.*: holdfast run-now k --scheduled-for \1\n/)
 })
 
+it('--retry-failed plans an attempt that show prints, and a later process makes it the last', async () => {
+  const at = place()
+  const start = () =>
+    at.start('schedule', 'k', '0 0 29 2 *', '--retry-failed', '1', '--', 'sh', '-c', `${RECORD}; exit 3`)
+  const store = sqliteStore({ path: at.file('leases.db'), Database: DatabaseSync })
+  const stored = { claim: 'earlier', holder: 'earlier', ttlMs: 10 * 365 * 86_400_000 }
+  await store.acquire({ ...stored, key: 'k#ctrl', meta: { control: 1, requestedAt: Date.now() } })
+  await store.close()
+  const first = start()
+  await waitUntil('a failure', () => first.stderr().includes('exited with 3'))
+  first.kill('SIGTERM')
+  await first.ended
+  expect(first.stderr()).toMatch(/^[^\n]*exited with 3; trying again in [\d.]+ ?s\n/)
+  const { stdout } = await inProcess(at, 'show', 'k')
+  expect(stdout).toMatch(/^next attempt \d{4}-\S+Z$/m)
+  expect(stdout).not.toContain('run-now')
+  const second = start()
+  await waitUntil('the last failure', () => /exited with 3\n.*holdfast run-now k/.test(second.stderr()))
+  expect(runsOf(at).map(({ time }) => time)).toEqual(Array(2).fill(runsOf(at)[0]?.time))
+})
+
 it('a time that was missed while no process was up runs late, unless --max-late is over', async () => {
   const at = place()
   const missed = new Date(Math.floor(Date.now() / 1_000) * 1_000 - 1_000)
@@ -133,6 +154,16 @@ describe('an interrupted run', () => {
     expect(second.time).toBe(first.time)
   })
 
+  it('starts again with --retry-failed alone', async () => {
+    const { first, second } = await interrupted(
+      place(),
+      (_, { pid }) => process.kill(pid, 'SIGKILL'),
+      '--retry-failed',
+      '0',
+    )
+    expect(second.time).toBe(first.time)
+  })
+
   it('is not repeated by default', async () => {
     const { first, second } = await interrupted(place(), (job) => job.kill('SIGTERM'))
     expect(second.time).toBeGreaterThan(first.time)
@@ -150,6 +181,7 @@ it.each<[string[], RegExp]>([
   [['k', 'CRON_TZ=UTC 0 12 * * ? *'], /is ambiguous: AWS/],
   [['k', '@daily', '--every', '1h'], /either CRON or --every/],
   [['k', '@daily', '--timezone', 'Berlin'], /--timezone must be a name such as Europe\/Berlin/],
+  [['k', '@daily', '--retry-failed', '3x'], /--retry-failed must be a whole number/],
   [['k', '--every', '0s'], /--every must be longer than 0s/],
   [['k', '--every', '1h', '--timezone', 'UTC'], /--timezone.*cannot be used with.*--every/],
   [['k'.repeat(508), '@daily'], /KEY must be at most 507 bytes/],

@@ -112,7 +112,7 @@ describe('a failed run', () => {
 
   it('starts again within a second of its delay in the process in which it has failed', async () => {
     const times: number[] = []
-    does(() => (times.push(world.time.nowMs), fail()))
+    does(() => times.push(world.time.nowMs) && fail())
     worker(every(2 * SECOND, 8))
     await world.advanceTo(19 * MINUTE)
     const gaps = times.slice(1).map((time, index) => Math.floor((time - (times[index] ?? 0)) / SECOND))
@@ -180,7 +180,10 @@ describe('between attempts', () => {
 
   it('a plan that an outage has kept from the store is saved late', async () => {
     let isDown = false
-    does(() => ((isDown = starts.length === 1), fail()))
+    does(() => {
+      isDown = starts.length === 1
+      throw broken
+    })
     const node = world.start({ faults: () => (isDown ? { dropBefore: 'error' } : {}) })
     node.leases.schedule('job', 10 * MINUTE, every(2 * MINUTE, 2), (run) => {
       starts.push(`${minutes(world.time.nowMs)}`)

@@ -1,9 +1,9 @@
 // The loop of one `scheduleEach` call: it reads the list, makes the schedules match it, and waits for the next read.
 import { checkLimit } from '../../../client/options.js'
 import { defaultRetry } from '../../../client/retry.js'
-import { PERMITS_SUFFIX } from '../../../client/task-kinds.js'
 import { checkFunction, checkWorkIsLast } from '../../../core/checks.js'
 import { describeDuration } from '../../../core/durations.js'
+import { PERMITS_SUFFIX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { sleep } from '../../../core/sleep.js'
 import { withTimeLimit } from '../../../core/time-limit.js'
@@ -33,6 +33,7 @@ export class LocalSet implements ScheduleSet {
   /** The calls of `refresh` that wait for the next read. A read in progress may have missed their edits. */
   readonly #refreshes: Refresh[] = []
   #woken = new AbortController()
+  #hasRead = false
 
   constructor(
     host: TaskHost,
@@ -61,8 +62,6 @@ export class LocalSet implements ScheduleSet {
     this.#sweeper = new Sweeper(host, task, settings.callTimes)
     task.signal.addEventListener('abort', () => this.#woken.abort(null))
     schedules.addSet(name, task.signal)
-    const entriesDone = task.done.then(() => Promise.all(Array.from(this.#entries.tasks, ({ done }) => done)))
-    host.context.taskKinds.addSet(name, entriesDone)
   }
 
   // These are properties, so that `const { refresh } = scheduleEach(…)` works.
@@ -109,10 +108,19 @@ export class LocalSet implements ScheduleSet {
 
   async #follow(rows: ReadonlyMap<string, Row>): Promise<void> {
     const { key, signal } = this.#task
+    if (!this.#hasRead) this.#showInMetrics()
     const removed = await this.#entries.match(rows)
     signal.throwIfAborted()
     // If no row has an id, the query has probably misnamed that column. The records must survive such a mistake.
     if (rows.size !== 1 || !rows.has(key)) this.#sweeper.sweep(rows, removed)
+  }
+
+  /** A process that has never read the list is no worker of the set, and must not silence the alert "No worker". */
+  #showInMetrics(): void {
+    const { key, done } = this.#task
+    const entriesDone = done.then(() => Promise.all(Array.from(this.#entries.tasks, (task) => task.done)))
+    this.#host.context.taskKinds.addSet(key, entriesDone)
+    this.#hasRead = true
   }
 
   #reportFailedRead(cause: unknown): void {

@@ -181,7 +181,7 @@ describe('the list', () => {
   it('is read every ten seconds, and may be any thenable, such as a query builder', async () => {
     let reads = 0
     // biome-ignore lint/suspicious/noThenProperty: query builders have one
-    world.list = () => ({ then: (resolve: (rows: unknown[]) => void) => resolve((reads++, [])) })
+    world.list = () => ({ then: (resolve: (rows: unknown[]) => void) => ++reads && resolve([]) })
     world.worker()
     await world.advance(55 * SECOND)
     expect([reads, world.troubles]).toEqual([6, []])

@@ -1,0 +1,46 @@
+// The warnings of `retryFailed` and `scheduleEach` in a program without a listener, in virtual time.
+import { expect, it } from 'vitest'
+import { fixed } from '../../../../src/index.js'
+import { printedWarnings } from '../../../core/printed.js'
+import { MINUTE } from '../../health/world.js'
+import { AT_10, Tenants } from './tenants.js'
+
+const NO_LISTENER = { onEvent: undefined }
+
+it('a failed attempt names the next one, and only the last gives the command that repeats the run', async () => {
+  const [world, printed] = [new Tenants(), printedWarnings()]
+  world.add(AT_10, 1)
+  world.fails = () => true
+  world.worker({ retryFailed: fixed({ delayMs: 2 * MINUTE, maxAttempts: 2 }) }, NO_LISTENER)
+  await world.advanceTo(15 * MINUTE)
+  expect(printed).toEqual([
+    expect.stringMatching(/"sync:1" failed: broken\. Attempt 2 starts in (2 min|120 s)\./),
+    expect.stringMatching(/"sync:1" failed: broken\. .*holdfast run-now sync:1 --scheduled-for/),
+  ])
+})
+
+it('a time that passes during a wait for a permit is blamed on the limit', async () => {
+  const [world, printed] = [new Tenants(), printedWarnings()]
+  world.add(AT_10, 'long')
+  world.add('11,12 * * * *', 'short')
+  world.runMs = 3 * MINUTE
+  world.worker({ limit: 1 }, NO_LISTENER)
+  await world.advanceTo(14 * MINUTE)
+  expect(printed).toEqual([expect.stringMatching(/"sync:short" for \S+00:11.*waiting for a permit.*Raise limit/)])
+})
+
+it('a failing list is printed once a minute, and an invalid entry once', async () => {
+  const [world, printed] = [new Tenants(), printedWarnings()]
+  world.add('at noon', 7)
+  world.worker({}, NO_LISTENER)
+  await world.advanceTo(2.25 * MINUTE)
+  world.list = () => Promise.reject(new Error('no connection to postgres://app:secret@db'))
+  await world.advanceTo(5 * MINUTE)
+  expect(printed).toEqual([
+    expect.stringMatching(/^HOLDFAST_SCHEDULE_MISCONFIGURED: the entry "sync:7" does not run: cron must/),
+    ...Array(3).fill(
+      expect.stringMatching(/^HOLDFAST_WORK_FAILED: the list of the set "sync" could not be read: no conn/),
+    ),
+  ])
+  expect(printed.join()).not.toContain('secret')
+})
