@@ -1,12 +1,18 @@
 // The interface to the libraries of test/clients/orms/ambient.ts, which join transactions through the async context.
-import type * as holdfastCache from '../../../src/cache/index.js'
+import type { mikroOrmTransactions } from '../../../src/cache/adapters/mikro-orm.js'
+import type { sequelizeTransactions } from '../../../src/cache/adapters/sequelize.js'
+import type { typeormTransactions } from '../../../src/cache/adapters/typeorm.js'
 import type { AmbientTransactions } from '../../../src/cache/types.js'
 import type { OrmObject } from '../../../src/stores/shared/sql/orms.js'
 
 export const LIBRARIES = ['typeorm-transactional', 'nestjs-cls', 'Sequelize', 'MikroORM'] as const
 
 /** The adapters of `holdfast/cache`, or an application's copies. Compiling ambient.ts checks their types. */
-export type Recipes = Pick<typeof holdfastCache, `${'typeorm' | 'sequelize' | 'mikroOrm'}Transactions`>
+export interface Recipes {
+  readonly typeormTransactions: typeof typeormTransactions
+  readonly sequelizeTransactions: typeof sequelizeTransactions
+  readonly mikroOrmTransactions: typeof mikroOrmTransactions
+}
 
 export interface Library {
   readonly ambientTransactions: AmbientTransactions
