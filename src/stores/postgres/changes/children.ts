@@ -1,5 +1,5 @@
 // Warns of a followed table whose child tables (`inherits`) are not followed. A query of the table returns their rows,
-// but they inherit neither its triggers nor its place in the publication.
+// but they inherit neither its triggers nor its place in the publication. Declared partitions do get the row trigger.
 import { systemClock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import type { CacheTables } from '../driver/cache-tables.js'
@@ -22,7 +22,7 @@ export class ChildTables {
     const own = this.#own
     const selects = tables.map(
       (table, i) => `select '${i}' as place, child.oid::regclass::text as name from pg_class child
-      where child.oid in (${treeSql(oidOf(table))}) and not relispartition and child.oid not in (select id from followed)
+      where child.oid in (${treeSql(oidOf(table))}) and child.oid not in (select id from followed)
         and not exists (select ${ownTriggersSql(table, own.globalName)} and tgrelid = child.oid)`,
     )
     const followed = `with followed(id) as (select unnest(array[${tables.map(oidOf).join(', ')}])::oid)`
