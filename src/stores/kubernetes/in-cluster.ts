@@ -19,7 +19,7 @@ export interface InClusterOptions {
   readonly host?: string
   /** The API server's port. Default `KUBERNETES_SERVICE_PORT`. */
   readonly port?: number
-  /** The clock that decides when the token file is read again. Default: the system clock. */
+  /** The clock that decides when the token file is read again, and when a response is overdue. Default: the system clock. */
   readonly clock?: Clock
 }
 
@@ -38,6 +38,8 @@ const FOLDER = '/var/run/secrets/kubernetes.io/serviceaccount'
 const RELOAD_MS = 60_000
 /** A request fails when its connection has been silent for this long. Watches are exempt. */
 const REQUEST_MS_MAX = 60_000
+/** Shorter than the default `callTimeoutMs`, so that the retry of an unanswered request gets a new connection. */
+const OVERDUE_MS = 1_500
 
 /**
  * Creates a Lease client for the cluster in which this pod runs. It uses the mounted service account and reads the
@@ -58,8 +60,9 @@ const REQUEST_MS_MAX = 60_000
  */
 export function inClusterLeases(options: InClusterOptions = {}): InClusterLeases {
   checkOptions(options, ['folder', 'host', 'port', 'clock'])
-  const mount = new Mount(options.folder ?? FOLDER, options.clock ?? systemClock)
-  return new InCluster(addressOf(options), mount)
+  const clock = options.clock ?? systemClock
+  const mount = new Mount(options.folder ?? FOLDER, clock)
+  return new InCluster(addressOf(options), mount, clock)
 }
 
 interface Address {
@@ -144,9 +147,11 @@ class InCluster implements InClusterLeases {
   serverTimeMs: number | undefined
   readonly #address: Address
   readonly #mount: Mount
+  readonly #clock: Clock
   readonly #agent = new Agent({ keepAlive: true })
 
-  constructor(address: Address, mount: Mount) {
+  constructor(address: Address, mount: Mount, clock: Clock) {
+    this.#clock = clock
     this.#address = address
     this.#mount = mount
     this.namespace = mount.namespace
@@ -264,12 +269,20 @@ class InCluster implements InClusterLeases {
               })
         answer.then(resolve, reject)
       })
+      const overdue = this.#clock.setTimer(OVERDUE_MS, () => this.#closeIdle())
+      overdue.keepAlive(false)
+      sent.on('response', () => overdue.cancel())
       sent.on('timeout', () => sent.destroy(new Error('the API server did not respond')))
       sent.on('error', (error: Error & { code?: unknown }) =>
         reject(sent.reusedSocket && error.code === 'ECONNRESET' ? new IdleConnectionClosed(error) : error),
       )
       sent.end(text)
     })
+  }
+
+  /** If one connection has gone silent, the idle ones probably have too. Each of them would cost a further timeout. */
+  #closeIdle(): void {
+    for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy()
   }
 }
 

@@ -3,12 +3,14 @@ import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
+import { setImmediate } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
-import { afterAll, afterEach, beforeAll, describe, expect, it, vi } from 'vitest'
+import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createLeases } from '../../../src/index.js'
 import { inClusterLeases } from '../../../src/stores/kubernetes/in-cluster.js'
 import { kubernetesStore } from '../../../src/stores/kubernetes/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
+import { Address } from '../../servers/address.js'
 import { KubernetesServer, selfSigned } from '../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
 import { KubernetesProxy } from '../../servers/kubernetes-proxy.js'
@@ -196,6 +198,19 @@ describe('the server', () => {
     expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
     proxy.fault({ verb: 'get', is: 'lost', times: 2 }) // that is more than a connection
     await expect(store.inspect(key)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
+  })
+
+  it('after an overdue response, the next request avoids the idle connections, which may be silent too', async () => {
+    const [address, clock] = [await Address.of(server), new VirtualClock()]
+    const { api, remove } = mount(server, jobs, { port: address.port, clock })
+    onTestFinished(() => address.stop().finally(remove))
+    const list = () => api.listNamespacedLease({ namespace, limit: 1 })
+    await Promise.all([list(), list(), list()])
+    address.silence()
+    list().catch(() => {})
+    await setImmediate()
+    await clock.advance(1_500)
+    await expect(list()).resolves.toHaveProperty('items')
   })
 
   it('lists page by page', async () => {
