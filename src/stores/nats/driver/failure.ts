@@ -35,6 +35,8 @@ const ADVICE: Record<string, string> = {
   PermissionViolationError: 'allow the user to publish to $JS.API.> and $KV.BUCKET.>, and to subscribe to _INBOX.>',
   ClosedConnectionError: `${CLOSE_FIRST}; if the client gave up reconnecting, connect with maxReconnectAttempts: -1`,
   DrainingConnectionError: CLOSE_FIRST,
+  TimeoutError:
+    'check the server, and connect with pingInterval: 3000, so that the client replaces a silent connection',
 }
 
 const codeOf = (error: unknown): number => Number((error as { code?: unknown } | null)?.code)
