@@ -19,6 +19,11 @@ export interface MongodbServerOptions {
   readonly args?: readonly string[]
 }
 
+interface ReplicaSetOptions extends MongodbServerOptions {
+  readonly name?: string
+  readonly electionTimeoutMs?: number
+}
+
 /** One `mongod` or `mongos`. */
 export class MongodbServer {
   readonly port: number
@@ -52,14 +57,14 @@ export class MongodbServer {
   /** A replica set with one member for each entry of `members`, which holds that member's settings. */
   static async replicaSet(
     members: readonly Document[] = [{}, {}, {}],
-    { args = [], electionTimeoutMs = 10_000, ...options }: MongodbServerOptions & { electionTimeoutMs?: number } = {},
+    { args = [], electionTimeoutMs = 10_000, name = 'rs', ...options }: ReplicaSetOptions = {},
   ): Promise<MongodbServer[]> {
-    const own = ['--replSet', 'rs', '--oplogSize', '64', ...args]
+    const own = ['--replSet', name, '--oplogSize', '64', ...args]
     const servers = await Promise.all(members.map(() => MongodbServer.standalone({ ...options, args: own })))
     const [first] = servers as [MongodbServer]
     await first.admin({
       replSetInitiate: {
-        _id: 'rs',
+        _id: name,
         members: servers.map(({ host }, _id) => ({ _id, host, ...members[_id] })),
         settings: { electionTimeoutMillis: electionTimeoutMs, heartbeatIntervalMillis: 500 },
       },

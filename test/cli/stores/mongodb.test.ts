@@ -4,10 +4,11 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
 import { openUrl } from '../../../src/cli/stores/index.js'
 import { topologyFinding } from '../../../src/cli/stores/mongodb/doctor.js'
-import { readMongodbUrl } from '../../../src/cli/stores/mongodb/open.js'
+import { clientOptionsOf, readMongodbUrl } from '../../../src/cli/stores/mongodb/open.js'
 import { SOAK } from '../../runner/soak.js'
 import { MongodbServer } from '../../servers/mongodb.js'
 import { freePort } from '../../servers/ports.js'
+import { optionsOnPage } from '../../stores/page-options.js'
 import { type Place, place, waitUntil } from '../harness.js'
 import { inProcess } from '../in-process.js'
 
@@ -146,4 +147,9 @@ describe('on a server', { timeout: 180_000 }, () => {
       expect(await as('readWrite', 'shop').holdfast('demo', '--store')).toMatchObject({ code: 0, stderr: '' })
       expect(await contentsOf(admin.db('shop'))).toEqual(['holdfast_leases'])
     })
+})
+
+it('the client replaces silent connections as the first example of the page does, unless the URL says otherwise', () => {
+  expect(clientOptionsOf('mongodb://host/app')).toMatchObject(optionsOnPage('mongodb', 'createConnection'))
+  expect(clientOptionsOf('mongodb://host/app?connecttimeoutms=20000')).not.toHaveProperty('connectTimeoutMS')
 })

@@ -1,5 +1,5 @@
 // `mongodb:` and `mongodb+srv:`: leases as documents of a collection. The driver parses the URL's parameters.
-import type { MongoClient } from 'mongodb'
+import type { Db, MongoClient } from 'mongodb'
 import { messageOf } from '../../../core/causes.js'
 import { systemClock } from '../../../core/clock.js'
 import { hidePasswords } from '../../../core/passwords.js'
@@ -16,10 +16,13 @@ import { type Advice, CONNECT_MS, reach } from '../unreachable.js'
 import { readServerUrl, shownHosts } from '../url.js'
 import { mongodbRegisters } from './demo.js'
 import { doctorOfMongodb } from './doctor.js'
+import { FollowingClient } from './following.js'
 
 const EXAMPLE = 'mongodb://USER:PASSWORD@HOST:27017/DATABASE'
 /** How long `close` waits for the driver, which first tells the server that its sessions have ended. */
 const CLOSE_MS = 1_000
+/** The driver drops silent connections after the sum of the last two. */
+const TIMEOUTS = { serverSelectionTimeoutMS: CONNECT_MS, connectTimeoutMS: CONNECT_MS, heartbeatFrequencyMS: 2_000 }
 
 /** Returns the URL for the driver, without Holdfast's own parameter `collection`. */
 export function readMongodbUrl(url: string): { forDriver: string; collection: string; shown: string } {
@@ -41,25 +44,32 @@ export function readMongodbUrl(url: string): { forDriver: string; collection: st
   }
 }
 
+/** The command's own options for the driver. They would override the URL's parameters, so those are left out. */
+export function clientOptionsOf(url: string): object {
+  const has = (parameter: string) => new RegExp(`[?&]${parameter}`, 'i').test(url)
+  const all = { ...TIMEOUTS, monitorCommands: has('directConnection=true') }
+  return Object.fromEntries(Object.entries(all).filter(([name]) => !has(`${name}=`)))
+}
+
 export const open: Open = async (url) => {
   const { forDriver, collection, shown } = readMongodbUrl(url)
   const { module } = await importClient('a mongodb: URL', ['mongodb'])
-  let client: MongoClient
+  let following: FollowingClient
+  let db: Db
   try {
     checkCollectionName(collection)
-    const isSet = /[?&]serverSelectionTimeoutMS=/i.test(forDriver)
-    client = new module.MongoClient(forDriver, isSet ? {} : { serverSelectionTimeoutMS: CONNECT_MS })
-    client.db()
+    following = new FollowingClient(() => new module.MongoClient(forDriver, clientOptionsOf(forDriver)))
+    db = following.current.db()
   } catch (error) {
     const message = hidePasswords(messageOf(error).replaceAll(forDriver, shown))
     const advice = URL_ADVICE.find(([pattern]) => pattern.test(message))?.[1]
     throw usageError(`the mongodb: URL is invalid: ${message}${advice === undefined ? '' : `; ${advice}`}`)
   }
-  const db = client.db()
+  const client = following.current
   const within = (ms: number, work: () => Promise<unknown>) =>
     withTimeLimit(systemClock, { ms, timedOut: () => new Error('ETIMEDOUT') }, work)
-  const store = owning(mongodbStore(db, { collection }), async () => {
-    await within(CLOSE_MS, () => client.close()).catch(() => {})
+  const store = owning(mongodbStore(following.db(), { collection }), async () => {
+    await within(CLOSE_MS, () => following.close()).catch(() => {})
   })
   const clock = () => readClock(async () => (await store.timeMs?.('')) ?? Number.NaN)
   return {

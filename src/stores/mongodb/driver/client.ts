@@ -47,7 +47,11 @@ export interface Session extends MongodbSession {
 export interface Db {
   readonly client: {
     withSession<T>(run: (session: Session) => Promise<T>): Promise<T>
-    readonly options?: { readonly driverInfo?: { readonly name?: string }; readonly timeoutMS?: number }
+    readonly options?: {
+      readonly driverInfo?: { readonly name?: string }
+      readonly timeoutMS?: number
+      readonly connectTimeoutMS?: number
+    }
     readonly topology?: {
       readonly description?: { readonly servers?: Map<string, ServerDescription> }
       readonly s?: { readonly servers?: Map<string, Server> }

@@ -52,7 +52,8 @@ export class MongodbDriver {
   readonly source: Db | Connection
   readonly name: string
   readonly clock: Clock
-  readonly #collections = new WeakMap<Db, Collection>()
+  /** By client, because Mongoose and the command can replace theirs. */
+  readonly #collections = new WeakMap<object, Collection>()
 
   constructor(database: unknown, name: unknown, clock: Clock) {
     this.source = sourceOf(database)
@@ -74,10 +75,12 @@ export class MongodbDriver {
 
   /** Mongoose's own collections are avoided, because they buffer a write and send it after its deadline. */
   collection(db: Db): Collection {
-    const known = this.#collections.get(db)
+    // Private API of mongodb: db.client, which is public only in later releases.
+    const client = db.client ?? db
+    const known = this.#collections.get(client)
     if (known !== undefined) return known
     const collection = db.collection(this.name, { ...READING, ...MAJORITY, readConcern: { level: 'local' } })
-    this.#collections.set(db, collection)
+    this.#collections.set(client, collection)
     return collection
   }
 

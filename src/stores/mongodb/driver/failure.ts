@@ -25,6 +25,13 @@ export const isUnknownCommit = (error: unknown): boolean =>
   /^Mongo(Network|PoolCleared|ServerSelection)/.test(Object(error).name) ||
   (hasLabel(error, 'UnknownTransactionCommitResult') && !isTimeExpired(error))
 
+/** NotWritablePrimary, NotPrimaryNoSecondaryOk and NotPrimaryOrSecondary. */
+export const isNotPrimary = (error: unknown): boolean => [10_107, 13_435, 13_436].includes(codeOf(error) as number)
+
+const FIND_PRIMARY =
+  'if this lasts, remove directConnection=true from the URL, so that the driver finds the new primary after a failover'
+const DROP_SILENT = 'to replace silent connections sooner, set connectTimeoutMS: 5000 and heartbeatFrequencyMS: 2000'
+
 /** The driver's errors after `waitQueueTimeoutMS` or `timeoutMS`. A bulk write keeps only their message. */
 const POOL_FULL = /^Timed out (while checking out a connection|during connection checkout)/
 
@@ -48,7 +55,8 @@ const PERMANENT = new Map<unknown, string>([
 export function failure(error: unknown, what: string, writes: boolean): HoldfastError {
   if (error instanceof HoldfastError) return error
   const advice = PERMANENT.get(codeOf(error)) ?? PERMANENT.get(Object(error).name)
-  const nextStep = POOL_FULL.test(messageOf(error)) ? noFreeConnection('MongoDB') : advice
+  const passing = isNotPrimary(error) ? FIND_PRIMARY : undefined
+  const nextStep = POOL_FULL.test(messageOf(error)) ? noFreeConnection('MongoDB') : (advice ?? passing)
   // The server quotes the whole command that it rejects.
   const message = messageOf(error).replace(/(?<=^not authorized on \S+) to execute command \{.*/s, '')
   return new StoreError(`${what} failed in MongoDB: ${message}${nextStep === undefined ? '' : `; ${nextStep}`}`, {
@@ -71,8 +79,9 @@ export function timeoutError(db: Db, what: string, writes: boolean): StoreError 
   // Private API of mongodb: db.client.topology.description, only to explain the timeout.
   const servers = [...(db.client?.topology?.description?.servers?.values() ?? [])]
   const cause = servers.find(({ error }) => error)?.error
+  const dropsSilent = db.client?.options?.connectTimeoutMS === 5_000
   const why = servers.some(({ isWritable }) => isWritable)
-    ? (explainFullPool(db) ?? 'check that a majority of the members is running')
+    ? (explainFullPool(db) ?? `check that a majority of the members is running${dropsSilent ? '' : `; ${DROP_SILENT}`}`)
     : `no primary is reachable${cause === undefined ? '' : ` (${messageOf(cause)})`}; check the servers and the connection string`
   return new StoreError(`MongoDB did not respond to ${what} in time: ${why}`, { outcome: writes ? 'unknown' : 'none' })
 }

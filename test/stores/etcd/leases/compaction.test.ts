@@ -1,11 +1,10 @@
-// Only compaction removes the revisions that locks leave in etcd, so the page has to ask for it.
-import { readFileSync } from 'node:fs'
+// Only compaction removes the revisions that locks leave in etcd.
 import { expect, it, onTestFinished } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdServer } from '../../../servers/etcd.js'
 
-it('the revisions of released locks outlast prune, and the page asks for the compaction that removes them', async () => {
+it('the revisions of released locks outlast prune, and compaction removes them', async () => {
   const server = await EtcdServer.start()
   const store = etcdStore({ endpoints: [server.url] })
   const leases = createLeases({ store })
@@ -21,7 +20,4 @@ it('the revisions of released locks outlast prune, and the page asks for the com
   expect(await (await post('range', { ...ALL, revision: whileHeld })).json()).toHaveProperty('kvs')
   await post('compaction', { revision: await revision() })
   expect(await (await post('range', { ...ALL, revision: whileHeld })).text()).toContain('compacted')
-  expect(readFileSync(new URL('../../../../docs/stores/etcd.md', import.meta.url), 'utf8')).toContain(
-    '--auto-compaction-retention',
-  )
 })

@@ -1,0 +1,41 @@
+// A fenced transaction on two shards, after the balancer has moved a range of the application's collection.
+import { expect, it, onTestFinished } from 'vitest'
+import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
+import { SOAK } from '../../../runner/soak.js'
+import { MongodbServer } from '../../../servers/mongodb.js'
+import { grantOf } from '../harness.js'
+
+it.runIf(SOAK)('after a move, admit in withTransaction commits the work once', { timeout: 240_000 }, async () => {
+  const [router, first] = await MongodbServer.sharded()
+  const [second] = (await MongodbServer.replicaSet([{}], { name: 'second', args: ['--shardsvr'] })) as [MongodbServer]
+  const client = router.client()
+  onTestFinished(async () => {
+    await client.close()
+    await Promise.all([router, first, second].map((server) => server.stop()))
+  })
+  await router.admin({ addShard: `second/${second.host}`, name: 'second' })
+  await router.admin({ enableSharding: 'test', primaryShard: 'config' })
+  await router.admin({ shardCollection: 'test.invoices', key: { tenant: 1 } })
+  for (const tenant of [10, 20]) await router.admin({ split: 'test.invoices', middle: { tenant } })
+  const invoices = client.db().collection('invoices')
+  const fence = mongodbFence(client.db())
+  const grant = grantOf('billing', 1)
+  await fence.install()
+  await invoices.insertOne({ tenant: 1 })
+  const move = (tenant: number) => router.admin({ moveRange: 'test.invoices', min: { tenant }, toShard: 'second' })
+
+  await move(20)
+  let runs = 0
+  const once = fence.transaction(grant, (session) => invoices.insertOne({ tenant: 1, run: ++runs }, { session }))
+  await expect(once).rejects.toMatchObject({ codeName: 'StaleConfig' })
+  expect([runs, await invoices.countDocuments({ run: 1 })]).toEqual([1, 0])
+
+  await move(10)
+  await client.withSession((session) =>
+    session.withTransaction(async () => {
+      await fence.admit(session, grant)
+      await invoices.insertOne({ tenant: 1, by: 'admit' }, { session })
+    }),
+  )
+  expect(await invoices.countDocuments({ by: 'admit' })).toBe(1)
+})
