@@ -10,6 +10,8 @@ export type EventName =
   | 'short-lives'
   | 'server-restart'
   | 'planned-failover'
+  | 'failover-at-one-address'
+  | 'silent-connection'
   | 'slow-server'
   | 'silent-member'
   | 'migration'
@@ -21,6 +23,9 @@ export type EventName =
   | 'neighbours'
   | 'wrong-clock'
   | 'ten-times'
+
+/** The events after which the open connections to the store's server are useless, while new ones work. */
+export const STALE_CONNECTIONS: readonly EventName[] = ['failover-at-one-address', 'silent-connection']
 
 export type StoreKind = 'postgres' | 'redis' | 'quorum' | 'mysql' | 'mongodb' | 'etcd' | 'nats' | 'kubernetes'
 

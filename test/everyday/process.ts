@@ -60,9 +60,10 @@ export class Process {
     this.settings = settings
   }
 
-  async start({ postgres, redis, members }: Servers): Promise<void> {
+  async start({ postgres, redis, members, address }: Servers): Promise<void> {
     for (const server of new Set([postgres, redis, ...members])) {
-      this.#proxies.set(server, await tcpProxy({ port: server.port }))
+      const { port } = server === members[0] ? (address ?? server) : server
+      this.#proxies.set(server, await tcpProxy({ port }))
     }
     this.settings.disturb?.(this.proxyTo(members[0] as Server))
     const { name, tenant, store, user } = this.settings

@@ -1,6 +1,7 @@
 // The servers of one staged event: the application's Postgres and Redis, and the servers of its lease store.
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { Address } from '../servers/address.js'
 import { EtcdCluster, EtcdServer } from '../servers/etcd.js'
 import { removeFolder, serverFolder } from '../servers/folders.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
@@ -9,7 +10,7 @@ import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import type { Scene, StoreKind } from './feature.js'
+import { type Scene, STALE_CONNECTIONS, type StoreKind } from './feature.js'
 
 export interface Server {
   readonly port: number
@@ -23,6 +24,8 @@ export interface Servers {
   readonly redis: RedisServer
   /** The servers of the lease store. For Postgres and Redis, that is the application's own server. */
   readonly members: readonly Server[]
+  /** In some events, the processes reach the first member through this address. */
+  readonly address: Address | undefined
 }
 
 const URLS: Record<StoreKind, (port: number, user?: string) => string> = {
@@ -41,12 +44,14 @@ const URLS: Record<StoreKind, (port: number, user?: string) => string> = {
 export const urlOf = (kind: StoreKind, port: number, user?: string): string => URLS[kind](port, user)
 
 export async function startServers(scene: Scene): Promise<Servers> {
-  const [postgres, redis, members] = await Promise.all([
+  const [postgres, redis, others] = await Promise.all([
     PostgresServer.start(),
     RedisServer.start(),
     startOtherStore(scene),
   ])
-  return { postgres, redis, members: members ?? [scene.store === 'postgres' ? postgres : redis] }
+  const members = others ?? [scene.store === 'postgres' ? postgres : redis]
+  const address = STALE_CONNECTIONS.includes(scene.event) ? await Address.of(members[0] as Server) : undefined
+  return { postgres, redis, members, address }
 }
 
 async function startOtherStore({ store, event }: Scene): Promise<readonly Server[] | undefined> {
@@ -57,14 +62,18 @@ async function startOtherStore({ store, event }: Scene): Promise<readonly Server
   if (store === 'kubernetes') return [await startKubernetes()]
   if (store === 'mongodb') {
     // The tests start each election themselves, so that a stalled machine starts none.
-    const members = hasSeveral || event === 'planned-failover' ? [{}, {}, {}] : [{}]
+    const members = hasSeveral || event.includes('failover') ? [{}, {}, {}] : [{}]
     return MongodbServer.replicaSet(members, { electionTimeoutMs: 120_000 })
   }
-  if (store !== 'mysql') return undefined
+  return store === 'mysql' ? [await startMysql()] : undefined
+}
+
+/** Starts a server with the database `app`, and a user of that name who has privileges only there. */
+export async function startMysql(): Promise<MysqlServer> {
   const server = await MysqlServer.start()
-  const pool = server.pool()
-  await pool.query('create database if not exists app').finally(() => pool.end())
-  return [server]
+  const pool = server.pool({ multipleStatements: true })
+  await pool.query('create database app; create user app; grant all on app.* to app').finally(() => pool.end())
+  return server
 }
 
 async function startKubernetes(): Promise<Server> {

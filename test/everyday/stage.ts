@@ -3,6 +3,7 @@
 import { readdirSync } from 'node:fs'
 import pg from 'pg'
 import { describe, expect, it } from 'vitest'
+import type { Address } from '../servers/address.js'
 import { waitUntil } from '../servers/waiting.js'
 import { type EventName, type Feature, type Line, now, type Scene, type StoreKind } from './feature.js'
 import { Process, type Settings, WITHIN_MS } from './process.js'
@@ -39,6 +40,9 @@ const ABOUT_DELAYS = [
   'HOLDFAST_RUN_INTERRUPTED',
   'HOLDFAST_STORE_FAILING',
 ]
+
+/** With `reconnectOnError`, ioredis adds a listener to its socket for each rejected command, and Node warns about that. */
+const IOREDIS_RECONNECTS = /^\S+ MaxListenersExceededWarning: .* close listeners added to \[Socket\]/
 
 /** Three members of MongoDB on one machine are slow. With this ttl, calls have their default timeout. */
 export const ON_REPLICA_SET = { ttlMs: 16_000 }
@@ -111,11 +115,16 @@ export class Stage {
     this.pool = poolOn(servers.postgres.url)
     this.#features = features.filter(([, feature]) => feature.runsIn?.(scene) ?? true)
     this.#toStop = [...new Set([servers.postgres, servers.redis, ...servers.members])]
+    if (servers.address !== undefined) this.#toStop.push(servers.address)
   }
 
   /** The first server of the lease store. */
   get server(): Server {
     return this.servers.members[0] as Server
+  }
+
+  get address(): Address {
+    return this.servers.address as Address
   }
 
   get ttlMs(): number {
@@ -188,6 +197,12 @@ export class Stage {
     return this.#until('processes that do no work', () => (works() ? [] : [process.settings.name]))
   }
 
+  /** Waits for work of all jobs, and of each of these processes, after a TTL. Until then, holders need no server. */
+  async goesOnInAll(processes: readonly [Process, ...Process[]]): Promise<void> {
+    const since = now() + processes[0].settings.ttlMs
+    await Promise.all([this.goesOn(undefined, since), ...processes.map((process) => this.worksIn(process, since))])
+  }
+
   /** Waits until the warnings that the features require in this scene have been printed. */
   saysSo(): Promise<void> {
     const required = this.#features.flatMap(([, feature]) => feature.warnings(this.scene).must ?? [])
@@ -223,7 +238,8 @@ export class Stage {
   #assertQuiet({ stderr }: Process): void {
     const expected = this.#features.flatMap(([, feature]) => Object.values(feature.warnings(this.scene)).flat())
     if (this.hasStalled) expected.push(...ABOUT_DELAYS)
-    const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '')
+    const isNoise = (text: string) => this.scene.event === 'failover-at-one-address' && IOREDIS_RECONNECTS.test(text)
+    const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '' && !isNoise(text))
     const unexpected = printed.filter((text) => !expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? ''))
     expect(unexpected).toEqual([])
     const headings = printed.map((text) => text.split('\n')[0]).filter((line) => !line?.includes('in the last minute'))

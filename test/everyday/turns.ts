@@ -21,6 +21,8 @@ export function assertTurns({ lines, storeWasUnsafe }: Evidence, shortJobs: read
 const STRIKE_THE_STORE = [
   'server-restart',
   'planned-failover',
+  'failover-at-one-address',
+  'silent-connection',
   'slow-server',
   'migration',
   'restored-backup',

@@ -5,7 +5,7 @@ import { createLeases } from 'holdfast'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { watchStalls } from './stalls.mjs'
-import { openStore } from './store.mjs'
+import { IOREDIS_OPTIONS, openStore, PG_OPTIONS } from './store.mjs'
 
 const settings = JSON.parse(process.argv[2])
 const { name, tenant, ttlMs, clockOffsetMs, shortLife } = settings
@@ -21,8 +21,8 @@ const now = () => Number(process.hrtime.bigint()) / 1e6
 watchStalls(now, (ms) => console.log(JSON.stringify({ type: 'stalled', at: now(), ms })))
 const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
-const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5 }).on('error', () => {})
-const redis = new Redis(settings.redisUrl, { lazyConnect: true }).on('error', () => {})
+const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5, ...PG_OPTIONS }).on('error', () => {})
+const redis = new Redis(settings.redisUrl, { lazyConnect: true, ...IOREDIS_OPTIONS }).on('error', () => {})
 const { store, mongodb, end } = await openStore(settings, redis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 

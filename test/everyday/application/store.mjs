@@ -2,6 +2,10 @@
 
 const ignore = () => {}
 
+export const IOREDIS_OPTIONS = { socketTimeout: 5_000, reconnectOnError: (error) => error.message.includes('READONLY') }
+/** For the application's own pools. The store sets its own time limits. */
+export const PG_OPTIONS = { query_timeout: 5_000 }
+
 const OPENERS = {
   async postgres([url]) {
     const pool = new (await import('pg')).default.Pool({ connectionString: url, max: 3 }).on('error', ignore)
@@ -13,7 +17,7 @@ const OPENERS = {
   async quorum(urls) {
     const { Redis } = await import('ioredis')
     const { redisStore } = await import('holdfast/redis')
-    const clients = urls.map((url) => new Redis(url).on('error', ignore))
+    const clients = urls.map((url) => new Redis(url, IOREDIS_OPTIONS).on('error', ignore))
     const store = (await import('holdfast/quorum')).quorumStore(clients.map((client) => redisStore(client)))
     return { store, end: () => clients.map((client) => client.disconnect()) }
   },
@@ -24,7 +28,10 @@ const OPENERS = {
   async mongodb(urls) {
     // The driver learns the members' own addresses from any of them, and then bypasses the proxies.
     const url = urls.length > 1 ? `mongodb://${urls.map((one) => new URL(one).host)}/app?replicaSet=rs` : urls[0]
-    const client = new (await import('mongodb')).MongoClient(url)
+    const client = new (await import('mongodb')).MongoClient(url, {
+      connectTimeoutMS: 5_000,
+      heartbeatFrequencyMS: 2_000,
+    })
     const mongodb = client.db()
     return { store: (await import('holdfast/mongodb')).mongodbStore(mongodb), mongodb, end: () => client.close() }
   },

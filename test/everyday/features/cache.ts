@@ -31,6 +31,8 @@ export default {
       case 'full-server':
         return { may: ['HOLDFAST_CACHE_FULL', DOWN, DELAYED] }
       case 'planned-failover':
+      case 'failover-at-one-address':
+      case 'silent-connection':
       case 'slow-server':
         return { may: [DOWN, DELAYED] }
       default:

@@ -7,6 +7,8 @@ import type { EventName, Feature } from '../feature.js'
 const OUTAGES: readonly EventName[] = [
   'server-restart',
   'planned-failover',
+  'failover-at-one-address',
+  'silent-connection',
   'slow-server',
   'migration',
   'full-server',

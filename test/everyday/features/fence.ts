@@ -22,6 +22,8 @@ export default {
       ...Object.values(lock.warnings(scene)).flat(),
       // A transaction of three slow round trips keeps the next holder waiting for over 5 seconds.
       ...(scene.event === 'slow-server' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
+      // The server keeps the open transaction of a silent connection, until the next holder or a time limit ends it.
+      ...(scene.event === 'silent-connection' ? ['HOLDFAST_FENCE_BLOCKED', 'HOLDFAST_TRANSACTION_ENDED'] : []),
       // MongoDB keeps the open transaction of a killed process for a minute or more.
       ...(scene.event === 'crash-loop' && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
     ],

@@ -8,7 +8,7 @@ const REPAIRED = 'HOLDFAST_TABLES_REPAIRED'
 const CACHE_TROUBLE = ['HOLDFAST_CACHE_DOWN', 'HOLDFAST_LOAD_FAILED']
 
 /** While no follower can read, a cache in Redis serves old values. */
-const OUTAGES: EventName[] = ['server-restart', 'slow-server', 'busy-database', 'hung-work']
+const OUTAGES: EventName[] = ['server-restart', 'silent-connection', 'slow-server', 'busy-database', 'hung-work']
 
 export default {
   runsIn: ({ store }) => ['postgres', 'redis', 'quorum'].includes(store),
@@ -36,6 +36,8 @@ export default {
       case 'server-restart':
         return { must: store === 'postgres' ? [FAILING] : [], may: [LOST, FAILING, ...CACHE_TROUBLE] }
       case 'planned-failover':
+      case 'failover-at-one-address':
+      case 'silent-connection':
       case 'restored-backup':
       case 'full-server':
         return { may: [LOST, FAILING, ...CACHE_TROUBLE] }

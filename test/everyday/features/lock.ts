@@ -18,9 +18,13 @@ export default {
       case 'server-restart':
         return { must: [LOST, FAILING] }
       case 'planned-failover':
+      case 'failover-at-one-address':
       case 'slow-server':
       case 'restored-backup':
         return { may: [LOST, FAILING] }
+      case 'silent-connection':
+        // The clients of Redis and NATS have one connection, and replace it only after more than a TTL.
+        return store === 'redis' || store === 'nats' ? { must: [LOST], may: [FAILING] } : { may: [LOST, FAILING] }
       case 'silent-member':
         // The NATS client leaves a silent server only after several pings.
         return store === 'nats' ? { may: [FAILING] } : {}

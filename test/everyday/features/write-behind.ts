@@ -33,6 +33,8 @@ export default {
       case 'migration':
         return { must: ['HOLDFAST_TABLES_REPAIRED'], may: [FAILED] }
       case 'planned-failover':
+      case 'failover-at-one-address':
+      case 'silent-connection':
       case 'slow-server':
       case 'restored-backup':
         return { may: [FAILED] }

@@ -7,6 +7,7 @@ import { postgresFence } from 'holdfast/postgres'
 import { redisCacheStore } from 'holdfast/redis'
 import pg from 'pg'
 import { hang } from '../repeat.mjs'
+import { PG_OPTIONS } from '../store.mjs'
 import { untilDone, untilStopping } from '../turns.mjs'
 
 const number = () => bigint({ mode: 'number' })
@@ -15,7 +16,7 @@ const settlements = pgTable('settlements', { tenant: text(), time: number(), tok
 function open({ settings, leases, redis, log }) {
   const { tenant, ttlMs, hangs } = settings
   // Drizzle sets no error listener on the connection of a transaction.
-  const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1 })
+  const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1, ...PG_OPTIONS })
     .on('error', () => {})
     .on('connect', (client) => client.on('error', () => {}))
   const db = drizzle(pool)
@@ -37,7 +38,13 @@ function open({ settings, leases, redis, log }) {
           await fence.admit(tx, grant)
           await tx.insert(settlements).values({ tenant, time, token: grant.token, fee })
         })
-        .finally(() => client.release())
+        .then(
+          () => client.release(),
+          (error) => {
+            client.release(error) // The connection may be silent, or lead to a former primary.
+            throw error
+          },
+        )
       log('done', { job: 'settlement', time, token: grant.token })
     })
   }

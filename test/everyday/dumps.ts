@@ -1,0 +1,22 @@
+// Runs the programs that dump and restore a database.
+import { execFile } from 'node:child_process'
+import { promisify } from 'node:util'
+import { type ProgramName, programPath } from '../servers/programs.js'
+import type { Server } from './servers.js'
+
+export async function run(
+  program: ProgramName,
+  args: string[],
+  input = '',
+): Promise<{ stdout: string; stderr: string }> {
+  const running = promisify(execFile)(programPath(program), args, { maxBuffer: 2 ** 28 })
+  running.child.stdin?.on('error', () => {}).end(input)
+  return await running
+}
+
+/** Restores a dump of the database `app`, and returns the errors of the restore. */
+export async function copyMysql(from: Server, to: Server, ...options: string[]): Promise<string> {
+  const login = ({ port }: Server) => ['--no-defaults', '-h127.0.0.1', `-P${port}`, '-uroot', 'app']
+  const { stdout } = await run('mariadb-dump', [...login(from), ...options])
+  return (await run('mariadb', login(to), stdout)).stderr
+}

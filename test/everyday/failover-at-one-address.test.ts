@@ -1,0 +1,75 @@
+// The address of the store's server moves to a new primary. Open connections stay on the old one, which only reads.
+// The new primary has every confirmed write, so all guarantees hold throughout.
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { expect } from 'vitest'
+import { elect, type MongodbServer, primaryOf } from '../servers/mongodb.js'
+import type { MysqlServer } from '../servers/mysql.js'
+import { PostgresServer } from '../servers/postgres.js'
+import { cli, RedisServer } from '../servers/redis.js'
+import { waitUntil } from '../servers/waiting.js'
+import { copyMysql } from './dumps.js'
+import { type Server, startMysql } from './servers.js'
+import { everyday, ON_REPLICA_SET, type Stage } from './stage.js'
+import { storesOf } from './stores.js'
+
+/** Postgres restarts to become a standby. The processes connect to it again before the address moves. */
+async function switchPostgres(stage: Stage): Promise<Server> {
+  const old = stage.servers.postgres
+  const next = await PostgresServer.start({ standbyOf: { primary: old, name: 'standby' } })
+  await stage.adopt(next, next.url)
+  const untilRow = (text: string) => waitUntil(text, async () => (await old.sql(text)).length > 0)
+  await untilRow("select from pg_stat_replication where state = 'streaming'")
+  await old.sql(`alter system set primary_conninfo = 'host=127.0.0.1 port=${next.port} user=postgres'`)
+  writeFileSync(join(old.folder, 'data', 'standby.signal'), '')
+  await old.restart()
+  await next.promote()
+  await untilRow("select from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()")
+  return next
+}
+
+async function switchRedis(stage: Stage): Promise<Server> {
+  const { port } = stage.server
+  const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(port))
+  await stage.adopt(replica)
+  await waitUntil('the failover', async () => (await cli(port, 'failover')) === 'OK')
+  await waitUntil('the promotion', async () => (await cli(replica.port, 'role')).startsWith('master'))
+  return replica
+}
+
+async function switchMysql(stage: Stage): Promise<Server> {
+  const [old, next] = [stage.server as MysqlServer, await startMysql()]
+  await stage.adopt(next)
+  const pool = old.pool()
+  await pool.query('set global read_only = on').finally(() => pool.end())
+  expect(await copyMysql(old, next, '--routines')).toBe('')
+  return next
+}
+
+/** The driver learns the members' own addresses at its first connection. */
+async function switchMongodb({ servers }: Stage): Promise<Server> {
+  const members = servers.members as MongodbServer[]
+  const old = await primaryOf(members)
+  await elect(members.filter((member) => member !== old))
+  return await primaryOf(members)
+}
+
+const SCENES = {
+  postgres: { switchOver: switchPostgres, settings: {} },
+  redis: { switchOver: switchRedis, settings: {} },
+  // Root could write to a read-only server.
+  mysql: { switchOver: switchMysql, settings: { user: 'app' } },
+  mongodb: { switchOver: switchMongodb, settings: ON_REPLICA_SET },
+}
+
+everyday(
+  'failover-at-one-address',
+  'work resumes on the new primary',
+  storesOf(['postgres', 'redis'], ['mysql', 'mongodb']),
+  async (stage) => {
+    const { switchOver, settings } = SCENES[stage.scene.store as keyof typeof SCENES]
+    const both = await stage.startTwo(settings)
+    stage.address.moveTo(await switchOver(stage))
+    await stage.goesOnInAll(both)
+  },
+)
