@@ -3,7 +3,6 @@ import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { rmSync } from 'node:fs'
 import { join } from 'node:path'
-import { setImmediate } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createLeases } from '../../../src/index.js'
@@ -208,7 +207,6 @@ describe('the server', () => {
     await Promise.all([list(), list(), list()])
     address.silence()
     list().catch(() => {})
-    await setImmediate()
     await clock.advance(1_500)
     await expect(list()).resolves.toHaveProperty('items')
   })
