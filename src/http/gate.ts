@@ -50,7 +50,7 @@ export interface IdempotentOptions<Incoming> {
    */
   decide?: ((response: { readonly status: number }) => ResponseDecision) | undefined
   /**
-   * Decides from a header's lower-case name whether the header is replayed. Default: all but `set-cookie`. Hop-by-hop
+   * Decides from a header's lower-case name whether the header is replayed. Default: all but cookies. Hop-by-hop
    * headers are never replayed.
    */
   keepHeader?: ((name: string) => boolean) | undefined

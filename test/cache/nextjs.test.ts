@@ -1,26 +1,31 @@
-// The module of docs/guides/nextjs.md gives a process one client and one cache. The soak builds and runs it in Next.js.
+// The module of docs/guides/nextjs.md gives a process one client and one cache. The soak builds it in Next.js, together
+// with the protected route of docs/guides/http.md, and runs both on Node 24.
 import { execFile, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
-import { dirname, join } from 'node:path'
+import { delimiter, dirname, join } from 'node:path'
 import { promisify } from 'node:util'
 import { expect, it, onTestFinished } from 'vitest'
+import { ofPages } from '../../scripts/examples/found.js'
 import { ROOT } from '../runner/projects.js'
 import { freePort } from '../servers/ports.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
 const run = promisify(execFile)
-const page = readFileSync(join(ROOT, 'docs/guides/nextjs.md'), 'utf8')
-const [, MODULE = ''] = /^```js\n([^`]*)^```/m.exec(page) ?? []
+
+/** The example of a guide whose first line names this file. */
+const exampleOf = (guide: string, file: string): string =>
+  ofPages.find(({ from, code }) => from === `docs/guides/${guide}.md` && code.startsWith(`// ${file}\n`))?.code ??
+  expect.unreachable(`${guide}.md has no example ${file}`)
 
 function application(files: Record<string, string>): string {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-next-'))
   onTestFinished(() => rmSync(folder, { recursive: true, force: true, maxRetries: 3 }))
   for (const [path, text] of Object.entries({
     ...files,
-    'lib/holdfast.js': MODULE,
+    'lib/holdfast.js': exampleOf('nextjs', 'lib/holdfast.js'),
     'package.json': '{"type":"module"}',
   })) {
     mkdirSync(dirname(join(folder, path)), { recursive: true })
@@ -50,31 +55,71 @@ const IN_NEXT = {
       await leases.hold('price', () => prices.update(1, () => pool.query('update prices set price = price + 1')))
       return new Response('raised')
     }`,
+  'app/orders/[id]/route.ts': exampleOf('http', 'app/orders/[id]/route.ts'),
+  'app/orders/[id]/login.mjs': exampleOf('http', 'login.mjs'),
+  'app/own/[id]/route.ts': `import { idempotent } from 'holdfast/http'
+    import { memoryRecords } from 'holdfast/memory'
+    import type { NextRequest } from 'next/server'
+    const handle = idempotent(memoryRecords(), { scope: () => 'all' })
+    export const POST = handle(async (request: NextRequest, _run, { params }: RouteContext<'/own/[id]'>) =>
+      Response.json([request.nextUrl.search, request.cookies.get('theme')?.value, await params, await request.json()]))
+    export const PATCH = handle(async (request, run) => Response.json([run?.key, await request.json()]))`,
 }
 
-for (const version of process.env.HOLDFAST_SOAK ? ['16.5.3'] : []) {
-  it(`in a production build of Next.js ${version}, a page shows the update of a route handler`, async () => {
+const PACKAGES = ['next@16.5.3', 'react@19', 'react-dom@19', 'pg@8', 'node@24']
+const TYPES = ['typescript@5.9.3', '@types/react@19', '@types/node@24']
+
+// Each bundler has its own check of a route's signature.
+for (const bundler of process.env.HOLDFAST_SOAK ? ['turbopack', 'webpack'] : []) {
+  it(`in a production build of Next.js with ${bundler}, a page shows an update, and routes are protected`, async () => {
     const postgres = await PostgresServer.start()
     onTestFinished(() => postgres.stop())
     await postgres.sql('create table prices (id int, price int); insert into prices values (1, 350)')
-    const cwd = application(IN_NEXT)
-    const packed = await run('npm', ['pack', '--ignore-scripts', '--silent', '--pack-destination', cwd], { cwd: ROOT })
-    const packages = [`./${packed.stdout.trim()}`, `next@${version}`, 'react@19', 'react-dom@19', 'pg@8']
-    await run('npm', ['install', '--ignore-scripts', '--no-audit', '--no-fund', ...packages], { cwd })
+    const url = await buildAndStart(bundler, postgres.url)
 
-    const next = join(cwd, 'node_modules/next/dist/bin/next')
-    const env = { PATH: process.env.PATH, HOME: cwd, DATABASE_URL: postgres.url, NEXT_TELEMETRY_DISABLED: '1' }
-    await run(process.execPath, [next, 'build'], { cwd, env })
-    const port = await freePort()
-    const server = spawn(process.execPath, [next, 'start', '-H', '127.0.0.1', '-p', `${port}`], { cwd, env })
-    const closed = once(server, 'close')
-    onTestFinished(async () => void (server.kill('SIGKILL') && (await closed)))
-
-    const get = async (path: string, method = 'GET') =>
-      (await fetch(`http://127.0.0.1:${port}${path}`, { method })).text()
+    const get = async (path: string, method = 'GET') => (await fetch(`${url}${path}`, { method })).text()
     await waitUntil('Next.js listens', () => get('/').catch(() => false), 120_000)
     expect(await get('/')).toContain('price 350, loads 1')
     expect(await get('/raise', 'POST')).toBe('raised')
     expect(await get('/')).toContain('price 351, loads 2')
+
+    async function send(method: string, path: string, key: string, body = '{"amount":100}') {
+      const headers = { authorization: 'Bearer secret-1', 'idempotency-key': key, cookie: 'theme=dark' }
+      const response = await fetch(`${url}${path}`, { method, headers, body })
+      return [response.status, response.headers.get('idempotency-replayed'), await response.json()]
+    }
+    const [order, body] = [{ order: '7', paid: 100, key: 'ada:a' }, { amount: 100 }]
+    expect(await send('POST', '/orders/7', 'a')).toEqual([201, null, order])
+    expect(await send('POST', '/orders/7', 'a')).toEqual([201, 'true', order])
+    expect(await send('POST', '/own/8?size=large', 'b')).toEqual([
+      200,
+      null,
+      ['?size=large', 'dark', { id: '8' }, body],
+    ])
+    expect(await send('PATCH', '/own/8', 'c')).toEqual([200, null, ['all:c', body]])
+    expect(await send('POST', '/orders/7', 'd', 'x'.repeat(2 ** 20 + 1))).toMatchObject([
+      413,
+      null,
+      { code: 'BODY_TOO_LARGE' },
+    ])
   }, 900_000)
+}
+
+/** Installs the packed Holdfast in a Next.js application, and returns the URL on which it will listen. */
+async function buildAndStart(bundler: string, databaseUrl: string): Promise<string> {
+  const cwd = application(IN_NEXT)
+  const packed = await run('npm', ['pack', '--ignore-scripts', '--silent', '--pack-destination', cwd], { cwd: ROOT })
+  const packages = [`./${packed.stdout.trim()}`, ...PACKAGES, ...TYPES]
+  await run('npm', ['install', '--prefer-offline', '--no-audit', '--no-fund', ...packages], { cwd })
+
+  const [node, next] = [join(cwd, 'node_modules/.bin/node'), join(cwd, 'node_modules/next/dist/bin/next')]
+  const PATH = [dirname(node), process.env.PATH].join(delimiter)
+  const env = { PATH, HOME: cwd, DATABASE_URL: databaseUrl, NEXT_TELEMETRY_DISABLED: '1' }
+  expect((await run(node, ['--version'])).stdout).toMatch(/^v24\./)
+  await run(node, [next, 'build', `--${bundler}`], { cwd, env })
+  const port = await freePort()
+  const server = spawn(node, [next, 'start', '-H', '127.0.0.1', '-p', `${port}`], { cwd, env })
+  const closed = once(server, 'close')
+  onTestFinished(async () => void (server.kill('SIGKILL') && (await closed)))
+  return `http://127.0.0.1:${port}`
 }

@@ -1,24 +1,21 @@
-// Runs the servers of docs/guides/http.md unchanged, and sends them the requests of that page.
+// Runs the examples of docs/guides/http.md and fenced-requests.md unchanged, and sends them the requests of those pages.
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
-import { fileURLToPath } from 'node:url'
 import { afterAll, afterEach, expect, it } from 'vitest'
+import { ofPages, root } from '../../scripts/examples/found.js'
 import { formatGrant } from '../../src/http/index.js'
 import { freePort } from '../servers/ports.js'
 
-const root = fileURLToPath(new URL('../..', import.meta.url))
-const page = readFileSync(join(root, 'docs/guides/http.md'), 'utf8')
-const examples = [...page.matchAll(/^```ts(?: server)?\n([\s\S]*?)^```/gm)].map(([, code = '']) => code)
+const examples = ofPages.filter(({ from }) => /^docs\/guides\/(http|fenced-requests)\.md$/.test(from))
 
 // Inside the repository, where `holdfast` and the frameworks are found.
 mkdirSync(join(root, '.cache'), { recursive: true })
-const folder = mkdtempSync(join(root, '.cache/guide-'))
-afterAll(() => rmSync(folder, { recursive: true }))
-writeFileSync(join(folder, 'login.mjs'), /^\/\/ login\.mjs\n[\s\S]*?(?=^```)/m.exec(page)?.[0] ?? '')
+const folders = mkdtempSync(join(root, '.cache/guide-'))
+afterAll(() => rmSync(folders, { recursive: true }))
 
 const running: ChildProcess[] = []
 afterEach(async () => {
@@ -27,16 +24,16 @@ afterEach(async () => {
   }
 })
 
-/** Runs the example that has this text in it, on another port than 3000. */
-function run(
-  part: string,
-  port: number,
-  change = (code: string) => code,
-): ChildProcess & { stdout: NodeJS.ReadableStream } {
-  const found = examples.filter((code) => code.includes(part))
+/** Runs the example that has this text in it. `express` names the installed package that it imports as Express. */
+function run(part: string, port: number, express = 'express'): ChildProcess & { stdout: NodeJS.ReadableStream } {
+  const found = examples.filter(({ code }) => code.includes(part))
   expect(found.length, part).toBe(1)
-  const file = join(folder, `${port}-${running.length}.ts`)
-  writeFileSync(file, change(found[0] as string))
+  const folder = mkdtempSync(join(folders, 'example-'))
+  mkdirSync(join(folder, 'node_modules'))
+  symlinkSync(join(root, 'node_modules', express), join(folder, 'node_modules/express'))
+  writeFileSync(join(folder, 'login.mjs'), examples.find(({ name }) => name === 'login')?.code ?? '')
+  const file = join(folder, 'example.ts')
+  writeFileSync(file, found[0]?.code ?? '')
   const child = spawn(process.execPath, ['--import', 'tsx', file], {
     cwd: folder,
     env: { ...process.env, PORT: String(port) },
@@ -58,12 +55,12 @@ async function listening(port: number): Promise<void> {
 
 it.each([
   { name: 'Express 5', part: 'express()' },
-  { name: 'Express 4', part: 'express()', change: (code: string) => code.replace("'express'", "'express4'") },
+  { name: 'Express 4', part: 'express()', express: 'express4' },
   { name: 'Fastify 5', part: 'fastify()' },
   { name: 'Hono 4', part: "app.post('/payments', idempotent, async (c)" },
-])('$name: a payment that is sent twice is paid once for each user', async ({ part, change }) => {
+])('$name: a payment that is sent twice is paid once for each user', async ({ part, express }) => {
   const port = await freePort()
-  run(part, port, change)
+  run(part, port, express)
   await listening(port)
   const pay = (authorization: string) =>
     fetch(`http://localhost:${port}/payments`, {
