@@ -6,10 +6,11 @@ import { join } from 'node:path'
 import { ROOT } from '../test/runner/projects.js'
 import { PostgresServer } from '../test/servers/postgres.js'
 import { Application, npm } from './applications/application.js'
+import { checkExpress } from './applications/express.js'
 import { checkFastify } from './applications/fastify.js'
 import { checkNestjs } from './applications/nestjs.js'
 
-const CHECKS = { nestjs: checkNestjs, fastify: checkFastify }
+const CHECKS = { nestjs: checkNestjs, fastify: checkFastify, express: checkExpress }
 
 const [only] = process.argv.slice(2)
 const postgres = await PostgresServer.start()

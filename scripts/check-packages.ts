@@ -152,14 +152,18 @@ async function fromTarball(repository: string): Promise<void> {
   ])
 }
 
-/** The installed package has no sources or maps, and has every file that its README links to. */
+/** The installed package has no sources, maps or lock files, and has every file that its pages link to. */
 function checkContents(folder: string): void {
   const files = readdirSync(folder, { recursive: true, encoding: 'utf8' })
-  const needless = files.filter((file) => /^src\b|\.map$/.test(file))
+  const needless = files.filter((file) => /^src\b|\.map$|package-lock\.json$/.test(file))
   if (needless.length > 0) throw new Error(`the package has needless files: ${needless.slice(0, 5).join(', ')}`)
-  const links = readFileSync(join(folder, 'README.md'), 'utf8').matchAll(/\]\((?!https?:|#)([^)#]+)/g)
-  const broken = [...links].map(([, to = '']) => to).filter((to) => !existsSync(join(folder, to)))
-  if (broken.length > 0) throw new Error(`links of the installed README lead nowhere: ${broken.join(', ')}`)
+  const linksOf = (page: string) =>
+    [...readFileSync(join(folder, page), 'utf8').matchAll(/\]\((?!https?:|#|mailto:)([^)#\s]+)[#)]/g)].map(
+      ([, to = '']) => join(dirname(page), to),
+    )
+  const linked = files.filter((file) => file.endsWith('.md')).flatMap(linksOf)
+  const broken = linked.filter((to) => !existsSync(join(folder, to)))
+  if (broken.length > 0) throw new Error(`links of the installed pages lead nowhere: ${broken.join(', ')}`)
 }
 
 /** Runs the first example of the README that the project has installed. */

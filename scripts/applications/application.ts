@@ -43,7 +43,7 @@ export class Application {
     cpSync(join(ROOT, 'examples', name), folder, { recursive: true, filter })
     // The other packages come from the application's lock file.
     await npm(folder, ['install', '--prefer-offline', '--no-audit', '--no-fund', `holdfast@file:${tarball}`])
-    await npm(folder, ['run', 'build'])
+    await npm(folder, ['run', '--if-present', 'build'])
     await postgres.sql(`create database ${name}`)
     return new Application(folder, `postgres://postgres@127.0.0.1:${postgres.port}/${name}`)
   }
@@ -54,14 +54,18 @@ export class Application {
     this.pool = new pg.Pool({ connectionString: url })
   }
 
+  read(file: string): string {
+    return readFileSync(join(this.#folder, file), 'utf8')
+  }
+
   async test(): Promise<void> {
     await npm(this.#folder, ['test', '--', `--cacheDirectory=${join(this.#folder, 'cache')}`], this.#env)
   }
 
   /** Starts a process with the command that `npm start` runs after its build. */
   async start(env: NodeJS.ProcessEnv = {}): Promise<Process> {
-    const { scripts } = JSON.parse(readFileSync(join(this.#folder, 'package.json'), 'utf8'))
-    const main = scripts.start.replace(`${scripts.build} && node `, '')
+    const { scripts } = JSON.parse(this.read('package.json'))
+    const main = scripts.start.replace(`${scripts.build} && `, '').replace('node ', '')
     const started = new Process(join(this.#folder, main), await freePort(), this.#folder, { ...this.#env, ...env })
     this.processes.push(started)
     await started.listens()
@@ -99,7 +103,8 @@ export class Process {
   }
 
   async listens(): Promise<void> {
-    await eventually('the server listens', () => this.#hasEnded || this.request('GET /').catch(() => false))
+    const responds = () => fetch(this.url, { method: 'HEAD' }).catch(() => false)
+    await eventually('the server listens', () => this.#hasEnded || responds())
     assert.ok(!this.#hasEnded, 'the process ended instead of listening')
   }
 
@@ -118,10 +123,16 @@ export class Process {
     return { status: response.status, body: (await response.json()) as Record<string, unknown> }
   }
 
-  /** Sends SIGTERM. The process must end by itself, and must have printed no other error or warning. */
-  async stop(): Promise<void> {
+  /** Sends SIGTERM, and returns the exit code once the process has ended by itself. */
+  async terminate(): Promise<number | null> {
     this.#child.kill('SIGTERM')
     await eventually('the process ends', () => this.#hasEnded)
+    return this.#child.exitCode
+  }
+
+  /** Terminates the process, which must have printed no other error or warning. */
+  async stop(): Promise<void> {
+    await this.terminate()
     assert.equal(this.#errors.replaceAll(EXPECTED_LINES, ''), '')
   }
 

@@ -2,14 +2,8 @@
 import assert from 'node:assert/strict'
 import { createLeases } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
-import {
-  CHECKOUT_CASES,
-  cachedStock,
-  checkAbandonedOrder,
-  Provider,
-  type Shop,
-} from '../../test/http/checkout-cases.js'
 import { type Application, eventually, type Process } from './application.js'
+import { CHECKOUT_CASES, cachedStock, checkAbandonedOrder, Provider, type Shop } from './checkout-cases.js'
 
 const leads = ({ output }: Process) => output.includes('this process completes abandoned orders')
 

@@ -1,4 +1,4 @@
-// The promises of a checkout. They hold for the code of docs/guides/checkout.md, and for examples/fastify.
+// The promises of a checkout. They hold for examples/express and examples/fastify.
 import assert from 'node:assert/strict'
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
@@ -6,7 +6,7 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import type pg from 'pg'
 import type { LeaseClient } from '../../src/index.js'
-import { waitUntil } from '../servers/waiting.js'
+import { waitUntil } from '../../test/servers/waiting.js'
 
 type Path = '/charges' | '/shipments'
 

@@ -1,0 +1,34 @@
+import { createLeases } from 'holdfast'
+import { createCache } from 'holdfast/cache'
+import { postgresFence, postgresRecords, postgresStore } from 'holdfast/postgres'
+import { redisCacheStore } from 'holdfast/redis'
+import { Redis } from 'ioredis'
+import pg from 'pg'
+
+const postgres = { connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 5_000 }
+const redis = new Redis(process.env.REDIS_URL ?? 'redis://localhost', {
+  socketTimeout: 5_000, // replaces a connection that has gone silent
+  reconnectOnError: (error) => error.message.includes('READONLY'), // finds the new primary after a failover
+}).on('error', console.error)
+
+export const pool = new pg.Pool(postgres).on('error', console.error)
+export const storePool = new pg.Pool({ ...postgres, max: 3 }).on('error', console.error)
+
+export const leases = createLeases({ store: postgresStore(storePool, { schema: 'holdfast' }) })
+export const records = postgresRecords(storePool, { schema: 'holdfast' })
+export const cache = createCache({ store: redisCacheStore(redis) })
+const fence = postgresFence({ schema: 'holdfast' })
+
+/** Runs `work` in a transaction, unless a later holder of the lock has written. */
+export const fenced = (grant, work) => fence.transaction(pool, grant, work)
+
+export async function prepareDatabase() {
+  await records.install()
+  await fence.install(storePool)
+}
+
+export async function closeDatabase() {
+  await leases.close() // waits for the job's current step
+  await Promise.all([cache.close(), records.close()])
+  await Promise.all([pool.end(), storePool.end(), redis.quit()])
+}

@@ -1,0 +1,61 @@
+// The promises of examples/express.
+import assert from 'node:assert/strict'
+import { once } from 'node:events'
+import { connect } from 'node:net'
+import { createLeases } from '../../src/index.js'
+import { postgresStore } from '../../src/stores/postgres/index.js'
+import { RedisServer } from '../../test/servers/redis.js'
+import { waitUntil } from '../../test/servers/waiting.js'
+import { type Application, eventually, type Process } from './application.js'
+import { CHECKOUT_CASES, cachedStock, checkAbandonedOrder, Provider, type Shop } from './checkout-cases.js'
+
+export async function checkExpress(app: Application): Promise<void> {
+  const redis = await RedisServer.start()
+  const provider = new Provider()
+  const leases = createLeases({ store: postgresStore(app.pool, { schema: 'holdfast' }) })
+  try {
+    await app.pool.query(app.read('schema.sql'))
+    const both = await app.startTwo({
+      REDIS_URL: `redis://127.0.0.1:${redis.port}`,
+      PROVIDER_URL: await provider.listen(),
+      COMPLETE_ORDERS_CRON: '* * * * * *',
+    })
+    const shop: Shop = { urls: [both[0].url, both[1].url], pool: app.pool, leases, provider }
+    for (const check of Object.values(CHECKOUT_CASES)) await check(shop)
+    await checkAbandonedOrder(shop)
+    await checkFailingJob(shop, both)
+    await checkMissedInvalidation(shop)
+    await checkShutdownBehindProxy(both)
+  } finally {
+    provider.close()
+    await leases.close()
+    await redis.stop()
+  }
+}
+
+/** The job fails if it cannot complete an order, and still tries the others. */
+async function checkFailingJob({ pool, provider }: Shop, both: readonly Process[]): Promise<void> {
+  provider.failures['/charges'].push(400, 400)
+  await pool.query(`insert into orders (customer, product, cents, created_at)
+    select 'ada', 'tea', 350, now() - interval '1 hour' from generate_series(1, 3)`)
+  await eventually('the warning', () => both.some(({ output }) => /HOLDFAST_WORK_FAILED.*2 of 3 orders/.test(output)))
+}
+
+/** The cache sees a commit whose process died before it could invalidate. */
+async function checkMissedInvalidation({ pool, urls: [url] }: Shop): Promise<void> {
+  await pool.query("insert into products values ('coffee', 400, 5)")
+  assert.equal(await cachedStock(url, 'coffee'), 5)
+  await pool.query("update products set stock = 4 where id = 'coffee'")
+  // The entry itself would last for a minute.
+  await waitUntil('the new stock', async () => (await cachedStock(url, 'coffee')) === 4, 30_000)
+}
+
+/** The processes exit by themselves after SIGTERM, although a proxy keeps using its connection. */
+async function checkShutdownBehindProxy(both: readonly [Process, Process]): Promise<void> {
+  // The next request is always half sent, so the connection is never idle.
+  const head = 'GET /products/tea HTTP/1.1\r\nHost: shop\r\n'
+  const proxy = connect(Number(new URL(both[0].url).port), '127.0.0.1').on('error', () => {})
+  proxy.on('data', () => proxy.write(`\r\n${head}`)).write(`${head}\r\n${head}`)
+  await once(proxy, 'data')
+  assert.deepEqual(await Promise.all(both.map((one) => one.terminate())), [0, 0])
+}
