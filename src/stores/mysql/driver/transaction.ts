@@ -18,6 +18,10 @@ export interface MysqlFencePool<Connection extends MysqlFencePoolConnection = My
   getConnection(): Promise<Connection>
 }
 
+/** With `completion_type`, the short forms would begin another transaction, or close the connection. */
+export const COMMIT = 'COMMIT AND NO CHAIN NO RELEASE'
+export const ROLLBACK = 'ROLLBACK AND NO CHAIN NO RELEASE'
+
 const IDLE_SECONDS_MAX = 30
 /** An SQL condition that is true inside `withIdleLimit`. */
 export const HAS_IDLE_LIMIT = '@holdfast_own_timeout IS NOT NULL'
@@ -43,7 +47,7 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
     )
     return await use(connection)
   } catch (error) {
-    await connection.query('ROLLBACK').catch(() => connection.destroy())
+    await connection.query(ROLLBACK).catch(() => connection.destroy())
     throw error
   } finally {
     const restore = 'SESSION wait_timeout = @holdfast_own_timeout, autocommit = @holdfast_autocommit'
@@ -68,7 +72,7 @@ export async function inTransaction<T>(connection: MysqlFencePoolConnection, use
       { outcome: 'unknown', cause },
     )
   })
-  await connection.query('COMMIT')
+  await connection.query(COMMIT)
   return result
 }
 

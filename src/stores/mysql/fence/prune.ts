@@ -1,5 +1,6 @@
 // Deletes the fence's old rows. A plain read finds them, and one statement for each batch locks and deletes them, so a
 // process that freezes while it prunes keeps no lock. Resources travel as hex digits, which no character set changes.
+// All values are parameters, because some ORMs prepare each text that they send.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { PRUNE_BATCH, type PruneRequest, pruneInBatches } from '../../../fence/prune.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
@@ -7,7 +8,8 @@ import { isOldTokenSql, pruneDeniedError, retryingConflicts } from '../../shared
 import type { Header } from '../driver/client.js'
 import { classify, errnoOf } from '../driver/failure.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
-import { deleteByKeySql, keyListSql, rowsByKeySql } from './by-key.js'
+import { COMMIT, ROLLBACK } from '../driver/transaction.js'
+import { deleteByKeySql, hexOf, KEYS_IN_JSON, rowsByKeySql } from './by-key.js'
 import { isOneConnection, withConnection } from './connection.js'
 import { type Connection, isMissingTable, textsIn } from './session.js'
 
@@ -16,30 +18,35 @@ const TRANSACTION_IS_OPEN = 1568
 const READ_SERVER = `SELECT CAST(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) AS CHAR) AS us,
   VERSION() AS version FROM DUAL WHERE ${IS_NEW_CALL}`
 
+const IS_OLD = isOldTokenSql('CAST(? AS SIGNED)')
+
 /** `table` is quoted. Returns the number of deleted resources. */
 export async function prune(db: Connection, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
   const send = (sql: string, values?: string[]) => withConnection(db, (one) => atReadCommitted(one, sql, values))
-  const read = async (sql: string) => textsIn(await send(sql, withCacheBuster([])))
+  const read = async (sql: string, values: string[] = []) => textsIn(await send(sql, withCacheBuster(values)))
   const [[nowUs, version = ''] = []] = await read(READ_SERVER)
-  const isOld = isOldTokenSql(Number(nowUs) - olderThanUs)
-  const start = Buffer.from(prefix).toString('hex')
+  const cutoffUs = String(Number(nowUs) - olderThanUs)
+  const start = hexOf(prefix)
 
   async function deleteUnlocked(keys: readonly string[]): Promise<number> {
     // The LIMIT keeps the server from merging this query into the DELETE, which cannot skip locked rows.
-    const unlocked = `SELECT resource AS k FROM ${rowsByKeySql(table, keyListSql(keys))}
+    const unlocked = `SELECT resource AS k FROM ${rowsByKeySql(table, KEYS_IN_JSON)}
       LIMIT ${PRUNE_BATCH} FOR UPDATE SKIP LOCKED`
-    const sql = `${deleteByKeySql(table, unlocked, version.includes('MariaDB'))} WHERE ${isOld}`
-    const [header] = await retryingConflicts(classify, () => send(sql))
+    const sql = `${deleteByKeySql(table, unlocked, version.includes('MariaDB'))} WHERE ${IS_OLD}`
+    const [header] = await retryingConflicts(classify, () => send(sql, [JSON.stringify(keys), cutoffUs]))
     return Number((header as Header).affectedRows)
   }
 
   try {
     return await pruneInBatches(async (after) => {
       // The byte FF never occurs in UTF-8, so it sorts after every name with the prefix.
-      const page = await read(`SELECT HEX(resource) AS hex, IF(${isOld}, 'old', 'kept') AS age FROM ${table}
-        WHERE resource > X'${after}' AND resource >= X'${start}' AND resource < X'${start}ff' AND ${IS_NEW_CALL}
-        ORDER BY resource LIMIT ${PRUNE_BATCH}`)
-      const keys = page.filter(([, age]) => age === 'old').map(([hex]) => `X'${hex}'`)
+      const page = await read(
+        `SELECT HEX(resource) AS hex, IF(${IS_OLD}, 'old', 'kept') AS age FROM ${table}
+        WHERE resource > UNHEX(?) AND resource >= UNHEX(?) AND resource < UNHEX(?) AND ${IS_NEW_CALL}
+        ORDER BY resource LIMIT ${PRUNE_BATCH}`,
+        [cutoffUs, after, start, `${start}ff`],
+      )
+      const keys = page.filter(([, age]) => age === 'old').map(([hex = '']) => hex)
       return { deleted: keys.length > 0 ? await deleteUnlocked(keys) : 0, last: page[PRUNE_BATCH - 1]?.[0] }
     })
   } catch (error) {
@@ -62,10 +69,10 @@ async function atReadCommitted(db: Connection, sql: string, values?: string[]): 
   try {
     const result = await db.query(sql, values)
     // The connection may have autocommit turned off.
-    await db.query('COMMIT')
+    await db.query(COMMIT)
     return result
   } catch (error) {
-    await db.query('ROLLBACK').catch(() => {})
+    await db.query(ROLLBACK).catch(() => {})
     throw error
   }
 }

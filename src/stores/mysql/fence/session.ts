@@ -7,7 +7,7 @@ import { bytesOf, cellsOf, textOf, type Values } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
 import { HAS_IDLE_LIMIT } from '../driver/transaction.js'
-import { deleteByKeySql, keyListSql, rowsByKeySql } from './by-key.js'
+import { deleteByKeySql, hexOf, KEYS_IN_JSON, keyListSql, rowsByKeySql } from './by-key.js'
 
 export interface Connection {
   query(sql: string, values?: Values): Promise<[unknown, ...unknown[]]>
@@ -64,6 +64,8 @@ export class Session {
   readonly user: string
   /** Identifies the server and the connection's default database. */
   readonly database: string
+  /** The quoted name of the fence's table. */
+  readonly table: string
   /** The application's `innodb_lock_wait_timeout`. */
   readonly limitMs: number
   /** False if a lock timeout rolls back the whole transaction. */
@@ -74,7 +76,6 @@ export class Session {
   readonly locks: readonly ('shared' | 'exclusive')[]
   readonly #isMariadb: boolean
   readonly #tx: Connection
-  readonly #table: string
 
   private constructor(tx: Connection, table: string, cells: string[]) {
     const [id, user = '', limit, rollsBack, version = '', database = '', hasIdleLimit, ...raised] = cells
@@ -87,13 +88,14 @@ export class Session {
     this.locks = raised.map((isRaised) => (isRaised === '1' ? 'shared' : 'exclusive'))
     this.#isMariadb = version.includes('MariaDB')
     this.#tx = tx
-    this.#table = table
+    this.table = table
   }
 
   /** With `grants`, this is a plain read of the table, and so must run before the transaction starts. */
   static async of(tx: Connection, table: string, grants: readonly Grant[] = []): Promise<Session> {
     const columns = ['CONNECTION_ID()', 'CURRENT_USER()', OWN_LIMIT, '@@innodb_rollback_on_timeout + 0', 'VERSION()']
-    columns.push("CONCAT_WS(' ', @@hostname, @@port, DATABASE())", HAS_IDLE_LIMIT)
+    // MariaDB skips the comment, and has no such variable.
+    columns.push("CONCAT_WS(' ', @@hostname, @@port, /*!80000 @@server_uuid, */ DATABASE())", HAS_IDLE_LIMIT)
     columns.push(...grants.map(() => `(SELECT token >= ? FROM ${table} WHERE resource = ?)`))
     const values = grants.flatMap(({ key, token }) => [token, bytesOf(key)])
     return new Session(tx, table, (await textsOf(tx, columns, 'DUAL WHERE 1', values))[0] ?? [])
@@ -121,7 +123,7 @@ export class Session {
 
   /** Whether the user may delete from the fence's table, as `lock` does. */
   mayDelete(): Promise<boolean> {
-    return this.#tx.query(`DELETE FROM ${this.#table} WHERE resource = '' LIMIT 0`).then(
+    return this.#tx.query(`DELETE FROM ${this.table} WHERE resource = '' LIMIT 0`).then(
       () => true,
       (error: unknown) => orElse(errnoOf(error) !== COMMAND_DENIED)(error),
     )
@@ -129,7 +131,7 @@ export class Session {
 
   /** Locks the keys until the transaction ends. Returns false if it leaves rows. `tx` is the connection of `within`. */
   async lock(tx: Connection, keys: Uint8Array[]): Promise<boolean> {
-    const table = this.#table
+    const table = this.table
     const rows = keys.map(() => "(?, 0, '')").join(', ')
     await tx.query(
       `INSERT INTO ${table} (resource, token, claim) VALUES ${rows} ON DUPLICATE KEY UPDATE token = 0`,
@@ -140,9 +142,9 @@ export class Session {
   }
 
   readonly isLocked = (keys: readonly Uint8Array[]): Promise<boolean> => {
-    const rows = rowsByKeySql(this.#table, keyListSql(keys.map((key) => `X'${Buffer.from(key).toString('hex')}'`)))
+    const rows = rowsByKeySql(this.table, KEYS_IN_JSON)
     const sql = `SELECT 1 FROM ${rows} WHERE ${IS_NEW_CALL} ${this.#isMariadb ? 'LOCK IN SHARE MODE' : 'FOR SHARE'} NOWAIT`
-    return this.#tx.query(sql, withCacheBuster([])).then(
+    return this.#tx.query(sql, withCacheBuster([JSON.stringify(keys.map(hexOf))])).then(
       () => false,
       (error: unknown) => LOCKED.includes(errnoOf(error) ?? 0) || Promise.reject(error),
     )
@@ -170,7 +172,7 @@ export class Session {
         const seenMs = command !== 'Sleep' ? 0 : this.showsIdleTime ? Infinity : seenAsleepMs(Number(id), since, nowMs)
         // TIME can be the difference of two whole seconds.
         const idleMs = Math.min(seenMs, Math.max(0, Number(seconds) - 1) * 1000)
-        return [Number(id), { idleMs, since, isAtFence: statement.includes(this.#table) }]
+        return [Number(id), { idleMs, since, isAtFence: statement.includes(this.table) }]
       }),
     )
   }

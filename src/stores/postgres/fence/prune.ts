@@ -5,20 +5,23 @@ import { isOldTokenSql, pruneDeniedError, retryingConflicts } from '../../shared
 import { classify } from '../driver/failure.js'
 import { literal, NOW } from '../driver/names.js'
 
+const IS_OLD = isOldTokenSql('$3::text::bigint')
+
 /**
- * Parameters: the last resource of the previous batch, and the prefix. Returns the number of deleted rows, and the last
- * resource if more can follow. Names with the prefix are adjacent, so the first name without it ends the pruning.
+ * Parameters: the last resource of the previous batch, the prefix, and the cutoff. Returns the number of deleted rows,
+ * and the last resource if more can follow. Names with the prefix are adjacent, so the first name without it ends the
+ * pruning.
  */
-const batchSql = (table: string, isOld: string): string => `with page as materialized (
+const batchSql = (table: string): string => `with page as materialized (
   select * from (
     select resource, token from ${table}
     where resource > $1::text and resource >= $2::text order by resource limit ${PRUNE_BATCH}
   ) following where starts_with(resource, $2::text)
 ), unused as materialized (
   select resource from ${table}
-  where resource = any(array(select resource from page where ${isOld})) for update skip locked
+  where resource = any(array(select resource from page where ${IS_OLD})) for update skip locked
 ), deleted as (
-  delete from ${table} where resource = any(array(select resource from unused)) and ${isOld} returning 1
+  delete from ${table} where resource = any(array(select resource from unused)) and ${IS_OLD} returning 1
 )
 select (select count(*) from deleted)::text as deleted,
   (select max(resource) from page having count(*) = ${PRUNE_BATCH}) as last`
@@ -29,9 +32,9 @@ export async function prune(db: Executor, table: string, { olderThanUs, prefix }
     const [now] = (await db.query(`select ${NOW}::text as us where to_regclass(${literal(table)}) is not null`)).rows
     // The first fenced transaction has yet to create the table.
     if (now === undefined) return 0
-    const sql = batchSql(table, isOldTokenSql(Number(now[0]) - olderThanUs))
+    const [sql, cutoffUs] = [batchSql(table), String(Number(now[0]) - olderThanUs)]
     return await pruneInBatches(async (after) => {
-      const { rows } = await retryingConflicts(classify, () => db.query(sql, [after, prefix]))
+      const { rows } = await retryingConflicts(classify, () => db.query(sql, [after, prefix, cutoffUs]))
       const [deleted, last] = rows[0] as [string, string | null]
       return { deleted: Number(deleted), last: last ?? undefined }
     })

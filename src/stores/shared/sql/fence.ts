@@ -1,9 +1,13 @@
 // The code that the fences of all SQL engines share. It checks the arguments of `fence.predicate`, reads from the result
 // of a statement whether the fence refused a token, and has the common parts of `fence.prune`.
 
+import { backoffMs } from '../../../core/backoff.js'
 import { hasMethods } from '../../../core/checks.js'
+import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StaleTokenError, StoreError } from '../../../core/errors.js'
 import { checkOptions } from '../../../core/options.js'
+import { systemRandom } from '../../../core/random.js'
+import { sleep } from '../../../core/sleep.js'
 import { checkGrant } from '../../../fence/fence.js'
 import { CLOCK_TOKEN_MIN } from '../../../fence/prune.js'
 import type { Grant } from '../../../protocol/contract.js'
@@ -64,8 +68,8 @@ export function checkPruneDb(db: unknown, methods: readonly string[]): void {
   throw new InvalidArgumentError('db', db, expected)
 }
 
-/** An SQL condition: the row's token is a timestamp before `cutoffUs`. */
-export const isOldTokenSql = (cutoffUs: number): string => `token >= ${CLOCK_TOKEN_MIN} AND token < ${cutoffUs}`
+/** An SQL condition: the row's token is a timestamp before `cutoffUs`, which is an SQL expression. */
+export const isOldTokenSql = (cutoffUs: string): string => `token >= ${CLOCK_TOKEN_MIN} AND token < ${cutoffUs}`
 
 export const pruneDeniedError = (table: string, cause: unknown): StoreError =>
   new StoreError(
@@ -77,17 +81,24 @@ export const pruneDeniedError = (table: string, cause: unknown): StoreError =>
     },
   )
 
-/** Repeats a batch of `prune`. Above READ COMMITTED, it can fail because a new holder has just changed one of its rows. */
+const CONFLICT_RETRIES = 10
+const CONFLICT_BACKOFF = { minMs: 10, maxMs: 2_000 }
+
+/**
+ * Repeats a batch of `prune`, which can fail because a new holder has just changed one of its rows. That happens above
+ * READ COMMITTED, and on a node of a cluster for as long as it has yet to apply the change.
+ */
 export async function retryingConflicts<T>(
   classify: (error: unknown) => FailureKind,
   batch: () => Promise<T>,
-  retries = 10,
+  attempt = 1,
 ): Promise<T> {
   try {
     return await batch()
   } catch (error) {
-    if (retries === 0 || classify(error) !== 'conflict') throw error
+    if (attempt > CONFLICT_RETRIES || classify(error) !== 'conflict') throw error
+    await sleep(systemClock, backoffMs(attempt, CONFLICT_BACKOFF, systemRandom.unit()))
     // If the conflict has aborted a transaction of the application, only the first error names the cause.
-    return retryingConflicts(classify, batch, retries - 1).catch(() => Promise.reject(error))
+    return retryingConflicts(classify, batch, attempt + 1).catch(() => Promise.reject(error))
   }
 }

@@ -45,18 +45,18 @@ export function* prune(table: string, options: FencePruneOptions): Steps<number>
   if (!(yield* exists(table))) return 0
   const name = identifier('table', table)
   const [[nowMs] = []] = yield [READ_NOW_MS]
-  const isOld = isOldTokenSql(Number(nowMs) * 1_000 - olderThanUs)
+  const cutoffUs = String(Number(nowMs) * 1_000 - olderThanUs)
+  const isOld = isOldTokenSql('CAST(? AS INTEGER)')
   // The bytes FF FF sort after every character, in UTF-8 and in UTF-16.
   const findSql = `SELECT resource FROM ${name} WHERE resource >= ? AND resource < (? || x'ffff') AND ${isOld}
 ORDER BY resource LIMIT ${PRUNE_BATCH + 1}`
+  const deleteSql = `DELETE FROM ${name} WHERE resource IN (SELECT value FROM json_each(?)) AND ${isOld} RETURNING resource`
   let deleted = 0
   let from: string | undefined = prefix
   while (from !== undefined) {
-    const found: string[] = (yield [findSql, from, prefix]).map(([resource]) => String(resource))
+    const found: string[] = (yield [findSql, from, prefix, cutoffUs]).map(([resource]) => String(resource))
     if (found.length === 0) break
-    const batch = found.slice(0, PRUNE_BATCH)
-    const list = batch.map(() => '?').join(', ')
-    const rows = yield [`DELETE FROM ${name} WHERE resource IN (${list}) AND ${isOld} RETURNING resource`, ...batch]
+    const rows = yield [deleteSql, JSON.stringify(found.slice(0, PRUNE_BATCH)), cutoffUs]
     deleted += rows.length
     from = found[PRUNE_BATCH]
   }

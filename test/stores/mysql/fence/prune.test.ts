@@ -69,6 +69,17 @@ it("prune rejects a connection with an open transaction, and does not commit the
   expect(await stored(table)).toEqual([...'bdf'])
 })
 
+it('prune sends the same three statements for any prefix, position and cutoff, since an ORM may prepare each', async () => {
+  const { table, pool, fence } = await withOldRows()
+  const rows = Array.from({ length: 1_200 }, (_, i) => [`order:${i}`, OLD, 'a', 1])
+  await pool.query(`INSERT INTO ${table} VALUES ?`, [rows])
+  const texts = new Set<string>()
+  const db = { query: (sql: string, values?: unknown[]) => texts.add(sql) && pool.query(sql, values) }
+  expect(await fence.prune(db, { ...A_WEEK, prefix: 'order:' })).toBe(1_200)
+  expect(await fence.prune(db, { olderThanMs: 1 })).toBe(3)
+  expect(texts.size).toBe(3)
+})
+
 it('prune names a missing privilege', async () => {
   const { table, pool, fence } = await withOldRows()
   await pool.query("CREATE USER writer@'127.0.0.1'")

@@ -1501,7 +1501,7 @@ BEGIN
 
     -- The next tokens of the deleted keys must be higher, even if the clock is set back.
     IF v_deleted_keys > 0 THEN
-      UPDATE `holdfast_lease_meta` SET pruned_token = GREATEST(pruned_token, v_highest_token);
+      UPDATE `holdfast_lease_meta` SET pruned_token = GREATEST(pruned_token, v_highest_token) WHERE id = 1;
     END IF;
 
     COMMIT AND NO CHAIN NO RELEASE;

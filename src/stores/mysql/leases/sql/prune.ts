@@ -69,7 +69,7 @@ BEGIN
 
     -- The next tokens of the deleted keys must be higher, even if the clock is set back.
     IF v_deleted_keys > 0 THEN
-      UPDATE {meta} SET pruned_token = GREATEST(pruned_token, v_highest_token);
+      UPDATE {meta} SET pruned_token = GREATEST(pruned_token, v_highest_token) WHERE id = 1;
     END IF;
 
     ${COMMIT_TRANSACTION}
