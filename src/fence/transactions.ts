@@ -12,8 +12,17 @@ import { inKeyOrder } from './fence.js'
 export type FenceLock = 'shared' | 'exclusive' | 'outdated'
 
 export interface FencedDatabase<Tx> {
-  /** Begins a transaction, checks the grants against the fence in order, runs `use` with their locks, and commits. */
-  transact<T>(grants: readonly Grant[], use: (tx: Tx, locks: readonly FenceLock[]) => Promise<T>): Promise<T>
+  /**
+   * Begins a transaction, checks the grants against the fence in order, runs `use` with their locks, and commits.
+   *
+   * If the server never shares a lock, call `startFollowers` before the check. The transactions that wait for this one
+   * then start by themselves. Otherwise this one would restart for ever, to get a shared lock for all of them.
+   */
+  transact<T>(
+    grants: readonly Grant[],
+    use: (tx: Tx, locks: readonly FenceLock[]) => Promise<T>,
+    startFollowers: () => void,
+  ): Promise<T>
   /**
    * Handles an error from checking the grants, such as a missing table. Returns whether another attempt may succeed.
    */
@@ -58,7 +67,7 @@ export class FencedTransactions {
     }
     try {
       for (let attempt = 1; ; attempt++) {
-        const result = await database.transact(grants, use).catch(async (error: unknown) => {
+        const result = await database.transact(grants, use, startFollowers).catch(async (error: unknown) => {
           if (hasBegunWork || attempt >= ATTEMPTS_MAX || !(await database.repair(error))) throw error
         })
         if (hasBegunWork) return result as Result

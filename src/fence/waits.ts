@@ -68,7 +68,7 @@ const NAMED_MAX = 5
 const ADVICE: Readonly<Record<BlockReason, string>> = {
   'earlier-holder': 'An earlier holder has a transaction open. Holdfast ends it once it has been idle for 30 seconds',
   'own-transaction':
-    "The holder is waiting for its own transaction. To let a holder's transactions overlap, create the fence with { concurrent: true }, and commit an empty fenced transaction before you start them",
+    "The holder is waiting for its own transaction. To let a holder's transactions overlap, create the fence with { concurrent: true }, and commit an empty fenced transaction before you start them. On Galera or a MySQL group with several primaries, they cannot overlap",
   'not-permitted':
     'This database user is not permitted to end that transaction. End it manually, or connect all holders as the same user',
   'other-transaction':

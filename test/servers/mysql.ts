@@ -64,6 +64,8 @@ export interface MysqlServerOptions {
   /** Whether its clock can be stepped. */
   readonly stepped?: boolean
   readonly env?: Record<string, string>
+  /** Whether it keeps running as root, to load a plugin from a folder that only root can read. */
+  readonly staysRoot?: boolean
 }
 
 /** One process of MariaDB or MySQL. */
@@ -72,21 +74,31 @@ export class MysqlServer {
   readonly folder: string
   readonly #process: ServerProcess
 
-  private constructor(port: number, { args = [], stepped = false, env = {} }: MysqlServerOptions) {
+  private constructor(port: number, { args = [], stepped = false, env = {}, staysRoot }: MysqlServerOptions) {
     const folder = serverFolder('mysql', serverUser())
     this.port = port
     this.folder = folder
     const own = [`--port=${port}`, `--bind-address=${HOST}`, `--socket=${folder}/s`, `--pid-file=${folder}/pid`]
     this.#process = new ServerProcess({
       program: program(),
-      args: [...commonArgs(folder), ...userArgs(), ...own, ...args],
+      args: [...commonArgs(folder), ...(staysRoot ? ['--user=root'] : userArgs()), ...own, ...args],
       folder,
       env: { ...env, ...(stepped && serverClock(folder)) },
     })
   }
 
+  /** Starts a server with the database `test`. */
   static async start(options: MysqlServerOptions = {}): Promise<MysqlServer> {
-    const server = new MysqlServer(await freePort(), options)
+    const server = await MysqlServer.startEmpty(await freePort(), options)
+    const pool = server.pool({ database: 'mysql' })
+    await pool.query('CREATE DATABASE test')
+    await pool.end()
+    return server
+  }
+
+  /** Starts a server that has written nothing yet, and so can join a cluster. */
+  static async startEmpty(port: number, options: MysqlServerOptions): Promise<MysqlServer> {
+    const server = new MysqlServer(port, options)
     await fromTemplate(join(server.folder, 'data'), {
       program: program(),
       key: [...SMALL, CREATE_ROOT],
@@ -94,9 +106,6 @@ export class MysqlServer {
       create: () => createData(server.folder),
     })
     await server.start()
-    const pool = server.pool({ database: 'mysql' })
-    await pool.query('CREATE DATABASE test')
-    await pool.end()
     return server
   }
 

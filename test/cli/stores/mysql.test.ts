@@ -1,7 +1,7 @@
 // The commands on a real MariaDB server.
 import { execFileSync } from 'node:child_process'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { galeraFinding } from '../../../src/cli/stores/mysql/doctor.js'
+import { replicationFindings } from '../../../src/cli/stores/mysql/doctor-replication.js'
 import { readMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { isMysql, MysqlServer } from '../../servers/mysql.js'
 import { programPath } from '../../servers/programs.js'
@@ -157,13 +157,27 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
   })
 })
 
+const GROUP = { version: '9.6.0', log_bin: 'ON', group_replication_group_name: 'a' }
+const ONE_NODE = /^warning .* stores, idempotency records and fences .* same node.* at a time$/
+
 it.each([
-  ['ON', '3', 'warning'],
-  ['ON', '1', undefined],
-  ['OFF', '3', undefined],
-])('doctor rates Galera with wsrep_ready %s and %s nodes as %s', (ready, size, level) => {
-  const status = new Map(Object.entries({ wsrep_ready: ready, wsrep_cluster_size: size }))
-  expect(galeraFinding(status)?.level).toBe(level)
+  ['three Galera nodes', { wsrep_on: 'ON' }, '3', [/^ok/, ONE_NODE]],
+  ['one Galera node', { wsrep_on: 'ON' }, '1', [/no server can take over/]],
+  ['MariaDB without Galera', { wsrep_on: 'OFF' }, '0', [/no server can take over/]],
+  ['a group with one primary', { ...GROUP, group_replication_single_primary_mode: 'ON' }, '0', [/^ok/, /^ok/]],
+  ['a multi-primary group', { ...GROUP, group_replication_single_primary_mode: 'OFF' }, '0', [/^ok/, ONE_NODE]],
+  [
+    'a multi-primary group of 8.0.28',
+    { ...GROUP, version: '8.0.28', group_replication_single_primary_mode: 'OFF' },
+    '0',
+    [/^ok/, /holdfast schema mysql/],
+  ],
+  ['the plugin without a group', { ...GROUP, group_replication_group_name: '' }, '0', [/semi-synchronous/]],
+])('doctor rates the replication of %s', (_, settings, nodes, expected) => {
+  const findings = replicationFindings(new Map(Object.entries(settings)), new Map([['wsrep_cluster_size', nodes]]))
+  expect(findings.map(({ level, advice }) => `${level} ${advice}`)).toEqual(
+    expected.map((one) => expect.stringMatching(one)),
+  )
 })
 
 describe('URLs', () => {

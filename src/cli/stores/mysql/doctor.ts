@@ -14,6 +14,7 @@ import { rightsFinding, tryLease } from '../../doctor/rights.js'
 import { clockFinding, roundTripFinding } from '../../doctor/times.js'
 import { catalogOf, tablesFinding } from '../sql-doctor.js'
 import { changeLogFinding } from './doctor-changes.js'
+import { replicationFindings } from './doctor-replication.js'
 import { proceduresFinding } from './doctor-routines.js'
 
 /** Server variables by name. */
@@ -43,8 +44,7 @@ export async function doctorOfMysql(pool: Pool, store: MysqlStore, names: MysqlN
     finding('time_zone', `${settings.get('time_zone')} (${settings.get('system_time_zone')})`),
     commitFinding(settings),
     ...binaryLogFindings(settings),
-    replicasFinding(settings, status),
-    galeraFinding(status),
+    ...replicationFindings(settings, status),
     ...timeoutFindings(settings),
     clockFinding(clock),
     roundTripFinding(clock),
@@ -142,38 +142,6 @@ function binaryLogFindings(settings: Settings): Finding[] {
     finding('binlog_format', format, ['G1'], format === 'STATEMENT' && refused),
     finding('sync_binlog', sync, ['A3', 'holdSurvives'], sync !== '1' && unsynced),
   ]
-}
-
-/** The replication mode decides whether leases survive a failover. */
-function replicasFinding(settings: Settings, status: Settings): Finding {
-  const touches = ['A3', 'G2', 'holdSurvives']
-  // MariaDB and older versions of MySQL say "master" in these names.
-  const get = (from: Settings, name: string) => from.get(name) ?? from.get(name.replace('source', 'master'))
-  if (get(status, 'Rpl_semi_sync_source_status') === 'ON') {
-    const read = `semi-synchronous, ${get(status, 'Rpl_semi_sync_source_clients') ?? 0} connected`
-    const timeoutMs = Number(get(settings, 'rpl_semi_sync_source_timeout') ?? 0)
-    const advice = `the server stops waiting for replicas after ${timeoutMs} ms; a failover can then lose leases: raise the semi-synchronous timeout`
-    return finding('replicas', read, touches, timeoutMs < 3_600_000 && note(advice))
-  }
-  if (settings.get('log_bin') !== 'ON')
-    return finding(
-      'replicas',
-      'none, there is no binary log',
-      touches,
-      note('no server can take over if this one fails'),
-    )
-  // The binary log is on. MariaDB has it off by default, so a MariaDB server probably has replicas and gets a warning.
-  // MySQL has it on by default, so a MySQL server gets only a note.
-  const rate = isMariaDB(settings) ? warning : note
-  const advice = 'a failover can lose the latest leases, though fences still hold: use semi-synchronous replication'
-  return finding('replicas', 'asynchronous, if there are any', touches, rate(advice))
-}
-
-export function galeraFinding(status: Settings): Finding | undefined {
-  const size = Number(status.get('wsrep_cluster_size') ?? 0)
-  if (status.get('wsrep_ready') !== 'ON' || size < 2) return undefined
-  const advice = 'Galera detects conflicts between nodes only at commit: connect all processes to the same node'
-  return finding('Galera', `${size} nodes`, ['G1', 'G13'], warning(advice))
 }
 
 function timeoutFindings(settings: Settings): Finding[] {

@@ -67,6 +67,14 @@ const MARKED_LENGTH_MAX = 54
  */
 export const markerOf = (table: string): string => `${table.slice(-MARKED_LENGTH_MAX)}_installed`
 
+/**
+ * Adds IF NOT EXISTS to a statement that creates a procedure or a trigger. Two primaries of a group can run the same
+ * statement at once. Without the clause, each would fail to apply that of the other, and leave the group. MySQL has the
+ * clause since 8.0.29. MariaDB skips the comment: Galera runs DDL in one order on all nodes, so it needs no clause.
+ */
+export const ifNotExists = (sql: string): string =>
+  sql.replace(/^CREATE (PROCEDURE|TRIGGER) /, '$&/*!80029 IF NOT EXISTS */ ')
+
 /** Creates the marker. Callers ignore a failure, since a table works without its marker. */
 export const markerSql = (database: string | undefined, table: string): string =>
   `CREATE PROCEDURE ${qualified(database, markerOf(table))}() SQL SECURITY INVOKER BEGIN END`

@@ -43,6 +43,7 @@ const ADVICE = new Map<number, string>([
     'binlog_format is STATEMENT, which MySQL rejects at READ COMMITTED: set it to ROW or MIXED (log_bin_trust_function_creators does not help)',
   ],
   [1213, 'other transactions kept changing the same rows: try again'],
+  [3101, 'transactions on other primaries kept changing the same rows: connect all processes to one member'],
   [1205, 'another transaction has locked the row of this key: see information_schema.innodb_trx'],
   [1461, 'the server has too many prepared statements: raise max_prepared_stmt_count'],
   [1114, 'the table is full: free disk space, or raise the limit in innodb_data_file_path'],
@@ -61,9 +62,9 @@ const UNKNOWN_OUTCOME = new Set([1053, 1077, 1152, 1158, 1159, 1160, 1161, 1180,
 
 /**
  * Errors after which a retry may succeed. The server rolled the statement back because it conflicted with another
- * transaction, or with the creation of the tables.
+ * transaction, or with the creation of the tables. With 3101, that transaction ran on another primary of the group.
  */
-const CONFLICT = new Set([1213, 1205, 1020, 1412, 1615, 1243])
+const CONFLICT = new Set([1213, 1205, 1020, 1412, 1615, 1243, 3101])
 
 /** The connection can be used again after these errors. After all others it is destroyed. */
 const HARMLESS = new Set([...CONFLICT, 1044, 1046, 1049, 1142, 1143, 1146, 1176, 1305, 1370, 1568, 1665, 1792])

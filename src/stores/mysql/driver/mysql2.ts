@@ -14,7 +14,7 @@ import {
 } from '../../shared/sql/driver.js'
 import { StatementTimer } from '../../shared/sql/statement-timer.js'
 import { join } from './application.js'
-import { activity } from './catalog.js'
+import { activity, ifNotExists } from './catalog.js'
 import {
   type Answer,
   type Answered,
@@ -44,6 +44,7 @@ import {
   timedOut,
 } from './failure.js'
 import { withProxyValue } from './proxies.js'
+import { COMMIT } from './transaction.js'
 
 type Done<T> = (error: unknown, value?: T) => void
 
@@ -92,7 +93,7 @@ export class MysqlDriver implements Driver<Answer> {
   async define(label: string, statements: readonly string[], lockWaitSeconds = 5): Promise<void> {
     checkVersion(await this.version(INSTALL_TIMEOUT_MS))
     const defineAll = async ({ query }: Executor): Promise<void> => {
-      for (const text of [`SET SESSION lock_wait_timeout = ${lockWaitSeconds}`, ...statements]) {
+      for (const text of [`SET SESSION lock_wait_timeout = ${lockWaitSeconds}`, ...statements.map(ifNotExists)]) {
         await query(text).catch((error: unknown) => {
           const errno = errnoOf(error) ?? 0
           // If the user may not create databases, CREATE DATABASE IF NOT EXISTS fails even for an existing database.
@@ -213,7 +214,7 @@ function send(connection: MysqlConnection, statement: Statement, done: Done<Answ
     const ownStatus = statusOf(answer)
     const endTransaction = (status = 0): void => {
       if ((status & IN_TRANSACTION) === 0) finish()
-      else if ((status & AUTOCOMMIT) === 0) connection.query({ sql: 'COMMIT AND NO CHAIN NO RELEASE' }, finish)
+      else if ((status & AUTOCOMMIT) === 0) connection.query({ sql: COMMIT }, finish)
       else finish(error ?? new OpenTransactionError(ownStatus !== undefined && !sql.startsWith('SELECT')))
     }
     if (ownStatus !== undefined) return endTransaction(ownStatus)

@@ -6,6 +6,7 @@ import type { FenceWaits, SlicedLock } from '../../../fence/waits.js'
 import { errnoOf } from '../driver/failure.js'
 import { type Found, inspect } from './blockers.js'
 import { Marks } from './marks.js'
+import { rejectNested } from './nesting.js'
 import { type RaisedToken, raisedTokenOf } from './raised-tokens.js'
 import { type Connection, LOCK_WAIT_TIMEOUT, orElse, type Session } from './session.js'
 
@@ -45,6 +46,7 @@ export class FenceChecks {
   }
 
   async run(tx: Connection, session: Session, checks: readonly Check[]): Promise<void> {
+    await rejectNested(session, checks)
     const fence = this.#fence
     const mayMark = session.survivesTimeouts && (fence.mayMark.get(session.user) ?? (await session.mayDelete()))
     fence.mayMark.set(session.user, mayMark)

@@ -23,8 +23,10 @@ import { inTransaction, withIdleLimit } from '../driver/transaction.js'
 import { type Check, FenceChecks } from './check.js'
 import { withConnection } from './connection.js'
 import { installTable } from './install.js'
+import { runAsOuter } from './nesting.js'
 import { prune } from './prune.js'
 import { isMissingTable, Session } from './session.js'
+import { sharingCondition } from './sharing.js'
 import type { MysqlFenceConnection, MysqlFenceOptions, PrunableMysqlFence } from './types.js'
 
 /**
@@ -71,8 +73,9 @@ export function mysqlFence(options: MysqlFenceOptions = {}): PrunableMysqlFence 
   FROM ${name} WHERE resource = ? AND ${IS_NEW_CALL} FOR UPDATE`
 
   // Parameters: those of `readText`, then the token once more. Like `readText`, but takes a shared lock, and returns a
-  // row only if the fence already has this token or a bigger one.
-  const sharedText = readText.replace('FOR UPDATE', 'AND token >= ? LOCK IN SHARE MODE')
+  // row only if the fence already has this token or a bigger one, and `sharesIf` is true.
+  const sharedText = (sharesIf: string): string =>
+    readText.replace(/FOR UPDATE$/, `AND token >= ? AND ${sharesIf} LOCK IN SHARE MODE`)
 
   // Parameters: key, token. The query locks the lease's entry in the index `by_token`, but not the lease's row. A new
   // grant changes the token and thus the index entry, so it has to wait. A renewal changes no indexed column, so it
@@ -98,18 +101,20 @@ export function mysqlFence(options: MysqlFenceOptions = {}): PrunableMysqlFence 
   const install = (connection: MysqlFenceConnection): Promise<void> =>
     installTable(connection, { database, table, schema, command }, hasSeenTable)
 
-  function checkOf(grant: Grant, lock: Check['lock'], options?: AdmitOptions): Check {
+  /** `sharesIf` is the result of `sharingCondition`. Without it, the check always writes the row. */
+  function checkOf(grant: Grant, lock: Check['lock'], sharesIf: string | undefined, options?: AdmitOptions): Check {
     const resource = resourceOf(grant, options)
     const compare = async (tx: MysqlFenceConnection, isShared: boolean): Promise<boolean> => {
       const { raise, read } = statements(grant, options)
-      const shared = isShared ? ((await tx.query(sharedText, [...read.params, grant.token]))[0] as unknown[]) : []
+      const text = isShared && sharesIf !== undefined ? sharedText(sharesIf) : undefined
+      const shared = text === undefined ? [] : ((await tx.query(text, [...read.params, grant.token]))[0] as unknown[])
       if (shared.length > 0) verify(shared)
       else if (((await tx.query(raise.sql, [...raise.params]))[0] as Header).affectedRows !== 2) {
         verify((await tx.query(read.sql, [...read.params]))[0] as unknown[])
       }
       return shared.length === 0
     }
-    return { resource, token: grant.token, lock, compare }
+    return { resource, token: grant.token, lock: sharesIf === undefined ? 'exclusive' : lock, compare }
   }
 
   return {
@@ -127,25 +132,32 @@ export function mysqlFence(options: MysqlFenceOptions = {}): PrunableMysqlFence 
     },
 
     async admit(tx, grant, options) {
-      const lock = concurrent ? 'concurrent' : 'exclusive'
-      const list = inKeyOrder(grant, options).map((one) => checkOf(one, lock, options))
+      const grants = inKeyOrder(grant, options)
+      // Wrong options are reported before any statement is sent.
+      for (const one of grants) resourceOf(one, options)
       const connection = await joinConnection(tx)
-      await checks.run(connection, await Session.of(connection, name), list).catch(advise)
+      const session = await Session.of(connection, name)
+      const sharesIf = concurrent ? await sharingCondition(connection, session) : undefined
+      const list = grants.map((one) => checkOf(one, 'concurrent', sharesIf, options))
+      await checks.run(connection, session, list).catch(advise)
     },
 
     transaction: (pool, grant, work) =>
       transactions.run(
         {
-          transact: (grants, use) =>
+          transact: (grants, use, startFollowers) =>
             withIdleLimit(pool, async (tx) => {
               // A transaction takes its snapshot at its first non-locking read, so the tokens are read before it starts.
               // Otherwise the previous holder could commit after the snapshot, and `work` would not see those writes.
               const session = await Session.of(tx, name, grants)
-              const list = grants.map((one, i) => checkOf(one, session.locks[i] ?? 'exclusive'))
+              const sharesIf = await sharingCondition(tx, session)
+              if (sharesIf === undefined) startFollowers()
+              const list = grants.map((one, i) => checkOf(one, session.locks[i] ?? 'exclusive', sharesIf))
               hasSeenTable = true
               return inTransaction(tx, async () => {
                 await checks.run(tx, session, list)
-                return use(tx, session.locks)
+                const locks = list.map(({ lock }) => (lock === 'shared' ? lock : 'exclusive'))
+                return sharesIf === undefined ? runAsOuter(session, list, () => use(tx, locks)) : use(tx, locks)
               })
             }),
           async repair(error) {

@@ -3,10 +3,11 @@ import { systemClock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import { awaitRestore } from '../../shared/sql/restore.js'
 import { explainDenied, repairTrouble } from '../../shared/sql/schema.js'
-import { activity, inspectMarked, markerSql, needsMarker } from '../driver/catalog.js'
+import { activity, ifNotExists, inspectMarked, markerSql, needsMarker } from '../driver/catalog.js'
 import { cellsOf } from '../driver/client.js'
 import { classify } from '../driver/failure.js'
 import { qualified } from '../driver/names.js'
+import { COMMIT } from '../driver/transaction.js'
 import { isOneConnection } from './connection.js'
 import type { Connection } from './session.js'
 
@@ -29,7 +30,7 @@ export async function installTable(
   hasSeenTable: boolean,
 ): Promise<void> {
   const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(cellsOf) })
-  const createMarker = () => connection.query(markerSql(database, table)).catch(() => {})
+  const createMarker = () => connection.query(ifNotExists(markerSql(database, table))).catch(() => {})
   // The catalog's functions ignore letter case, and could mistake another table for this one.
   const exists = await query(`SHOW CREATE TABLE ${qualified(database, table)}`).then(
     () => true,
@@ -38,7 +39,7 @@ export async function installTable(
   if (exists) {
     if (await needsMarker({ query }, database, table)) await createMarker()
     // Without autocommit, MySQL opens a transaction even to read the catalog.
-    if (isOneConnection(connection)) await connection.query('COMMIT')
+    if (isOneConnection(connection)) await connection.query(COMMIT)
     return
   }
   const isLost = async (): Promise<boolean> => {

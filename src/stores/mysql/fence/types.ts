@@ -23,7 +23,7 @@ export interface MysqlFenceOptions extends FenceEventOptions {
   readonly leases?: MysqlNames
   /**
    * Lets one holder's transactions that call `admit` run concurrently, once the first has committed. Default false:
-   * they run one at a time.
+   * they run one at a time, as they always do on Galera and in a group with several primaries.
    */
   readonly concurrent?: boolean
 }
@@ -85,7 +85,8 @@ export interface MysqlFence {
    * writes through `tx` are fenced, and `tx` rejects statements after `work`.
    *
    * A holder's first transaction can block that holder's other transactions until it ends. After that, the holder's
-   * transactions run concurrently. The server aborts a transaction that is idle for 30 seconds.
+   * transactions run concurrently. On Galera and in a group with several primaries, they always run one at a time, and a
+   * nested one rejects with `StoreError`. The server aborts a transaction that is idle for 30 seconds.
    *
    * @throws `StaleTokenError` if a later holder has written. The transaction is rolled back.
    * @throws `InvalidArgumentError` if you pass an ORM instead of a pool: use `admit`.
@@ -156,7 +157,8 @@ export interface MysqlFence {
   trigger(options: { readonly table: string; readonly column?: string }): string
   /**
    * Until the transaction `tx` ends, no other client can acquire the lease. The leases must be stored on the server on
-   * which `tx` runs. The holder can still renew and release the lease without waiting.
+   * which `tx` runs: with several primaries, on the same node. The holder can still renew and release the lease without
+   * waiting.
    *
    * Rejects with LeaseLostError if another client has already been granted the lease, and with InvalidArgumentError
    * outside a transaction. If the lease has expired but no other client has acquired it, the call succeeds.

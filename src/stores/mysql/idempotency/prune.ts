@@ -5,12 +5,14 @@
 // where the previous pass stopped. If the pass runs in the background (not for `records.prune()`), it also tries to add
 // the index.
 import type { Clock } from '../../../core/clock.js'
+import { warn } from '../../../core/warnings.js'
 import type { Pass, Prunable } from '../../shared/pruning.js'
 import type { Database } from '../../shared/sql/database.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import type { Answer } from '../driver/client.js'
 import { classify, errnoOf } from '../driver/failure.js'
 import { isMariaDB, type MysqlDriver } from '../driver/mysql2.js'
+import { multiPrimaryClusterOf, readClusterVariables } from '../driver/primaries.js'
 import type { RecordsSql } from './sql.js'
 
 const NO_SUCH_INDEX = 1176
@@ -24,6 +26,8 @@ export interface RecordsTable {
   readonly sql: RecordsSql
   readonly clock: Clock
   readonly migrate: boolean
+  /** The shell command that prints the table's SQL. */
+  readonly command: string
 }
 
 export function pruningOf(table: RecordsTable, timeoutMs?: number): Prunable<Uint8Array> {
@@ -73,10 +77,12 @@ async function passByKey(
  * While CREATE INDEX waits for the table's lock, other statements queue behind it. So the lock timeout is the shortest
  * that the server allows: 0 in MariaDB, and one second in MySQL.
  */
-async function addIndex({ driver, database, sql, clock }: RecordsTable): Promise<void> {
+async function addIndex(table: RecordsTable): Promise<void> {
+  const { driver, database, sql, clock } = table
   const endMonoMs = clock.monoMs() + INDEX_WAIT_MS
   for (let attempt = 1; clock.monoMs() < endMonoMs; attempt++) {
     try {
+      if (await leavesIndexToOperator(table)) return
       const lockWaitSeconds = isMariaDB(await driver.version()) ? 0 : 1
       return await driver.define('the creation of an index', [sql.addIndex, sql.addMarker], lockWaitSeconds)
     } catch (error) {
@@ -84,4 +90,26 @@ async function addIndex({ driver, database, sql, clock }: RecordsTable): Promise
       await database.pause(attempt + 4)
     }
   }
+}
+
+const leftToOperator = new WeakSet<RecordsTable>()
+
+/**
+ * MySQL has no CREATE INDEX IF NOT EXISTS. If two primaries of a group created the index at once, both would leave the
+ * group. So on such a server, this function warns once and returns true.
+ */
+async function leavesIndexToOperator(table: RecordsTable): Promise<boolean> {
+  if (leftToOperator.has(table)) return true
+  const { query } = table.database.executor({ label: 'a check of the server' })
+  const variables = await readClusterVariables(async (sql) => (await query(sql)).rows)
+  if (multiPrimaryClusterOf(variables) !== 'group') return false
+  leftToOperator.add(table)
+  warn(table.clock, {
+    code: 'HOLDFAST_INDEX_MISSING',
+    key: table.command,
+    summary:
+      'the table of idempotency records has no index on the expiry, so pruning is slower. In a group with several primaries, Holdfast cannot add it safely',
+    nextStep: `On one member, run the CREATE INDEX from the comment that \`${table.command}\` prints`,
+  })
+  return true
 }

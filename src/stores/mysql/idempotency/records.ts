@@ -84,9 +84,10 @@ export function mysqlRecords(pool: MysqlPool | MysqlCallbackPool, options: Mysql
   const driver = new MysqlDriver(pool, clock)
   const sql = recordsSql(options)
   const addMarker = (): Promise<void> => driver.define('the creation of a marker', [sql.addMarker]).catch(() => {})
+  const command = schemaCommand(options, '--records')
   const schema: Schema = {
     name: 'the table of idempotency records',
-    command: schemaCommand(options, '--records'),
+    command,
     api: 'mysqlRecordsSchema()',
     database: options.database,
     loss: 'The records were lost, so a repeated request runs again',
@@ -101,7 +102,7 @@ export function mysqlRecords(pool: MysqlPool | MysqlCallbackPool, options: Mysql
     },
   }
   const database = new Database(driver, schema, { migrate, clock, random })
-  const table = { driver, database, sql, clock, migrate }
+  const table = { driver, database, sql, clock, migrate, command }
   const pruning = new Pruning(pruningOf(table), { clock, name: 'the idempotency records in MySQL' })
   const waits = new FenceWaits({}, clock)
   let closed = false

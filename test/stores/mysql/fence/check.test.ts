@@ -4,6 +4,7 @@ import { describe, expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { type FenceEvent, IDLE_LIMIT } from '../../../../src/fence/waits.js'
 import { type MysqlFenceConnection, mysqlFence } from '../../../../src/stores/mysql/index.js'
+import { intercepting } from '../../../fence/prune-cases.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
 import { Bench, fresh, grantOf } from '../harness.js'
 
@@ -122,6 +123,23 @@ describe('without contention', () => {
   })
 })
 
+it('the first concurrent admit on a server does not fix the snapshot before the previous holder commits', async () => {
+  const database = fresh('unknown')
+  await bench.shared.query(`CREATE DATABASE ${database}`)
+  const [pool, fence] = [bench.pool({ database }), mysqlFence({ concurrent: true })]
+  await fence.install(pool)
+  await pool.query('CREATE TABLE notes (id INT PRIMARY KEY)')
+  const tx = await pool.getConnection()
+  await tx.beginTransaction()
+  const sent: string[] = []
+  const observed = intercepting(tx, 'query', async (sql) => {
+    if (sent.at(-1)?.startsWith('SHOW VARIABLES')) await pool.query('INSERT INTO notes VALUES (1)')
+    sent.push(String(sql))
+  })
+  await fence.admit(observed, grant(2))
+  expect((await tx.query('SELECT id FROM notes'))[0]).toEqual([{ id: 1 }])
+})
+
 describe('a waiter', () => {
   it('in fence.transaction reads the marks of a frozen admit, and ends it', async () => {
     const { fence, events, leftMarks } = await scene()
@@ -131,6 +149,16 @@ describe('a waiter', () => {
     expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended', connection: frozen.threadId }))
     await expect(frozen.commit()).rejects.toThrow()
     expect(await leftMarks()).toBe(0)
+  })
+
+  it('tests all marks with one text, since an ORM may prepare each', async () => {
+    const { fence } = await scene()
+    await fence.admit(await begin(), grant(1))
+    const probes: unknown[] = []
+    const tx = intercepting(await begin(), 'query', (sql) => String(sql).endsWith('NOWAIT') && probes.push(sql))
+    await fence.admit(tx, grant(2))
+    expect(probes.length).toBeGreaterThan(1)
+    expect(new Set(probes).size).toBe(1)
   })
 
   it('reports fence.transaction as other-transaction, and leaves it to the server', async () => {

@@ -1,0 +1,57 @@
+// What `doctor` says about replication on MySQL and MariaDB: whether leases survive a failover, and whether several
+// servers accept writes.
+import { isMariaDB } from '../../../stores/mysql/driver/mysql2.js'
+import { multiPrimaryClusterOf, type Variables } from '../../../stores/mysql/driver/primaries.js'
+import { type Finding, finding, isOlder, note, warning } from '../../doctor/finding.js'
+
+const FAILOVER = ['A3', 'G2', 'holdSurvives']
+const CONFLICTS = ['G1', 'G7', 'G13']
+
+const ONE_NODE =
+  "the nodes detect conflicts only at commit: connect the stores, idempotency records and fences of all processes to the same node. A holder's fenced transactions run one at a time"
+const OLD_GROUP =
+  '. Before MySQL 8.0.29, a first use on two members at once stops the group: run the SQL of `holdfast schema mysql` on one member first'
+
+export function replicationFindings(settings: Variables, status: Variables): Finding[] {
+  const cluster = multiPrimaryClusterOf(settings)
+  const nodes = Number(status.get('wsrep_cluster_size') ?? 0)
+  if (cluster === 'Galera' && nodes > 1) {
+    return [
+      finding('replicas', 'the other nodes of Galera', FAILOVER),
+      finding('Galera', `${nodes} nodes`, CONFLICTS, warning(ONE_NODE)),
+    ]
+  }
+  // Only an administrator can list the members of a group.
+  if (!settings.get('group_replication_group_name')) return [replicasFinding(settings, status)]
+  const advice = ONE_NODE + (isOlder(settings.get('version') ?? '', '8.0.29') ? OLD_GROUP : '')
+  return [
+    finding('replicas', 'the other members of the group, if there are any', FAILOVER),
+    cluster === 'group'
+      ? finding('group replication', 'several primaries', CONFLICTS, warning(advice))
+      : finding('group replication', 'one primary', CONFLICTS),
+  ]
+}
+
+/** Outside a cluster, replicas follow the binary log. */
+function replicasFinding(settings: Variables, status: Variables): Finding {
+  // MariaDB and older versions of MySQL say "master" in these names.
+  const get = (from: Variables, name: string) => from.get(name) ?? from.get(name.replace('source', 'master'))
+  if (get(status, 'Rpl_semi_sync_source_status') === 'ON') {
+    const read = `semi-synchronous, ${get(status, 'Rpl_semi_sync_source_clients') ?? 0} connected`
+    const timeoutMs = Number(get(settings, 'rpl_semi_sync_source_timeout') ?? 0)
+    const advice = `the server stops waiting for replicas after ${timeoutMs} ms; a failover can then lose leases: raise the semi-synchronous timeout`
+    return finding('replicas', read, FAILOVER, timeoutMs < 3_600_000 && note(advice))
+  }
+  if (settings.get('log_bin') !== 'ON')
+    return finding(
+      'replicas',
+      'none, there is no binary log',
+      FAILOVER,
+      note('no server can take over if this one fails'),
+    )
+  // The binary log is on. MariaDB has it off by default, so a MariaDB server probably has replicas and gets a warning.
+  // MySQL has it on by default, so a MySQL server gets only a note.
+  const rate = isMariaDB(settings.get('version') ?? '') ? warning : note
+  const advice = 'a failover can lose the latest leases, though fences still hold: use semi-synchronous replication'
+  return finding('replicas', 'asynchronous, if there are any', FAILOVER, rate(advice))
+}

@@ -1,0 +1,29 @@
+// Finds out whether a server is one of several primaries: a node of Galera, or a member of a multi-primary group. Such
+// servers compare only what their transactions have written, at the commit. A lock protects nothing on another node.
+import { cellsOf, textOf } from './client.js'
+
+export type Cluster = 'Galera' | 'group'
+
+/** Only some servers have these variables, and a statement that names an unknown variable fails. */
+const [WSREP_ON, SINGLE_PRIMARY] = ['wsrep_on', 'group_replication_single_primary_mode']
+
+/** Server variables by name, as SHOW VARIABLES prints them. */
+export type Variables = ReadonlyMap<string, string>
+
+/** Needs no privilege, and does not fix the snapshot of an open transaction. */
+export async function readClusterVariables(rowsOf: (sql: string) => Promise<readonly object[]>): Promise<Variables> {
+  const rows = await rowsOf(`SHOW VARIABLES WHERE Variable_name IN ('${WSREP_ON}', '${SINGLE_PRIMARY}')`)
+  return new Map(rows.map(cellsOf).map(([name, value]) => [textOf(name), textOf(value)]))
+}
+
+/** Returns undefined for any server that is the only primary. */
+export function multiPrimaryClusterOf(variables: Variables): Cluster | undefined {
+  if (variables.get(WSREP_ON) === 'ON') return 'Galera'
+  return variables.get(SINGLE_PRIMARY) === 'OFF' ? 'group' : undefined
+}
+
+/** An SQL condition: the server that had these variables is the only primary at this moment. */
+export function isOnlyPrimarySql(variables: Variables): string {
+  if (variables.has(WSREP_ON)) return `@@${WSREP_ON} = 0`
+  return variables.has(SINGLE_PRIMARY) ? `@@${SINGLE_PRIMARY} = 1` : 'TRUE'
+}

@@ -1,0 +1,96 @@
+// A cluster with two primaries: Galera on MariaDB, and a multi-primary group on MySQL.
+import { existsSync } from 'node:fs'
+import type { RowDataPacket } from 'mysql2/promise'
+import { freePort, isMysql, MysqlServer, waitUntil } from './mysql.js'
+import { requires } from './programs.js'
+
+const HOST = '127.0.0.1'
+/** Debian's `mariadb-server` depends on the package with this library. */
+const GALERA_PATHS = ['/usr/lib/galera/libgalera_smm.so', '/usr/lib64/galera-4/libgalera_smm.so']
+const galeraPath = GALERA_PATHS.find((path) => existsSync(path))
+
+/** False for a MariaDB without Galera, such as that of Homebrew. */
+export const canStartCluster: boolean = isMysql || galeraPath !== undefined || Boolean(process.env.CI)
+
+async function rowsOf(node: MysqlServer, sql: string): Promise<RowDataPacket[]> {
+  const pool = node.pool({ database: 'mysql', multipleStatements: true })
+  return (await pool.query<RowDataPacket[]>(sql).finally(() => pool.end()))[0]
+}
+
+async function startGalera(nodes: MysqlServer[]): Promise<void> {
+  requires('rsync')
+  let first = ''
+  for (const name of ['one', 'two']) {
+    const [port, address, transfer] = [await freePort(), `${HOST}:${await freePort()}`, `${HOST}:${await freePort()}`]
+    const settings = {
+      on: 'ON',
+      provider: galeraPath ?? GALERA_PATHS[0],
+      provider_options: `gmcast.listen_addr=tcp://${address};ist.recv_addr=${transfer};ist.recv_bind=${HOST};gcache.size=32M`,
+      cluster_address: `gcomm://${first}`,
+      node_name: name,
+      node_address: address,
+      node_incoming_address: `${HOST}:${port}`,
+      sst_method: 'rsync',
+      sst_receive_address: `${HOST}:${await freePort()}`,
+    }
+    const args = Object.entries(settings).map(([setting, value]) => `--wsrep_${setting}=${value}`)
+    const node = await MysqlServer.startEmpty(port, { args: [...args, '--binlog-format=ROW'] })
+    nodes.push(node)
+    const state = "SHOW STATUS LIKE 'wsrep_local_state_comment'"
+    await waitUntil('the node is synced', async () => (await rowsOf(node, state))[0]?.Value === 'Synced', 60_000)
+    first ||= address
+  }
+}
+
+async function startGroup(nodes: MysqlServer[]): Promise<void> {
+  const [name, ports] = [crypto.randomUUID(), [await freePort(), await freePort()]]
+  for (const [i, port] of ports.entries()) {
+    const settings = {
+      group_name: name,
+      start_on_boot: 'OFF',
+      // With this stack, the members talk over the server's own port, which is bound to the loopback address.
+      communication_stack: 'MYSQL',
+      local_address: `${HOST}:${port}`,
+      group_seeds: `${HOST}:${ports[0]}`,
+      single_primary_mode: 'OFF',
+    }
+    const args = [
+      ...[`--server-id=${i + 1}`, '--gtid-mode=ON', '--enforce-gtid-consistency=ON', `--report-host=${HOST}`],
+      // With one worker, a locked table delays all later transactions of the other member.
+      ...['--plugin-load-add=group_replication.so', '--performance-schema=ON', '--replica-parallel-workers=1'],
+      ...Object.entries(settings).map(([setting, value]) => `--loose-group_replication_${setting}=${value}`),
+    ]
+    const node = await MysqlServer.startEmpty(port, { args, staysRoot: true })
+    nodes.push(node)
+    const bootstrap = (isOn: boolean) => `SET GLOBAL group_replication_bootstrap_group = ${isOn}`
+    await rowsOf(node, `${bootstrap(i === 0)}; START GROUP_REPLICATION USER = 'root'; ${bootstrap(false)}`)
+    const online = `SELECT 1 FROM performance_schema.replication_group_members
+      WHERE member_id = @@server_uuid AND member_state = 'ONLINE' AND NOT @@read_only`
+    await waitUntil('the member is online', async () => (await rowsOf(node, online)).length > 0, 90_000)
+  }
+}
+
+/** Two nodes with the database `test`. */
+export class MysqlCluster {
+  readonly #nodes: MysqlServer[] = []
+
+  get nodes(): readonly [MysqlServer, MysqlServer] {
+    return this.#nodes as [MysqlServer, MysqlServer]
+  }
+
+  async start(): Promise<void> {
+    await (isMysql ? startGroup : startGalera)(this.#nodes)
+    await rowsOf(this.nodes[0], 'CREATE DATABASE test')
+    await this.caughtUp()
+  }
+
+  /** Waits until each node has applied all that has been committed. */
+  async caughtUp(): Promise<void> {
+    const setting = isMysql ? "group_replication_consistency = 'BEFORE'" : 'wsrep_sync_wait = 1'
+    for (const node of this.nodes) await rowsOf(node, `SET SESSION ${setting}; SELECT COUNT(*) FROM mysql.db`)
+  }
+
+  async stop(): Promise<void> {
+    await Promise.all(this.#nodes.map((node) => node.stop()))
+  }
+}

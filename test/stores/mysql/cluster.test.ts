@@ -1,0 +1,179 @@
+// First use, `install` and `doctor` with two primaries: Galera on MariaDB, and a multi-primary group on MySQL.
+import type { Pool } from 'mysql2/promise'
+import { beforeAll, describe, expect, it } from 'vitest'
+import { createCache } from '../../../src/cache/index.js'
+import { once } from '../../../src/idempotency/index.js'
+import { classify } from '../../../src/stores/mysql/driver/failure.js'
+import { mysqlChanges, mysqlFence, mysqlRecords, mysqlStore } from '../../../src/stores/mysql/index.js'
+import { place } from '../../cli/harness.js'
+import { inProcess } from '../../cli/in-process.js'
+import { printedWarnings } from '../../core/printed.js'
+import { isMysql, waitUntil } from '../../servers/mysql.js'
+import { canStartCluster } from '../../servers/mysql-cluster.js'
+import { ClusterBench, rowsOf } from './cluster-bench.js'
+import { fresh, granted, grantOf, HOUR_MS, reasonOf } from './harness.js'
+
+describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two primaries', () => {
+  const bench = ClusterBench.here()
+  const { cluster } = bench
+
+  beforeAll(() => bench.run('CREATE TABLE orders (id INT AUTO_INCREMENT PRIMARY KEY)'))
+
+  /**
+   * Runs `use` on both nodes, in a database that `prepare` has set up. In a group, the second member applies nothing
+   * until `use` has finished on the first and sent a CREATE on the second. Galera runs all DDL in one order.
+   */
+  async function onBoth(use: (pool: Pool) => Promise<unknown>, prepare?: (pool: Pool) => Promise<unknown>) {
+    const database = fresh('both')
+    await bench.run(`CREATE DATABASE ${database}`)
+    const pools = [bench.pool(0, { database }), bench.pool(1, { database })] as const
+    await prepare?.(pools[0])
+    await cluster.caughtUp()
+    if (isMysql)
+      await withLaggingMember(
+        () => use(pools[0]),
+        () => use(pools[1]),
+      )
+    else await Promise.all(pools.map(use))
+    await cluster.caughtUp()
+    for (const pool of pools) await pool.query('INSERT INTO test.orders VALUES ()')
+    return pools
+  }
+
+  async function withLaggingMember(first: () => Promise<unknown>, second: () => Promise<unknown>): Promise<void> {
+    const backup = await bench.pool(1).getConnection()
+    await backup.query('LOCK TABLES orders READ')
+    let isDone = false
+    let running: Promise<unknown> | undefined
+    try {
+      await bench.pool(0).query('INSERT INTO orders VALUES ()')
+      await first()
+      const created = async () =>
+        JSON.stringify(await rowsOf(backup, "SHOW GLOBAL STATUS WHERE Variable_name LIKE 'Com_create%'"))
+      const before = await created()
+      running = second().finally(() => {
+        isDone = true
+      })
+      running.catch(() => {})
+      await waitUntil('a CREATE on the second member', async () => isDone || (await created()) !== before)
+    } finally {
+      await backup.query('UNLOCK TABLES')
+    }
+    await running
+  }
+
+  async function withLeases(pool: Pool, use: (store: ReturnType<typeof mysqlStore>) => Promise<unknown>) {
+    const store = mysqlStore(pool)
+    await use(store).finally(() => store.close())
+  }
+
+  async function withRecords(pool: Pool, use: (records: ReturnType<typeof mysqlRecords>) => Promise<unknown>) {
+    const records = mysqlRecords(pool)
+    await use(records).finally(() => records.close?.())
+  }
+
+  async function follow(pool: Pool, columns?: string[]): Promise<void> {
+    const cache = createCache()
+    await cache.follow(mysqlChanges(pool, columns && { columns: { users: columns } }), { users() {} })
+    await cache.close()
+  }
+
+  const installLeases = (pool: Pool) => withLeases(pool, (store) => store.install())
+  const acquire = (pool: Pool) => withLeases(pool, (store) => granted(store, fresh(), 'a'))
+  const installRecords = (pool: Pool) => withRecords(pool, (records) => records.install())
+  const runOnce = (pool: Pool) => withRecords(pool, (one) => once(one, { key: fresh(), fingerprint: 'a' }, () => 1))
+  const installFence = (pool: Pool) => mysqlFence().install(pool)
+  const write = (pool: Pool) => mysqlFence().transaction(pool, grantOf(fresh(), 'a'))
+  const createUsers = (pool: Pool) => pool.query('CREATE TABLE users (id INT PRIMARY KEY, name TEXT)')
+
+  /** Installs a feature, and drops all its procedures or triggers. The next installation starts by creating those. */
+  const without = (kind: 'PROCEDURE' | 'TRIGGER', install: (pool: Pool) => Promise<unknown>) => async (pool: Pool) => {
+    await install(pool)
+    const view = kind === 'TRIGGER' ? 'trigger' : 'routine'
+    const list = `SELECT ${view}_name AS name FROM information_schema.${view}s WHERE ${view}_schema = DATABASE()`
+    for (const { name } of await rowsOf(pool, list)) await pool.query(`DROP ${kind} ${name}`)
+  }
+  const followUsers = (pool: Pool) => createUsers(pool).then(() => follow(pool))
+
+  it.each<[string, (pool: Pool) => Promise<unknown>, ((pool: Pool) => Promise<unknown>)?]>([
+    ['the first acquire', acquire],
+    ['store.install', installLeases],
+    ['the creation of the procedures', installLeases, without('PROCEDURE', installLeases)],
+    ['the first once', runOnce],
+    ['records.install', installRecords],
+    ['the creation of the marker of records', installRecords, without('PROCEDURE', installRecords)],
+    ['the first fenced transaction', write],
+    ['fence.install', installFence],
+    ["the creation of the fence's marker", installFence, without('PROCEDURE', installFence)],
+    ['the first follow', (pool) => follow(pool), createUsers],
+    ['the creation of triggers', (pool) => follow(pool), without('TRIGGER', followUsers)],
+    ['the replacement of triggers', (pool) => follow(pool, ['id']), followUsers],
+  ])('%s works on both nodes at once, and both keep accepting writes', async (_, use, prepare) => {
+    const warnings = printedWarnings()
+    const pools = await onBoth(use, prepare)
+    const objects = `SELECT routine_name AS name FROM information_schema.routines WHERE routine_schema = DATABASE()
+      UNION SELECT trigger_name FROM information_schema.triggers WHERE trigger_schema = DATABASE() ORDER BY name`
+    const [first, second] = await Promise.all(pools.map((pool) => rowsOf(pool, objects)))
+    expect(first?.length).toBeGreaterThan(0)
+    expect(second).toEqual(first)
+    expect(warnings).toEqual([])
+  })
+
+  it('Galera adds a missing index of records, and a group gets a warning with the command instead', async () => {
+    const warnings = printedWarnings()
+    const [pool] = await onBoth(installRecords, async (first) => {
+      await installRecords(first)
+      await first.query('DROP INDEX by_expiry ON holdfast_record')
+    })
+    const indexes = await rowsOf(pool, "SHOW INDEX FROM holdfast_record WHERE Key_name = 'by_expiry'")
+    expect(indexes).toHaveLength(isMysql ? 0 : 1)
+    const warning = expect.stringMatching(/^HOLDFAST_INDEX_MISSING: .*`holdfast schema mysql --records`/)
+    expect(warnings).toEqual(isMysql ? [warning] : [])
+    await runOnce(pool)
+  })
+
+  it('a commit that loses to the other node is a conflict', async () => {
+    await bench.run('CREATE TABLE contested (id INT PRIMARY KEY)')
+    const insert = (node: 0 | 1) => bench.pool(node).query('INSERT INTO contested VALUES (1)')
+    if (isMysql) {
+      const backup = await bench.pool(1).getConnection()
+      await backup.query('LOCK TABLES orders READ')
+      await bench.pool(0).query('INSERT INTO orders VALUES ()')
+      await insert(0)
+      const error = await reasonOf(insert(1)).finally(() => backup.query('UNLOCK TABLES'))
+      expect([error, classify(error)]).toMatchObject([{ errno: 3101 }, 'conflict'])
+    } else {
+      const tx = await bench.pool(1).getConnection()
+      await tx.beginTransaction()
+      await tx.query('INSERT INTO contested VALUES (1)')
+      await insert(0)
+      expect(classify(await reasonOf(tx.commit()))).toBe('conflict')
+    }
+  })
+
+  it('if both nodes get the same new idempotency key at once, exactly one may run it', async () => {
+    const both = [mysqlRecords(bench.pool(0)), mysqlRecords(bench.pool(1))]
+    await both[0]?.install()
+    await cluster.caughtUp()
+    for (let round = 0; round < 50; round++) {
+      const request = { key: fresh(), fingerprint: 'a', holder: 'a', ttlMs: HOUR_MS, retentionMs: HOUR_MS }
+      const answers = await Promise.all(both.map((one, i) => one.begin({ ...request, claim: `${i}`, takeOver: false })))
+      expect(answers.filter(({ is }) => is === 'run')).toHaveLength(1)
+    }
+    await Promise.all(both.map((one) => one.close?.()))
+  })
+
+  it('doctor advises one node for stores, records and fences, and finds no fault in the replication', async () => {
+    await installLeases(bench.pool(0))
+    const { stdout } = await inProcess(place(), 'doctor', '--json', '--store', bench.url(0))
+    const advice = expect.stringContaining('stores, idempotency records and fences of all processes to the same node')
+    const touches = expect.arrayContaining(['G7'])
+    expect(JSON.parse(stdout).findings).toEqual(
+      expect.arrayContaining([
+        expect.objectContaining({ what: isMysql ? 'group replication' : 'Galera', level: 'warning', advice, touches }),
+        expect.objectContaining({ what: 'replicas', level: 'ok' }),
+        expect.objectContaining({ what: 'routines', read: 'as shipped' }),
+      ]),
+    )
+  })
+})

@@ -1,0 +1,278 @@
+// Fences with pools on two primaries: Galera on MariaDB, and a multi-primary group on MySQL. Guarantee G7.
+import type { Pool, PoolConnection } from 'mysql2/promise'
+import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { StaleTokenError } from '../../../../src/core/errors.js'
+import { onceInTransaction } from '../../../../src/idempotency/index.js'
+import type { Grant } from '../../../../src/protocol/contract.js'
+import { classify, errnoOf } from '../../../../src/stores/mysql/driver/failure.js'
+import { connectionThrough } from '../../../../src/stores/mysql/driver/orm.js'
+import { type MysqlFenceConnection, mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
+import { ormOf } from '../../../../src/stores/shared/sql/orms.js'
+import { A_WEEK, grantAt, OLD, RECENT } from '../../../fence/prune-cases.js'
+import { isMysql, waitUntil } from '../../../servers/mysql.js'
+import { canStartCluster } from '../../../servers/mysql-cluster.js'
+import { loadOrms, type OrmName } from '../../shared/sql/opened-orm.js'
+import { ClusterBench, type NodeIndex, rowsOf } from '../cluster-bench.js'
+import { fresh, granted, grantOf, reasonOf, request } from '../harness.js'
+
+type Fenced = (grant: Grant, work?: (tx: MysqlFenceConnection) => Promise<unknown>) => Promise<unknown>
+
+const fence = mysqlFence({ onEvent() {} })
+const concurrent = mysqlFence({ concurrent: true, onEvent() {} })
+
+/** A group reports 1180 if it has rolled the transaction back for one of another member just before the commit. */
+const isConflict = (error: unknown): boolean => classify(error) === 'conflict' || errnoOf(error) === 1180
+
+async function inTransaction<T>(pool: Pool, work: (tx: PoolConnection) => Promise<T>): Promise<T> {
+  const tx = await pool.getConnection()
+  try {
+    await tx.beginTransaction()
+    const result = await work(tx)
+    await tx.commit()
+    return result
+  } finally {
+    await tx.rollback().finally(() => tx.release())
+  }
+}
+
+describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two primaries', () => {
+  const bench = ClusterBench.here()
+  const { cluster } = bench
+
+  beforeAll(() =>
+    bench.run(
+      fence.schema,
+      'CREATE TABLE history (id INT AUTO_INCREMENT PRIMARY KEY, name VARCHAR(40), token BIGINT, seen INT, KEY (name))',
+      'CREATE TABLE digits (n INT PRIMARY KEY)',
+      'INSERT INTO digits VALUES (0), (1), (2), (3), (4), (5), (6), (7), (8), (9)',
+      'CREATE TABLE batch (id INT PRIMARY KEY, n INT, KEY (n))',
+      `INSERT INTO batch SELECT a.n + 10 * b.n + 100 * c.n + 1000 * d.n + 10000 * e.n, 0
+        FROM digits a, digits b, digits c, digits d, digits e WHERE e.n < 3`,
+    ),
+  )
+
+  /** The other node needs a moment to apply this update, and applies later transactions only afterwards. */
+  async function delayOtherNode(node: NodeIndex): Promise<void> {
+    await cluster.caughtUp()
+    await bench.pool(node).query('UPDATE batch SET n = n + 1')
+  }
+
+  /** Counts the rows of the resource, and adds one. Two such transactions write no common row, except the fence's. */
+  const count = (grant: Grant) => async (tx: MysqlFenceConnection) => {
+    const [rows] = await tx.query('SELECT id FROM history WHERE name = ?', [grant.key])
+    const values = [grant.key, grant.token, (rows as unknown[]).length]
+    await tx.query('INSERT INTO history (name, token, seen) VALUES (?, ?, ?)', values)
+  }
+
+  async function historyOf(key: string): Promise<{ tokens: number[]; seen: number[] }> {
+    await cluster.caughtUp()
+    const rows = await rowsOf(bench.pool(0), 'SELECT token, seen FROM history WHERE name = ? ORDER BY seen', [key])
+    return { tokens: rows.map(({ token }) => token), seen: rows.map(({ seen }) => seen) }
+  }
+
+  const upTo = (length: number): number[] => Array.from({ length }, (_, i) => i)
+
+  const admitting =
+    (one: typeof fence) =>
+    (node: NodeIndex): Fenced => {
+      const pool = bench.pool(node)
+      return (grant, work) => inTransaction(pool, (tx) => one.admit(tx, grant).then(() => work?.(tx)))
+    }
+
+  const through =
+    (name: OrmName) =>
+    async (node: NodeIndex): Promise<Fenced> => {
+      const orm = await (await loadOrms())[name]({ engine: 'mysql', url: bench.url(node) })
+      onTestFinished(async () => void (await orm.close()))
+      return (grant, work) =>
+        orm.transaction(async (tx) => {
+          await concurrent.admit(tx, grant)
+          return work?.(connectionThrough(ormOf(tx) as never, tx))
+        })
+    }
+
+  function transacting(node: NodeIndex): Fenced {
+    const pool = bench.pool(node)
+    return (grant, work) => fence.transaction(pool, grant, work)
+  }
+
+  describe.each<[string, (node: NodeIndex) => Fenced | Promise<Fenced>]>([
+    ['transaction', transacting],
+    ['admit', admitting(fence)],
+    ['a concurrent admit', admitting(concurrent)],
+    ['a concurrent admit through TypeORM', through('TypeORM')],
+    ['a concurrent admit through Prisma', through('Prisma')],
+  ])('%s', (_, open) => {
+    it('a stale holder cannot commit on a node that has yet to apply the write of the next holder', async () => {
+      const [near, far, key] = [await open(0), await open(1), fresh()]
+      const [old, next] = [grantOf(key, 'old', 1), grantOf(key, 'next', 2)]
+      await near(old).then(() => near(old))
+      await far(grantOf(fresh(), 'opens a connection'))
+      await delayOtherNode(1)
+      await far(next, count(next))
+      await reasonOf(near(old, count(old)))
+      expect((await historyOf(key)).tokens).toEqual([2])
+    })
+
+    it('simultaneous transactions of one holder all commit, one at a time', async () => {
+      const [fenced, grant] = [await open(0), grantOf(fresh(), 'a')]
+      for (const _round of ['raises the token', 'repeats it']) {
+        await Promise.all(upTo(4).map(() => fenced(grant, count(grant))))
+      }
+      expect((await historyOf(grant.key)).seen).toEqual(upTo(8))
+      const row = 'SELECT admissions FROM holdfast_fence WHERE resource = ?'
+      expect(await rowsOf(bench.pool(1), row, [grant.key])).toEqual([{ admissions: 8 }])
+    })
+
+    it('under forced handovers between the nodes, each transaction sees all earlier ones', async () => {
+      const [nodes, key] = [[await open(0), await open(1)], fresh()]
+      const store = mysqlStore(bench.pool(0))
+      const holders: Promise<void>[] = []
+      let isOver = false
+      try {
+        for (const turn of upTo(12)) {
+          const grant = grantOf(key, `claim ${turn}`, await granted(store, key, `claim ${turn}`))
+          let commits = 0
+          const write = async (): Promise<void> => {
+            while (!isOver) {
+              const error = await (nodes[turn % 2] as Fenced)(grant, count(grant)).then(() => void commits++, Object)
+              if (error instanceof StaleTokenError) return
+            }
+          }
+          holders.push(write())
+          await waitUntil('three commits of the new holder', () => commits >= 3, 60_000)
+          await store.revoke(key, { force: true })
+        }
+      } finally {
+        isOver = true
+        await Promise.all(holders)
+        await store.close()
+      }
+      const { tokens, seen } = await historyOf(key)
+      expect(seen).toEqual(upTo(seen.length))
+      expect(tokens).toEqual([...tokens].sort((a, b) => a - b))
+      expect(new Set(tokens).size).toBe(12)
+    })
+  })
+
+  it('simultaneous transactions of one holder on both nodes either commit in order or get a conflict', async () => {
+    const [nodes, grant] = [[transacting(0), transacting(1)], grantOf(fresh(), 'a')]
+    const outcomes = await Promise.allSettled(upTo(12).map((i) => nodes[i % 2]?.(grant, count(grant))))
+    const errors = outcomes.flatMap((outcome) => (outcome.status === 'rejected' ? [outcome.reason] : []))
+    expect(errors.filter((error) => !isConflict(error))).toEqual([])
+    expect(errors.length).toBeLessThan(12)
+    expect((await historyOf(grant.key)).seen).toEqual(upTo(12 - errors.length))
+  })
+
+  it.each([
+    ['transaction', transacting],
+    ['admit', admitting(concurrent)],
+  ])('a nested %s of the same holder is rejected, also while another transaction waits', async (_, open) => {
+    const [pool, inner, grant] = [bench.pool(0), open(0), grantOf(fresh(), 'a')]
+    await fence.transaction(pool, grant)
+    let [isOpen, isWaitedFor] = [false, false]
+    const outer = fence.transaction(pool, grant, async (tx) => {
+      isOpen = true
+      await waitUntil('another transaction waits', () => isWaitedFor)
+      await expect(inner(grant, count(grant))).rejects.toThrow('was started inside another one')
+      await count(grant)(tx)
+    })
+    await waitUntil('the outer transaction is open', () => isOpen)
+    const waiting = fence.transaction(pool, grant, count(grant))
+    isWaitedFor = true
+    await Promise.all([outer, waiting])
+    expect((await historyOf(grant.key)).seen).toEqual([0, 1])
+  })
+
+  it('inside a transaction, the holder may admit on its tx, use another resource, and start a later one', async () => {
+    const [pool, grant] = [bench.pool(0), grantOf(fresh(), 'a')]
+    let later: Promise<unknown> | undefined
+    await fence.transaction(pool, grant, async (tx) => {
+      await concurrent.admit(tx, grant)
+      await fence.transaction(pool, grantOf(fresh(), 'a'))
+      await count(grant)(tx)
+      later = fence.transaction(pool, grant, count(grant))
+    })
+    await later
+    expect((await historyOf(grant.key)).seen).toEqual([0, 1])
+  })
+
+  it('a nested admit inside an admit fails at the lock timeout', async () => {
+    const [pool, grant] = [bench.pool(0), grantOf(fresh(), 'a')]
+    const nested = admitting(concurrent)(0)(grant, () =>
+      inTransaction(pool, (tx) => tx.query('SET innodb_lock_wait_timeout = 1').then(() => concurrent.admit(tx, grant))),
+    )
+    expect(errnoOf(await reasonOf(nested))).toBe(1205)
+  })
+
+  it('a user with privileges on the fence table alone also writes its row in each transaction', async () => {
+    await bench.run('CREATE USER writer', 'GRANT SELECT, INSERT, UPDATE ON holdfast_fence TO writer')
+    // The process remembers the kind of server for each default database, so this pool has none.
+    const pool = bench.pool(1, { user: 'writer', database: '' })
+    const [limited, grant] = [mysqlFence({ database: 'test' }), grantOf(fresh(), 'a')]
+    for (const _ of upTo(3)) await limited.transaction(pool, grant)
+    const row = 'SELECT admissions FROM test.holdfast_fence WHERE resource = ?'
+    expect(await rowsOf(pool, row, [grant.key])).toEqual([{ admissions: 3 }])
+  })
+
+  it('prune on a lagging node keeps the token that a new holder has stored on the other node', async () => {
+    const [near, far, key] = [bench.pool(0), bench.pool(1), fresh('pruned')]
+    await fence.transaction(near, grantAt(key, OLD))
+    await delayOtherNode(1)
+    await fence.transaction(far, grantAt(key, RECENT))
+    expect(await fence.prune(near, { ...A_WEEK, prefix: key }).catch(classify)).toBeOneOf([0, 'conflict'])
+    await cluster.caughtUp()
+    await expect(fence.transaction(near, grantAt(key, OLD))).rejects.toThrow(StaleTokenError)
+  })
+
+  it('onceInTransaction commits once, although a lagging node runs the function again', async () => {
+    const records = mysqlRecords(bench.pool(0))
+    await records.install()
+    const grant = grantOf(fresh(), 'a')
+    const attempt = (node: NodeIndex) =>
+      inTransaction(bench.pool(node), (tx) =>
+        onceInTransaction(tx, records, { key: grant.key, fingerprint: 'same' }, () => count(grant)(tx)),
+      )
+    await delayOtherNode(1)
+    await attempt(1)
+    await attempt(0).catch((error: unknown) => expect(isConflict(error)).toBe(true))
+    await cluster.caughtUp()
+    await attempt(0)
+    await records.close?.()
+    expect((await historyOf(grant.key)).seen).toEqual([0])
+  })
+
+  it("whileHeld blocks a new grant on the store's node, and not from another node", async () => {
+    const store = mysqlStore(bench.pool(0))
+    async function isGrantedMeanwhile(node: NodeIndex): Promise<boolean> {
+      const key = fresh()
+      const grant = grantOf(key, 'old', await granted(store, key, 'old'))
+      await store.release(grant)
+      await cluster.caughtUp()
+      const tx = await bench.pool(node).getConnection()
+      await tx.beginTransaction()
+      await fence.whileHeld(tx, grant)
+      const answer = await store
+        .acquire(request(key, 'next'), node === 0 ? { timeoutMs: 1_000 } : {})
+        .catch(() => undefined)
+      tx.destroy()
+      return answer?.is === 'granted'
+    }
+    expect([await isGrantedMeanwhile(0), await isGrantedMeanwhile(1)]).toEqual([false, true])
+    await store.close()
+  })
+
+  it.runIf(isMysql)('transactions overlap with a single primary, and write the row after a switch back', async () => {
+    await bench.run('CREATE DATABASE switched', 'CREATE TABLE switched.holdfast_fence LIKE holdfast_fence')
+    const [pool, grant] = [bench.pool(0, { database: 'switched' }), grantOf(fresh(), 'a')]
+    const admissions = async () => (await rowsOf(pool, 'SELECT admissions FROM holdfast_fence'))[0]?.admissions
+    const [{ uuid } = {}] = (await rowsOf(pool, 'SELECT @@server_uuid AS uuid')) as { uuid?: string }[]
+    await pool.query('SELECT group_replication_switch_to_single_primary_mode(?)', [uuid])
+    await fence.transaction(pool, grant)
+    await fence.transaction(pool, grant, () => fence.transaction(pool, grant))
+    expect(await admissions()).toBe(1)
+    await pool.query('SELECT group_replication_switch_to_multi_primary_mode()')
+    await fence.transaction(pool, grant)
+    expect(await admissions()).toBe(2)
+  })
+})
