@@ -1,11 +1,11 @@
 // `doctor` for the procedures of the leases: compares them with the shipped ones.
+import { shellWord } from '../../../core/shell.js'
 import { schemaCommand } from '../../../stores/mysql/driver/catalog.js'
 import { textOf } from '../../../stores/mysql/driver/client.js'
 import { type MysqlNames, namesOf } from '../../../stores/mysql/driver/names.js'
 import { compareProcedures } from '../../../stores/mysql/driver/routines.js'
 import { creationSql } from '../../../stores/mysql/leases/schema.js'
 import type { Executor } from '../../../stores/shared/sql/driver.js'
-import { shellWord } from '../../../stores/shared/sql/schema.js'
 import type { Finding } from '../../doctor/finding.js'
 import { routinesFinding } from '../sql-doctor.js'
 

@@ -4,6 +4,7 @@
 
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
+import { isPoolEnded } from '../../../core/pool-ended.js'
 import { noFreeConnection } from '../../shared/full-pool.js'
 import type { FailureKind } from '../../shared/sql/driver.js'
 import { type Diagnosis, statementError, UNREACHABLE } from '../../shared/sql/failure.js'
@@ -140,15 +141,14 @@ export function failure(error: unknown, label: string, sent: boolean): HoldfastE
 }
 
 function diagnose(error: unknown, sent: boolean): Diagnosis {
-  const message = messageOf(error)
   const errno = errnoOf(error)
   const advice = errno === undefined ? undefined : ADVICE.get(errno)
   const permanent = errno !== undefined && PERMANENT.has(errno)
   if (!sent) {
     return {
       is: 'not sent',
-      advice: advice ?? adviceOnPool(message),
-      permanent: permanent || POOL_CLOSED.test(message),
+      advice: advice ?? adviceOnPool(error),
+      permanent: permanent || isPoolEnded(error),
     }
   }
   if (errno === undefined || UNKNOWN_OUTCOME.has(errno)) return { is: 'unanswered' }
@@ -163,11 +163,9 @@ export function timedOut(label: string, timeoutMs: number, sent: boolean): Store
   return new StoreError(message, { outcome: sent ? 'unknown' : 'none' })
 }
 
-const POOL_CLOSED = /pool is closed/i
-
 /** Why the pool returned no connection. */
-function adviceOnPool(message: string): string {
-  if (POOL_CLOSED.test(message)) return 'the pool has been closed: close Holdfast before the pool'
-  if (/no connections available|queue limit/i.test(message)) return noFreeConnection('mysql2')
+function adviceOnPool(error: unknown): string {
+  if (isPoolEnded(error)) return 'the pool has been closed: close Holdfast before the pool'
+  if (/no connections available|queue limit/i.test(messageOf(error))) return noFreeConnection('mysql2')
   return UNREACHABLE
 }

@@ -3,6 +3,7 @@
 import { messageOf } from '../../../core/causes.js'
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
+import { shellWord, survivesMasking } from '../../../core/shell.js'
 import { type Trouble, warn } from '../../../core/warnings.js'
 import type { Driver, Executor } from './driver.js'
 import { driverErrorOf } from './orms.js'
@@ -113,9 +114,11 @@ export function commandFor(
   flags: readonly string[],
 ): string {
   const words = ['holdfast schema', engine, ...flags]
+  // Errors hide passwords, and a mask would change the command.
+  if (![schema, table].every((name) => name === undefined || survivesMasking(name))) {
+    return `${words.join(' ')} with your --schema and --table`
+  }
   if (schema !== undefined) words.push('--schema', shellWord(schema))
   if (table !== undefined) words.push('--table', shellWord(table))
   return words.join(' ')
 }
-
-export const shellWord = (text: string): string => (/^\w+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`)
