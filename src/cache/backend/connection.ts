@@ -56,7 +56,7 @@ export class Connection {
     this.#history = new History(store, time, timeoutMs)
     this.#store = store
     this.#time = time
-    this.#watchdog = new Watchdog(time.clock, timeoutMs)
+    this.#watchdog = new Watchdog(time.clock, timeoutMs, store.silenceAdvice)
     this.#emit = emit
     this.#delayed = new OutageQueue(store, time.clock)
     this.#readSchedule = new FlushSchedule(time.clock, () => {
@@ -134,9 +134,8 @@ export class Connection {
       }
       try {
         // A first connection or a slow server can take longer than `storeTimeoutMs`.
-        await this.#sendDelayed(
-          new Watchdog(clock, Math.max(RETRY_MS, Math.ceil(endMs - this.#time.now())), 'the time limit of close()'),
-        )
+        const leftMs = Math.max(RETRY_MS, Math.ceil(endMs - this.#time.now()))
+        await this.#sendDelayed(new Watchdog(clock, leftMs, this.#store.silenceAdvice, 'the time limit of close()'))
       } catch (error) {
         if (isPermanent(error) || this.#time.now() + 2 * RETRY_MS >= endMs) throw this.#lose(this.#explain(error))
         await sleep(clock, RETRY_MS)

@@ -33,6 +33,8 @@ export interface Backend extends CacheStore {
   readonly prefix?: string
   /** Whether each Cluster slot needs its own command. Behind a single address, a call can turn this true. */
   readonly isClustered?: boolean
+  /** What to do if the store does not respond, for the message of a timeout. */
+  readonly silenceAdvice?: string | undefined
   /** Returns the texts of entries and checkpoints, and the versions of tags, in the order of `names`. */
   read(names: readonly string[]): Promise<(string | undefined)[]>
   /**

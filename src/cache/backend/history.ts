@@ -37,7 +37,7 @@ export class History {
   constructor(store: Backend, time: Time, timeoutMs: number) {
     this.#store = store
     this.#time = time
-    this.#watchdog = new Watchdog(time.clock, timeoutMs)
+    this.#watchdog = new Watchdog(time.clock, timeoutMs, store.silenceAdvice)
   }
 
   async status(epochNames: readonly string[]): Promise<StoreStatus> {

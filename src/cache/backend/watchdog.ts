@@ -22,16 +22,16 @@ export class Watchdog {
   timeoutsInARow = 0
   readonly #clock: Clock
   readonly #timeoutMs: number
-  readonly #limit: string
+  readonly #message: string
   readonly #calls = new Fifo<Call>()
   #timer: Timer | undefined
   #ticks = 0
   #oldest: Call | undefined
   #oldestSinceTick = 0
 
-  /** `limit` is the name by which the error message refers to the timeout. */
-  constructor(clock: Clock, timeoutMs: number, limit = 'storeTimeoutMs') {
-    this.#limit = limit
+  /** The error message ends with `advice`, and refers to the timeout by the name `limit`. */
+  constructor(clock: Clock, timeoutMs: number, advice: string | undefined, limit = 'storeTimeoutMs') {
+    this.#message = `the cache's store did not respond within ${timeoutMs} ms (${limit})${advice ? `: ${advice}` : ''}`
     this.#clock = clock
     this.#timeoutMs = timeoutMs
   }
@@ -75,8 +75,7 @@ export class Watchdog {
 
   #failAll(): void {
     this.timeoutsInARow++
-    const message = `the cache's store did not respond within ${this.#timeoutMs} ms (${this.#limit})`
-    const error = new StoreError(message, { outcome: 'unknown' })
+    const error = new StoreError(this.#message, { outcome: 'unknown' })
     while (this.#calls.size > 0) this.#calls.shift()?.reject(error)
   }
 }

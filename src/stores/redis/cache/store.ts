@@ -110,6 +110,10 @@ class RedisCacheStore implements Backend {
     return this.#server.clustered
   }
 
+  get silenceAdvice(): string | undefined {
+    return this.#server.explainSilence()
+  }
+
   read(names: readonly string[]): Promise<(string | undefined)[]> {
     // A single name needs no splitting by slot, so it skips the cost of an async function.
     if (names.length === 1) return this.#mget(names)

@@ -7,7 +7,9 @@ import { checkInteger } from '../../../core/checks.js'
 import { StoreError } from '../../../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
+import { explainTimeout } from '../../../core/store-call.js'
 import type { Begun, Records, RecordsCapabilities, RecordView, StoredEnd } from '../../../idempotency/contract.js'
+import type { CallOptions } from '../../../protocol/contract.js'
 import { recordsClosedError } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { Server } from '../driver/server.js'
@@ -86,8 +88,15 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
    * Runs an operation on one key, and converts the reply with `read`. If each caller converted the reply in its own
    * `then`, every operation would allocate one more promise.
    */
-  function run<T>(call: ScriptCall, key: string, args: readonly string[], read: (reply: unknown) => T): Promise<T> {
+  function run<T>(
+    call: ScriptCall,
+    key: string,
+    args: readonly string[],
+    read: (reply: unknown) => T,
+    callOptions: CallOptions | undefined,
+  ): Promise<T> {
     if (closed) return Promise.reject(recordsClosedError())
+    explainTimeout(callOptions, server.explainSilence)
     return batcher.run(call, prefix + key, args).then((reply) => {
       if (!isForeign(reply)) return read(reply)
       throw new StoreError(
@@ -102,26 +111,25 @@ export function redisRecords(client: RedisClient, options: RedisRecordsOptions =
     contract: 1,
     capabilities: redisRecordsCapabilities,
 
-    begin({ key, claim, fingerprint, holder, ttlMs, retentionMs, takeOver }) {
+    begin({ key, claim, fingerprint, holder, ttlMs, retentionMs, takeOver }, callOptions) {
       const call = callOf('begin', [holder, `${ttlMs}`, `${ttlMs + retentionMs}`, takeOver ? '1' : '0'])
-      return run(call, key, [claim, fingerprint], readBegun)
+      return run(call, key, [claim, fingerprint], readBegun, callOptions)
     },
 
-    extend: ({ key, claim }, ttlMs, retentionMs) =>
-      run(callOf('extend', [`${ttlMs}`, `${retentionMs}`]), key, [claim], (reply) =>
-        Number(reply) === APPLIED.ok ? 'extended' : 'lost',
-      ),
+    extend: ({ key, claim }, ttlMs, retentionMs, callOptions) =>
+      run(callOf('extend', [`${ttlMs}`, `${retentionMs}`]), key, [claim], readExtended, callOptions),
 
-    finish({ key, claim }, end, retentionMs) {
+    finish({ key, claim }, end, retentionMs, callOptions) {
       const text = 'text' in end ? end.text : ''
-      const call = callOf('finish', [`${ENDING[end.is]}`, `${retentionMs}`])
+      const shared = callOf('finish', [`${ENDING[end.is]}`, `${retentionMs}`])
       // A large result is not put in a batch, where other operations would wait for its bytes.
-      return run(text.length > LARGE ? { ...call, id: `large ${++large}` } : call, key, [claim, text], readFinished)
+      const call = text.length > LARGE ? { ...shared, id: `large ${++large}` } : shared
+      return run(call, key, [claim, text], readFinished, callOptions)
     },
 
-    withdraw: ({ key, claim }) => run(callOf('withdraw', []), key, [claim], () => {}),
+    withdraw: ({ key, claim }, callOptions) => run(callOf('withdraw', []), key, [claim], () => {}, callOptions),
 
-    inspect: (key) => run(callOf('inspect', []), key, [], (reply) => readView(key, reply)),
+    inspect: (key, callOptions) => run(callOf('inspect', []), key, [], (reply) => readView(key, reply), callOptions),
 
     /** Redis deletes records by their ttl. */
     prune: async () => 0,
@@ -152,6 +160,7 @@ function callOf(kind: Kind, args: readonly string[]): ScriptCall {
   return call
 }
 
+const readExtended = (reply: unknown) => (Number(reply) === APPLIED.ok ? 'extended' : 'lost')
 const readFinished = (reply: unknown) => (Number(reply) === APPLIED.ok ? 'recorded' : 'lost')
 
 /** For a new key, the reply is the token alone. Otherwise it is a list. */
