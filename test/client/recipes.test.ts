@@ -35,7 +35,7 @@ it.each(['docs/getting-started.md', 'examples/fastify/src/server.ts'])(
 )
 
 it('no signal handler of the docs or examples removes itself, which lets a repeated signal end the process', () => {
-  const paths = ['ls-files', 'README.md', 'docs/*.md', 'examples/*.ts', 'src/*.ts', ':!src/cli']
+  const paths = ['ls-files', 'README.md', 'docs/*.md', 'examples/*.ts', 'examples/*.js', 'src/*.ts', ':!src/cli']
   const files = execFileSync('git', paths, { cwd: ROOT, encoding: 'utf8' }).trim().split('\n')
   expect(files.filter((path) => /SIG(INT|TERM).*process\.once|process\.once\('SIG/.test(read(path)))).toEqual([])
 })
