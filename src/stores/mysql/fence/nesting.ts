@@ -4,11 +4,15 @@ import { AsyncLocalStorage } from 'node:async_hooks'
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { waitAtMost } from '../../../core/time-limit.js'
-import type { Check } from './check.js'
 import type { Session } from './session.js'
 
 /** The outer function may have started the inner transaction without awaiting it, and be about to return. */
 const GRACE_MS = 1_000
+
+interface Check {
+  readonly resource: string
+  readonly token: number
+}
 
 interface Outer {
   readonly connection: number
