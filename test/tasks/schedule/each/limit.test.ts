@@ -33,20 +33,23 @@ describe('the limit', () => {
     expect((await world.keys()).filter((key) => !key.endsWith('#last'))).toEqual([])
   })
 
-  it("holds whatever the client's options for waiting and holding are", async () => {
-    const client = {
-      maxLocalWaiters: 0,
-      waitMs: 0,
-      retry: () => null,
-      maxHoldMs: MINUTE,
-      minHoldMs: MINUTE,
-      renew: false,
-    }
-    for (let count = 0; count < 2; count++) world.worker({ limit: 2, maxHoldMs: HOUR, renew: true }, client)
-    await world.advanceTo(16.1 * MINUTE)
-    expectEachRanOnce()
-    expect([world.mostAtOnce, world.working, world.troubles]).toEqual([2, [], []])
-  })
+  it.each([1, 2])(
+    "holds in %d processes, whatever the client's options for waiting and holding are",
+    async (processes) => {
+      const client = {
+        maxLocalWaiters: 0,
+        waitMs: 0,
+        retry: () => null,
+        maxHoldMs: MINUTE,
+        minHoldMs: MINUTE,
+        renew: false,
+      }
+      for (let count = 0; count < processes; count++) world.worker({ limit: 2, maxHoldMs: HOUR, renew: true }, client)
+      await world.advanceTo(16.1 * MINUTE)
+      expectEachRanOnce()
+      expect([world.mostAtOnce, world.working, world.troubles]).toEqual([2, [], []])
+    },
+  )
 
   it('lets many short runs share the permits, and leaves each of two processes a part of them', async () => {
     world.add(DAILY, ...Array(200).keys())
@@ -83,6 +86,17 @@ describe('the limit', () => {
     expect(world.troubles.filter(({ type }) => type === 'run-interrupted')).toMatchObject(
       Array(2).fill({ because: 'lease-ended' }),
     )
+  })
+
+  it('keeps a run from working if its permit is lost while its start is being recorded', async () => {
+    world.remove(2, 3, 4, 5, 6)
+    const { network } = world.worker({ limit: 1, renewEveryMs: SECOND })
+    await world.advanceTo(9 * MINUTE)
+    network.next('acquire', {}, {}, { delayAfterMs: 1.8 * SECOND }) // the permit, the lease and the start
+    await world.advanceTo(10 * MINUTE + 100)
+    await world.finish(world.operator.revoke('sync#permits', { force: true }))
+    await world.advanceTo(11 * MINUTE)
+    expect([world.runs, troubles()]).toEqual([[], expect.arrayContaining(['run-skipped sync:1'])])
   })
 
   it('gives the permit of a run that reaches maxHoldMs to the next entry', async () => {
@@ -189,6 +203,17 @@ describe('a run that waits for a permit', () => {
     await world.advanceTo(20 * MINUTE)
     expectEachRanOnce()
     expect(world.troubles).toMatchObject(Array(2).fill({ type: 'run-skipped' }))
+  })
+
+  it('does not excuse later times once another process has started it', async () => {
+    world.remove(...IDS)
+    world.add('10,15 0 * * *', 1)
+    world.runMs = DAY
+    const workers = [world.worker({ limit: 2, maxLateMs: 0 }), world.worker({ limit: 2, maxLateMs: 0 })]
+    await world.advanceTo(20 * MINUTE)
+    world.crash(workers.find(({ name }) => name === world.runs[0]?.holder) ?? expect.unreachable())
+    await world.advanceTo(25 * MINUTE)
+    expect(world.minutesOf(1)).toEqual([10])
   })
 
   it('costs no more requests than an idle schedule', async () => {

@@ -33,6 +33,17 @@ it('a removal lets a long run finish without a warning, and deletes the records 
   expect([world.runs, world.troubles, await world.keys()]).toMatchObject([[{ end: 'finished' }], [], []])
 })
 
+it('a removal drops a run whose lease is still being acquired', async () => {
+  const worker = world.worker()
+  await world.advanceTo(0.5 * MINUTE)
+  worker.network.next('acquire', { delayAfterMs: SECOND })
+  await world.advanceTo(MINUTE + 100)
+  world.remove(1)
+  await world.finish(worker.refresh())
+  await world.advance(MINUTE)
+  expect([world.runs, world.troubles]).toEqual([[], []])
+})
+
 it('a run that fails after its removal announces no further attempt', async () => {
   world.runMs = 30 * SECOND
   world.fails = () => true
