@@ -10,7 +10,7 @@ export interface CronSchedule {
 }
 
 /** An object that tells the next time, such as croner's `Cron`. */
-export type Timetable = { nextRun(after: Date): Date | null | undefined }
+export type Timetable = { nextRun(after: Date): Date | null }
 
 /**
  * A cron pattern, the milliseconds between runs, or an object that returns the next time. Intervals count from 1970, so
@@ -40,6 +40,7 @@ export function nextTimeOf(when: number | Timetable): NextTime {
     let next: Date | null | undefined
     for (const laterMs of ASK_LATER_BY_MS) {
       next = when.nextRun(new Date(afterMs + laterMs))
+      // In JavaScript, `dates.find(…)` ends a timetable with undefined.
       if (next === null || next === undefined) return Number.POSITIVE_INFINITY
       if (typeof next.getTime !== 'function') break
       if (next.getTime() > afterMs) return next.getTime()

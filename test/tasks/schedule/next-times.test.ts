@@ -91,7 +91,7 @@ it('a nextRun that returns undefined after its last date runs that date', async 
   const world = new World()
   const dates = [1, 2].map((minute) => new Date(MIDNIGHT + minute * MINUTE))
   const runs: Date[] = []
-  const timetable = { nextRun: (time: Date) => dates.find((date) => date > time) }
+  const timetable = { nextRun: (time: Date) => dates.find((date) => date > time) as Date }
   world.start().leases.schedule('job', timetable, ({ scheduledFor }) => runs.push(scheduledFor))
   await world.advanceTo(5 * MINUTE)
   expect([runs, world.events('work-failed')]).toEqual([dates, []])
