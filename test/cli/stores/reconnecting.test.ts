@@ -1,23 +1,26 @@
 // The command replaces its connections after a failover behind one address, and when they go silent.
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { describe, it, type TestContext, vi } from 'vitest'
+import { openPostgres } from '../../../src/cli/stores/postgres/client.js'
+import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { openRedis } from '../../../src/cli/stores/redis/client.js'
 import { readRedisUrl } from '../../../src/cli/stores/redis/open.js'
+import { postgresStore } from '../../../src/stores/postgres/index.js'
 import { redisStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 import { tcpProxy } from '../../../src/testing/proxy.js'
+import { ROOT } from '../../runner/projects.js'
 import { SOAK } from '../../runner/soak.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { cli, RedisServer } from '../../servers/redis.js'
 import { RedisAddress } from '../../servers/redis-address.js'
-import { folderOf, OLDEST } from '../../stores/older-clients.js'
+import { folderOf } from '../../stores/older-clients.js'
 import { clientKind } from '../../stores/redis/clients.js'
 import { granted, grantOf, HOUR_MS, request } from '../../stores/redis/harness.js'
 import { place, waitUntil } from '../harness.js'
 
 vi.setConfig({ maxConcurrency: 8 })
 
-const ROOT = `${OLDEST}/../../..`
 const RESUME_MS = 60_000
 
 interface Client {
@@ -118,7 +121,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
     },
   )
 
-  it.for<Client>([{ name: 'postgres' }, ...oldest('postgres')])(
+  it.runIf(SOAK).for<Client>([{ name: 'postgres' }, ...oldest('postgres')])(
     'with %o, runs again after its connections to Postgres have gone silent',
     async (client, test) => {
       const server = await PostgresServer.start()
@@ -127,12 +130,34 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
       const url = server.url.replace(String(server.port), String(proxy.port))
       const { runsAgain } = await scheduleWith(client, url, test)
       // Silent connections stay in the pool of postgres.js, and it opens others until it is full.
-      for (const _ of SOAK ? [1, 2, 3] : [1]) {
+      for (const _ of [1, 2, 3]) {
         proxy.halfOpen('server')
         await runsAgain()
       }
     },
   )
+
+  it('a pool of postgres.js whose connections have all gone silent is replaced', async (test) => {
+    const server = await PostgresServer.start()
+    const proxy = await tcpProxy({ port: server.port })
+    const host = `${proxy.host}:${proxy.port}`
+    // For several hosts, the command chooses postgres.js.
+    const pool = await openPostgres(readPostgresUrl(server.url.replace(/[\d.]+:\d+/, `${host},${host}`)).target)
+    test.onTestFinished(async () => {
+      pool.end()
+      await Promise.all([proxy.close(), server.stop()])
+    })
+    const store = postgresStore(pool.client)
+    await store.install()
+    await Promise.all(Array.from({ length: 20 }, () => pool.query('select 1'))) // opens every connection
+    proxy.halfOpen('server')
+    const responds = () =>
+      store.inspect('key', { timeoutMs: 500 }).then(
+        () => true,
+        () => false,
+      )
+    await waitUntil('a response', responds, RESUME_MS)
+  })
 
   it('a waiter whose connections have gone silent is woken through new ones', async (test) => {
     const address = await startAddress(test)

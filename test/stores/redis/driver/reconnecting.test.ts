@@ -171,6 +171,6 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     const store = redisStore(client, { replicas: 2, replicasTimeoutMs: 2_000 })
     test.onTestFinished(() => store.close())
     const acquire = () => store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 })
-    test.expect(await messageOfFailure(acquire)).toMatch(/2 replicas had to confirm it/)
+    test.expect(await messageOfFailure(acquire)).toMatch(/2 replicas had to confirm it within 2000 ms \(\d did\)/)
   })
 })
