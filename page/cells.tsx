@@ -37,9 +37,9 @@ export function tookText(run: RunFacts | undefined, nowMs: number): string {
   return ms === undefined ? '' : ms < 1_000 && run?.outcome !== 'running' ? `${Math.round(ms)} ms` : duration(ms)
 }
 
-/** A time that has only just passed is `due`: the page may not have seen its run yet. */
 export function NextRunText({ schedule, nowMs }: { schedule: Schedule; nowMs: number }) {
-  const { nextMs, pausedMs, requestedMs, retryMs } = schedule
+  const { nextMs, pausedMs, requestedMs, retryMs, isRemoved } = schedule
+  if (isRemoved) return <span class="tag">removed</span>
   const paused = pausedMs !== undefined && <span class="tag">paused since {moment(pausedMs, nowMs)}</span>
   if (requestedMs !== undefined) {
     return (
@@ -51,11 +51,23 @@ export function NextRunText({ schedule, nowMs }: { schedule: Schedule; nowMs: nu
   }
   if (paused) return paused
   if (nextMs === undefined) return <span class="quiet">not known</span>
-  if (nowMs - nextMs > 10_000) return <>due since {moment(nextMs, nowMs)}</>
+  return <DueText dueMs={nextMs} schedule={schedule} nowMs={nowMs} />
+}
+
+/** A time that has only just passed is `due`: the page may not have seen its run yet. */
+export function DueText({ dueMs, schedule, nowMs }: { dueMs: number; schedule: Schedule; nowMs: number }) {
+  const isPaused = schedule.pausedMs !== undefined
+  if (nowMs - dueMs > 10_000 && !isPaused) {
+    return (
+      <>
+        due since {moment(dueMs, nowMs)} {schedule.mayWaitForPermit && <div class="quiet">waits for a permit</div>}
+      </>
+    )
+  }
+  const wait = dueMs - nowMs >= 500 ? `in ${duration(dueMs - nowMs)}` : 'due'
   return (
     <>
-      {moment(nextMs, nowMs)}{' '}
-      <span class="quiet">{nextMs - nowMs >= 500 ? `in ${duration(nextMs - nowMs)}` : 'due'}</span>
+      {moment(dueMs, nowMs)} <span class="quiet">{isPaused ? 'held back' : wait}</span>
     </>
   )
 }

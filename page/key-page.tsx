@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from 'preact/hooks'
 import { counted, duration } from '../src/tasks/health/words.js'
 import { type Ending, type KeyView, RANGES_MS, rangeFor, type Term } from '../src/ui/views.js'
 import { Actions } from './actions.js'
-import { LastRunText, NextRunText, PatternText } from './cells.js'
+import { DueText, LastRunText, NextRunText, PatternText } from './cells.js'
 import { KIND_NAMES, moment, numberRanges, RANGE_NAMES, shown } from './format.js'
 import { Frame, Process } from './frame.js'
 import { Past } from './past.js'
@@ -151,6 +151,11 @@ function Facts({ view: { row, task, lease, lastHolder }, nowMs }: { view: KeyVie
             )}
           </Fact>
           {task.failuresInARow > 0 && <Fact name="Failures in a row">{task.failuresInARow}</Fact>}
+          {schedule.nextAttemptMs !== undefined && !schedule.isRemoved && (
+            <Fact name="Next attempt">
+              <DueText dueMs={schedule.nextAttemptMs} schedule={schedule} nowMs={nowMs} />
+            </Fact>
+          )}
           <Fact name="Next run">
             <NextRunText schedule={schedule} nowMs={nowMs} />
           </Fact>

@@ -2,7 +2,7 @@
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { counted, duration } from '../src/tasks/health/words.js'
 import type { Kind, ListView, RowWithTerms } from '../src/ui/views.js'
-import { LastRunText, NextRunText, PatternText, Shares, tookText } from './cells.js'
+import { DueText, LastRunText, NextRunText, PatternText, Shares, tookText } from './cells.js'
 import { KIND_NAMES, linkTo, RANGE_NAMES, shown, withCommas } from './format.js'
 import { Frame, Process } from './frame.js'
 import { Problems } from './problems.js'
@@ -192,7 +192,15 @@ function ScheduleCells({ row: { schedule, terms }, range }: CellsProps) {
           </div>
         )}
       </td>
-      <td>{schedule && <NextRunText schedule={schedule} nowMs={nowMs} />}</td>
+      <td>
+        {schedule && <NextRunText schedule={schedule} nowMs={nowMs} />}
+        {schedule?.nextAttemptMs !== undefined && !schedule.isRemoved && (
+          <div class="attempt">
+            <span class="tag">next attempt</span>{' '}
+            <DueText dueMs={schedule.nextAttemptMs} schedule={schedule} nowMs={nowMs} />
+          </div>
+        )}
+      </td>
       <td>
         <Track terms={terms} range={range} />
       </td>

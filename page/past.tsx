@@ -34,7 +34,8 @@ function linesOf(task: TaskFacts, nowMs: number): Line[] {
           <Outcome run={run} />{' '}
           {run.isRequested && (
             <span class="tag">{run.isRetry ? `retry of ${moment(run.scheduledMs, nowMs)}` : 'requested'}</span>
-          )}
+          )}{' '}
+          {(run.attempt ?? 1) > 1 && <span class="tag">attempt {run.attempt}</span>}
         </>
       ),
     }))

@@ -19,7 +19,7 @@ const ADVICE: Record<ProblemName, string> = {
     'Fix the error, and then repeat the run. The log of the process has the stack trace. The problem stays until this ' +
     'run or a later one succeeds.',
   'Run missed':
-    'No process with this schedule is up, or the previous run hangs. Start a process, or ask the run to stop. If you ' +
+    'No process with this schedule is up, or an earlier run hangs. Start a process, or ask the run to stop. If you ' +
     'have removed the schedule from the code, forget it, here or with "holdfast forget".',
   'Pause ignored': 'Stop or upgrade that process. Then resume the schedule and pause it again, to clear the problem.',
   'Leader keeps changing':

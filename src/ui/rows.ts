@@ -116,7 +116,9 @@ function partitionsOf(history: History, name: string): (KeyHistory | undefined)[
 
 function summaryOf(facts: ScheduleFacts): Schedule {
   const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = facts
-  return { lastRun: runs[0], pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs }
+  const { nextAttemptMs, mayWaitForPermit = false, isRemoved = false } = facts
+  const next = { nextMs, nextAttemptMs, mayWaitForPermit, isRemoved }
+  return { lastRun: runs[0], pattern, timezone, ...next, pausedMs, requestedMs, retryMs, retryableMs }
 }
 
 function ownersOf(histories: readonly (KeyHistory | undefined)[]): Partitions {

@@ -58,7 +58,16 @@ export interface Waiting {
 export interface Schedule
   extends Pick<
     ScheduleFacts,
-    'pattern' | 'timezone' | 'nextMs' | 'pausedMs' | 'requestedMs' | 'retryMs' | 'retryableMs'
+    | 'pattern'
+    | 'timezone'
+    | 'nextMs'
+    | 'pausedMs'
+    | 'requestedMs'
+    | 'retryMs'
+    | 'retryableMs'
+    | 'nextAttemptMs'
+    | 'mayWaitForPermit'
+    | 'isRemoved'
   > {
   readonly lastRun: RunFacts | undefined
 }

@@ -5,7 +5,7 @@ import type { AddressInfo } from 'node:net'
 import { fileURLToPath } from 'node:url'
 import type { Page } from 'playwright-core'
 import { expect, it, onTestFinished } from 'vitest'
-import { createLeases } from '../../src/index.js'
+import { createLeases, scheduleEach } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { createUi } from '../../src/ui/index.js'
@@ -22,7 +22,7 @@ function world() {
     const server = createServer(ui)
     await once(server.listen(0, '127.0.0.1'), 'listening')
     onTestFinished(() => server.close().closeAllConnections())
-    const page = await newPage()
+    const page = await newPage({ timezoneId: 'UTC' })
     await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
     return page
   }
@@ -46,10 +46,8 @@ const fail = () => Promise.reject(new Error('the API is down'))
 
 it('beside 2,000 schedules, the first screen has one line for their failures, a lock and partitions', async () => {
   const { clock, leases, open } = world()
-  for (let id = 0; id < 2_000; id++) {
-    const isFailing = id < 120
-    leases.schedule(`sync:${id}`, isFailing ? 10_000 : '@daily', fail)
-  }
+  const list = () => Array.from({ length: 2_000 }, (_, id) => ({ id, cron: id < 120 ? '10 * * * * *' : '@daily' }))
+  await clock.advanceUntil(scheduleEach(leases, 'sync', { list }, fail).refresh())
   leases.schedule('report', 10_000, fail)
   leases.partition('orders', { count: 4 }, untilAborted)
   await leases.acquire('invoice:42')
@@ -94,4 +92,25 @@ it('a timeline marks the failed runs with a cross, and a folded line opens from 
   expect(bars).toEqual(['failed', 'ok', 'failed', 'ok', 'failed'].map((outcome) => [outcome, outcome === 'failed']))
   await page.locator('.timeline').scrollIntoViewIfNeeded()
   await look(page, 'outcomes')
+}, 120_000)
+
+it('the list and the page of a schedule give the time of its next attempt, and say when a run waits for a permit', async () => {
+  const { clock, leases, open } = world()
+  const retryFailed = () => 20_000
+  leases.schedule('report', '1 * * * *', { retryFailed }, fail)
+  const list = () => [1, 2].map((id) => ({ id, cron: '1 * * * *' }))
+  scheduleEach(leases, 'sync', { list, limit: 1 }, untilAborted)
+  await clock.advance(90_000)
+  const page = await open()
+  await page.getByRole('row', { name: /^report .* 01:01:00 .* next attempt 00:01:40 / }).waitFor()
+  await page.getByRole('row', { name: /^sync:\d .* due since 00:01:00 waits for a permit/ }).waitFor()
+  await page.getByRole('heading', { name: 'No problems seen' }).waitFor()
+  await look(page, 'attempt-list')
+  await page.getByRole('link', { name: 'report' }).click()
+  await page.locator('dt:text-is("Next attempt") + dd', { hasText: '00:01:40' }).waitFor()
+  await page.getByRole('cell', { name: /^failed attempt 2 / }).waitFor()
+  await look(page, 'attempt')
+  await clock.advanceUntil(leases.pause('report'))
+  await clock.advance(15_000)
+  await page.locator('dt:text-is("Next attempt") + dd', { hasText: '00:01:40 held back' }).waitFor()
 }, 120_000)

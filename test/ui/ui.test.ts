@@ -1,6 +1,6 @@
 // What the page's server answers, in virtual time: history, problems, cost and protection.
 import { describe, expect, it, vi } from 'vitest'
-import { createLeases, type LeaseStore, StoreError } from '../../src/index.js'
+import { createLeases, type LeaseStore, StoreError, scheduleEach } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { duration } from '../../src/tasks/health/words.js'
 import { VirtualClock } from '../../src/testing/index.js'
@@ -255,6 +255,22 @@ describe('problems', () => {
     const recorded = task?.kind === 'schedule' ? task.runs.map(({ outcome }) => outcome).reverse() : []
     expect(recorded).toContain('failed')
     expect(row.terms.map(({ run }) => run?.outcome)).toEqual(recorded)
+  })
+
+  it('the permits of a set are never stuck, and a removed entry is marked and has no problem', async () => {
+    const { client, watch, ui, clock } = world()
+    const list = () => [1, 2].map((id) => ({ id, cron: '1 * * * *' }))
+    for (const name of ['a', 'b']) scheduleEach(client(name), 'slow', { list, limit: 1 }, untilAborted)
+    let entries = [{ id: 1, cron: '* * * * *' }]
+    const set = scheduleEach(client('c'), 'sync', { list: () => entries }, () => Promise.reject(new Error('no')))
+    await clock.advance(400_000)
+    expect(await watch(4_000)).toEqual(['Run failed sync:1'])
+    entries = []
+    await clock.advanceUntil(set.refresh())
+    await clock.advance(5_000)
+    expect(await watch(4_000)).toEqual([])
+    expect((await keyOf(ui, 'sync:1')).row.schedule).toMatchObject({ isRemoved: true })
+    expect((await keyOf(ui, 'slow#permits')).row).toMatchObject({ waiting: { count: 1 }, problems: [] })
   })
 
   it('a store that does not respond is the only problem within 10 s, and the rows stay', async () => {
