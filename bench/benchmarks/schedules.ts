@@ -1,4 +1,5 @@
 // Three processes have the same cron schedules: their cost at rest, and how late the runs start if all are due together.
+// Further tables measure a set of schedules.
 import { setTimeout } from 'node:timers/promises'
 import { postgresStore } from 'holdfast/postgres'
 import { bundled } from '../../test/bundled.js'
@@ -6,6 +7,7 @@ import { Remote } from '../../test/cache/remote.js'
 import type { Defer, Sample, Samples } from '../harness/benchmark.js'
 import { percentile, sum } from '../harness/statistics.js'
 import { emptyPostgres, postgresServer } from '../measure/postgres.js'
+import { DUE_SUBJECTS, IDLE_SUBJECTS, RATIO, RECHECK_MS } from '../measure/schedule-sets.js'
 import type { Scheduler } from '../workers/scheduler.js'
 
 const TENANTS = 10_000
@@ -15,8 +17,6 @@ const SETUP_MS = 70_000
 /** The measurement of the heap must finish before the runs are due. */
 const HEAP_MS = 3_000
 const LATE_MS_MAX = 90_000
-/** A process that was refused a job's lease checks again within this time, and could then start a second run. */
-const RECHECK_MS = 6_000
 
 async function run(seconds: number, defer: Defer): Promise<Sample> {
   const pool = await emptyPostgres(defer)
@@ -54,8 +54,9 @@ async function run(seconds: number, defer: Defer): Promise<Sample> {
 }
 
 export default {
-  title: 'Three processes with the same cron schedules, all due in the same second',
+  title: 'Many cron schedules and sets of them, at rest and all due in the same second',
   seconds: 25, // At rest, each process reads each schedule's pause once in this time.
   isSingle: true,
-  subjects: [{ name: `Postgres, ${TENANTS.toLocaleString('en-US')}`, run }],
+  subjects: [{ name: `Postgres, ${TENANTS.toLocaleString('en-US')}`, run }, ...DUE_SUBJECTS, ...IDLE_SUBJECTS],
+  better: { [RATIO]: 'lower' },
 } satisfies Samples

@@ -78,12 +78,19 @@ export interface Rates extends Common {
 export type Sample = Readonly<Record<string, number>>
 
 export interface SampledSubject extends Subject {
+  /** Gives the subjects with this title their own table. */
+  readonly table?: string
   run(seconds: number, defer: Defer): Promise<Sample>
+}
+
+/** A subject that counts what it does at rest. Such subjects start one at a time, and then rest together. */
+export interface RestingSubject extends Omit<SampledSubject, 'run'> {
+  start(defer: Defer): Promise<(seconds: number) => Promise<Sample>>
 }
 
 /** A benchmark that cannot be sliced. Each sample has the machine to itself. */
 export interface Samples extends Common {
-  readonly subjects: readonly SampledSubject[]
+  readonly subjects: readonly (SampledSubject | RestingSubject)[]
   /** The direction of each column in which subjects are compared with Holdfast. */
   readonly better?: Readonly<Record<string, 'higher' | 'lower'>>
   /** Takes one sample without a warm-up, for long samples that mostly count. */

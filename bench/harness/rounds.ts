@@ -6,25 +6,28 @@ import { orderOf } from './order.js'
 import { type Figure, type Measured, ranked } from './result.js'
 import { spread } from './statistics.js'
 
+type Subject = Samples['subjects'][number]
+
 /** The longest sample of the warm-up. */
 const WARM_UP_SECONDS = 2
 
 export async function runRounds(benchmark: Samples, pace: Pace): Promise<Measured> {
   const { rounds, seconds, withPeers, onProgress } = pace
-  const subjects = benchmark.subjects
-    .filter(({ isPeer }) => withPeers || !isPeer)
-    .map((subject) => ({ subject, samples: [] as Sample[] }))
+  const subjects = benchmark.subjects.filter(({ isPeer }) => withPeers || !isPeer)
+  const counted: Map<Subject, Sample>[] = []
   const first = benchmark.isSingle ? 1 : 0
   for (let round = first; round <= rounds; round++) {
     onProgress?.(round === 0 ? 'warm-up' : `round ${round} of ${rounds}`)
-    for (const { subject, samples } of orderOf(subjects, round - first)) {
-      collectGarbage() // A subject must not pay for the garbage of the previous one.
-      const length = round === 0 ? Math.min(seconds, WARM_UP_SECONDS) : seconds
-      const sample = await withCleanups((defer) => subject.run(length, defer))
-      if (round > 0) samples.push(sample)
-    }
+    const length = round === 0 ? Math.min(seconds, WARM_UP_SECONDS) : seconds
+    const sampled = await runRound(orderOf(subjects, round - first), length)
+    if (round > 0) counted.push(sampled)
   }
-  const figures = subjects.flatMap(({ subject, samples }) => figuresOf(subject.name, samples))
+  const figures = subjects.flatMap((subject) =>
+    figuresOf(
+      subject,
+      counted.map((samples) => samples.get(subject) ?? {}),
+    ),
+  )
   const against = new Map(benchmark.subjects.map((subject) => [subject.name, subject.against]))
   return {
     figures: figures.map((one) => ranked(one, figures, against.get(one.row), benchmark.better?.[one.column])),
@@ -32,10 +35,24 @@ export async function runRounds(benchmark: Samples, pace: Pace): Promise<Measure
   }
 }
 
-function figuresOf(row: string, samples: readonly Sample[]): Figure[] {
+async function runRound(subjects: readonly Subject[], seconds: number): Promise<Map<Subject, Sample>> {
+  const samples = new Map<Subject, Sample>()
+  for (const subject of subjects.filter((each) => 'run' in each)) {
+    collectGarbage() // A subject must not pay for the garbage of the previous one.
+    samples.set(subject, await withCleanups((defer) => subject.run(seconds, defer)))
+  }
+  await withCleanups(async (defer) => {
+    const started = []
+    for (const subject of subjects) if ('start' in subject) started.push({ subject, rest: await subject.start(defer) })
+    await Promise.all(started.map(async ({ subject, rest }) => samples.set(subject, await rest(seconds))))
+  })
+  return samples
+}
+
+function figuresOf({ name: row, table }: Subject, samples: readonly Sample[]): Figure[] {
   return Object.keys(samples[0] ?? {}).map((column) => {
     const values = samples.map((sample) => sample[column] ?? Number.NaN)
     if (!values.every(Number.isFinite)) throw new Error(`${row} has no number for "${column}": ${values.join(', ')}`)
-    return { row, column, unit: '', ...spread(values) }
+    return { ...(table !== undefined && { table }), row, column, unit: '', ...spread(values) }
   })
 }

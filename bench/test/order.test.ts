@@ -1,5 +1,5 @@
 import { describe, expect, it } from 'vitest'
-import type { SampledSubject, Samples } from '../harness/benchmark.js'
+import type { RestingSubject, SampledSubject, Samples } from '../harness/benchmark.js'
 import { orderOf } from '../harness/order.js'
 import { runRounds } from '../harness/rounds.js'
 
@@ -42,6 +42,32 @@ describe('a run in rounds', () => {
     const once = (name: string) => [`${name} run`, `${name} teardown`]
     expect(log.slice(0, 8)).toEqual([...once('a'), ...once('b'), ...once('b'), ...once('a')])
     expect(log).toHaveLength(6 * 2 * 2)
+  })
+
+  it('starts resting subjects one at a time, measures them together, and gives them their table', async () => {
+    const { benchmark, log } = recorded(['a'])
+    const resting = (name: string): RestingSubject => ({
+      name,
+      table: 'at rest',
+      async start(defer) {
+        defer(() => log.push(`${name} teardown`))
+        log.push(`${name} start`)
+        await Promise.resolve()
+        log.push(`${name} started`)
+        return async (seconds) => {
+          log.push(`${name} rest`)
+          await Promise.resolve()
+          log.push(`${name} rested`)
+          return { seconds }
+        }
+      },
+    })
+    const subjects = [resting('b'), ...benchmark.subjects, resting('c')]
+    const { figures } = await runRounds({ ...benchmark, subjects, isSingle: true }, { ...pace, rounds: 1 })
+    expect(log.join()).toBe(
+      'a run,a teardown,b start,b started,c start,c started,b rest,c rest,b rested,c rested,c teardown,b teardown',
+    )
+    expect(figures.map(({ row, table }) => `${row} ${table}`)).toEqual(['b at rest', 'a undefined', 'c at rest'])
   })
 
   it('throws the warm-up away', async () => {

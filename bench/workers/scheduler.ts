@@ -4,6 +4,7 @@ import { postgresStore } from 'holdfast/postgres'
 import pg from 'pg'
 import { serve } from '../../test/cache/remote.js'
 import { heapBytes } from '../harness/heap.js'
+import { schedulesAt } from '../measure/schedules.js'
 
 const pool = new pg.Pool({ connectionString: process.argv[2], max: 10, idleTimeoutMillis: 0 })
 const leases = createLeases({ store: postgresStore(pool) })
@@ -11,13 +12,6 @@ const runs: [tenant: number, lateMs: number][] = []
 let queries = 0
 // The server ends each response with this message.
 pool.on('connect', ({ connection }) => connection.on('readyForQuery', () => queries++))
-
-/** For each time zone, the daily schedule that is due at `dueMs`. */
-const schedulesAt = (dueMs: number) =>
-  Intl.supportedValuesOf('timeZone').map((timezone) => {
-    const [hour, minute, second] = new Date(dueMs).toLocaleTimeString('en-GB', { timeZone: timezone }).split(':')
-    return { cron: `${second} ${minute} ${hour} * * *`, timezone }
-  })
 
 const functions = {
   add(tenants: number, dueMs: number): void {
