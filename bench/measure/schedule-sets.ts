@@ -16,10 +16,14 @@ export const RATIO = 'time ÷ ideal'
 const NAMES: Record<Way, string> = { Postgres: 'Postgres', Redis: 'Redis', BullMQ: 'BullMQ on Redis' }
 const WAYS = Object.keys(NAMES) as Way[]
 const DUE_ENTRIES = 1_000
-/** The longest list that a set accepts. */
-const ENTRIES_MAX = 20_000
+/** A set accepts at most 20,000 entries. BullMQ keeps its entries in Redis, so their number costs its process nothing. */
+const IDLE_ENTRIES: Record<Way, number[]> = {
+  Postgres: [1_000, 10_000, 20_000],
+  Redis: [1_000, 10_000],
+  BullMQ: [1_000],
+}
 /** For two processes to start the entries before these are due. */
-const SETUP_MS = 7_000
+const SETUP_MS = 10_000
 /** A process that was refused a job's lease checks again within this time, and could then start a second run. */
 export const RECHECK_MS = 6_000
 const WAIT_MS_MAX = 90_000
@@ -131,7 +135,7 @@ async function startAndRest(way: Way, entries: number, defer: Defer): ReturnType
 }
 
 export const IDLE_SUBJECTS: RestingSubject[] = WAYS.flatMap((way) =>
-  [1_000, 10_000, ...(way === 'Postgres' ? [ENTRIES_MAX] : [])].map((entries) => ({
+  IDLE_ENTRIES[way].map((entries) => ({
     table: 'one process that starts and rests',
     name: `${NAMES[way]}, ${entries.toLocaleString('en-US')} entries`,
     isPeer: way === 'BullMQ',
