@@ -87,7 +87,7 @@ describe('the local queue', () => {
     await clock.advance(500)
     expect(waiting.error()).toBeInstanceOf(LeaseHeldError)
     expect(waiting.error()).toMatchObject({ holder: 'me', waitedMs: 500, remainingMs: 59_500 })
-    expect(net.calls).toHaveLength(1)
+    expect(net.calls.map(({ operation }) => operation)).toEqual(['acquire', 'inspect'])
   })
 
   it("a queued wait ends with the store's last answer, or says that there was none", async () => {
