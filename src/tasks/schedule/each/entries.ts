@@ -16,7 +16,7 @@ import type { Row } from './rows.js'
 import type { EntryId, EntryRun } from './types.js'
 
 /** Parsing a pattern takes about a millisecond. After this many changes, other timers get a turn, such as renewals. */
-const CHANGES_PER_TURN = 50
+const CHANGES_PER_TURN = 10
 
 /** What the entries of a set have in common. */
 export interface Shared {

@@ -221,7 +221,7 @@ describe('the list', () => {
     process.clock.setTimer(0, count)
     await world.advance(SECOND)
     count()
-    expect(counts).toEqual([50, 200])
+    expect(counts).toEqual([10, 200])
   })
 })
 
