@@ -67,7 +67,9 @@ async function checkRequestInDeploy(started: Process): Promise<void> {
   const slow = request(`${started.url}/prices/tea/raise`, { method: 'POST', headers, agent: false })
   await once(slow, 'continue')
   const first = started.stop()
-  await eventually('the server has stopped listening', () => started.request('GET /').then(() => false, Boolean))
+  // A kept-alive connection that is busy when the server closes would go on answering.
+  const probe = () => started.request('GET /', undefined, { connection: 'close' })
+  await eventually('the server has stopped listening', () => probe().then(() => false, Boolean))
   const second = started.stop()
   const [[response]] = await Promise.all([once(slow.end('{"cents":10}'), 'response'), first, second])
   assert.deepEqual(await json(response), { cents: 440 })
