@@ -3,21 +3,8 @@
 // lock is a problem.
 import { PERMITS_SUFFIX } from '../core/keys.js'
 import { type LeaseKind, telemetry } from '../core/telemetry.js'
+import { LEADER_MARK, PERMIT_MARK } from '../protocol/claims.js'
 import type { LeaseRecord } from '../protocol/contract.js'
-
-/**
- * A candidate in an election appends this suffix to its claim, so that monitoring can recognise a leader's lease in the
- * store. The suffix is harmless there, because stores and other versions of Holdfast treat a claim as opaque text. The
- * lease's `meta` cannot carry the mark, because `meta` belongs to the user.
- */
-const LEADER_MARK = '.leader'
-
-export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_MARK)
-
-/** Tells a set's permit from an application's lock of the same key, like `LEADER_MARK`. */
-const PERMIT_MARK = '.permit'
-
-export const isPermitClaim = (claim: string): boolean => claim.endsWith(PERMIT_MARK)
 
 const YEAR_MS = 365 * 86_400_000
 

@@ -1,4 +1,4 @@
-// The one thing that a claim says about its owner: whether it is a candidate of an election.
+// The marks by which a claim tells an election's lease or a set's permit from an ordinary lock.
 
 /**
  * A candidate appends this suffix to its claim. Monitoring recognises a leader's lease by it, and a store that polls
@@ -8,3 +8,8 @@
 export const LEADER_MARK = '.leader'
 
 export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_MARK)
+
+/** The suffix of the claims for a permit of `scheduleEach`. An application's lock can have the same key. */
+export const PERMIT_MARK = '.permit'
+
+export const isPermitClaim = (claim: string): boolean => claim.endsWith(PERMIT_MARK)

@@ -1,5 +1,5 @@
-// The examples of the guides do what their pages say when their process is killed or frozen. The only change to them
-// is a short ttl. With HOLDFAST_SOAK=1 they run unchanged.
+// The examples of the guides do what their pages say when their process is killed or frozen. They run unchanged, so
+// each takeover waits for the default TTL.
 import { type ChildProcess, spawn } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -10,7 +10,6 @@ import { fastStart } from '../runner/fast-start.js'
 import { freePort, PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
-const OPTIONS = process.env.HOLDFAST_SOAK === '1' ? '' : 'ttlMs: 5_000, callTimeoutMs: 1_500,'
 vi.setConfig({ testTimeout: 300_000, maxConcurrency: 10 })
 const until = <T>(condition: () => T | Promise<T>) => waitUntil(String(condition), condition, 120_000)
 
@@ -33,7 +32,7 @@ describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) =
     const cwd = join(root, '.cache/guides', `${example}-${signal}`)
     mkdirSync(cwd, { recursive: true })
     for (const { name, code } of ofPages.filter(({ from }) => from === page || from === 'docs/getting-started.md')) {
-      writeFileSync(join(cwd, `${name}.mjs`), code.replace('createLeases({', `createLeases({${OPTIONS}`))
+      writeFileSync(join(cwd, `${name}.mjs`), code)
     }
     const database = await createDatabase(postgres, page, `${example}-${signal}`)
     return async (): Promise<Running> => {

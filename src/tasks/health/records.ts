@@ -1,6 +1,7 @@
 // Turns the store's records into the facts of tasks, as pure functions.
-import { isLeaderClaim, isPermitClaim, storedNumber } from '../../client/task-kinds.js'
+import { storedNumber } from '../../client/task-kinds.js'
 import { PERMITS_SUFFIX } from '../../core/keys.js'
+import { isLeaderClaim, isPermitClaim } from '../../protocol/claims.js'
 import type { LeaseRecord } from '../../protocol/contract.js'
 import { electionFactsOf, JUST_WRITTEN_MS, parseTerms, TERMS_SUFFIX } from '../election/terms.js'
 import { parseFailures, unownedOf } from '../partitions/failures.js'

@@ -1,7 +1,7 @@
 // `leases.elect` in virtual time.
 import { beforeEach, expect, it, onTestFinished, vi } from 'vitest'
-import { isLeaderClaim } from '../../../src/client/task-kinds.js'
 import { ClosedError, DrainTimeoutError, noRetry, StoreError } from '../../../src/index.js'
+import { isLeaderClaim } from '../../../src/protocol/claims.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { Cluster, untilAborted } from '../cluster.js'
 
