@@ -1,0 +1,70 @@
+// One schedule for each row of a table, with a limit and further attempts. Each second, half of the entries are due.
+// Some of them fail on purpose. Release 2 does not list the last entry. `scale` is ignored, because a small machine
+// would not get to the further attempts of ten times the entries.
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import { scheduleEach } from 'holdfast'
+import { hang, pause } from '../repeat.mjs'
+import { untilDone, untilStopping } from '../turns.mjs'
+
+const ENTRIES = 6
+const FAIL_ONCE = [0, 1]
+const FAILS_ALWAYS = 2
+const ATTEMPTS = 3
+
+/** Listens only until this failure is reported, so that all other failures are still printed as warnings. */
+function plannedFailure(onReport) {
+  const error = new Error('a planned failure')
+  subscribe('holdfast:work-failed', function listener({ cause, retryInMs }) {
+    if (cause !== error) return
+    unsubscribe('holdfast:work-failed', listener)
+    onReport(retryInMs)
+  })
+  return error
+}
+
+function start({ leases, settings, pool, log, now }, onDone) {
+  const { tenant, ttlMs, release, hangs, store } = settings
+  const limit = ['postgres', 'redis', 'mysql', 'mongodb'].includes(store) ? 2 : 1
+  const count = ENTRIES + 1 - release
+  const options = {
+    list: async () => (await pool.query('select id, cron from syncs where id < $1', [count])).rows,
+    limit,
+    retryFailed: ({ attempt }) => (attempt < ATTEMPTS ? 10 : null),
+    ttlMs: 3 * ttlMs,
+    finishOnShutdown: true,
+    maxHoldMs: hangs ? ttlMs : undefined,
+  }
+
+  async function isFirstAttempt(id, time) {
+    const text = 'insert into sync_attempts values ($1, $2, $3) on conflict do nothing'
+    return (await pool.query(text, [tenant, id, time])).rowCount === 1
+  }
+
+  return scheduleEach(leases, 'sync', options, async (run) => {
+    if (hangs) await hang(log('hung', { job: 'sync' }))
+    const { id } = run
+    const attempt = { id, time: run.scheduledFor.getTime(), from: now() }
+    log('started', attempt)
+    const fails = id === FAILS_ALWAYS || (FAIL_ONCE.includes(id) && (await isFirstAttempt(id, attempt.time)))
+    await pause(50, run.signal)
+    const to = now()
+    if (run.signal.aborted || !run.held) return
+    log('worked', { ...attempt, to, limit, fails })
+    if (fails) throw plannedFailure((retryInMs) => log('reported', { ...attempt, retryInMs }))
+    run.markDone()
+    const job = FAIL_ONCE.includes(id) ? 'retry' : 'sync'
+    log('done', { job })
+    onDone?.(job)
+  })
+}
+
+export function run(app) {
+  start(app)
+  return untilStopping(app)
+}
+
+export function runOnce(app) {
+  const jobs = new Set()
+  const needed = app.settings.isAlone ? 2 : 1
+  return untilDone((done) => start(app, (job) => jobs.add(job).size === needed && done()))
+}

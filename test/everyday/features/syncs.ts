@@ -1,0 +1,63 @@
+// The entries of `scheduleEach` keep their limit. A time starts again only as a further attempt of `retryFailed`, or
+// after it was cut off. Each failed attempt is reported.
+import { expect } from 'vitest'
+import type { Feature, Line, Scene } from '../feature.js'
+import { storeWarnings } from '../turns.js'
+import lock from './lock.js'
+import schedule from './schedule.js'
+
+const ATTEMPTS = 3
+
+/** A run whose end is not recorded counts as interrupted, and starts again. */
+const mayCutOff = (scene: Scene) => scene.event === 'crash-loop' || storeWarnings(scene).length > 0
+
+const isSameAttempt = (a: Line, b: Line) => a.id === b.id && a.from === b.from
+
+function assertLimit(worked: readonly Line[]): void {
+  for (const { from, limit } of worked) {
+    const together = worked.filter((other) => other.from <= from && from < other.to)
+    const all = JSON.stringify(together)
+    expect(together.length, `too many working runs: ${all}`).toBeLessThanOrEqual(limit)
+    expect(new Set(together.map(({ id }) => id)).size, `two runs of one entry: ${all}`).toBe(together.length)
+  }
+}
+
+function assertAttempts(lines: readonly Line[]): void {
+  const starts = lines.filter(({ type }) => type === 'started')
+  const find = (type: string, start: Line) => lines.find((line) => line.type === type && isSameAttempt(line, start))
+  for (const start of starts) {
+    const series = starts.filter(({ id, time }) => id === start.id && time === start.time)
+    const all = JSON.stringify(series)
+    expect(series.length, `too many attempts: ${all}`).toBeLessThanOrEqual(ATTEMPTS)
+    if (find('worked', start)?.fails) expect(find('reported', start), `an unreported failure: ${all}`).toBeDefined()
+    if (series.some(({ from }) => from > start.from))
+      expect(find('reported', start)?.retryInMs, `a start that no failure announced: ${all}`).toBeDefined()
+  }
+}
+
+export default {
+  // The other stores have a limit of 1, and take long over each run. They join only the events of the soak that cut runs off.
+  runsIn: ({ store, event }) =>
+    ['postgres', 'redis', 'mysql', 'mongodb'].includes(store) || ['rolling-deploy', 'crash-loop'].includes(event),
+  prepare: (pool) =>
+    pool.query(`create table syncs (id int primary key, cron text);
+      insert into syncs select id, id % 2 || '-59/2 * * * * *' from generate_series(0, 5) id;
+      create table sync_attempts (tenant text, id int, time int8, primary key (tenant, id, time))`),
+  jobs: ['sync', 'retry'],
+
+  assertSafe(evidence) {
+    const { lines, storeWasUnsafe } = evidence
+    assertLimit(lines.filter(({ type, from, to }) => type === 'worked' && ![from, to].some(storeWasUnsafe)))
+    if (!mayCutOff(evidence)) assertAttempts(lines)
+  },
+
+  warnings(scene) {
+    const { must = [], may = [] } = schedule.warnings(scene)
+    const cannotList = scene.event === 'changed-credentials' && scene.store === 'postgres'
+    // A busy machine reaches the next time, two seconds later, before a further attempt.
+    return {
+      must: cannotList ? ['HOLDFAST_WORK_FAILED'] : must,
+      may: [...may, ...Object.values(lock.warnings(scene)).flat(), 'HOLDFAST_RUN_GIVEN_UP'],
+    }
+  },
+} satisfies Feature
