@@ -41,6 +41,9 @@ const ABOUT_DELAYS = [
   'HOLDFAST_STORE_FAILING',
 ]
 
+/** A delay also makes a task's call to the store time out. Any other failure of work stays unexpected. */
+const TASK_TIMED_OUT = /^\S+ \[HOLDFAST_WORK_FAILED\] .* failed: the store did not respond /
+
 /** With `reconnectOnError`, ioredis adds a listener to its socket for each rejected command, and Node warns about that. */
 const IOREDIS_RECONNECTS = /^\S+ MaxListenersExceededWarning: .* close listeners added to \[Socket\]/
 
@@ -240,7 +243,9 @@ export class Stage {
     if (this.hasStalled) expected.push(...ABOUT_DELAYS)
     const isNoise = (text: string) => this.scene.event === 'failover-at-one-address' && IOREDIS_RECONNECTS.test(text)
     const printed = stderr.split(/^(?=\(node:\d+\) )/m).filter((text) => text !== '' && !isNoise(text))
-    const unexpected = printed.filter((text) => !expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? ''))
+    const isExpected = (text: string) =>
+      expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? '') || (this.hasStalled && TASK_TIMED_OUT.test(text))
+    const unexpected = printed.filter((text) => !isExpected(text))
     expect(unexpected).toEqual([])
     const headings = printed.map((text) => text.split('\n')[0]).filter((line) => !line?.includes('in the last minute'))
     expect(headings).toEqual([...new Set(headings)])
