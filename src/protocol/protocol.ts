@@ -1,7 +1,7 @@
 // The operations on one key, as pure functions. Each takes the key's state, a request and the store's time, and returns
-// the new state and the answer. The memory, SQLite, NATS and Kubernetes stores call these functions. The Redis,
-// Postgres and MySQL stores implement the same rules in Lua and SQL. Tests check that those stores give the same
-// answers as these functions.
+// the new state and the answer. The memory, SQLite, MongoDB, NATS and Kubernetes stores call these functions. The
+// Redis, Postgres and MySQL stores implement the same rules in Lua and SQL. Tests check that those stores give the same
+// answers as these functions. The etcd store keeps the contract with etcd's own leases and transactions instead.
 import type {
   AcquireRequest,
   Granted,

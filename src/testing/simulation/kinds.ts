@@ -11,16 +11,16 @@ export type Program = 'hold' | 'tryHold' | 'acquire' | 'coalesce' | 'adopt'
  * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export type FaultKind =
-  | 'pause'
-  | 'crash'
-  | 'sleep'
-  | 'step'
-  | 'cut'
-  | 'mute'
-  | 'close'
-  | 'revoke'
-  | 'force'
-  | 'prune'
-  | 'store-restart'
-  | 'store-amnesia'
-  | 'store-step'
+  | 'pause' // the process freezes
+  | 'crash' // the process dies, and starts again
+  | 'sleep' // its machine is suspended
+  | 'step' // its wall clock jumps
+  | 'cut' // it is cut off from the store
+  | 'mute' // its requests arrive, but the responses are dropped
+  | 'close' // it closes its client, and starts again
+  | 'revoke' // an operator revokes a key
+  | 'force' // an operator revokes a key with `force`
+  | 'prune' // the store deletes unused records
+  | 'store-restart' // the store restarts, and keeps its data
+  | 'store-amnesia' // the store restarts without its data
+  | 'store-step' // the store's clock jumps

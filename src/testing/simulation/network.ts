@@ -15,10 +15,15 @@ import type { Sender, Server } from './server.js'
  * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export interface NetworkFaults {
+  /** A request never arrives. */
   readonly lost: number
+  /** A request is applied, but its response never arrives. */
   readonly replyLost: number
+  /** A request arrives twice. */
   readonly twice: number
+  /** A request is delayed. */
   readonly late: number
+  /** A response is delayed. */
   readonly replyLate: number
   /** The longest delay of a late message, in ms. */
   readonly lateMsMax: number

@@ -13,9 +13,13 @@ import { type Scenario, type ScenarioName, scenarios } from './scenarios.js'
  */
 export interface Task {
   readonly is: 'task'
+  /** Identifies the task in histories, and in the option `keep`. */
   readonly name: string
+  /** When the calls start, counted from the start of the run. */
   readonly atMs: number
+  /** The calling process, as an index into `Plan.slots`. */
   readonly slot: number
+  /** The method of the client that is called. */
   readonly program: Program
   readonly key: string
   /** How many callers of the process ask at once. */
@@ -25,6 +29,7 @@ export interface Task {
   /** 0 means that the client uses its default. */
   readonly callTimeoutMs: number
   readonly waitMs: number
+  /** How long the work takes, spread over its `steps`. */
   readonly workMs: number
   /** How many times the work checks its lease and writes. */
   readonly steps: number
@@ -36,6 +41,7 @@ export interface Task {
   readonly listens: boolean
   /** The work ends as soon as the signal aborts. */
   readonly obedient: boolean
+  /** The work throws after its last step. */
   readonly throws: boolean
   readonly renew: boolean
   /** The work calls `lease.renew()` at each step. */
@@ -44,6 +50,7 @@ export interface Task {
   readonly maxHoldMs: number
   /** The delay after which the caller's own signal aborts; 0: never. */
   readonly abortAfterMs: number
+  /** If set, the key is a semaphore with this limit. */
   readonly limit?: number
 }
 
@@ -53,22 +60,32 @@ export interface Task {
  */
 export interface PlannedFault {
   readonly is: FaultKind
+  /** Identifies the fault in histories, and in the option `keep`. */
   readonly name: string
+  /** When the fault begins, counted from the start of the run. */
   readonly atMs: number
   /**
    * If set, a step of a call triggers the fault, and `atMs` is ignored. For example, with `{ moment: 'holds', nth: 3 }`
    * the fault occurs when the process with the index `slot` gets its third lease.
    */
   readonly after: { readonly moment: Moment; readonly nth: number } | undefined
+  /** The affected process, as an index into `Plan.slots`. */
   readonly slot: number
+  /** The key that `revoke` and `force` act on. */
   readonly key: string
   /** How long the fault lasts. For a fault that sets a clock, this is the size of the jump, which may be negative. */
   readonly ms: number
+  /**
+   * Chooses between two forms of a fault. If true, a process checks its leases right after a `pause` or `sleep`, before
+   * any timer fires, and a `cut` drops messages instead of delaying them. Other faults ignore it.
+   */
   readonly variant: boolean
 }
 
 /**
- * The moments at which a fault is most likely to do harm.
+ * The moments at which a fault is most likely to do harm: a call has started (`asked`), it has got its lease (`holds`),
+ * the work is between its check of the lease and its write (`looked`), the work has ended (`worked`), or a renewal is
+ * about to be sent (`renewed`).
  * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export type Moment = 'asked' | 'holds' | 'looked' | 'worked' | 'renewed'
@@ -80,14 +97,19 @@ export type Moment = 'asked' | 'holds' | 'looked' | 'worked' | 'renewed'
 export interface Plan {
   readonly seed: number
   readonly scenario: ScenarioName
+  /** For each process, the speed of its clocks. A process keeps its index, or slot, when it restarts. */
   readonly slots: readonly Rates[]
+  /** The keys for which the processes compete. */
   readonly keys: readonly string[]
+  /** How often the network loses, delays or duplicates a message during the first `safetyMs`. */
   readonly weather: NetworkFaults
+  /** The length of the first phase, in which faults occur and the safety guarantees must hold. */
   readonly safetyMs: number
   /** After the faults have stopped, new calls keep starting for this long. */
   readonly lateMs: number
   /** How many callers of each process ask for each key once the faults have stopped. */
   readonly lastCallers: number
+  /** All calls and faults, ordered by `atMs`. */
   readonly parts: readonly (Task | PlannedFault)[]
 }
 

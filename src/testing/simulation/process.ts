@@ -15,7 +15,9 @@ import type { Schedule } from './schedule.js'
  * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export interface Rates {
+  /** The speed of the monotonic clock: 1.05 is 5 % fast. */
   readonly mono: number
+  /** The speed of the wall clock. */
   readonly wall: number
   /** Whether the machine's wall clock starts with a random offset. */
   readonly wallsDiffer: boolean

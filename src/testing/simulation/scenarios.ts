@@ -10,6 +10,7 @@ import { CALM, type NetworkFaults } from './network.js'
  * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export interface Scenario {
+  /** A short description of the scenario. */
   readonly about: string
   /** The number of planned calls, which are called tasks. */
   readonly tasks: number
@@ -28,12 +29,15 @@ export interface Scenario {
    * arrive after the lease's deadline. Tasks with automatic renewal never get such a timeout.
    */
   readonly patience: number
+  /** How often the network loses, delays or duplicates a message while faults occur. */
   readonly weather: NetworkFaults
   /** The network after the faults have stopped. Replies may still be late, but every request arrives. */
   readonly healed: NetworkFaults
+  /** The values from which each key draws its ttl. */
   readonly ttls: readonly number[]
-  /** Faults occur during the first `safetyMs` of a run. After that, new calls keep starting for another `lateMs`. */
+  /** Faults occur during the first `safetyMs` of a run. Each run draws that time from this range. */
   readonly safetyMs: readonly [least: number, most: number]
+  /** How long new calls keep starting after the faults have stopped. */
   readonly lateMs: number
   /** The maximum number of faults of each kind. A run plans between half of that number and the full number. */
   readonly blows: Partial<Record<FaultKind, number>>
@@ -41,6 +45,7 @@ export interface Scenario {
   readonly drift: number
   /** Whether the wall clocks of processes start at different times and drift too. Otherwise they are all exact. */
   readonly wallsDiffer: boolean
+  /** The violations that the checkers accept, because the scenario breaks an assumption. */
   readonly allows: Allowances
   /** After the faults have stopped: how long a key may stay free while a caller waits for it. */
   readonly gapMsMax: number
