@@ -60,7 +60,9 @@ export function headlines(results: readonly Result[]): string | undefined {
     const ownFigure = figures.find(({ row }) => row === own)
     if (ownFigure === undefined) return []
     const alternatives = others === undefined ? fastest(figures) : figures.filter(({ row }) => others.includes(row))
-    const named = alternatives.map((figure) => `${shown(figure)} (${figure.row})`)
+    const named = alternatives.map(
+      (figure) => `${shown(figure)} (${figure.row}${overlap(figure, ownFigure) ? '; about equal' : ''})`,
+    )
     return [[title, String(callers), shown(ownFigure), named.join(', ')]]
   })
   return lines.length === 0 ? undefined : markdown(['', 'callers', HOLDFAST, 'best alternative'], lines)
@@ -71,6 +73,15 @@ const fastest = (figures: readonly Figure[]): Figure[] =>
     .filter(({ isAhead }) => isAhead !== undefined)
     .sort((a, b) => b.median - a.median)
     .slice(0, 1)
+
+/** Figures whose ranges overlap cannot be ranked. */
+function overlap(one: Figure, other: Figure): boolean {
+  const [a, b] = [rangeOf(one), rangeOf(other)]
+  return a.min <= b.max && b.min <= a.max
+}
+
+/** The baseline's ratio to itself is 1 in every round. */
+const rangeOf = (figure: Figure): Pick<Figure, 'min' | 'max'> => (figure.unit === '/s' ? { min: 1, max: 1 } : figure)
 
 /** The baseline's own rate is shown as the ratio 1. */
 function shown({ median, unit }: Figure): string {

@@ -88,6 +88,23 @@ describe("the README's table", () => {
     expect(rowsFor('postgres', figures)).toEqual([['1', '0.50×', '4.00× (fast)']])
   })
 
+  it.each([
+    { min: 1.1, max: 1.3, shown: '1.20× (peer; about equal)' },
+    { min: 0.5, max: 2, shown: '1.20× (peer; about equal)' },
+    { min: 1.11, max: 1.3, shown: '1.20× (peer)' },
+  ])('shows $shown for a range of $min to $max beside one of 0.9 to 1.1', ({ min, max, shown }) => {
+    const figures = [figure('Holdfast', 1, { min: 0.9, max: 1.1 }), figure('peer', 1.2, { min, max, isAhead: true })]
+    expect(rowsFor('postgres', figures)).toEqual([['1', '1.00×', shown]])
+  })
+
+  it('says "about equal" if the range of Holdfast includes the baseline', () => {
+    const fences = [
+      figure('Postgres, by hand', 1_100, { column: 'new token', unit: '/s' }),
+      figure('Postgres, transaction', 0.995, { column: 'new token' }),
+    ]
+    expect(rowsFor('fence', fences)[0]?.[2]).toBe('1.00× (Postgres, by hand; about equal)')
+  })
+
   it('shows a fence beside its baseline, and waits in ms', () => {
     const fences = [
       figure('Postgres, by hand', 1_100, { column: 'new token', unit: '/s' }),
