@@ -15,24 +15,36 @@ const read = (path: string) => readFileSync(join(ROOT, path), 'utf8')
 const blockOf = (page: string, name: string) =>
   new RegExp(`^// ${name}[^]*?(?=^\`\`\`)`, 'm').exec(read(page))?.[0] ?? ''
 
-it.each(['docs/getting-started.md', 'examples/fastify/src/server.ts'])(
-  'the handler of %s takes signals within a second for one request, and exits at a later one',
-  (path) => {
-    const [source = ''] = /^let stoppingSince[\s\S]*?^process\.on.*/m.exec(read(path)) ?? []
-    const fake = Object.assign(new EventEmitter(), { exit: vi.fn() })
-    const closing = { close: vi.fn(() => new Promise(() => {})) }
-    let nowMs = 0
-    const install = new Function('process', 'Date', 'leases', 'app', transformSync(source, { loader: 'ts' }).code)
-    install(fake, { now: () => nowMs }, closing, closing)
-    for (const name of ['SIGTERM', 'SIGTERM', 'SIGINT']) {
-      expect(fake.emit(name), 'a signal without a listener ends the process').toBe(true)
-      nowMs += 450
-    }
-    expect([closing.close.mock.calls.length, fake.exit.mock.calls.length]).toEqual([1, 0])
-    fake.emit('SIGINT')
-    expect(fake.exit).toHaveBeenCalledWith(1)
-  },
-)
+it('the handler of getting-started.md closes the client once and then the pools, however often a signal arrives', async () => {
+  const [source = ''] = /^async function stop[\s\S]*?process\.on.*/m.exec(read('docs/getting-started.md')) ?? []
+  const fake = new EventEmitter()
+  let finishWork = () => {}
+  const leases = { close: vi.fn(() => new Promise<void>((resolve) => (finishWork = resolve))) }
+  const pool = { end: vi.fn() }
+  new Function('process', 'leases', 'pool', 'storePool', source)(fake, leases, pool, pool)
+  for (const name of ['SIGTERM', 'SIGTERM', 'SIGINT'])
+    expect(fake.emit(name), 'a signal without a listener ends the process').toBe(true)
+  expect([leases.close.mock.calls.length, pool.end.mock.calls.length]).toEqual([1, 0])
+  finishWork()
+  await vi.waitFor(() => expect(pool.end).toHaveBeenCalledTimes(2))
+})
+
+it('the handler of examples/fastify takes signals within a second for one request, and exits at a later one', () => {
+  const path = 'examples/fastify/src/server.ts'
+  const [source = ''] = /^let stoppingSince[\s\S]*?^process\.on.*/m.exec(read(path)) ?? []
+  const fake = Object.assign(new EventEmitter(), { exit: vi.fn() })
+  const closing = { close: vi.fn(() => new Promise(() => {})) }
+  let nowMs = 0
+  const install = new Function('process', 'Date', 'app', transformSync(source, { loader: 'ts' }).code)
+  install(fake, { now: () => nowMs }, closing)
+  for (const name of ['SIGTERM', 'SIGTERM', 'SIGINT']) {
+    expect(fake.emit(name), 'a signal without a listener ends the process').toBe(true)
+    nowMs += 450
+  }
+  expect([closing.close.mock.calls.length, fake.exit.mock.calls.length]).toEqual([1, 0])
+  fake.emit('SIGINT')
+  expect(fake.exit).toHaveBeenCalledWith(1)
+})
 
 it('no signal handler of the docs or examples removes itself, which lets a repeated signal end the process', () => {
   const paths = ['ls-files', 'README.md', 'docs/*.md', 'examples/*.ts', 'examples/*.js', 'src/*.ts', ':!src/cli']
