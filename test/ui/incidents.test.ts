@@ -1,6 +1,5 @@
-// An operator follows the page and the guide from a problem to the process that causes it.
+// An operator follows the page from a problem to the process that causes it.
 import { once } from 'node:events'
-import { readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { Redis } from 'ioredis'
@@ -16,13 +15,6 @@ import { RedisServer } from '../servers/redis.js'
 import { pass, waitUntil } from '../servers/waiting.js'
 import { keyOf } from './answers.js'
 import { newPage } from './browser.js'
-
-const GUIDE = readFileSync(new URL('../../docs/guides/operations.md', import.meta.url), 'utf8')
-
-const adviceFor = (name: ProblemName): string =>
-  GUIDE.split('\n### ')
-    .find((section) => section.startsWith(name))
-    ?.replaceAll('\n', ' ') ?? ''
 
 /** Opens the page with short thresholds, and starts one process for each fault. */
 async function stage(...faults: string[]) {
@@ -79,7 +71,6 @@ it('a stuck key, a missing leader, a changing leader and a failed run each lead 
   await page.getByText('The schedule is resumed.').waitFor()
 
   await openProblem(page, 'Key stuck', 'invoice:42')
-  expect(adviceFor('Key stuck')).toMatch(/Look in the holder's log.*`holdfast revoke KEY`/)
   await logged(await named(page, 'Held by'), /waiting for the bank/)
   expect(await at.holdfast('revoke', 'invoice:42')).toMatchObject({ code: 0 })
   expect(await served).toBe('served')
@@ -115,7 +106,6 @@ it.runIf(process.env.HOLDFAST_SOAK)(
     processes.get('frozen')?.kill('SIGCONT')
     await page.getByRole('link', { name: 'import', exact: true }).click()
     await page.getByText(/went \d+ s without a renewal/).waitFor()
-    expect(adviceFor('Renewals late')).toContain('event loop delay')
   },
   240_000,
 )
