@@ -9,6 +9,8 @@ import { untilDone, untilStopping } from '../turns.mjs'
 const ENTRIES = 6
 const FAIL_ONCE = [0, 1]
 const FAILS_ALWAYS = 2
+/** Only one entry hangs. Each hung run keeps a permit for `maxHoldMs` and `drainMs`, so two would hold up all others. */
+const HANGS = 3
 const ATTEMPTS = 3
 
 /** Listens only until this failure is reported, so that all other failures are still printed as warnings. */
@@ -41,8 +43,8 @@ function start({ leases, settings, pool, log, now }, onDone) {
   }
 
   return scheduleEach(leases, 'sync', options, async (run) => {
-    if (hangs) await hang(log('hung', { job: 'sync' }))
     const { id } = run
+    if (hangs && id === HANGS) await hang(log('hung', { job: 'sync' }))
     const attempt = { id, time: run.scheduledFor.getTime(), from: now() }
     log('started', attempt)
     const fails = id === FAILS_ALWAYS || (FAIL_ONCE.includes(id) && (await isFirstAttempt(id, attempt.time)))
