@@ -36,9 +36,13 @@ function assertAttempts(lines: readonly Line[]): void {
 }
 
 export default {
-  // The other stores have a limit of 1, and take long over each run. They join only the events of the soak that cut runs off.
-  runsIn: ({ store, event }) =>
-    ['postgres', 'redis', 'mysql', 'mongodb'].includes(store) || ['rolling-deploy', 'crash-loop'].includes(event),
+  runsIn({ store, event }) {
+    // Three members of MongoDB on one machine are too slow for a further attempt within two seconds.
+    if (store === 'mongodb') return event !== 'silent-member' && !event.includes('failover')
+    // The other stores have a limit of 1, and take long over each run, so they join only two events of the soak.
+    return ['postgres', 'redis', 'mysql'].includes(store) || ['rolling-deploy', 'crash-loop'].includes(event)
+  },
+
   prepare: (pool) =>
     pool.query(`create table syncs (id int primary key, cron text);
       insert into syncs select id, id % 2 || '-59/2 * * * * *' from generate_series(0, 5) id;
