@@ -77,7 +77,7 @@ describe('layers', () => {
         'core',
       ],
     })),
-    { of: 'tasks', may: ['tasks', 'client', 'protocol/contract', 'core'] },
+    { of: 'tasks', may: ['tasks', 'client', 'protocol/contract', 'protocol/claims', 'core'] },
     { of: 'cache', may: ['cache', 'tasks/partitions/types', 'core'] },
     { of: 'idempotency', may: ['idempotency', 'client', 'protocol/contract', 'core'] },
     { of: 'ui', may: ['ui', 'tasks', 'client', 'protocol/contract', 'core'] },

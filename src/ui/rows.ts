@@ -116,8 +116,8 @@ function partitionsOf(history: History, name: string): (KeyHistory | undefined)[
 
 function summaryOf(facts: ScheduleFacts): Schedule {
   const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = facts
-  const { nextAttemptMs, mayWaitForPermit = false, isRemoved = false } = facts
-  const next = { nextMs, nextAttemptMs, mayWaitForPermit, isRemoved }
+  const { nextAttemptMs, mayWaitForPermit, isRemoved } = facts
+  const next = { nextMs, nextAttemptMs, ...(mayWaitForPermit && { mayWaitForPermit }), ...(isRemoved && { isRemoved }) }
   return { lastRun: runs[0], pattern, timezone, ...next, pausedMs, requestedMs, retryMs, retryableMs }
 }
 

@@ -14,7 +14,7 @@ import { createCache } from '../../src/cache/index.js'
 import { checkOptions } from '../../src/core/options.js'
 import * as http from '../../src/http/index.js'
 import { once, onceInTransaction, onceResult } from '../../src/idempotency/index.js'
-import { createLeases, exponential, fixed, type LeaseStore } from '../../src/index.js'
+import { createLeases, exponential, fixed, type LeaseStore, nextTimes, scheduleEach } from '../../src/index.js'
 import * as etcd from '../../src/stores/etcd/index.js'
 import { inClusterLeases } from '../../src/stores/kubernetes/in-cluster.js'
 import { kubernetesRole, kubernetesStore } from '../../src/stores/kubernetes/index.js'
@@ -62,6 +62,8 @@ const calls: Record<string, readonly [option: string, call: Call]> = {
   createUi: ['actions', (wrong) => createUi(withWrong({ leases }, wrong))],
   fixed: ['maxAttempts', (wrong) => fixed(withWrong({ delayMs: 1 }, wrong))],
   exponential: ['jitter', (wrong) => exponential(withWrong({ minMs: 1, maxMs: 2 }, wrong))],
+  nextTimes: ['count', (wrong) => nextTimes('@daily', wrong)],
+  scheduleEach: ['retryFailed', (wrong) => scheduleEach(leases, 'sync', withWrong({ list: () => [] }, wrong), () => {})],
   memoryRecords: ['clock', (wrong) => memoryRecords(wrong)],
   memoryStore: ['retentionMs', (wrong) => memoryStore(wrong)],
   natsStore: ['random', (wrong) => natsStore(kv as never, wrong)],
@@ -164,7 +166,7 @@ it('every exported function that takes options is among those above', () => {
   const root = fileURLToPath(new URL('../..', import.meta.url))
   const text = readFileSync(join(root, 'test/public-api.txt'), 'utf8')
   const exported = [...text.matchAll(/function (\w+)/g)].map(([, name]) => name as string)
-  const without = /^(sqliteCanLoseWrites|fastifyRun|formatGrant|parseGrant|fingerprintOf|fingerprintOfJson|keyOf)$/
+  const without = /^(sqliteCanLoseWrites|fastifyRun|formatGrant|parseGrant|fingerprintOf|fingerprintOfJson|keyOf|\w+Transactions)$/
   const ofTests = /^(checkConformance|runConformance|seededRandom|shrink|simulatePlan)$/
   expect(exported.filter((name) => !(name in calls) && !without.test(name) && !ofTests.test(name))).toEqual([])
 })

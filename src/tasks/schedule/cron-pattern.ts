@@ -72,7 +72,7 @@ function fieldProblem(field: Field, text: string): string | undefined {
   if (exampleName !== undefined && isValid(text.replace(/([a-z]{3})[a-z]+/g, '$1')))
     return `the name of a ${name} has three letters, as in ${exampleName}`
   if (isValid(text.replace(/\/\d+/g, '/1'))) return `a step of the ${name} must be from 1 to ${longestStep}`
-  if (isValid(text.replace(/(\w+)-(\w+)/g, '$1,$2')) && !/\b(l|lw|\d+[lw])\b/.test(text))
+  if (isValid(text.replace(/\b-\b/g, ',')) && !/\b(l|lw|\d+[lw])\b/.test(text))
     return `a range of the ${name} cannot wrap around. Split it, as in ${split}`
   const names = exampleName === undefined ? '' : `, a name such as ${exampleName}`
   const others = otherForms === undefined ? '' : `, or a form such as ${otherForms}`
