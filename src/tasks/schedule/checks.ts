@@ -127,10 +127,10 @@ export class Checks {
     return this.#runs.recordLate(this.#rules)
   }
 
-  async #check(permit: Permit | undefined): Promise<boolean> {
+  async #check(granted: Permit | undefined): Promise<boolean> {
     const { reports, leaseOptions, entry } = this.#job
     if (!(await this.recordLate())) return false
-    if (entry?.isRemoved) return true
+    if (entry?.isRemoved || this.#joinsUnread()) return true
     // Read the register first, and acquire the lease only if there is something to do. Suppose that a job runs every
     // second, and this process's clock is a second slow. This process then wakes up for a run that is already done,
     // just when the other processes want to start the next run. If it acquired the lease, it would block them.
@@ -151,7 +151,11 @@ export class Checks {
     const hasOwnNext = progress.next === undefined || progress.next === rules.next(afterMs)
     this.#isAnnounced ||= isCurrent && this.#isDescribed(progress) && hasOwnNext
     if (isCurrent && this.#isAnnounced && (decision.is === 'wait' || decision.is === 'too-late')) return true
-    if ((decision.is === 'start' || decision.is === 'restart') && this.#waitsForPermit(permit, decision)) return true
+    const startsRun = decision.is === 'start' || decision.is === 'restart'
+    if (startsRun && this.#waitsForPermit(granted, decision)) return true
+    // No other step needs the permit, so the next entry gets it.
+    if (!startsRun) granted?.passOn()
+    const permit = startsRun ? granted : undefined
 
     const signal = permit?.signalWith(this.#shutdown) ?? this.#shutdown
     const lease = (await this.#host.client.tryAcquire(this.#task.key, {
@@ -191,6 +195,18 @@ export class Checks {
     if (!wasDue || (this.#isDescribed(progress) && !isForeign(progress, rules))) return
     const onlyNext = (afterMs: number): number => (afterMs < next ? next : Number.POSITIVE_INFINITY)
     this.#rules = withEarlierTimes(rules, this.#timesBeforeEdit ?? onlyNext)
+  }
+
+  /**
+   * Joins the queue for a permit if a time is due by the last read. The records are read when the permit arrives. If
+   * each due entry also read them here, the first of 1,000 runs would wait half a second behind those reads.
+   */
+  #joinsUnread(): boolean {
+    const { latest } = this.#records
+    const turn = this.#job.entry?.turn
+    if (turn === undefined || turn.wait !== undefined || latest === undefined) return false
+    const decision = decide(latest.progress, this.#now(), this.#rules, latest.control)
+    return decision.is === 'start' && !decision.run.requested && this.#waitsForPermit(undefined, decision)
   }
 
   /** Joins the queue for a permit, if the run needs one and this check has none. */
