@@ -28,6 +28,8 @@ declare global {
   var exponential: typeof core.exponential
   var fixed: typeof core.fixed
   var noRetry: typeof core.noRetry
+  var nextTimes: typeof core.nextTimes
+  var scheduleEach: typeof core.scheduleEach
   var HoldfastError: typeof core.HoldfastError
   var LeaseHeldError: typeof core.LeaseHeldError
   var LeaseLostError: typeof core.LeaseLostError

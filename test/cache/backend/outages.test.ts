@@ -20,13 +20,11 @@ function setUp(options: CacheOptions = {}) {
   const network = { before: async () => {}, calls: [] as string[] }
   const faulty = new Proxy(store, {
     get(_, member: keyof Backend) {
-      if (member === 'kind' || member === 'link' || member === 'prefix' || member === 'isClustered')
-        return store[member]
+      const method = store[member]
+      if (typeof method !== 'function') return method
       return (...args: unknown[]) => {
         network.calls.push(member)
-        return member === 'subscribe'
-          ? () => {}
-          : network.before().then(() => Reflect.apply(store[member], store, args))
+        return member === 'subscribe' ? () => {} : network.before().then(() => Reflect.apply(method, store, args))
       }
     },
   })

@@ -175,7 +175,8 @@ export class Process implements Clock {
     }
     return new Proxy(store, {
       get: (_, member: keyof Backend) => {
-        if (member === 'kind' || member === 'prefix' || member === 'isClustered') return store[member]
+        if (member === 'kind' || member === 'prefix' || member === 'isClustered' || member === 'silenceAdvice')
+          return store[member]
         if (member === 'link') return link
         if (member === 'subscribe') return subscribe
         return (...args: unknown[]) => {
