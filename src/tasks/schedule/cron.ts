@@ -39,7 +39,8 @@ export function splitCron(when: string | CronSchedule): ParsedCron {
   checkOptions(given, ['cron', 'timezone'])
   if (typeof given.cron !== 'string') throw new InvalidArgumentError('cron', given.cron, 'must be a string')
   const [, prefixed, pattern = ''] = /^(?:(?:CRON_)?TZ=(\S+)\s)?(.*)$/s.exec(given.cron.trim()) ?? []
-  const { timezone = prefixed ?? 'UTC' } = given
+  // A table without a zone gives null.
+  const timezone = given.timezone ?? prefixed ?? 'UTC'
   if (prefixed !== undefined && prefixed !== timezone)
     throw new InvalidArgumentError('timezone', timezone, `must match the pattern's CRON_TZ=${prefixed}`)
   return { pattern: pattern.trim(), timezone }

@@ -30,6 +30,8 @@ export function planAttempt(
       error: undefined,
     })
     if (delayMs === null) return undefined
+    // An async policy is reported below. Its own rejection must not end the process.
+    if (delayMs instanceof Promise) delayMs.catch(() => {})
     if (typeof delayMs !== 'number' || !(delayMs >= 0))
       throw new InvalidArgumentError('retryFailed', delayMs, 'must return a number of ms (0 or more), or null to stop')
     // `minHoldMs` keeps the lease, so the attempt cannot start earlier.

@@ -3,6 +3,7 @@ import { checkInteger } from '../../core/checks.js'
 import { systemClock } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
+import type { ScheduleEntry } from './each/types.js'
 import { timingOf } from './settings.js'
 import { type Schedule, timesBetween } from './times.js'
 
@@ -25,8 +26,8 @@ export interface NextTimesOptions {
  * const [first, second, third] = nextTimes({ cron: '0 3 * * MON', timezone: 'Europe/Berlin' }, { count: 3 })
  * ```
  */
-export function nextTimes(when: Schedule, options: NextTimesOptions = {}): Date[] {
-  const { next } = timingOf(when)
+export function nextTimes(when: Schedule | Omit<ScheduleEntry, 'id'>, options: NextTimesOptions = {}): Date[] {
+  const { next } = timingOf(when as Schedule)
   checkOptions(options, ['count', 'after'])
   const { count = 1, after = new Date(systemClock.wallMs()) } = options
   checkInteger('count', count, { min: 1, max: COUNT_MAX })

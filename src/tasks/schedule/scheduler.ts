@@ -18,6 +18,8 @@ const ATTEMPT_STEP_BACK_MS = 250
 const NEVER = Number.POSITIVE_INFINITY
 
 export class Scheduler {
+  /** Until the loop has ended, a removed entry can return to it. */
+  hasEnded = false
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #job: Job
@@ -76,6 +78,7 @@ export class Scheduler {
       const restMs = turn?.wait === undefined ? Math.min(this.#restMs(), checkAt - this.#now()) : 0
       if (restMs > 0) await sleep(this.#host.context.alarms, restMs, { signal })
     }
+    this.hasEnded = true
     turn?.leave()
   }
 

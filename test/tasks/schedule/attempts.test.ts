@@ -133,6 +133,7 @@ describe('the policy', () => {
 
   it.each([
     ['throws', () => JSON.parse('{'), /JSON/],
+    ['is async and rejects', () => fail() as never, /retryFailed must return a number/],
     ['returns no number', () => undefined as never, /retryFailed must return a number/],
   ])('that %s is reported, and gives up', async (_, retryFailed, message) => {
     worker({ retryFailed })

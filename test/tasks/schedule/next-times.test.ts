@@ -18,6 +18,10 @@ it('nextTimes takes intervals, excludes the time `after`, and ends with a timeta
   expect(nextTimes({ nextRun: (time) => (time < only ? only : null) }, { count: 5, after })).toEqual([only])
 })
 
+it('nextTimes takes a null time zone for none, as a list does', () => {
+  expect(textsOf(nextTimes({ cron: '0 9 * * *', timezone: null }, { after }))).toEqual(['03-28T09:00'])
+})
+
 it('nextTimes returns the one next time by default', () => {
   const before = Date.now()
   const times = nextTimes('* * * * *').map((time) => time.getTime())

@@ -35,7 +35,7 @@ interface Entry {
 }
 
 export class Entries {
-  /** The tasks of the entries. That of a removed entry stays until its run has ended. */
+  /** A removed entry and its task stay until its run has ended. */
   readonly tasks = new Set<BackgroundTask>()
   readonly #shared: Shared
   readonly #entries = new Map<string, Entry>()
@@ -78,9 +78,10 @@ export class Entries {
     }
     for (const problem of problemsOf(when)) new Reports(host.context, name).misconfigured(problem)
     const entry = this.#entries.get(name)
-    if (entry === undefined) this.#start(name, id, timing)
+    if (entry === undefined || entry.scheduler.hasEnded) this.#start(name, id, timing)
     else {
       entry.id = id
+      entry.state.isRemoved = false
       entry.state.edit = { ...timing, addedMs: host.context.timeline.now() }
       entry.scheduler.wake()
     }
@@ -94,7 +95,10 @@ export class Entries {
     const entry: Entry = { id, state, scheduler }
     this.#entries.set(name, entry)
     this.tasks.add(task)
-    void task.done.then(() => this.tasks.delete(task))
+    void task.done.then(() => {
+      this.tasks.delete(task)
+      if (this.#entries.get(name) === entry) this.#entries.delete(name)
+    })
   }
 
   /** An invalid entry stops like a removed one, but its records stay. */
@@ -106,7 +110,6 @@ export class Entries {
   #remove(name: string): void {
     const entry = this.#entries.get(name)
     if (entry === undefined) return
-    this.#entries.delete(name)
     entry.state.isRemoved = true
     entry.state.turn?.leave()
     entry.scheduler.wake()

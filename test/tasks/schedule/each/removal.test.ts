@@ -75,6 +75,19 @@ it('an entry that returns during its last run does not overlap it, and keeps its
   expect((await world.details(1))?.runs.length).toBe(4)
 })
 
+it('an entry that returns during its run gets its further attempts', async () => {
+  world.add('1 * * * *', 1)
+  world.runMs = 50 * SECOND
+  world.fails = () => true
+  const worker = world.worker({ retryFailed: fixed({ delayMs: SECOND, maxAttempts: 2 }) })
+  await world.advanceTo(MINUTE + 5 * SECOND)
+  world.remove(1)
+  await world.finish(worker.refresh())
+  world.add('1 * * * *', 1)
+  await world.advanceTo(5 * MINUTE)
+  expect([world.minutesOf(1), await world.problems()]).toEqual([[1, 1], [expect.stringMatching(/^Run failed/)]])
+})
+
 it('another process finishes the deletion if the process that saw the removal exits', async () => {
   const first = world.worker()
   await world.advanceTo(1.5 * MINUTE)
