@@ -1,12 +1,11 @@
 // The runs of one job in one process: each records its start, calls the job's function, and records its end.
 import type { LeaseHandle } from '../../client/lease-handle.js'
-import { describeDuration } from '../../core/durations.js'
 import { LeaseLostError, StoreError } from '../../core/errors.js'
 import { errorSummary } from '../health/stored-text.js'
 import type { BackgroundTask, Failure, TaskHost } from '../task.js'
 import type { Permit } from './each/permits.js'
 import { type Job, sleepUntil } from './job.js'
-import { planAttempt } from './next-attempt.js'
+import { type PlannedAttempt, planAttempt } from './next-attempt.js'
 import { dueAfter, makesTimesWait, mayRecordLate, type Progress, type Rules, type Run } from './progress.js'
 import type { JobRecords, Stored } from './records.js'
 import { INTERRUPT_REASONS, type SkipCause } from './reports.js'
@@ -148,16 +147,17 @@ export class Runs {
     // The report does not wait for the store, which may be down. A listener that requests a retry does.
     const { outcomeWrites } = this.#host
     outcomeWrites.set(this.#job.name, writing)
-    this.#reportEnd(start, ending, result.failure, plan?.delayMs)
+    this.#reportEnd(start, ending, result.failure, plan)
     await writing.finally(() => outcomeWrites.delete(this.#job.name))
     return ending
   }
 
-  #reportEnd({ run, holder }: Start, { outcome, isShutdown }: Ending, failure?: Failure, retryInMs?: number): void {
+  #reportEnd({ run, holder }: Start, { outcome, isShutdown }: Ending, failure?: Failure, plan?: PlannedAttempt): void {
     const { reports, restartInterrupted } = this.#job
-    if (failure !== undefined && retryInMs !== undefined) {
-      const nextStep = `Attempt ${(run.attempt ?? 1) + 1} starts in ${describeDuration(retryInMs)}. Fix the cause if it lasts`
-      this.#task.reportFailure(failure.cause, retryInMs, nextStep)
+    if (failure !== undefined && plan !== undefined) {
+      // A repeated warning is printed up to a minute later, so it gives a time and no delay.
+      const nextStep = `Attempt ${(run.attempt ?? 1) + 1} is planned for ${new Date(plan.atMs).toJSON()}. Fix the cause if it lasts`
+      this.#task.reportFailure(failure.cause, plan.delayMs, nextStep)
     } else if (failure !== undefined) {
       const restarts = restartInterrupted && outcome === 'interrupted'
       const nextStep = restarts ? undefined : `Fix the cause and repeat the run with ${reports.commandFor(run.time)}`

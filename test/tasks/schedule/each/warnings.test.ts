@@ -14,7 +14,7 @@ it('a failed attempt names the next one, and only the last gives the command tha
   world.worker({ retryFailed: fixed({ delayMs: 2 * MINUTE, maxAttempts: 2 }) }, NO_LISTENER)
   await world.advanceTo(15 * MINUTE)
   expect(printed).toEqual([
-    expect.stringMatching(/"sync:1" failed: broken\. Attempt 2 starts in (2 min|120 s)\./),
+    expect.stringMatching(/"sync:1" failed: broken\. Attempt 2 is planned for 2026-01-01T00:12:01\./),
     expect.stringMatching(/"sync:1" failed: broken\. .*holdfast run-now sync:1 --scheduled-for/),
   ])
 })
