@@ -234,6 +234,20 @@ describe('the OAuth token', () => {
     expect([await token, await tenant.saved()]).toEqual(['access-1', 'refresh-1'])
   })
 
+  it('is saved by a process that has lost its claim during the refresh, even through a restart of the database', async () => {
+    const tenant = await newTenant()
+    const [late, other] = await Promise.all([tenant.startWorker(), tenant.startWorker()])
+    const token = late.accessToken()
+    const respond = await tenant.rotated()
+    await postgres.sql('update holdfast_record set term_us = 0') // lets the TTL pass, as during a freeze
+    expect(await other.accessToken()).toMatch(/invalid_grant/)
+    await blockWrites('oauth_tokens')
+    respond()
+    await untilBlocked(1)
+    await postgres.restart()
+    expect([await token, await tenant.saved()]).toEqual(['access-1', 'refresh-1'])
+  })
+
   it('does not overwrite the token of a tenant that authorizes again during the refresh', async () => {
     const tenant = await newTenant()
     const worker = await tenant.startWorker()
