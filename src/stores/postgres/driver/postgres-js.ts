@@ -27,7 +27,7 @@ const IF_SILENT =
 
 /** Silent connections also fill the pool. */
 const adviceOnTimeout = (query: object | undefined): string =>
-  `${isQueued(query) ? noFreeConnection('postgres.js') : 'check the server and the network'}. ${IF_SILENT}`
+  `${isQueued(query) ? noFreeConnection('postgres.js') : 'check that it is reachable'}. ${IF_SILENT}`
 
 export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
   const { max = 10 } = (sql as { options?: { max?: number } }).options ?? {}

@@ -1,6 +1,6 @@
 // Faults of NATS and its network: lost responses, a server that hangs or restarts, and holders that die.
 
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { systemRandom } from '../../../../src/core/random.js'
 import { createLeases, type Leases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
@@ -117,16 +117,38 @@ describe('the network', () => {
     await lost
   })
 
-  it.concurrent('a forced revocation whose response is lost frees the key and names the holder, which learns of it', async () => {
+  /** Revokes a new holder through a proxy that swallows the responses from the revocation's write on. */
+  async function revokeUnanswered(force: boolean) {
     const bucket = name()
     const far = await bench.store(bucket)
     const proxy = await bench.proxy()
-    const near = await bench.store(bucket, proxy.port)
+    const kv = await bench.bucket(bucket, {}, proxy.port)
+    const near = natsStore(kv)
     const mine = ask()
     const granted = token(await far.acquire(mine))
     await near.inspect('k')
-    proxy.swallowReplies()
-    const revoking = near.revoke('k', { force: true }).catch((error) => error)
+    const put = kv.put.bind(kv)
+    vi.spyOn(kv, 'put').mockImplementationOnce((...args) => {
+      proxy.swallowReplies()
+      return put(...args)
+    })
+    return { far, near, proxy, mine, granted, revoking: near.revoke('k', { force }).catch((error) => error) }
+  }
+
+  it.concurrent('a revocation whose response is lost leaves the next holder alone', async () => {
+    const { far, proxy, mine, revoking } = await revokeUnanswered(false)
+    await waitUntil('it is revoked', async () => (await far.inspect('k'))?.revoked)
+    const next = ask()
+    await far.withdraw('k', mine.claim)
+    expect(await far.acquire(next)).toMatchObject({ is: 'granted' })
+    proxy.cut()
+    proxy.heal()
+    expect(await revoking).toMatchObject({ claim: mine.claim })
+    expect(await far.inspect('k')).toMatchObject({ claim: next.claim, revoked: false })
+  })
+
+  it.concurrent('a forced revocation whose response is lost frees the key and names the holder, which learns of it', async () => {
+    const { far, near, proxy, mine, granted, revoking } = await revokeUnanswered(true)
     await waitUntil('it is free', async () => (await far.inspect('k'))?.state === 'free')
     proxy.cut()
     proxy.heal()
