@@ -63,7 +63,10 @@ const calls: Record<string, readonly [option: string, call: Call]> = {
   fixed: ['maxAttempts', (wrong) => fixed(withWrong({ delayMs: 1 }, wrong))],
   exponential: ['jitter', (wrong) => exponential(withWrong({ minMs: 1, maxMs: 2 }, wrong))],
   nextTimes: ['count', (wrong) => nextTimes('@daily', wrong)],
-  scheduleEach: ['retryFailed', (wrong) => scheduleEach(leases, 'sync', withWrong({ list: () => [] }, wrong), () => {})],
+  scheduleEach: [
+    'retryFailed',
+    (wrong) => scheduleEach(leases, 'sync', withWrong({ list: () => [] }, wrong), () => {}),
+  ],
   memoryRecords: ['clock', (wrong) => memoryRecords(wrong)],
   memoryStore: ['retentionMs', (wrong) => memoryStore(wrong)],
   natsStore: ['random', (wrong) => natsStore(kv as never, wrong)],
@@ -166,7 +169,8 @@ it('every exported function that takes options is among those above', () => {
   const root = fileURLToPath(new URL('../..', import.meta.url))
   const text = readFileSync(join(root, 'test/public-api.txt'), 'utf8')
   const exported = [...text.matchAll(/function (\w+)/g)].map(([, name]) => name as string)
-  const without = /^(sqliteCanLoseWrites|fastifyRun|formatGrant|parseGrant|fingerprintOf|fingerprintOfJson|keyOf|\w+Transactions)$/
+  const without =
+    /^(sqliteCanLoseWrites|fastifyRun|formatGrant|parseGrant|fingerprintOf|fingerprintOfJson|keyOf|\w+Transactions)$/
   const ofTests = /^(checkConformance|runConformance|seededRandom|shrink|simulatePlan)$/
   expect(exported.filter((name) => !(name in calls) && !without.test(name) && !ofTests.test(name))).toEqual([])
 })
