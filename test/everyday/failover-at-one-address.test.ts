@@ -6,7 +6,7 @@ import { expect } from 'vitest'
 import { elect, type MongodbServer, primaryOf } from '../servers/mongodb.js'
 import type { MysqlServer } from '../servers/mysql.js'
 import { PostgresServer } from '../servers/postgres.js'
-import { cli, RedisServer } from '../servers/redis.js'
+import { cli, hasInfo, RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { copyMysql } from './dumps.js'
 import { type Server, startMysql } from './servers.js'
@@ -29,11 +29,10 @@ async function switchPostgres(stage: Stage): Promise<Server> {
 }
 
 async function switchRedis(stage: Stage): Promise<Server> {
-  const { port } = stage.server
-  const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(port))
+  const replica = await RedisServer.replicaOf(stage.server)
   await stage.adopt(replica)
-  await waitUntil('the failover', async () => (await cli(port, 'failover')) === 'OK')
-  await waitUntil('the promotion', async () => (await cli(replica.port, 'role')).startsWith('master'))
+  expect(await cli(stage.server.port, 'failover')).toBe('OK')
+  await waitUntil('the promotion', () => hasInfo(replica, 'role:master'))
   return replica
 }
 

@@ -12,8 +12,7 @@ async function startReplica({ scene, servers }: Stage) {
     const replica = await PostgresServer.start({ standbyOf: { primary: servers.postgres, name: 'standby' } })
     return { replica, url: replica.url, promote: () => replica.promote() }
   }
-  const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(servers.redis.port))
-  await waitUntil('the replica', async () => (await cli(replica.port, 'info')).includes('master_link_status:up'))
+  const replica = await RedisServer.replicaOf(servers.redis)
   return { replica, url: undefined, promote: () => cli(replica.port, 'replicaof', 'no', 'one') }
 }
 

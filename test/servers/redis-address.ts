@@ -1,9 +1,6 @@
 // A primary and a replica behind one address, as a provider's primary endpoint or HAProxy offers them.
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
-import { cli, cliOrNothing, RedisServer, waitUntil } from './redis.js'
-
-const hasInfo = async ({ port }: RedisServer, text: string) =>
-  (await cliOrNothing(port, 'info', 'replication')).includes(text)
+import { cli, hasInfo, RedisServer, waitUntil } from './redis.js'
 
 export class RedisAddress {
   readonly proxy: TcpProxy
@@ -17,8 +14,7 @@ export class RedisAddress {
 
   static async start(): Promise<RedisAddress> {
     const primary = await RedisServer.start()
-    const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(primary.port))
-    await waitUntil('the replica', () => hasInfo(primary, 'state=online'))
+    const replica = await RedisServer.replicaOf(primary)
     const servers: [RedisServer, RedisServer] = [primary, replica]
     const target = {
       get port() {

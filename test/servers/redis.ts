@@ -57,6 +57,9 @@ const textOf = (answer: unknown): string =>
 /** For polls of a server that starts or changes its role. Sentinel kills all connections of such a server. */
 export const cliOrNothing = (port: number, ...command: string[]) => cli(port, ...command).catch(() => '')
 
+export const hasInfo = async ({ port }: { port: number }, text: string) =>
+  (await cliOrNothing(port, 'info', 'replication')).includes(text)
+
 const promotionOf = ({ port }: RedisServer) =>
   waitUntil('the promotion', async () => (await cliOrNothing(port, 'role')).startsWith('master'), FAILOVER_MS)
 
@@ -103,6 +106,14 @@ export class RedisServer {
     const server = new RedisServer(await freePort(), args)
     await server.start()
     return server
+  }
+
+  /** A replica that has the primary's data. Before that, Redis accepts a FAILOVER, and then aborts it. */
+  static async replicaOf(primary: { port: number }): Promise<RedisServer> {
+    const replica = await RedisServer.start('--replicaof', HOST, String(primary.port))
+    await waitUntil('the data of the replica', () => hasInfo(replica, 'master_link_status:up'))
+    await waitUntil('the replica', () => hasInfo(primary, 'state=online'))
+    return replica
   }
 
   /** A Cluster of one node, which has all slots: as a managed service behind one address. */
@@ -265,10 +276,7 @@ export class RedisReplication {
 
   static async start(): Promise<RedisReplication> {
     const primary = await RedisServer.start()
-    const replica = await RedisServer.start('--replicaof', `${HOST} ${primary.port}`)
-    await waitUntil('the replica', async () =>
-      (await cliOrNothing(replica.port, 'info', 'replication')).includes('master_link_status:up'),
-    )
+    const replica = await RedisServer.replicaOf(primary)
     const sentinels: RedisServer[] = []
     for (let i = 0; i < 3; i++) {
       const sentinel = await RedisServer.sentinel(

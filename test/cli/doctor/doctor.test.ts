@@ -136,11 +136,8 @@ describe('doctor on one server', () => {
       level: 'problem',
       advice: expect.stringMatching(/replicas=1, and fewer are connected/),
     })
-    const replica = await RedisServer.start('--replicaof', `127.0.0.1 ${server.port}`)
+    const replica = await RedisServer.replicaOf(server)
     try {
-      await waitUntil('it is connected', async () =>
-        (await cli(server.port, 'info', 'replication')).includes('state=online'),
-      )
       expect((await doctor()).get('replicas')).toMatchObject({
         level: 'warning',
         read: '1 connected, min-replicas-to-write 0',

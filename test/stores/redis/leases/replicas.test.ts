@@ -144,10 +144,7 @@ describe('one server without a replica', () => {
 describe('one server with a replica', () => {
   it('a grant and a renewal wait for a replica; without its confirmation their outcome is unknown, and a repeat succeeds', async () => {
     const primary = await RedisServer.start()
-    const replica = await RedisServer.start('--replicaof', `127.0.0.1 ${primary.port}`)
-    await waitUntil('the replica', async () =>
-      (await cli(primary.port, 'info', 'replication')).includes('state=online'),
-    )
+    const replica = await RedisServer.replicaOf(primary)
     for (const kind of clientKinds) {
       const { client, close } = await kind.standalone(primary.port)
       const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })

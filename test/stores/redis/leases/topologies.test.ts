@@ -303,10 +303,7 @@ describe('through Sentinel', { timeout: FAILOVER_TEST_MS }, () => {
 
   it('after a failover to a replica that lacks the grant, the holder learns of its loss, and the next token is bigger', async () => {
     const primary = await RedisServer.start()
-    const replica = await RedisServer.start('--replicaof', `127.0.0.1 ${primary.port}`)
-    await waitUntil('the replica', async () =>
-      (await cli(primary.port, 'info', 'replication')).includes('state=online'),
-    )
+    const replica = await RedisServer.replicaOf(primary)
     const client = new Redis({ port: primary.port })
     await cli(replica.port, 'replicaof', 'no', 'one') // it gets no writes from now on
     const token = await granted(redisStore(client), 'a', 'a')
