@@ -34,7 +34,7 @@ stepSeconds.set('in all', process.uptime())
 if (args.includes('--record')) recordSeconds()
 const advice =
   args.length === 0
-    ? 'npm test -- --full adds all clients, ORMs, topologies and fault tests: 30 to 35 minutes.'
+    ? 'npm test -- --full adds all clients, ORMs, topologies and fault tests: about 35 minutes.'
     : undefined
 const { text, ok } = lastLines(total, Boolean(process.env.CI), { stepSeconds, advice })
 // Processes that a failed test has left behind must not keep this one alive.
