@@ -12,7 +12,7 @@ export const BEGIN_WRITE: string = `
 -- ARGV    token, timeoutMs, whether to lock
 -- Answer  BEGUN or LOCKED
 local BEGUN = ${WRITE.begun}
-local LOCKED = ${WRITE.locked} -- another write has the lock, or is next in line
+local LOCKED = ${WRITE.locked} -- another write has the lock, or is the next waiter
 
 local entryKey, ticketKey, writesKey = KEYS[1], KEYS[2], KEYS[3]
 local token, timeoutMs, needsLock = ARGV[1], ARGV[2], ARGV[3] == 'true'

@@ -5,7 +5,7 @@
 -- ARGV    token, timeoutMs, whether to lock
 -- Answer  BEGUN or LOCKED
 --   BEGUN = 1
---   LOCKED = 0 -- another write has the lock, or is next in line
+--   LOCKED = 0 -- another write has the lock, or is the next waiter
 
 local entryKey, ticketKey, writesKey = KEYS[1], KEYS[2], KEYS[3]
 local token, timeoutMs, needsLock = ARGV[1], ARGV[2], ARGV[3] == 'true'

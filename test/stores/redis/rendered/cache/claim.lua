@@ -2,7 +2,7 @@
 -- Requests a ticket for each entry.
 --
 -- KEYS    the text, the ticket and the writes of each entry
--- ARGV    token, timeoutMs; for each entry, the start of a text that the caller has read but cannot use, or ''
+-- ARGV    token, timeoutMs; for each entry, the start of a string that the caller has read but cannot use, or ''
 -- Answer  for each entry { 'cached', text }, { 'writing' }, { 'loading', ticket } or { 'granted', nowMs }
 --   KEYS_PER_ENTRY = 3
 --   SHARED_ARGUMENTS = 2

@@ -20,7 +20,7 @@ local tokenKey, birthKey = KEYS[1], KEYS[2]
 local tokenDigits, claim, checksBirthMark = ARGV[1], ARGV[2], ARGV[3] == '1'
 local token = tonumber(tokenDigits)
 
--- For a value that is not a string, returns a text that fits no layout.
+-- For a value that is not a string, returns a string that fits no layout.
 local function get(key)
   local valueOrError = redis.pcall('GET', key)
   if type(valueOrError) ~= 'table' then
