@@ -76,7 +76,7 @@ export class BackgroundTask implements Task {
     host.tasks.add(this)
     this.done = Promise.resolve(this)
       .then((task) => untraced(() => loop(task)))
-      .catch((cause) => this.reportFailure(cause))
+      .catch((cause) => this.reportFailedStep(cause))
       .finally(() => host.tasks.delete(this))
   }
 
@@ -202,15 +202,25 @@ export class BackgroundTask implements Task {
     )
   }
 
+  /** Reports an error of the application's work. */
+  reportFailure(cause: unknown, retryInMs?: number, nextStep?: string): void {
+    this.#report('the work for', cause, retryInMs, nextStep)
+  }
+
+  /** Reports an error outside that work, usually of the store. */
+  reportFailedStep(cause: unknown, retryInMs?: number, nextStep?: string): void {
+    this.#report('a background step of', cause, retryInMs, nextStep)
+  }
+
   /** Emits `work-failed`. Without a listener it prints a warning, so that a failure is never silent. */
-  reportFailure(cause: unknown, retryInMs?: number, nextStep = 'Fix the cause'): void {
+  #report(what: string, cause: unknown, retryInMs: number | undefined, nextStep = 'Fix the cause'): void {
     const { key } = this
     this.#host.context.events.report(
       { type: 'work-failed', key, cause, ...(retryInMs === undefined ? {} : { retryInMs }) },
       {
         code: 'HOLDFAST_WORK_FAILED',
         key,
-        summary: `the work for ${JSON.stringify(key)} failed`,
+        summary: `${what} ${JSON.stringify(key)} failed`,
         cause,
         nextStep: `${nextStep}, or handle the event work-failed in onEvent`,
         detail: cause instanceof Error ? cause.stack : undefined,

@@ -137,7 +137,7 @@ function keepPolling({ context, settings }: TaskHost, task: BackgroundTask, opti
     const mayBeLate = mayHaveBeenApplied(error) && nowMs - (failingSinceMs ?? nowMs) < lateMs
     if (error !== undefined && !mayBeLate && nowMs - reportedMs >= PAUSE_MS_MAX) {
       reportedMs = nowMs
-      task.reportFailure(error, POLL_MS)
+      task.reportFailedStep(error, POLL_MS)
     }
     return POLL_MS - (nowMs % POLL_TICK_MS)
   }

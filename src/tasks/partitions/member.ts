@@ -43,7 +43,7 @@ export class Member {
         const nowMs = host.context.timeline.now()
         if (!task.stopped && nowMs - reportedMs >= PAUSE_MS_MAX) {
           reportedMs = nowMs
-          task.reportFailure(cause, pollMs)
+          task.reportFailedStep(cause, pollMs)
         }
       }
       await sleep(host.context.alarms, pollMs, { signal: task.signal })

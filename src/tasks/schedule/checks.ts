@@ -246,7 +246,8 @@ export class Checks {
       case 'restart': {
         if (this.#waitsForPermit(permit, decision)) return true
         const hasWaited = (rules.waitingFromMs ?? Number.POSITIVE_INFINITY) < decision.run.time
-        return this.#runs.start(holding, decision, stored, rules, hasWaited ? 'no-permit' : this.#missedBecause)
+        const because = hasWaited && this.#missedBecause !== 'store-failed' ? 'no-permit' : this.#missedBecause
+        return this.#runs.start(holding, decision, stored, rules, because)
       }
       case 'record-crash': {
         const run = { ...decision.run, outcome: 'interrupted', error: CRASHED } as const

@@ -107,7 +107,7 @@ export class Scheduler {
       const longestMs = this.#runs.hasUnrecorded ? RECHECK_BACKOFF.maxMs : NEVER
       const pauseMs = Math.min(this.#failures.next(), longestMs, Math.max(0, nextTime - this.#now()))
       checks.onFailure()
-      this.#task.reportFailure(cause, pauseMs)
+      this.#task.reportFailedStep(cause, pauseMs)
       return this.#now() + pauseMs
     }
   }

@@ -59,7 +59,7 @@ export class Sweeper {
     } catch (cause) {
       // The client reports a store that keeps failing, and the next read of the list leads to another try.
       if (isPermanent(cause) && !this.#task.stopped)
-        this.#task.reportFailure(cause, undefined, 'The records of removed entries stay until you fix the cause')
+        this.#task.reportFailedStep(cause, undefined, 'The records of removed entries stay until you fix the cause')
     }
     this.#isRunning = false
   }

@@ -29,6 +29,31 @@ it('a time that passes during a wait for a permit is blamed on the limit', async
   expect(printed).toEqual([expect.stringMatching(/"sync:short" for \S+00:11.*waiting for a permit.*Raise limit/)])
 })
 
+it('an outage during a wait for a permit is blamed on the store, and not on the limit or the job', async () => {
+  const [world, printed] = [new Tenants(), printedWarnings()]
+  world.add('11,12 * * * *', 'short')
+  const { network } = world.worker({ limit: 1 }, NO_LISTENER)
+  await world.advanceTo(10.9 * MINUTE)
+  network.always('any', { dropBefore: 'error' })
+  await world.advanceTo(12.25 * MINUTE)
+  network.heal()
+  await world.advanceTo(14 * MINUTE)
+  expect(world.minutesOf('short')).toEqual([12])
+  expect(printed).toContainEqual(expect.stringMatching(/"sync:short" for \S+00:11\S+ was skipped: the store failed/))
+  expect(printed).toContainEqual(expect.stringMatching(/a background step of "sync:short" failed/))
+  expect(printed.join()).not.toMatch(/Raise limit|the work for/)
+})
+
+it('a run that outlasts the time of finishOnShutdown gets the advice to raise drainMs', async () => {
+  const [world, printed] = [new Tenants(), printedWarnings()]
+  world.add(AT_10, 'long')
+  world.runMs = 3 * MINUTE
+  const { leases } = world.worker({ finishOnShutdown: true }, NO_LISTENER)
+  await world.advanceTo(11 * MINUTE)
+  await world.finish(leases.close())
+  expect(printed).toEqual([expect.stringMatching(/its process shut down.* a drainMs above their duration/)])
+})
+
 it('a failing list is printed once a minute, and an invalid entry once', async () => {
   const [world, printed] = [new Tenants(), printedWarnings()]
   world.add('at noon', 7)
