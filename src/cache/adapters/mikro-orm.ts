@@ -26,7 +26,7 @@ type End = Parameters<AmbientTransactions['onEnd']>[1]
 /**
  * The option `ambientTransactions` for MikroORM 7 on an SQL database. Call it at startup, before any transaction.
  *
- * @throws `InvalidArgumentError` if `em` is not `orm.em`.
+ * @throws `InvalidArgumentError` if `em` is not `orm.em`, or belongs to an older MikroORM or to MongoDB.
  * @example
  * ```ts
  * import { createCache, mikroOrmTransactions } from 'holdfast/cache'
@@ -38,6 +38,8 @@ export function mikroOrmTransactions(em: EntityManager): AmbientTransactions {
   const expected = "must be MikroORM's global EntityManager, orm.em"
   checkMethods('em', em, ['getEventManager', 'getTransactionContext'], expected)
   if (!em.global) throw new InvalidArgumentError('em', em, `${expected}: a fork does not see the caller's transaction`)
+  // MikroORM 6 is built on Knex. There, this adapter would miss the end of a transaction that has a savepoint.
+  checkMethods('em', em, ['getKysely'], 'must belong to MikroORM 7 on an SQL database')
 
   /** For each savepoint, the transaction around it. */
   const outermost = new WeakMap<Transaction, Transaction>()

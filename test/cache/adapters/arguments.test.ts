@@ -25,6 +25,11 @@ describe.each([
   )
 })
 
+it('mikroOrmTransactions rejects the entity manager of MikroORM 6, and names the version that it needs', () => {
+  const em = { global: true, getEventManager: () => ({ registerSubscriber() {} }), getTransactionContext() {} }
+  expect(() => mikroOrmTransactions(Object.assign(em, { getKnex() {} }))).toThrow('MikroORM 7 on an SQL database')
+})
+
 it.each([undefined, null, {}, Promise.resolve()])(
   'a read rejects if the function of typeormTransactions returns %o',
   async (wrong) => {
