@@ -30,5 +30,6 @@ export async function prepareDatabase() {
 export async function closeDatabase() {
   await leases.close() // waits for the job's current step
   await Promise.all([cache.close(), records.close()])
-  await Promise.all([pool.end(), storePool.end(), redis.quit()])
+  redis.disconnect() // quit() would wait while Redis is down
+  await Promise.all([pool.end(), storePool.end()])
 }
