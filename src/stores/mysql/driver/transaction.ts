@@ -4,7 +4,7 @@
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import { type MysqlCallbackPool, promised } from './client.js'
-import { errnoOf, NO_SUCH_SAVEPOINT } from './failure.js'
+import { errnoOf, isReadOnly, NO_SUCH_SAVEPOINT } from './failure.js'
 
 /** A connection of a pool of `mysql2/promise`. Declares only the methods that Holdfast calls. */
 export interface MysqlFencePoolConnection {
@@ -48,6 +48,7 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
     return await use(connection)
   } catch (error) {
     await connection.query(ROLLBACK).catch(() => connection.destroy())
+    destroyIfReadOnly(connection, error)
     throw error
   } finally {
     const restore = 'SESSION wait_timeout = @holdfast_own_timeout, autocommit = @holdfast_autocommit'
@@ -56,6 +57,11 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
       () => connection.destroy(),
     )
   }
+}
+
+/** After a failover behind one address, such a connection leads to the old primary. The pool would keep it for ever. */
+export function destroyIfReadOnly(connection: MysqlFencePoolConnection, error: unknown): void {
+  if (isReadOnly(error)) connection.destroy()
 }
 
 /** Runs `use` in a new transaction, and commits if it resolves. */

@@ -1,6 +1,6 @@
 // Runs the statements of `install` and `prune` on whatever the application has passed: a pool, a connection or an ORM.
 import { hasMethods } from '../../../core/checks.js'
-import type { MysqlFencePool } from '../driver/transaction.js'
+import { destroyIfReadOnly, type MysqlFencePool } from '../driver/transaction.js'
 import type { Connection } from './session.js'
 
 /** False for an ORM or a wrapper, which can use another connection for each statement. */
@@ -10,5 +10,12 @@ export const isOneConnection = (db: Connection): boolean => hasMethods(db, 'begi
 export async function withConnection<T>(db: Connection, use: (connection: Connection) => Promise<T>): Promise<T> {
   if (!hasMethods(db, 'getConnection')) return use(db)
   const connection = await (db as Connection & MysqlFencePool).getConnection()
-  return use(connection).finally(() => connection.release())
+  try {
+    return await use(connection)
+  } catch (error) {
+    destroyIfReadOnly(connection, error)
+    throw error
+  } finally {
+    connection.release()
+  }
 }

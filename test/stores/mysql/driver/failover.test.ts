@@ -2,10 +2,11 @@
 // read-only.
 import mysql, { type PoolOptions } from 'mysql2'
 import { createPool, type Pool } from 'mysql2/promise'
-import { describe, expect, it } from 'vitest'
+import { describe, expect, it, onTestFinished } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
-import { mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
+import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
+import { A_WEEK, grantAt, OLD } from '../../../fence/prune-cases.js'
 import { Bench, granted, reasonOf, request } from '../harness.js'
 
 const before = Bench.here({ args: ['--read-only'] })
@@ -16,27 +17,49 @@ const pools: Record<string, (options: PoolOptions) => Pool> = {
   'the promise() of a pool of mysql2': (options) => mysql.createPool(options).promise(),
 }
 
+/** A pool whose connections all lead to the read-only server. `address.port` decides where new ones lead. */
+async function poolBehindAddress(name: string, connections: number) {
+  for (const { server } of [before, after]) {
+    const admin = server.pool() // root writes in spite of read_only
+    await admin.query("CREATE USER IF NOT EXISTS app@'%'")
+    await admin.query('GRANT ALL ON test.* TO app@`%`')
+    await mysqlStore(admin).install()
+    await mysqlRecords(admin).install()
+    await mysqlFence().transaction(admin, grantAt(name, OLD))
+    await admin.query('CREATE TABLE IF NOT EXISTS orders (id INT)')
+    await admin.end()
+  }
+  const address = { port: before.server.port }
+  const proxy = await tcpProxy(address)
+  const options = { host: proxy.host, port: proxy.port, user: 'app', database: 'test', connectionLimit: connections }
+  const pool = (pools[name] ?? createPool)(options)
+  onTestFinished(() => pool.end().then(() => proxy.close()))
+  await Promise.all(Array.from({ length: connections }, () => pool.query('SELECT SLEEP(0.5)')))
+  expect(proxy.counts.open).toBe(connections)
+  return { pool, address }
+}
+
+const FENCE_CALLS: Record<string, (pool: Pool, key: string) => Promise<unknown>> = {
+  'a transaction of a new holder': (pool, key) => mysqlFence().transaction(pool, grantAt(`${key} 2`, OLD)),
+  'a transaction of the same holder': (pool, key) =>
+    mysqlFence().transaction(pool, grantAt(key, OLD), (tx) => tx.query('INSERT INTO orders VALUES (1)')),
+  prune: (pool) => mysqlFence().prune(pool, A_WEEK),
+}
+
 describe.each(Object.keys(pools))('%s', (name) => {
+  it.each(Object.entries(FENCE_CALLS))('%s fails once on a read-only server, and then reconnects', async (_, call) => {
+    const { pool, address } = await poolBehindAddress(name, 1)
+    address.port = after.server.port
+    await expect(call(pool, name)).rejects.toThrow(/read-only/)
+    await call(pool, name)
+  })
+
   it.each([
     ['one connection', 1],
     ['many connections', 8],
   ])('%s to a read-only server: they are replaced, and the next acquire works', async (_, connections) => {
-    for (const { server } of [before, after]) {
-      const admin = server.pool() // root writes in spite of read_only
-      await admin.query("CREATE USER IF NOT EXISTS app@'%'")
-      await admin.query('GRANT ALL ON test.* TO app@`%`')
-      await mysqlStore(admin).install()
-      await mysqlRecords(admin).install()
-      await admin.end()
-    }
-    const address = { port: before.server.port }
-    const proxy = await tcpProxy(address)
-    const options = { host: proxy.host, port: proxy.port, user: 'app', database: 'test', connectionLimit: connections }
-    const pool = (pools[name] ?? createPool)(options)
+    const { pool, address } = await poolBehindAddress(name, connections)
     const store = mysqlStore(pool)
-
-    await Promise.all(Array.from({ length: connections }, () => pool.query('SELECT SLEEP(0.5)')))
-    expect(proxy.counts.open).toBe(connections)
     expect(await reasonOf(store.acquire(request(name, 'a')))).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/read-only/),
@@ -44,7 +67,5 @@ describe.each(Object.keys(pools))('%s', (name) => {
     address.port = after.server.port
     expect(await granted(store, name, 'a')).toBeGreaterThan(0)
     expect(await once(mysqlRecords(pool), { key: name, fingerprint: 'a' }, async () => 'paid')).toBe('paid')
-    await pool.end()
-    await proxy.close()
   })
 })
