@@ -31,6 +31,13 @@ async function sql(text: string): Promise<unknown[]> {
 }
 
 describe('on one server', () => {
+  it('allowPublicKeyRetrieval is off unless the URL sets it, and then causes no warning of mysql2', async () => {
+    const at = here('?allowPublicKeyRetrieval=true')
+    expect(readMysqlUrl(String(at.env.HOLDFAST_STORE)).allowPublicKeyRetrieval).toBe(true)
+    expect(readMysqlUrl('mysql://db/a').allowPublicKeyRetrieval).toBe(false)
+    expect(await at.holdfast('run', 'key-retrieval', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
+  })
+
   it('run, ls, show, watch and revoke work as on SQLite', async () => {
     const at = here('?holdfast.database=cli')
     const watch = at.start('watch', 'jobs/k')

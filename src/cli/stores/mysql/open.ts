@@ -8,19 +8,21 @@ import { clockOfMysql, doctorOfMysql } from './doctor.js'
 import { readMysqlUrl } from './url.js'
 
 export const open: Open = async (url) => {
-  const { config, isTlsOptional, options, shown } = readMysqlUrl(url)
+  const { config, isTlsOptional, allowPublicKeyRetrieval, options, shown } = readMysqlUrl(url)
   const { module } = await importClient('a mysql: URL', ['mysql2/promise'])
   const pool = module.createPool({ ...config, connectionLimit: 5, connectTimeout: CONNECT_MS })
+  // The pool copies this object for each new connection, so a change applies to all later connections.
+  // Private API of mysql2: pool.pool.config.connectionConfig (written), to set an option and to switch TLS off.
+  const { connectionConfig } = pool.pool.config as { connectionConfig: object }
+  // Releases of mysql2 that always fetch the key would warn of this option in `createPool`.
+  Object.assign(connectionConfig, { allowPublicKeyRetrieval })
   const store = owning(mysqlStore(pool, options), () => {
     void pool.end().catch(() => {})
   })
   const retryWithoutTls = (error: { code?: string }) => {
     if (!isTlsOptional || error.code !== 'HANDSHAKE_NO_SSL_SUPPORT') throw error
-    // mysql2 does not implement `sslmode=prefer`, so this code falls back to a connection without TLS. The pool copies
-    // `connectionConfig` for each new connection, so the change applies to all later connections.
-    // Private API of mysql2: pool.pool.config.connectionConfig (written), to switch TLS off.
-    const { connectionConfig } = pool.pool.config as { connectionConfig: { ssl: unknown } }
-    connectionConfig.ssl = false
+    // mysql2 does not implement `sslmode=prefer`, so this code falls back to a connection without TLS.
+    Object.assign(connectionConfig, { ssl: false })
     return pool.query('SELECT 1')
   }
   return {
@@ -44,6 +46,7 @@ const ADVICE: readonly Advice[] = [
     'check the user name and password in the URL; if the account requires TLS, add ?sslmode=require',
   ],
   [/Unknown database/, 'check the database name at the end of the URL, or create the database'],
+  [/allowPublicKeyRetrieval/, 'add ?sslmode=require, or on a trusted network ?allowPublicKeyRetrieval=true'],
   [/insecure transport/, 'the server requires TLS: add ?sslmode=require'],
   [/does not support secure/, 'enable TLS on the server, or remove sslmode from the URL'],
   [

@@ -10,18 +10,27 @@ import { defined, type Host, parameterError, type ServerUrl, shownHosts } from '
 
 const PORT = 3_306
 
-const PARAMETERS = [...placeNames('database', 'table'), 'socket', 'socketPath', 'unix_socket', 'enableCleartextPlugin']
+const PARAMETERS = [
+  ...placeNames('database', 'table'),
+  'socket',
+  'socketPath',
+  'unix_socket',
+  'enableCleartextPlugin',
+  'allowPublicKeyRetrieval',
+]
 
 const IGNORED = `charset charsetNumber collation encoding timezone serverTimezone serverVersion parseTime reconnect pool
   connect_timeout connectTimeout connectionLimit maxIdle idleTimeout queueLimit waitForConnections enableKeepAlive
   keepAliveInitialDelay compress multipleStatements namedPlaceholders dateStrings decimalNumbers supportBigNumbers
   bigNumberStrings jsonStrings typeCast rowsAsArray nestTables stringifyObjects maxPreparedStatements disableEval
-  allowPublicKeyRetrieval debug trace`.split(/\s+/)
+  debug trace`.split(/\s+/)
 
 interface MysqlUrl {
   readonly config: PoolOptions
   /** Whether a server without TLS is acceptable, although `config` asks for TLS. */
   readonly isTlsOptional: boolean
+  /** Whether a login without TLS may fetch the server's public key. */
+  readonly allowPublicKeyRetrieval: boolean
   readonly options: MysqlStoreOptions
   readonly shown: string
 }
@@ -51,6 +60,7 @@ export function readMysqlUrl(url: string): MysqlUrl {
       ...(query.enableCleartextPlugin === 'true' && { enableCleartextPlugin: true }),
     },
     isTlsOptional,
+    allowPublicKeyRetrieval: query.allowPublicKeyRetrieval === 'true',
     options: {
       ...defined({
         database: placeParameter(query, 'database', database),
