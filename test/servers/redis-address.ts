@@ -14,8 +14,24 @@ export class RedisAddress {
 
   static async start(): Promise<RedisAddress> {
     const primary = await RedisServer.start()
-    const replica = await RedisServer.replicaOf(primary)
-    const servers: [RedisServer, RedisServer] = [primary, replica]
+    return RedisAddress.#before([primary, await RedisServer.replicaOf(primary)])
+  }
+
+  /** A Cluster of one shard. Its replica rejects commands with MOVED, and not with READONLY. */
+  static async clustered(): Promise<RedisAddress> {
+    const [primary, replica] = await Promise.all([
+      RedisServer.clustered(),
+      RedisServer.start('--cluster-enabled', 'yes'),
+    ])
+    const id = await cli(primary.port, 'cluster', 'myid')
+    await cli(primary.port, 'cluster', 'meet', '127.0.0.1', String(replica.port))
+    await waitUntil('the nodes meet', async () => (await cli(replica.port, 'cluster', 'replicate', id)) === 'OK')
+    await waitUntil('the data of the replica', () => hasInfo(replica, 'master_link_status:up'))
+    await waitUntil('the role of the replica', async () => (await cli(primary.port, 'cluster', 'replicas', id)) !== '')
+    return RedisAddress.#before([primary, replica])
+  }
+
+  static async #before(servers: [RedisServer, RedisServer]): Promise<RedisAddress> {
     const target = {
       get port() {
         return servers[0].port
@@ -35,7 +51,8 @@ export class RedisAddress {
   /** Swaps the roles, and sends new connections to the new primary. Open connections stay with the old one. */
   async failOver(): Promise<void> {
     const [primary, replica] = this.#servers
-    await cli(primary.port, 'failover')
+    const isClustered = (await cli(primary.port, 'info', 'cluster')).includes('cluster_enabled:1')
+    await (isClustered ? cli(replica.port, 'cluster', 'failover', 'takeover') : cli(primary.port, 'failover'))
     await waitUntil('the new primary', () => hasInfo(replica, 'role:master'))
     await waitUntil('the new replica', () => hasInfo(primary, 'master_link_status:up'))
     this.#servers.reverse()

@@ -8,7 +8,7 @@ import pg from 'pg'
 const postgres = { connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 5_000 }
 const redis = new Redis(process.env.REDIS_URL ?? 'redis://localhost', {
   socketTimeout: 5_000, // replaces a connection that has gone silent
-  reconnectOnError: (error) => error.message.includes('READONLY'), // finds the new primary after a failover
+  reconnectOnError: (error) => /READONLY|MOVED/.test(error.message), // finds the new primary after a failover
 }).on('error', console.error)
 
 export const pool = new pg.Pool(postgres).on('error', console.error)

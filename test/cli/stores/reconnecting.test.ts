@@ -48,8 +48,8 @@ async function scheduleWith({ name, isOldest }: Client, url: string, { onTestFin
   return { runsAgain, stderr: worker.stderr }
 }
 
-async function startAddress({ onTestFinished }: TestContext): Promise<RedisAddress> {
-  const address = await RedisAddress.start()
+async function startAddress({ onTestFinished }: TestContext, starting = RedisAddress.start()): Promise<RedisAddress> {
+  const address = await starting
   onTestFinished(() => address.stop())
   return address
 }
@@ -67,6 +67,16 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
     // The user of the command cannot set options of the client.
     test.expect(stderr()).not.toMatch(/reconnectOnError|socketTimeout/)
   })
+
+  it.for(redisClients.slice(0, SOAK ? undefined : 1))(
+    'with %o, runs again after the failover of a Cluster of one shard behind one address',
+    async (client, test) => {
+      const address = await startAddress(test, RedisAddress.clustered())
+      const { runsAgain } = await scheduleWith(client, address.url, test)
+      await address.failOver()
+      await runsAgain()
+    },
+  )
 
   it.runIf(SOAK).for(redisClients)('with %o and replicas=1, runs again after both events', async (client, test) => {
     const address = await startAddress(test)

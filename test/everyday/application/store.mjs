@@ -2,7 +2,10 @@
 
 const ignore = () => {}
 
-export const IOREDIS_OPTIONS = { socketTimeout: 5_000, reconnectOnError: (error) => error.message.includes('READONLY') }
+export const IOREDIS_OPTIONS = {
+  socketTimeout: 5_000,
+  reconnectOnError: (error) => /READONLY|MOVED/.test(error.message),
+}
 /** For the application's own pools. The store sets its own time limits. */
 export const PG_OPTIONS = { query_timeout: 5_000 }
 

@@ -32,7 +32,7 @@ export class ReplacingDriver implements Driver {
       clock: systemClock,
       open,
       close: ({ connector }) => connector.close(),
-      originOf,
+      originOf: (error) => originOf(error, this.cluster),
       onReplaced: () => {
         // The old client may still resend its commands, so the replacement counts as a break.
         this.#breaks = { earlier: this.breaks.count + 1, of: this.#driver }

@@ -56,7 +56,7 @@ export class ConfirmingConnection {
       clock: systemClock,
       open: async () => this.#driver.confirmer(database),
       close: (confirmer) => confirmer.close(),
-      originOf,
+      originOf: (error) => originOf(error, this.#driver.cluster),
     })
   }
 

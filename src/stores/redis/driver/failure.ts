@@ -3,7 +3,7 @@
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import type { ErrorOrigin } from '../../shared/replaceable.js'
-import { RECONNECTS, type ReconnectAdvice } from './reconnect-advice.js'
+import { RECONNECT_ON_ERROR, RECONNECTS, type ReconnectAdvice } from './reconnect-advice.js'
 
 /**
  * A client may resend a fenced script whose answer was lost. The server does not run the script again, and normally
@@ -31,7 +31,7 @@ const ADVICE: Record<string, string> = {
   BUSY: 'the server is busy with a script that has run for too long: see SCRIPT KILL',
   NOREPLICAS: 'fewer replicas are connected than min-replicas-to-write requires: check the replicas',
   TRYAGAIN: 'the slot of this key is being moved: try again',
-  MOVED: `the key is on another node: ${IF_REDIRECTED}`,
+  MOVED: `the key is on another node: ${IF_REDIRECTED}. After a failover behind one address, the client must reconnect: on ioredis, set ${RECONNECT_ON_ERROR}`,
   ASK: `the key is being moved to another node: ${IF_REDIRECTED}`,
   CROSSSLOT:
     'the keys of a command are in several slots of a Cluster: give their names a common part in braces, such as {invoice:42}:paid',
@@ -82,11 +82,14 @@ export function redirectionOf(error: unknown): { readonly asks: boolean; readonl
   return address === undefined ? undefined : { asks: kind === 'ASK', address }
 }
 
-/** Says whether an error of a client is a response, and whether that response came from a replica. */
-export function originOf(error: unknown): ErrorOrigin {
+/**
+ * Says whether an error of a client is a response, and whether that response came from a replica. A Cluster's replica
+ * responds with MOVED. A Cluster client follows that redirection, but an ordinary client stays with the replica.
+ */
+export function originOf(error: unknown, isClusterClient: boolean): ErrorOrigin {
   const code = codeOf(error)
   if (code === undefined) return 'client'
-  return code === 'READONLY' || code === 'MASTERDOWN' ? 'replica' : 'server'
+  return code === 'READONLY' || code === 'MASTERDOWN' || (code === 'MOVED' && !isClusterClient) ? 'replica' : 'server'
 }
 
 /** Unwraps the server's error from a StoreError. */

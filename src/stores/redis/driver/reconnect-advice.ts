@@ -14,6 +14,8 @@ export const RECONNECTS: ReconnectAdvice = {
   afterFailover: 'try again; if the error persists, check that the address leads to the primary',
 }
 
+export const RECONNECT_ON_ERROR = 'reconnectOnError: (error) => /READONLY|MOVED/.test(error.message)'
+
 const IF_SILENT = 'check that Redis is reachable and not overloaded. To replace a connection that has gone silent'
 
 /** `options` are those of one connection: in a Cluster, its `redisOptions`. */
@@ -26,7 +28,7 @@ export function ioredisAdvice(options: object, isCluster: boolean): ReconnectAdv
     afterFailover:
       isCluster || reconnectOnError
         ? RECONNECTS.afterFailover
-        : `to make the client find the ${sentinels ? 'new primary' : 'primary behind its address'}, set its option reconnectOnError: (error) => error.message.includes('READONLY')`,
+        : `to make the client find the ${sentinels ? 'new primary' : 'primary behind its address'}, set its option ${RECONNECT_ON_ERROR}`,
   }
 }
 

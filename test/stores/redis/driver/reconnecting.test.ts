@@ -33,8 +33,8 @@ function fromPage<Value>(page: string, pattern: RegExp, scope: object = {}): Val
 
 const optionsOf = (page: string) => fromPage<RedisOptions>(page, /new Redis\([^,\n]*, (\{\n.*?\n\})\)/s)
 
-async function startAddress({ onTestFinished }: TestContext): Promise<RedisAddress> {
-  const address = await RedisAddress.start()
+async function startAddress({ onTestFinished }: TestContext, starting = RedisAddress.start()): Promise<RedisAddress> {
+  const address = await starting
   onTestFinished(() => address.stop())
   return address
 }
@@ -80,6 +80,20 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     const address = await startAddress(test)
     const client = connect(address.url, optionsOf('stores/redis.md'), test, Client)
     await expectRecovery([address], lockerOn(redisStore(client), test))
+  })
+
+  it('with the options of the Redis page, locks recover from both events in a Cluster of one shard', async (test) => {
+    const address = await startAddress(test, RedisAddress.clustered())
+    const client = connect(address.url, optionsOf('stores/redis.md'), test)
+    await expectRecovery([address], lockerOn(redisStore(client), test))
+  })
+
+  it('after the failover of a Cluster of one shard, the error of a default client names the remedy', async (test) => {
+    const address = await startAddress(test, RedisAddress.clustered())
+    const store = redisStore(connect(address.url, {}, test))
+    await store.inspect('connected')
+    await address.failOver()
+    test.expect(await messageOfFailure(lockerOn(store, test, 10_000))).toMatch(/reconnectOnError.*MOVED/)
   })
 
   it('with the options of the quorum page, locks recover from both events on all nodes', async (test) => {
