@@ -15,11 +15,11 @@ const PAUSE_MS = 500
  * Retries `change` while it fails because the table is locked. `change` must wait only briefly for the lock, because
  * the application's writes are blocked during that wait.
  */
-export async function whileLocked(
+export async function whileLocked<T>(
   clock: Clock,
   isLocked: (error: unknown) => boolean,
-  change: () => Promise<void>,
-): Promise<void> {
+  change: () => Promise<T>,
+): Promise<T> {
   for (const endMs = clock.monoMs() + PATIENCE_MS; ; await sleep(clock, PAUSE_MS)) {
     try {
       return await change()

@@ -119,6 +119,31 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
     expect(warnings).toEqual([])
   })
 
+  it.runIf(!isMysql)(
+    'on Galera, many follows that create and replace triggers on both nodes at once all succeed',
+    async () => {
+      for (let round = 0; round < 30; round++)
+        await onBoth((pool) => follow(pool).then(() => follow(pool, ['id'])), createUsers)
+    },
+    300_000,
+  )
+
+  it.runIf(!isMysql)(
+    'on Galera, follow changes no trigger during the turn of another process, unless it died',
+    async () => {
+      const [first, second] = await onBoth(async () => {}, without('TRIGGER', followUsers))
+      const now = "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))"
+      await first.query(`INSERT INTO holdfast_changes_log VALUES (-1, ${now} + 3600e6, 'other')`)
+      await expect(follow(second)).rejects.toThrow('another process is changing the triggers')
+      expect(await rowsOf(second, 'SHOW TRIGGERS')).toEqual([])
+
+      await second.query(`UPDATE holdfast_changes_log SET at_us = ${now} - 61e6 WHERE number = -1`)
+      await follow(second)
+      expect(await rowsOf(second, 'SHOW TRIGGERS')).toHaveLength(3)
+      expect(await rowsOf(second, 'SELECT number FROM holdfast_changes_log WHERE number < 0')).toEqual([])
+    },
+  )
+
   it('Galera adds a missing index of records, and a group gets a warning with the command instead', async () => {
     const warnings = printedWarnings()
     const [pool] = await onBoth(installRecords, async (first) => {

@@ -18,6 +18,7 @@ import type { MysqlDriver } from '../driver/mysql2.js'
 import { identifier, NOW, textSql } from '../driver/names.js'
 import { type InstalledTrigger, inspectLog, installedTriggers, knownAccounts, textRows } from './catalog.js'
 import { FIRST_ID, type FollowedTable, gapSql, LEFT_OUT, type OwnTables, tablesSql, wantedTriggers } from './sql.js'
+import { inTurn, TurnTakenError } from './turn.js'
 
 export const CALL = { label: 'a statement of the change log', timeoutMs: 30_000 }
 /**
@@ -26,7 +27,11 @@ export const CALL = { label: 'a statement of the change log', timeoutMs: 30_000 
  */
 const LOCK_WAIT_SECONDS = 1
 const LOCK_WAIT_TIMEOUT = 1205
-const isLocked = (error: unknown): boolean => errnoOf(error) === LOCK_WAIT_TIMEOUT
+/** Galera aborts a statement with this error, even a read of the catalog, if it delays another node's DDL. */
+const DEADLOCK = 1213
+const isAborted = (error: unknown): boolean => errnoOf(error) === DEADLOCK
+const isLocked = (error: unknown): boolean =>
+  errnoOf(error) === LOCK_WAIT_TIMEOUT || isAborted(error) || error instanceof TurnTakenError
 
 /** The difference between the installed and the wanted triggers of one table. */
 interface Plan {
@@ -56,7 +61,8 @@ export class Installation {
     columns: ReadonlyMap<string, readonly string[]>,
   ) {
     this.#driver = driver
-    this.#catalog = executorFor(driver, CALL)
+    const { query } = executorFor(driver, CALL)
+    this.#catalog = { query: (...args) => whileLocked(systemClock, isAborted, () => query(...args)) }
     this.#own = own
     this.#tables = tables
     this.#columns = columns
@@ -101,7 +107,8 @@ export class Installation {
     await this.#recordTruncation()
     const failures: unknown[] = []
     for (const { statements } of plans.filter((plan) => plan.statements.length > 0)) {
-      const run = (): Promise<void> => this.#driver.define(CALL.label, statements, LOCK_WAIT_SECONDS)
+      const define = (): Promise<void> => this.#driver.define(CALL.label, statements, LOCK_WAIT_SECONDS)
+      const run = (): Promise<void> => inTurn(this.database.executor(CALL), this.#own.log, define)
       await (when === 'start' ? whileLocked(systemClock, isLocked, run) : run()).catch((error) => failures.push(error))
     }
     if (failures.length > 0) {
