@@ -2,6 +2,7 @@
 import type { Pool } from 'mysql2/promise'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
+import type { StoreError } from '../../../src/core/errors.js'
 import { once } from '../../../src/idempotency/index.js'
 import { classify } from '../../../src/stores/mysql/driver/failure.js'
 import { mysqlChanges, mysqlFence, mysqlRecords, mysqlStore } from '../../../src/stores/mysql/index.js'
@@ -182,8 +183,11 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
     await cluster.caughtUp()
     for (let round = 0; round < 50; round++) {
       const request = { key: fresh(), fingerprint: 'a', holder: 'a', ttlMs: HOUR_MS, retentionMs: HOUR_MS }
-      const answers = await Promise.all(both.map((one, i) => one.begin({ ...request, claim: `${i}`, takeOver: false })))
-      expect(answers.filter(({ is }) => is === 'run')).toHaveLength(1)
+      const begun = both.map((one, i) => one.begin({ ...request, claim: `${i}`, takeOver: false }))
+      // Galera sometimes reports the loser's conflict as a failed commit, which leaves its outcome unknown.
+      const ifUnknown = (error: StoreError) => (error.outcome === 'unknown' ? undefined : Promise.reject(error))
+      const answers = await Promise.all(begun.map((answer) => answer.catch(ifUnknown)))
+      expect(answers.filter((answer) => answer?.is === 'run')).toHaveLength(1)
     }
     await Promise.all(both.map((one) => one.close?.()))
   })
