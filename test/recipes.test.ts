@@ -77,6 +77,12 @@ async function blockWrites(table: string): Promise<() => Promise<void>> {
   return async () => void (await client.query('commit'))
 }
 
+/** In a clean shutdown, the blocking session could exit first, and so let a blocked write through. */
+async function crashAndStart(): Promise<void> {
+  await postgres.kill()
+  await postgres.start()
+}
+
 const untilBlocked = (count: number) =>
   waitUntil(`${count} blocked statements`, async () => {
     return (await postgres.sql("select from pg_stat_activity where wait_event_type = 'Lock'")).length >= count
@@ -108,7 +114,7 @@ describe('the webhook', () => {
     await blockWrites('credits')
     const first = deliver(url, event)
     await untilBlocked(1)
-    await postgres.restart()
+    await crashAndStart()
     expect(await first).toBe(500)
     await waitUntil('a delivery succeeds', async () => (await deliver(url, event)) === 204)
     expect(await deliver(url, event)).toBe(204)
@@ -244,7 +250,7 @@ describe('the OAuth token', () => {
     await blockWrites('oauth_tokens')
     respond()
     await untilBlocked(1)
-    await postgres.restart()
+    await crashAndStart()
     expect([await token, await tenant.saved()]).toEqual(['access-1', 'refresh-1'])
   })
 
