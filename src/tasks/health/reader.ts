@@ -5,6 +5,7 @@ import { hidePasswords } from '../../core/passwords.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord, ListOptions } from '../../protocol/contract.js'
 import { Calendar } from '../schedule/calendar.js'
+import { unlessDenied } from '../schedule/control.js'
 import type { Facts, LockFacts, TaskFacts } from './facts.js'
 import { isPermits, isRegister, nameOf, permitKeysOf, taskFactsOf } from './records.js'
 
@@ -95,7 +96,7 @@ export class FactsReader {
 
   /** Returns the time at which the listing began. */
   async #list(options: ReadOptions, records: Map<string, LeaseRecord>, ended: AbortSignal): Promise<number> {
-    const { caller, store, prefix, timeline } = this.#context
+    const { store, prefix, timeline } = this.#context
     const startMs = timeline.now()
     let register: string | undefined
     const listing = store.list({ prefix: prefix + (options.prefix ?? ''), free: options.free === true })
@@ -109,8 +110,8 @@ export class FactsReader {
     }
     // A listing of `sync:` omits `sync#permits`, without which waiting runs would count as missed.
     for (const key of register === undefined ? [] : permitKeysOf(options.prefix ?? '')) {
-      const permits = await caller.run('an inspect', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
-      if (permits !== null && isPermits(permits)) records.set(key, permits)
+      const permits = await this.#inspectUnlisted(key)
+      if (permits && isPermits(permits)) records.set(key, permits)
     }
     // Only tasks store times. Without one, the store's clock is left alone: an older NATS tells it only after a write.
     if (register !== undefined) await this.#calendar.measure(register, { callTimeoutMs: SILENCE_MS, lateMs: 0 })
@@ -118,17 +119,21 @@ export class FactsReader {
   }
 
   async #probe(records: ReadonlyMap<string, LeaseRecord>, signal: AbortSignal): Promise<void> {
-    const { alarms, caller, store, prefix } = this.#context
+    const { alarms } = this.#context
     while (!signal.aborted) {
       const count = records.size
       await sleep(alarms, SILENCE_MS, { signal })
       if (signal.aborted || records.size > count) continue
-      await caller
-        .run('an inspect', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + PROBE_KEY, call))
-        .catch((error: unknown) => {
-          if (records.size === count) throw error
-        })
+      await this.#inspectUnlisted(PROBE_KEY).catch((error: unknown) => {
+        if (records.size === count) throw error
+      })
     }
+  }
+
+  /** Reads a key outside the listing. A login may be limited to the listed keys, so a denied read finds no record. */
+  #inspectUnlisted(key: string): Promise<LeaseRecord | null | undefined> {
+    const { caller, store, prefix } = this.#context
+    return caller.run('an inspect', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call)).catch(unlessDenied)
   }
 
   #factsOf(records: ReadonlyMap<string, LeaseRecord>, nowMs: number): Facts {

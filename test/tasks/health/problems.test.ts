@@ -1,6 +1,6 @@
 // Incidents in virtual time: what the tasks record, and which problems a new reader finds in those records.
 import { beforeEach, describe, expect, it } from 'vitest'
-import type { Lease } from '../../../src/index.js'
+import { type Lease, StoreError } from '../../../src/index.js'
 import { FactsReader } from '../../../src/tasks/health/reader.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
 import { contextOf, DAY, HOUR, MINUTE, pause, SECOND, World } from './world.js'
@@ -256,6 +256,20 @@ describe('a reader', () => {
     const fromMs = world.time.nowMs
     await expect(world.facts()).rejects.toMatchObject({ code: 'STORE_ERROR' })
     expect(world.time.nowMs - fromMs).toBeLessThan(8 * SECOND)
+  })
+
+  it.each([0, 30 * SECOND])('needs no access to keys outside its prefix, if the listing takes %d ms', async (ms) => {
+    world.start({ prefix: 'shop:' }).leases.schedule('job', MINUTE, () => {})
+    await world.advance(2 * MINUTE)
+    const { store } = world
+    let error = new StoreError('forbidden', { outcome: 'none', permanent: true })
+    world.store = { ...store, inspect: (key) => (key.startsWith('shop:') ? store.inspect(key) : Promise.reject(error)) }
+    const limited = world.start()
+    limited.network.always('list', { delayBeforeMs: ms })
+    const read = () => world.finish(new FactsReader(contextOf(limited)).read({ prefix: 'shop:' }))
+    expect((await read()).tasks).toMatchObject([{ key: 'shop:job' }])
+    error = new StoreError('down', { outcome: 'unknown' })
+    await expect(read()).rejects.toThrow('down')
   })
 })
 
