@@ -6,9 +6,10 @@ import { Redis } from 'ioredis'
 import pg from 'pg'
 
 const postgres = { connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 5_000 }
-const redis = new Redis(process.env.REDIS_URL ?? 'redis://localhost', {
+// For Holdfast alone: with these options, ioredis resends commands, so your own commands need another client.
+const storeRedis = new Redis(process.env.REDIS_URL ?? 'redis://localhost', {
   socketTimeout: 5_000, // replaces a connection that has gone silent
-  reconnectOnError: (error) => /READONLY|MOVED/.test(error.message), // finds the new primary after a failover
+  reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message), // finds the new primary after a failover
 }).on('error', console.error)
 
 export const pool = new pg.Pool(postgres).on('error', console.error)
@@ -16,7 +17,7 @@ export const storePool = new pg.Pool({ ...postgres, max: 3 }).on('error', consol
 
 export const leases = createLeases({ store: postgresStore(storePool, { schema: 'holdfast' }) })
 export const records = postgresRecords(storePool, { schema: 'holdfast' })
-export const cache = createCache({ store: redisCacheStore(redis) })
+export const cache = createCache({ store: redisCacheStore(storeRedis) })
 const fence = postgresFence({ schema: 'holdfast' })
 
 /** Runs `work` in a transaction, unless a later holder of the lock has written. */
@@ -30,6 +31,6 @@ export async function prepareDatabase() {
 export async function closeDatabase() {
   await leases.close() // waits for the job's current step
   await Promise.all([cache.close(), records.close()])
-  redis.disconnect() // quit() would wait while Redis is down
+  storeRedis.disconnect() // quit() would wait while Redis is down
   await Promise.all([pool.end(), storePool.end()])
 }
