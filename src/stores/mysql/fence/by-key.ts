@@ -12,13 +12,16 @@ export const keyListSql = (keys: readonly string[]): string =>
   keys.map((key) => `SELECT CAST(${key} AS BINARY) AS k`).join(' UNION ALL ')
 
 /**
- * A query for `rowsByKeySql`, whose parameter is a JSON array of keys in hex. Its text is the same for any keys. Some
+ * A query for `rowsByKeySql`, whose parameter comes from `keysParameter`. Its text is the same for any keys. Some
  * ORMs prepare each text, and the server limits the number of prepared statements of all its clients together.
  */
-export const KEYS_IN_JSON = `SELECT UNHEX(hex) AS k FROM JSON_TABLE(CONVERT(? USING utf8mb4), '$[*]'
+export const KEYS_IN_JSON = `SELECT UNHEX(hex) AS k FROM JSON_TABLE(CONVERT(UNHEX(?) USING utf8mb4), '$[*]'
   COLUMNS (hex VARCHAR(1024) CHARACTER SET ascii PATH '$')) AS listed`
 
 export const hexOf = (key: string | Uint8Array): string => Buffer.from(key).toString('hex')
+
+/** The JSON travels as hex digits too. mysql2 would escape its quotes, which fails with NO_BACKSLASH_ESCAPES. */
+export const keysParameter = (keysInHex: readonly string[]): string => hexOf(JSON.stringify(keysInHex))
 
 /** Deletes the rows of `rowsByKeySql`. `sql_safe_updates` would reject the join, although it uses the key. */
 export function deleteByKeySql(table: string, keys: string, isMariadb: boolean): string {

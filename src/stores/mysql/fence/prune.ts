@@ -9,7 +9,7 @@ import type { Header } from '../driver/client.js'
 import { classify, errnoOf } from '../driver/failure.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
 import { COMMIT, ROLLBACK } from '../driver/transaction.js'
-import { deleteByKeySql, hexOf, KEYS_IN_JSON, rowsByKeySql } from './by-key.js'
+import { deleteByKeySql, hexOf, KEYS_IN_JSON, keysParameter, rowsByKeySql } from './by-key.js'
 import { isOneConnection, withConnection } from './connection.js'
 import { type Connection, isMissingTable, textsIn } from './session.js'
 
@@ -17,6 +17,9 @@ const TRANSACTION_IS_OPEN = 1568
 
 const READ_SERVER = `SELECT CAST(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) AS CHAR) AS us,
   VERSION() AS version FROM DUAL WHERE ${IS_NEW_CALL}`
+
+/** Sorts before every resource. An empty parameter would be NULL with MariaDB's EMPTY_STRING_IS_NULL. */
+const BEFORE_ALL = '00'
 
 const IS_OLD = isOldTokenSql('CAST(? AS SIGNED)')
 
@@ -33,7 +36,7 @@ export async function prune(db: Connection, table: string, { olderThanUs, prefix
     const unlocked = `SELECT resource AS k FROM ${rowsByKeySql(table, KEYS_IN_JSON)}
       LIMIT ${PRUNE_BATCH} FOR UPDATE SKIP LOCKED`
     const sql = `${deleteByKeySql(table, unlocked, version.includes('MariaDB'))} WHERE ${IS_OLD}`
-    const [header] = await retryingConflicts(classify, () => send(sql, [JSON.stringify(keys), cutoffUs]))
+    const [header] = await retryingConflicts(classify, () => send(sql, [keysParameter(keys), cutoffUs]))
     return Number((header as Header).affectedRows)
   }
 
@@ -44,7 +47,7 @@ export async function prune(db: Connection, table: string, { olderThanUs, prefix
         `SELECT HEX(resource) AS hex, IF(${IS_OLD}, 'old', 'kept') AS age FROM ${table}
         WHERE resource > UNHEX(?) AND resource >= UNHEX(?) AND resource < UNHEX(?) AND ${IS_NEW_CALL}
         ORDER BY resource LIMIT ${PRUNE_BATCH}`,
-        [cutoffUs, after, start, `${start}ff`],
+        [cutoffUs, after || BEFORE_ALL, start || BEFORE_ALL, `${start}ff`],
       )
       const keys = page.filter(([, age]) => age === 'old').map(([hex = '']) => hex)
       return { deleted: keys.length > 0 ? await deleteUnlocked(keys) : 0, last: page[PRUNE_BATCH - 1]?.[0] }

@@ -7,7 +7,7 @@ import { bytesOf, cellsOf, textOf, type Values } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
 import { HAS_IDLE_LIMIT } from '../driver/transaction.js'
-import { deleteByKeySql, hexOf, KEYS_IN_JSON, keyListSql, rowsByKeySql } from './by-key.js'
+import { deleteByKeySql, hexOf, KEYS_IN_JSON, keyListSql, keysParameter, rowsByKeySql } from './by-key.js'
 
 export interface Connection {
   query(sql: string, values?: Values): Promise<[unknown, ...unknown[]]>
@@ -132,7 +132,7 @@ export class Session {
   /** Locks the keys until the transaction ends. Returns false if it leaves rows. `tx` is the connection of `within`. */
   async lock(tx: Connection, keys: Uint8Array[]): Promise<boolean> {
     const table = this.table
-    const rows = keys.map(() => "(?, 0, '')").join(', ')
+    const rows = keys.map(() => "(?, 0, 'mark')").join(', ')
     await tx.query(
       `INSERT INTO ${table} (resource, token, claim) VALUES ${rows} ON DUPLICATE KEY UPDATE token = 0`,
       keys,
@@ -144,7 +144,7 @@ export class Session {
   readonly isLocked = (keys: readonly Uint8Array[]): Promise<boolean> => {
     const rows = rowsByKeySql(this.table, KEYS_IN_JSON)
     const sql = `SELECT 1 FROM ${rows} WHERE ${IS_NEW_CALL} ${this.#isMariadb ? 'LOCK IN SHARE MODE' : 'FOR SHARE'} NOWAIT`
-    return this.#tx.query(sql, withCacheBuster([JSON.stringify(keys.map(hexOf))])).then(
+    return this.#tx.query(sql, withCacheBuster([keysParameter(keys.map(hexOf))])).then(
       () => false,
       (error: unknown) => LOCKED.includes(errnoOf(error) ?? 0) || Promise.reject(error),
     )
