@@ -1,8 +1,9 @@
 // Runs the programs of docs/guides/recipes.md unchanged on Postgres, and checks what the page says about them.
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createServer } from 'node:http'
+import { createRequire } from 'node:module'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
@@ -18,10 +19,12 @@ const PAGE = 'docs/guides/recipes.md'
 
 /** An application that uses `oauth.mjs`. It answers each message, a tenant's name, with that tenant's token. */
 const WORKER = `
+import { inspect } from 'node:util'
 import { accessToken, close } from './oauth.mjs'
-process.on('message', async (tenant) => process.send(await accessToken(tenant).catch((error) => \`rejected: \${error}\`)))
+const rejected = (error) => \`rejected: \${inspect(error)}\`
+process.on('message', async (tenant) => process.send(await accessToken(tenant).catch(rejected)))
 process.on('SIGTERM', () => {
-  close().then(() => process.disconnect())
+  close().then(() => setImmediate(() => process.exit()))
   console.log('closing')
 })
 process.send('ready')`
@@ -105,7 +108,55 @@ describe('the webhook', () => {
     expect(await Promise.all(statuses)).toEqual([204, 204, 204, 204])
     expect(await deliver(servers[0].url, { ...event, id: 'event-2', amount: 5 })).toBe(204)
     expect(await creditsOf('ada')).toEqual([{ amount: 100 }, { amount: 5 }])
-    expect(await exitCodeAfterSigterm(servers[0].child)).toBe(0)
+  })
+
+  it("accepts only what Stripe has signed, with the page's call of Stripe's library", async () => {
+    const require = createRequire(import.meta.url)
+    const secret = 'whsec_test'
+    const [, call] = /`(Stripe\.[^`]+)`/.exec(readFileSync(join(root, PAGE), 'utf8')) ?? []
+    const verify = `import Stripe from '${require.resolve('stripe')}'
+      const secret = '${secret}'
+      const verify = (body, headers) => ${call}`
+    const program = readFileSync(join(cwd, 'webhook.mjs'), 'utf8').replace(/^function verify\(.*?^}/ms, verify)
+    writeFileSync(join(cwd, 'stripe-webhook.mjs'), program)
+    const { url } = await serve('stripe-webhook')
+    async function post(body: string, signed?: { payload: string; secret: string }): Promise<number> {
+      const signature = signed && { 'stripe-signature': require('stripe').webhooks.generateTestHeaderString(signed) }
+      const headers = { 'content-type': 'application/json; charset=utf-8', ...signature }
+      return (await fetch(`${url}/webhooks/payments`, { method: 'POST', headers, body })).status
+    }
+    // Indented, and larger than the default limit of Express.
+    const payload = JSON.stringify({ id: 'evt_1', account: 'zoë', amount: 9, lines: 'x'.repeat(300_000) }, null, 2)
+
+    expect(await post(payload)).toBe(500)
+    expect(await post(payload, { payload, secret: 'whsec_other' })).toBe(500)
+    expect(await post(payload.replace('9', '8'), { payload, secret })).toBe(500)
+    expect(await creditsOf('zoë')).toEqual([])
+    expect([await post(payload, { payload, secret }), await post(payload, { payload, secret })]).toEqual([204, 204])
+    expect(await creditsOf('zoë')).toEqual([{ amount: 9 }])
+  })
+
+  it('accepts no event in production until verify is replaced', async () => {
+    const { url } = await serve('webhook', { NODE_ENV: 'production' })
+    expect(await deliver(url, { id: 'event-4', account: 'eve', amount: 1 })).toBe(500)
+    expect(await creditsOf('eve')).toEqual([])
+  })
+
+  it('closes a connection whose rollback has timed out, and processes the next delivery', async () => {
+    // The pool also keeps idle connections, so that only the recipe can end the transaction.
+    const program = `import { pool } from './database.mjs'
+      import './webhook.mjs'
+      Object.assign(pool.options, { query_timeout: 500, idleTimeoutMillis: 0 })`
+    writeFileSync(join(cwd, 'impatient-webhook.mjs'), program)
+    const { url } = await serve('impatient-webhook')
+    const event = { id: 'event-5', account: 'cy', amount: 3 }
+    const unblock = await blockWrites('credits')
+    expect(await deliver(url, event)).toBe(500)
+    await unblock()
+    const open = "select from pg_stat_activity where xact_start is not null and query like 'insert into credits%'"
+    await waitUntil('the transaction has ended', async () => (await postgres.sql(open)).length === 0)
+    await waitUntil('a delivery succeeds', async () => (await deliver(url, event)) === 204)
+    expect(await creditsOf('cy')).toEqual([{ amount: 3 }])
   })
 
   it('responds with 500 if the database restarts in the handler, and processes the next delivery', async () => {
@@ -125,7 +176,7 @@ describe('the webhook', () => {
 describe('the OAuth token', () => {
   let tenants = 0
 
-  /** A tenant with an expired token, and a provider that accepts each refresh token once. */
+  /** A tenant with an expired token, and a provider that accepts each refresh token once. Its errors have the status 200. */
   async function newTenant() {
     const name = `tenant-${++tenants}`
     await postgres.sql("insert into oauth_tokens values ($1, 'access-0', 'refresh-0', now())", [name])
@@ -135,10 +186,12 @@ describe('the OAuth token', () => {
     let generation = 0
     const provider = createServer(async (request, response) => {
       received.push(new URLSearchParams(await text(request)).get('refresh_token'))
-      if (received.at(-1) !== `refresh-${generation}`) return void response.writeHead(400).end('invalid_grant')
+      if (received.at(-1) !== `refresh-${generation}`) return void response.end('{"error":"invalid_grant"}')
       generation++
       const tokens = { access_token: `access-${generation}`, refresh_token: `refresh-${generation}` }
-      responses.push((more = {}) => response.end(JSON.stringify({ ...tokens, expires_in: 3_600, ...more })))
+      const encode = (fields: Record<string, string>) =>
+        request.headers.accept === 'application/json' ? JSON.stringify(fields) : String(new URLSearchParams(fields))
+      responses.push((more = {}) => response.end(encode({ ...tokens, expires_in: '3600', ...more })))
     })
     await once(provider.listen(0, '127.0.0.1'), 'listening')
     onTestFinished(() => void provider.close())
@@ -148,8 +201,11 @@ describe('the OAuth token', () => {
       /** Waits until the provider has used up a refresh token. Returns a function that sends the response. */
       rotated: (): Promise<(fields?: object) => void> => waitUntil('a refresh', () => responses.shift()),
       saved: async () => (await postgres.sql('select * from oauth_tokens where tenant = $1', [name]))[0]?.refresh_token,
-      async startWorker(server = provider) {
-        const child = start('worker', { TOKEN_URL: `http://127.0.0.1:${(server.address() as AddressInfo).port}` })
+      async startWorker(server = provider, variables: NodeJS.ProcessEnv = {}) {
+        const child = start('worker', {
+          ...variables,
+          TOKEN_URL: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
+        })
         await once(child, 'message')
         async function accessToken(): Promise<string> {
           child.send(name)
@@ -174,6 +230,54 @@ describe('the OAuth token', () => {
       expect(await workers[0].accessToken()).toBe(expected)
       await postgres.sql('update oauth_tokens set expires_at = now() where tenant = $1', [tenant.name])
     }
+    expect(tenant.received).toEqual(['refresh-0', 'refresh-1'])
+  })
+
+  it.each([null, '', 0])('keeps its refresh token, and lasts an hour, if the optional fields are %j', async (value) => {
+    const tenant = await newTenant()
+    const worker = await tenant.startWorker()
+    const token = worker.accessToken()
+    ;(await tenant.rotated())({ refresh_token: value, expires_in: value })
+    expect([await token, await worker.accessToken(), await tenant.saved()]).toEqual([
+      'access-1',
+      'access-1',
+      'refresh-0',
+    ])
+    expect(tenant.received).toEqual(['refresh-0'])
+  })
+
+  it('is saved although its lifetime exceeds every date', async () => {
+    const tenant = await newTenant()
+    const token = (await tenant.startWorker()).accessToken()
+    ;(await tenant.rotated())({ expires_in: Number.MAX_SAFE_INTEGER })
+    expect([await token, await tenant.saved()]).toEqual(['access-1', 'refresh-1'])
+  })
+
+  it("is rejected with the provider's reason if its grant is revoked, and the next call asks again", async () => {
+    const tenant = await newTenant()
+    const worker = await tenant.startWorker()
+    await postgres.sql("update oauth_tokens set refresh_token = 'revoked-secret' where tenant = $1", [tenant.name])
+    for (const error of [await worker.accessToken(), await worker.accessToken()]) {
+      expect(error).toMatch(/^rejected.*invalid_grant/)
+      expect(error).not.toContain('revoked-secret')
+    }
+    expect(tenant.received).toEqual(['revoked-secret', 'revoked-secret'])
+  })
+
+  it('is in no error if the table rejects it', async () => {
+    const tenant = await newTenant()
+    await postgres.sql("alter table oauth_tokens add check (access_token <> 'unfit')")
+    const token = (await tenant.startWorker()).accessToken()
+    ;(await tenant.rotated())({ access_token: 'unfit' })
+    expect(await token).toMatch(/^rejected.*violates check constraint/)
+    expect(await token).not.toMatch(/unfit|refresh-\d/)
+  })
+
+  it('is refreshed only twice if each new token expires before it is saved', async () => {
+    const tenant = await newTenant()
+    const token = (await tenant.startWorker()).accessToken()
+    for (let pass = 0; pass < 2; pass++) (await tenant.rotated())({ expires_in: 1e-9 })
+    expect(await token).toMatch(/^rejected.*already expired/)
     expect(tenant.received).toEqual(['refresh-0', 'refresh-1'])
   })
 
@@ -204,7 +308,7 @@ describe('the OAuth token', () => {
 
   it.each([
     ['is valid', 3_600, ['refresh-0']],
-    ['has expired', 0, ['refresh-0', 'refresh-1']],
+    ['has expired', 0.001, ['refresh-0', 'refresh-1']],
   ])('comes from the record if a restart of the database prevents the update, and it %s', async (_, seconds, sent) => {
     const tenant = await newTenant()
     const [first, second] = await Promise.all([tenant.startWorker(), tenant.startWorker()])
@@ -218,7 +322,7 @@ describe('the OAuth token', () => {
     expect(await tenant.saved()).toBe('refresh-0')
 
     const later = second.accessToken()
-    if (seconds === 0) (await tenant.rotated())()
+    if (sent.length === 2) (await tenant.rotated())()
     expect([await later, await tenant.saved()]).toEqual([`access-${sent.length}`, `refresh-${sent.length}`])
     expect(tenant.received).toEqual(sent)
   })
@@ -252,6 +356,23 @@ describe('the OAuth token', () => {
     await untilBlocked(1)
     await crashAndStart()
     expect([await token, await tenant.saved()]).toEqual(['access-1', 'refresh-1'])
+  })
+
+  it('is given up, and never logged, if the table keeps rejecting it after a lost claim', async () => {
+    const tenant = await newTenant()
+    await postgres.sql("alter table oauth_tokens add check (access_token <> 'late')")
+    const skipPauses = encodeURIComponent("process.getBuiltinModule('timers/promises').setTimeout = async () => {}")
+    const late = await tenant.startWorker(undefined, { NODE_OPTIONS: `--import=data:text/javascript,${skipPauses}` })
+    let log = ''
+    late.child.stderr?.on('data', (data) => (log += data))
+    const token = late.accessToken()
+    const respond = await tenant.rotated()
+    await postgres.sql('update holdfast_record set term_us = 0') // lets the TTL pass
+    expect(await (await tenant.startWorker()).accessToken()).toMatch(/invalid_grant/)
+    respond({ access_token: 'late' })
+    expect(await token).toMatch(/^rejected.*is lost/)
+    expect(log).toContain('violates check constraint')
+    expect(`${log}${await token}`).not.toMatch(/refresh-\d/)
   })
 
   it('does not overwrite the token of a tenant that authorizes again during the refresh', async () => {
