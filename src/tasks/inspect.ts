@@ -72,7 +72,7 @@ export interface Listed {
 }
 
 /**
- * Removes the registers from a sorted listing. The register of a schedule (`name#last`) is replaced by an entry for
+ * Removes the registers from a sorted listing. The progress record of a schedule (`name#last`) is replaced by an entry for
  * `name`, provided that `name` starts with `prefix`.
  */
 export async function* withoutRegisters(

@@ -46,7 +46,7 @@ const MUTATIONS: [guard: string, scenario: Scenario, violation: string, file: st
   ['recording the end of a run', 'restarts', NOT_ONCE,
     'tasks/schedule/run-progress.js', '{ ...run, starts } : undefined', '{ ...run, starts } : run'],
   ['the limit of three starts', 'restarts', 'a time starts too often',
-    'tasks/schedule/progress.js', 'unfinished.starts >= STARTS_MAX', 'false'],
+    'tasks/schedule/decide.js', 'unfinished.starts >= STARTS_MAX', 'false'],
   ['the report of a skipped time', 'progress', 'a time is neither run nor reported',
     'tasks/schedule/reports.js', 'this.skipped(time, because)', 'void 0'],
   ['the campaign for an assigned partition', 'progress', 'work stays without a holder',

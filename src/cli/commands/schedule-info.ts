@@ -5,8 +5,8 @@ import type { ScheduleFacts, TermFacts } from '../../tasks/health/facts.js'
 import { problemsOf } from '../../tasks/health/problems.js'
 import { duration } from '../../tasks/health/words.js'
 import type { ScheduleFields } from '../../tasks/inspect.js'
-import { ON_TIME_MS } from '../../tasks/schedule/progress.js'
 import { rerunCommand } from '../../tasks/schedule/rerun-command.js'
+import { ON_TIME_MS } from '../../tasks/schedule/rules.js'
 import { printable, roughDuration, shownName, table } from '../text.js'
 
 /** The names of the values that `scheduleCells` returns. */

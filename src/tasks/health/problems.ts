@@ -2,6 +2,7 @@
 // monitoring/alerts.yaml and docs/guides/operations.md use the same names for the problems.
 
 import { rerunCommand } from '../schedule/rerun-command.js'
+import { MISSED_MS, makesTimesWait, STEP_BACK_MS_MAX } from '../schedule/rules.js'
 import { latestAttemptsOf, unsuccessfulOf } from './attempts.js'
 import type { ElectionFacts, Facts, LockFacts, PartitionFacts, RunFacts, ScheduleFacts, TaskFacts } from './facts.js'
 import { ENTRIES_MAX } from './stored-text.js'
@@ -42,14 +43,12 @@ export interface Thresholds {
 }
 
 /** A minute leaves time for a deploy that stops the only process before it starts the next. */
-export const THRESHOLDS: Thresholds = { stuckMs: 300_000, noLeaderMs: 60_000, missedMs: 60_000 }
+export const THRESHOLDS: Thresholds = { stuckMs: 300_000, noLeaderMs: 60_000, missedMs: MISSED_MS }
 
 const CHANGES_MAX = 5
 const CHANGES_WINDOW_MS = 900_000
 /** A run that a shutdown interrupted is a problem only if no other run starts within this time. */
 const RESTART_MS = 300_000
-/** After a failure, a process delays its next start by up to this time, so that another process can go first. */
-const STEP_BACK_MS = 60_000
 /** A process that read the records just before a pause can still start the run that is due then. */
 const PAUSE_RACE_MS = 5_000
 /** A request never expires, so a forgotten one would start a run days later, whenever a worker comes up. */
@@ -231,13 +230,15 @@ function runMissed(facts: ScheduleFacts, nowMs: number, missedMs: number): strin
   if (nextMs === undefined) return undefined
   const running = runs[0]?.outcome === 'running' ? runs[0] : undefined
   const lateMs = nowMs - Math.max(nextMs, resumedMs)
-  if (lateMs < missedMs + (failuresInARow > 0 && running === undefined ? STEP_BACK_MS : 0)) return undefined
+  if (lateMs < missedMs + (failuresInARow > 0 && running === undefined ? STEP_BACK_MS_MAX : 0)) return undefined
   const due = `A run was due ${duration(lateMs)} ago`
   // Only a time that passes during a scheduled run is skipped. A worker may still start any other time by itself, and
   // the command would then run that time twice.
   if (running !== undefined) {
     const detail = `${due}, but the previous run is still in progress on ${running.holder}.`
-    return running.isRequested || (running.attempt ?? 1) > 1 ? detail : { detail, time: nextMs }
+    return makesTimesWait({ requested: running.isRequested, attempt: running.attempt })
+      ? detail
+      : { detail, time: nextMs }
   }
   // The stored next time fell into a pause. A live process replaces it within seconds of the resume.
   if (nextMs <= resumedMs) return `The schedule was resumed ${duration(lateMs)} ago, and no process has picked it up.`

@@ -73,13 +73,13 @@ export function taskFactsOf(
 
 /** A run without a recorded end is going if it still holds the lease. If not, its process has died. */
 export function scheduleFactsOf(name: string, records: Records): ScheduleFacts | undefined {
-  const register = records(name + PROGRESS_SUFFIX)
-  const progress = isRegister(name + PROGRESS_SUFFIX, register) ? parseProgress(register?.meta ?? null) : undefined
+  const record = records(name + PROGRESS_SUFFIX)
+  const progress = isRegister(name + PROGRESS_SUFFIX, record) ? parseProgress(record?.meta ?? null) : undefined
   if (progress === undefined) return undefined
   const lease = held(records(name))
   const isOpen = progress.run !== undefined && progress.run.outcome === undefined
   const isRunning = isOpen && lease?.token === progress.run?.token
-  const hasCrashed = isOpen && !isRunning && (held(register)?.heldMs ?? JUST_WRITTEN_MS) >= JUST_WRITTEN_MS
+  const hasCrashed = isOpen && !isRunning && (held(record)?.heldMs ?? JUST_WRITTEN_MS) >= JUST_WRITTEN_MS
   const run = progress.run && {
     ...progress.run,
     ...(hasCrashed && { outcome: 'interrupted' as const, error: CRASHED }),

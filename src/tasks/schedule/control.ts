@@ -1,5 +1,6 @@
-// An operator's wishes for a job, kept under the key `<name>#ctrl`. They have a record of their own, because a write to
-// `<name>#last` would keep a running job from recording its end, and because older versions overwrite that record.
+// The control record of a job, kept under the key `<name>#ctrl`. It holds what an operator asks for: a pause, a run or a
+// deletion. It is separate from the progress record, because a write to that one would keep a running job from
+// recording its end, and because older versions overwrite it.
 import { isPermanent } from '../../core/errors.js'
 import type { Json } from '../../protocol/contract.js'
 import { timeOrNone } from '../health/stored-text.js'

@@ -4,12 +4,12 @@ import type { Context } from '../../client/context.js'
 import type { LeaseOptions } from '../../client/options.js'
 import type { CallTimes } from '../../core/repeats.js'
 import { sleep } from '../../core/sleep.js'
-import type { CasRegister } from '../cas-register.js'
 import type { Calendar } from './calendar.js'
 import type { Description } from './description.js'
 import type { Turn } from './each/permits.js'
-import { AHEAD_MS_MAX, type Rules } from './progress.js'
+import { AHEAD_MS_MAX } from './progress.js'
 import type { Reports } from './reports.js'
+import type { Rules } from './rules.js'
 import type { NextTime } from './times.js'
 import type { CurrentRun } from './types.js'
 
@@ -27,7 +27,6 @@ export interface Job extends Times, Omit<Rules, 'next' | 'upSinceMs' | 'waitingF
   readonly leaseOptions: LeaseOptions
   readonly ttlMs: number
   readonly callTimes: CallTimes
-  readonly register: CasRegister
   readonly calendar: Calendar
   readonly reports: Reports
   /** Set if the job is an entry of `scheduleEach`. */

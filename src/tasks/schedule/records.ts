@@ -1,4 +1,4 @@
-// One process's reads and writes of a job's two records: its progress, and the operator's wishes.
+// One process's reads and writes of a job's two records: the progress record and the control record.
 import type { Lease } from '../../client/lease.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord } from '../../protocol/contract.js'
@@ -16,7 +16,8 @@ import {
 } from './control.js'
 import { encodeProgress } from './history.js'
 import type { Job } from './job.js'
-import { AHEAD_MS_MAX, afterPause, type Progress, parseProgress, type Rules } from './progress.js'
+import { AHEAD_MS_MAX, afterPause, PROGRESS_SUFFIX, type Progress, parseProgress } from './progress.js'
+import type { Rules } from './rules.js'
 
 /** The job's records, and the version of the progress that a write replaces. */
 export interface Stored {
@@ -43,8 +44,9 @@ export class JobRecords {
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #job: Job
+  readonly #progress: CasRegister
   readonly #control: CasRegister
-  /** The version of the operator's record that the latest `read` returned. */
+  /** The version of the control record that the latest `read` returned. */
   #controlClaim: string | undefined
   #polls = 0
   #controlReadMs = Number.NEGATIVE_INFINITY
@@ -53,12 +55,13 @@ export class JobRecords {
     this.#host = host
     this.#task = task
     this.#job = job
+    this.#progress = new CasRegister(host, job.name + PROGRESS_SUFFIX, job.callTimes)
     this.#control = new CasRegister(host, job.name + CONTROL_SUFFIX, job.callTimes)
   }
 
   async read(rules: Rules): Promise<Stored> {
-    const { register, calendar, reports } = this.#job
-    const [version, record] = await Promise.all([register.read(), this.#readControl()])
+    const { calendar, reports } = this.#job
+    const [version, record] = await Promise.all([this.#progress.read(), this.#readControl()])
     const control = this.#controlOf(record)
     this.#controlClaim = record?.claim
     // If this write fails, the next read tries again.
@@ -78,8 +81,8 @@ export class JobRecords {
 
   /** Returns undefined if another process has written since `previous`. Without a lease, it makes one attempt. */
   async write(lease: Lease | undefined, progress: Progress, previous: Stored): Promise<Stored | undefined> {
-    const { register, description } = this.#job
-    const version = await register.write(encodeProgress(progress, description), previous.version, this.#patience(lease))
+    const value = encodeProgress(progress, this.#job.description)
+    const version = await this.#progress.write(value, previous.version, this.#patience(lease))
     if (version === undefined) return undefined
     this.markStarted()
     this.latest = { progress, version, control: (this.latest ?? previous).control, isCurrent: true }
@@ -113,7 +116,7 @@ export class JobRecords {
         // The store may have lost the progress, or a process with another schedule may have written it.
         const isTurn = ++this.#polls % Math.ceil(this.#host.tasks.size / POLLED_TASKS_MAX) === 0
         if (!isTurn || signal.aborted) continue
-        if ((await this.#job.register.read()).claim !== (this.latest?.version.claim ?? '')) return
+        if ((await this.#progress.read()).claim !== (this.latest?.version.claim ?? '')) return
       } catch {
         // The client reports a store that keeps failing, and the next poll tries again.
       }

@@ -2,7 +2,8 @@
 import type { Context } from '../../client/context.js'
 import { describeDuration } from '../../core/durations.js'
 import type { Events, InterruptReason, SkipReason } from '../../core/events.js'
-import { type RunRecord, STARTS_MAX } from './progress.js'
+import type { GiveUp } from './decide.js'
+import type { RunRecord } from './progress.js'
 import { loggedRerunCommand } from './rerun-command.js'
 import { type NextTime, timesBetween } from './times.js'
 
@@ -83,11 +84,11 @@ export class Reports {
     )
   }
 
-  givenUp(time: number, starts: number): void {
+  givenUp({ run: { time, starts }, because }: GiveUp): void {
     this.#givenUp(
       time,
       starts,
-      starts >= STARTS_MAX ? `it was interrupted ${starts} times` : 'it is too old to restart',
+      because === 'too-old' ? 'it is too old to restart' : `it was interrupted ${starts} times`,
     )
   }
 

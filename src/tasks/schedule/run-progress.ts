@@ -1,7 +1,8 @@
 // The progress that a run stores at its start, at `markDone` and at its end, as pure functions.
 import type { RunOutcome } from '../../client/inspect.js'
 import { pastWith } from './history.js'
-import { dueAfter, type Progress, type Rules, type Run, type RunRecord, withNext } from './progress.js'
+import { dueAfter, type Progress, type Run, type RunRecord, withNext } from './progress.js'
+import type { Rules } from './rules.js'
 
 /** One start of a run. */
 export interface Start {

@@ -3,12 +3,14 @@ import type { LeaseHandle } from '../../client/lease-handle.js'
 import { LeaseLostError, StoreError } from '../../core/errors.js'
 import { errorSummary } from '../health/stored-text.js'
 import type { BackgroundTask, Failure, TaskHost } from '../task.js'
+import type { RunDecision } from './decide.js'
 import type { Permit } from './each/permits.js'
 import { type Job, sleepUntil } from './job.js'
 import { type PlannedAttempt, planAttempt } from './next-attempt.js'
-import { dueAfter, makesTimesWait, mayRecordLate, type Progress, type Rules, type Run } from './progress.js'
+import { dueAfter, mayRecordLate, type Progress, type Run } from './progress.js'
 import type { JobRecords, Stored } from './records.js'
 import { INTERRUPT_REASONS, type SkipCause } from './reports.js'
+import { makesTimesWait, type Rules } from './rules.js'
 import {
   type Ending,
   endedProgress,
@@ -29,7 +31,7 @@ interface WorkResult extends Pick<Ending, 'outcome' | 'durationMs' | 'passed'> {
 /** The leases under which a run starts. `permit` is set for an entry of a set with a limit. */
 export interface Holding {
   readonly lease: LeaseHandle
-  readonly permit: Permit | undefined
+  readonly permit?: Permit | undefined
 }
 
 export class Runs {
@@ -67,36 +69,36 @@ export class Runs {
     return true
   }
 
-  /** Records the start, runs the job, and records the end. Returns true if nothing else is due. */
+  /** Records the start, runs the job, and records the end. The result is that of the check. */
   async start(
     holding: Holding,
-    { is, run }: { readonly is: 'start' | 'restart'; readonly run: Run },
+    { is, run }: RunDecision,
     before: Stored,
     rules: Rules,
     missedBecause: SkipCause,
-  ): Promise<boolean> {
+  ): Promise<'settled' | 'check-again'> {
     const { lease, permit } = holding
     const { restartInterrupted, finishOnShutdown, reports, calendar } = this.#job
     const { holder } = this.#host.context
     const start: Start = { run, before: before.progress, startedAt: calendar.now(), holder, token: lease.token }
-    const isRestart = is === 'restart'
+    const isFirstStart = is === 'start'
     this.#task.mayFinish = finishOnShutdown && !this.#task.stopped ? lease : undefined
 
     const started = await this.#recordStart(lease, start, before, rules)
-    if (started === undefined) return false
-    if (run.requested && !isRestart) {
+    if (started === undefined) return 'check-again'
+    if (run.requested && isFirstStart) {
       // The request is removed after the start is recorded, so that a crash cannot lose it unnoticed.
-      if (!(await this.#records.takeRequest(lease, run.time))) return false
+      if (!(await this.#records.takeRequest(lease, run.time))) return 'check-again'
     } else if (await this.#records.isPaused()) {
       // The pause came after the decision to run, so the start is taken back.
       await this.#records.write(lease, before.progress, started)
-      return false
+      return 'check-again'
     }
     if (!lease.held || permit?.isLost) {
       this.#reportLost(start, rules)
-      return false
+      return 'check-again'
     }
-    if (!run.requested && !isRestart)
+    if (!run.requested && isFirstStart)
       reports.skippedBetween(rules.next, dueAfter(before.progress, rules), run.time - 1, missedBecause)
     const previous = before.progress.run
     if (previous?.nextAttemptAt !== undefined && previous.time !== run.time)
@@ -104,9 +106,9 @@ export class Runs {
 
     const { outcome } = await this.#runToEnd(holding, start, started, withFallback(rules, started.progress))
     const needsRestart = restartInterrupted && outcome === 'interrupted'
-    // Another run may be due after a restart, and if an operator has requested a run.
-    const mayHaveMore = needsRestart || isRestart || before.control.requestedAt !== undefined
-    return !mayHaveMore && !this.hasUnrecorded && !lease.signal.aborted
+    // Another run may be due after a restart or a further attempt, and if an operator has requested a run.
+    const mayHaveMore = needsRestart || !isFirstStart || before.control.requestedAt !== undefined
+    return mayHaveMore || this.hasUnrecorded || lease.signal.aborted ? 'check-again' : 'settled'
   }
 
   /** Returns undefined if another process has written since `before`. */

@@ -5,10 +5,11 @@ import { backoffMs } from '../../core/backoff.js'
 import { sleep } from '../../core/sleep.js'
 import { Backoff } from '../backoff.js'
 import type { BackgroundTask, TaskHost } from '../task.js'
-import { Checks } from './checks.js'
+import { type CheckResult, Checks } from './checks.js'
+import { EntryChecks } from './each/entry-checks.js'
 import { type Job, sleepUntil } from './job.js'
-import { ON_TIME_MS } from './progress.js'
 import { JobRecords } from './records.js'
+import { ON_TIME_MS, STEP_BACK_MS_MAX } from './rules.js'
 import { Runs } from './runs.js'
 
 /** The pause between checks while a run is due or running, and another process holds the lease. */
@@ -41,7 +42,8 @@ export class Scheduler {
     // Aborts the job's leases when the task is stopped. With `finishOnShutdown`, a run that is in progress first gets
     // time to finish.
     const shutdown = new AbortController()
-    this.#checks = new Checks(host, task, job, this.#records, this.#runs, shutdown.signal)
+    const parts = { host, task, job, records: this.#records, runs: this.#runs, shutdown: shutdown.signal }
+    this.#checks = job.entry === undefined ? new Checks(parts) : new EntryChecks(parts, job.entry)
     task.signal.addEventListener('abort', () => {
       this.wake()
       const { alarms, timeline } = host.context
@@ -55,7 +57,7 @@ export class Scheduler {
     })
   }
 
-  /** Resolves when the job's record is written, or the first check has ended without a write. */
+  /** Resolves when the job's progress record is written, or the first check has ended without a write. */
   get started(): Promise<unknown> {
     return Promise.race([this.#records.started, this.#task.done])
   }
@@ -70,7 +72,7 @@ export class Scheduler {
     const turn = this.#job.entry?.turn
     while (!this.#isFinished) {
       this.#woken = new AbortController()
-      const checkAt = await this.#check()
+      const checkAt = await this.#checkAndPlan()
       if (checkAt === undefined || this.#isFinished) break
       this.#records.markStarted()
       await this.#sleepUntilChange(checkAt)
@@ -88,19 +90,18 @@ export class Scheduler {
   }
 
   /** Makes one check, and returns when to make the next. Returns undefined if the schedule has ended. Never rejects. */
-  async #check(): Promise<number | undefined> {
+  async #checkAndPlan(): Promise<number | undefined> {
     const checks = this.#checks
     let nextTime = NEVER
     try {
       await checks.prepare()
       nextTime = this.#job.next(this.#now())
-      const isSettled = await checks.check()
+      const result = await checks.check()
       this.#failures.reset()
-      this.#rechecks = isSettled ? 0 : this.#rechecks + 1
-      if (isSettled && nextTime === NEVER && !checks.hasPendingRun) return undefined
-      const recheckMs = Math.min(backoffMs(this.#rechecks, RECHECK_BACKOFF), this.#job.ttlMs / 4)
-      const dueAt = isSettled ? this.#attemptAt(nextTime) : this.#now() + recheckMs
-      return Math.min(nextTime + this.#stepBackMs(nextTime), dueAt, checks.announceAt)
+      this.#rechecks = result === 'check-again' ? this.#rechecks + 1 : 0
+      if (result === 'settled' && nextTime === NEVER && !checks.hasPlannedAttempt) return undefined
+      const followUpAt = this.#followUpAt(result, nextTime)
+      return Math.min(nextTime + this.#stepBackMs(nextTime), followUpAt, checks.announcement.checkAt)
     } catch (cause) {
       if (this.#task.stopped) return undefined
       // Until the outcome of a run is stored, another process could take the run for crashed and repeat it.
@@ -109,6 +110,18 @@ export class Scheduler {
       checks.onFailure()
       this.#task.reportFailedStep(cause, pauseMs)
       return this.#now() + pauseMs
+    }
+  }
+
+  /** When the result of a check calls for another one, apart from the next scheduled time. */
+  #followUpAt(result: CheckResult, nextTime: number): number {
+    switch (result) {
+      case 'settled':
+        return this.#attemptAt(nextTime)
+      case 'check-again':
+        return this.#now() + Math.min(backoffMs(this.#rechecks, RECHECK_BACKOFF), this.#job.ttlMs / 4)
+      case 'queued':
+        return NEVER
     }
   }
 
@@ -121,8 +134,8 @@ export class Scheduler {
   }
 
   /**
-   * For how much longer a request cannot end the sleep, after repeated failures. Without this rest, a program that
-   * answers each failure with `runNow` would run the job in a tight loop.
+   * The remaining backoff after repeated failures. `runNow` cannot shorten it. Otherwise a program that answers each
+   * failure with `runNow` would run the job in a tight loop.
    */
   #restMs(): number {
     const { failuresInARow, endedMs } = this.#runs
@@ -145,7 +158,7 @@ export class Scheduler {
   #stepBackMs(time: number): number {
     if (this.#runs.failuresInARow === 0 || time === NEVER) return 0
     const { next, maxLateMs } = this.#job
-    const maxMs = Math.min(next(time) - time, Math.max(maxLateMs, ON_TIME_MS), 120_000) / 2
+    const maxMs = Math.min((next(time) - time) / 2, Math.max(maxLateMs, ON_TIME_MS) / 2, STEP_BACK_MS_MAX)
     return backoffMs(this.#runs.failuresInARow, { minMs: 1_000, maxMs })
   }
 

@@ -2,11 +2,9 @@
 import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
-import { CasRegister } from '../cas-register.js'
 import { BackgroundTask, type Task, type TaskHost } from '../task.js'
 import { problemsOf } from './cron.js'
 import type { EntryState, Job } from './job.js'
-import { PROGRESS_SUFFIX } from './progress.js'
 import { Reports } from './reports.js'
 import { Scheduler } from './scheduler.js'
 import { checkName, SCHEDULE_OPTIONS, type Settings, settingsOf, type Timing, timingOf } from './settings.js'
@@ -57,7 +55,6 @@ export class Schedules {
       ...timing,
       name,
       addedMs: host.context.timeline.now(),
-      register: new CasRegister(host, name + PROGRESS_SUFFIX, settings.callTimes),
       calendar: host.calendar,
       reports: new Reports(host.context, name, settings.restartInterrupted),
       entry,
@@ -87,9 +84,9 @@ export class Schedules {
     stopped.addEventListener('abort', () => this.#sets.delete(name))
   }
 
-  /** `start` is the start of the names that `name` needs. */
-  #checkOutsideSets(name: string, start: string): void {
-    const set = [...this.#sets].find((each) => start.startsWith(`${each}:`))
+  /** Throws if a set owns `keyPrefix`. */
+  #checkOutsideSets(name: string, keyPrefix: string): void {
+    const set = [...this.#sets].find((each) => keyPrefix.startsWith(`${each}:`))
     if (set === undefined) return
     const rule = `must lie outside this client's set ${JSON.stringify(set)}, which owns the names that begin with ${JSON.stringify(`${set}:`)}`
     throw new InvalidArgumentError('name', name, rule)

@@ -93,20 +93,20 @@ export class Sweeper {
     if ((control && !isRegister(controlKey, control)) || (progress && !isRegister(progressKey, progress))) return true
     if (control === undefined && progress === undefined) return true
     await calendar.measure(context.prefix + name, this.#times)
-    const wishes = parseControl(control?.meta ?? null)
+    const stored = parseControl(control?.meta ?? null)
     const untilMs = context.timeline.now() + this.#times.callTimeoutMs + this.#times.lateMs
     const mayRetry = (): boolean => !this.#task.stopped && context.timeline.now() < untilMs
 
-    if (control === undefined || wishes.askedAt === undefined) {
+    if (control === undefined || stored.askedAt === undefined) {
       const kind = this.#unlisted.get(name)
       if (kind === 'found-and-marked' || this.#listed.has(name)) return true
-      const marked = encodeControl({ ...wishes, askedAt: calendar.now(), usedBy: undefined })
+      const marked = encodeControl({ ...stored, askedAt: calendar.now(), usedBy: undefined })
       const written = await controls.write(marked, { value: null, claim: control?.claim ?? '' }, mayRetry)
       if (written !== undefined && kind === 'found') this.#unlisted.set(name, 'found-and-marked')
       return false
     }
-    if (wishes.pausedAt !== undefined) return true
-    if (calendar.now() - wishes.askedAt < ANSWER_MS) return false
+    if (stored.pausedAt !== undefined) return true
+    if (calendar.now() - stored.askedAt < ANSWER_MS) return false
     // A process does not answer during its run.
     if (held(await awaitRecord(context, context.prefix + name, this.#times)) !== undefined) return false
     if (this.#listed.has(name)) return true

@@ -1,0 +1,66 @@
+// A new or changed job writes its next time to the progress record, even if no run is due. If all processes are down at
+// that time, a process that starts later can then see the missed run and start it.
+import type { Lease } from '../../client/lease.js'
+import type { Job } from './job.js'
+import { dueAfter, hasPattern, isForeign, nextUnlessPaused, withNext } from './progress.js'
+import type { JobRecords, Stored } from './records.js'
+import type { Rules } from './rules.js'
+
+/** If the next time of another schedule is overdue by this much, no process has that schedule any more. */
+const FOREIGN_LATE_MS = 20_000
+const NEVER = Number.POSITIVE_INFINITY
+
+export class Announcement {
+  readonly #job: Job
+  readonly #records: JobRecords
+  /**
+   * True once the record has held the next time of this process's schedule. It is reset only at `#abandonedAt` and by
+   * an edit. Otherwise two processes with different schedules would overwrite each other's next time again and again.
+   */
+  #isMade = false
+  /** When the stored next time counts as abandoned, if it belongs to another schedule. */
+  #abandonedAt = NEVER
+
+  constructor(job: Job, records: JobRecords) {
+    this.#job = job
+    this.#records = records
+  }
+
+  /** When another check is due, to replace the next time of another schedule. */
+  get checkAt(): number {
+    return this.#abandonedAt > this.#job.calendar.now() ? this.#abandonedAt : NEVER
+  }
+
+  /** Call it when this process's schedule has changed. */
+  reset(): void {
+    this.#isMade = false
+  }
+
+  /** Notes whether the record holds the next time of this process's schedule, or that of another. */
+  observe({ progress, control, isCurrent }: Stored, rules: Rules): void {
+    const foreignMs = control.pausedAt === undefined && isForeign(progress, rules) ? progress.next : undefined
+    this.#abandonedAt = (foreignMs ?? NEVER) + FOREIGN_LATE_MS
+    if (this.#abandonedAt <= this.#job.calendar.now()) this.#isMade = false
+    const hasOwnNext = progress.next === undefined || progress.next === rules.next(dueAfter(progress, rules))
+    this.#isMade ||= isCurrent && hasPattern(progress, this.#job.description) && hasOwnNext
+  }
+
+  isNeeded({ isCurrent }: Stored): boolean {
+    return !isCurrent || !this.#isMade
+  }
+
+  /**
+   * Writes the next time. Returns false if another process has written since `stored`. After a change of the schedule,
+   * the record still holds the next time of the old one. If that was already due, its run is reported as skipped.
+   */
+  async write(lease: Lease, stored: Stored, rules: Rules): Promise<boolean> {
+    const { progress, control } = stored
+    const written = await this.#records.write(lease, withNext(progress, dueAfter(progress, rules), rules), stored)
+    if (written === undefined) return false
+    this.#isMade = true
+    // A run for the very instant at which this process came up is not late, and its own process may still start it.
+    const replacedMs = nextUnlessPaused(progress, control)
+    if (replacedMs < rules.upSinceMs && isForeign(progress, rules)) this.#job.reports.skipped(replacedMs, 'too-late')
+    return true
+  }
+}

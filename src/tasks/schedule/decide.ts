@@ -1,0 +1,151 @@
+// The states of a job and the next step in each, as a pure function. docs/internals/schedules.md has them as a table.
+import { timeOrNone } from '../health/stored-text.js'
+import type { Control } from './control.js'
+import { dueAfter, type Progress, type Run, type RunRecord } from './progress.js'
+import { MISSED_MS, makesTimesWait, ON_TIME_MS, type Rules } from './rules.js'
+import { latestTime } from './times.js'
+
+/** An interrupted run is started this often at most. Each attempt of `retryFailed` has its own count. */
+const STARTS_MAX = 3
+/** A time that had to wait for another run may start this long after that run, even if `maxLateMs` is smaller. */
+const AFTER_WAIT_MS = 30_000
+/**
+ * An interrupted run is restarted only if its age is at most `maxLateMs` or one day, whichever is longer. `maxLateMs`
+ * alone would be too strict. The time of a crash is unknown, so the age of a crashed run is measured from its start. A
+ * run that crashes after two hours of work is thus already two hours old.
+ */
+const RESTART_LATE_MS_MIN = 86_400_000
+
+/**
+ * Call the job's function. `start` is for a scheduled or a requested time, `restart` for a run that was interrupted,
+ * and `attempt` for a run that threw and that `retryFailed` repeats.
+ */
+export type RunDecision = { readonly is: 'start' | 'restart' | 'attempt'; readonly run: Run }
+
+/** An interrupted run is not restarted. */
+export type GiveUp = { readonly is: 'give-up'; readonly run: Run; readonly because: 'too-many-starts' | 'too-old' }
+
+export type Decision =
+  | RunDecision
+  | GiveUp
+  | { readonly is: 'wait' }
+  /** Report the scheduled time as skipped. Nothing is written. */
+  | { readonly is: 'too-late'; readonly time: number }
+  /** Like `too-late`, but the skip is recorded, because a requested run follows and makes up for it. */
+  | { readonly is: 'skip'; readonly time: number }
+  /** Another run does the work that the operator has asked for. */
+  | { readonly is: 'drop-request'; readonly requestedAt: number }
+  | { readonly is: 'record-crash'; readonly run: RunRecord }
+  /** The planned attempt will not start. */
+  | { readonly is: 'drop-attempt'; readonly run: RunRecord; readonly because: 'next-time' }
+
+export const callsJob = (decision: Decision): decision is RunDecision =>
+  decision.is === 'start' || decision.is === 'restart' || decision.is === 'attempt'
+
+/** Everything that a decision depends on. */
+export interface Situation {
+  readonly progress: Progress
+  readonly control: Control
+  readonly rules: Rules
+  readonly nowMs: number
+}
+
+/** Decides the next step. The first state that applies wins. */
+export function decide(situation: Situation): Decision {
+  const { progress, control } = situation
+  const { run, unfinished } = progress
+
+  // Running or crashed. Only a process that holds the job's lease knows that the run has crashed, and takes the step.
+  if (run !== undefined && run.outcome === undefined) return { is: 'record-crash', run }
+  // Interrupted.
+  if (unfinished !== undefined && mayRestart(situation)) return decideRestart(unfinished, situation)
+
+  const scheduled: Decision = control.pausedAt === undefined ? decideByTime(situation) : { is: 'wait' }
+  // Requested.
+  if (control.requestedAt !== undefined) return decideRequest(control.requestedAt, scheduled, situation)
+  // Due.
+  if (scheduled.is === 'start') return scheduled
+  // Attempt planned.
+  const attempt = decideAttempt(situation)
+  if (attempt !== undefined) return attempt
+  // Idle or paused: `wait`, or `too-late`.
+  return scheduled
+}
+
+/** When this process is to start the next attempt. Undefined if none is planned, or a pause holds it back. */
+export function attemptDueAt({ progress, control, rules }: Omit<Situation, 'nowMs'>): number | undefined {
+  if (rules.retryFailed === undefined || control.pausedAt !== undefined) return undefined
+  return timeOrNone(progress.run?.nextAttemptAt)
+}
+
+const mayRestart = (situation: Situation): boolean =>
+  situation.rules.restartInterrupted && situation.control.pausedAt === undefined && !isReplacedByRequest(situation)
+
+/** A request for the time of the interrupted run takes the place of the restart. */
+const isReplacedByRequest = ({ progress: { unfinished }, control }: Situation): boolean =>
+  unfinished !== undefined && unfinished.time === control.requestedAt
+
+function decideRestart(unfinished: Run, { progress: { run }, rules, nowMs }: Situation): Decision {
+  if (unfinished.starts >= STARTS_MAX) return { is: 'give-up', run: unfinished, because: 'too-many-starts' }
+  const lastSeenMs = run?.time === unfinished.time ? run.startedAt + (run.durationMs ?? 0) : unfinished.time
+  if (nowMs - lastSeenMs > Math.max(rules.maxLateMs, RESTART_LATE_MS_MIN))
+    return { is: 'give-up', run: unfinished, because: 'too-old' }
+  // A crash is the first failure of a series of attempts. A shutdown is no failure, and leaves `starts` at 0.
+  const series = rules.retryFailed !== undefined && unfinished.starts > 0 && { attempt: 1 }
+  return { is: 'restart', run: { ...series, ...unfinished, starts: unfinished.starts + 1 } }
+}
+
+/** `scheduled` is the step that the job would take without the request. */
+function decideRequest(requestedAt: number, scheduled: Decision, situation: Situation): Decision {
+  const { progress, control } = situation
+  const { retriedAt, repeatedAt } = control
+  if (scheduled.is === 'too-late') return { is: 'skip', time: scheduled.time }
+  const isServed =
+    retriedAt === undefined
+      ? repeatedAt === undefined && scheduled.is === 'start' && isForMissedRun(requestedAt, situation)
+      : [progress.run, ...(progress.past?.runs ?? [])].find((each) => each?.time === requestedAt)?.outcome === 'ok'
+  if (isServed) return { is: 'drop-request', requestedAt }
+  // A scheduled run goes first, but only one. Otherwise a job that is always due would never serve the request.
+  const isOlderThanLastRun = (retriedAt ?? repeatedAt ?? requestedAt) < (progress.run?.startedAt ?? 0)
+  if (scheduled.is === 'start' && !isOlderThanLastRun && !isReplacedByRequest(situation)) return scheduled
+  // A requested time that is still due starts as scheduled, or it would be due again afterwards.
+  if (scheduled.is === 'start' && scheduled.run.time === requestedAt) return scheduled
+  const retry = retriedAt !== undefined && { retry: true as const }
+  return { is: 'start', run: { time: requestedAt, starts: 1, requested: true, ...retry } }
+}
+
+/** Whether a run was already missed at the time of a request, and both have waited for this process. */
+function isForMissedRun(requestedAt: number, { progress, rules }: Situation): boolean {
+  return requestedAt <= rules.upSinceMs && rules.next(dueAfter(progress, rules)) <= requestedAt - MISSED_MS
+}
+
+/** Undefined if no attempt is planned, if a pause holds it back, or if it is not due yet. */
+function decideAttempt(situation: Situation): Decision | undefined {
+  const { progress, rules, nowMs } = situation
+  const { run } = progress
+  const dueMs = attemptDueAt(situation)
+  if (run === undefined || dueMs === undefined) return undefined
+  // Drop the attempt if a later scheduled time has passed, even if that time was skipped.
+  const failedMs = run.startedAt + (run.durationMs ?? 0)
+  if (rules.next(dueAfter(progress, rules)) <= nowMs || rules.next(failedMs) <= progress.last)
+    return { is: 'drop-attempt', run, because: 'next-time' }
+  if (nowMs < dueMs) return undefined
+  const { time, requested, retry, attempt = 1 } = run
+  const kind = { ...(requested && { requested }), ...(retry && { retry }) }
+  return { is: 'attempt', run: { time, starts: 1, attempt: attempt + 1, ...kind } }
+}
+
+/** The step for the latest scheduled time that has passed: `start`, `too-late`, or `wait` if there is none. */
+function decideByTime({ progress, rules, nowMs }: Situation): Decision {
+  const time = latestTime(rules.next, dueAfter(progress, rules), nowMs)
+  if (time === undefined) return { is: 'wait' }
+  const allowedMs = time >= rules.upSinceMs ? Math.max(rules.maxLateMs, ON_TIME_MS) : rules.maxLateMs
+  const start = { is: 'start', run: { time, starts: 1 } } as const
+  if (nowMs - time <= allowedMs || time >= (rules.waitingFromMs ?? Number.POSITIVE_INFINITY)) return start
+  const { run } = progress
+  if (run === undefined || !makesTimesWait(run)) return { is: 'too-late', time }
+  // A time that had to wait for another run is late only from the release of that run's lease.
+  const freeMs = run.startedAt + Math.max(run.durationMs ?? 0, rules.minHoldMs)
+  const hasWaited = time >= run.startedAt - allowedMs && time <= freeMs
+  return hasWaited && nowMs - freeMs <= Math.max(allowedMs, AFTER_WAIT_MS) ? start : { is: 'too-late', time }
+}

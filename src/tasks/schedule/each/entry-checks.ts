@@ -1,0 +1,133 @@
+// What an entry of a set adds to the check of a schedule: it can be edited or removed, and its run may need a permit.
+import type { LeaseHandle } from '../../../client/lease-handle.js'
+import { type CheckResult, Checks, type Parts } from '../checks.js'
+import { callsJob, type Decision, type RunDecision } from '../decide.js'
+import type { EntryState } from '../job.js'
+import { hasPattern, isForeign, nextUnlessPaused } from '../progress.js'
+import type { Stored } from '../records.js'
+import type { SkipCause } from '../reports.js'
+import type { Rules } from '../rules.js'
+import type { Holding } from '../runs.js'
+import type { NextTime } from '../times.js'
+import type { Permit } from './permits.js'
+
+const NEVER = Number.POSITIVE_INFINITY
+
+export class EntryChecks extends Checks {
+  readonly #entry: EntryState
+  /** The permit that the current check may use for a run. */
+  #permit: Permit | undefined
+  /** The previous pattern, if the entry was edited while it waited for a permit. Its due runs still start. */
+  #timesBeforeEdit: NextTime | undefined
+
+  constructor(parts: Parts, entry: EntryState) {
+    super(parts)
+    this.#entry = entry
+  }
+
+  override async check(): Promise<CheckResult> {
+    const { turn } = this.#entry
+    this.#permit = turn?.take()
+    try {
+      const result = await super.check()
+      if (result === 'settled') turn?.leave()
+      return result
+    } finally {
+      this.#passPermitOn()
+    }
+  }
+
+  /** Takes an edited pattern first. */
+  protected override currentRules(): Rules {
+    const entry = this.#entry
+    if (entry.edit !== undefined) {
+      this.#timesBeforeEdit = entry.turn?.wait && this.rules.next
+      Object.assign(this.parts.job, entry.edit)
+      entry.edit = undefined
+      this.announcement.reset()
+    }
+    return { ...super.currentRules(), waitingFromMs: entry.turn?.wait?.fromMs }
+  }
+
+  protected override async readAndDecide(): Promise<CheckResult> {
+    if (this.#entry.isRemoved) return 'settled'
+    return this.#joinsQueueUnread() ? 'queued' : super.readAndDecide()
+  }
+
+  /**
+   * A run that came due before its entry was edited is still started. A new process does not know the earlier pattern,
+   * so it takes the due time from the stored `next`.
+   */
+  protected override async read(): Promise<Stored> {
+    const stored = await super.read()
+    const { progress, control } = stored
+    const dueMs = nextUnlessPaused(progress, control)
+    if (dueMs > this.rules.upSinceMs) return stored
+    if (!hasPattern(progress, this.parts.job.description) || isForeign(progress, this.rules)) {
+      const onlyDueTime = (afterMs: number): number => (afterMs < dueMs ? dueMs : NEVER)
+      this.rules = withEarlierTimes(this.rules, this.#timesBeforeEdit ?? onlyDueTime)
+    }
+    return stored
+  }
+
+  /** A run takes its permit before its lease. */
+  protected override async underLease(first: Decision, before: Stored, signal: AbortSignal): Promise<CheckResult> {
+    const { turn } = this.#entry
+    // Another process has started the run that this process was waiting to start.
+    if (first.is === 'record-crash' && (turn?.wait?.time ?? 0) <= before.progress.last) turn?.leave()
+    // No other step needs the permit, so the next entry gets it.
+    if (!callsJob(first)) this.#passPermitOn()
+    else if (this.#joinsQueue(first)) return 'queued'
+    return super.underLease(first, before, this.#permit?.signalWith(signal) ?? signal)
+  }
+
+  protected override async takeSteps(lease: LeaseHandle, stored: Stored, mustAnnounce: boolean): Promise<CheckResult> {
+    return this.#entry.isRemoved ? 'settled' : super.takeSteps(lease, stored, mustAnnounce)
+  }
+
+  protected override async startRun(
+    { lease }: Holding,
+    decision: RunDecision,
+    stored: Stored,
+    missedBecause: SkipCause,
+  ): Promise<CheckResult> {
+    if (this.#joinsQueue(decision)) return 'queued'
+    const hasWaited = (this.rules.waitingFromMs ?? NEVER) < decision.run.time
+    const because = hasWaited && missedBecause !== 'store-failed' ? 'no-permit' : missedBecause
+    return super.startRun({ lease, permit: this.#permit }, decision, stored, because)
+  }
+
+  /** Joins the queue for a permit, if the set has a limit and this check has no permit. */
+  #joinsQueue({ is, run }: RunDecision): boolean {
+    const { turn } = this.#entry
+    if (turn === undefined || this.#permit !== undefined) return false
+    turn.join(this.now(), is === 'start' && !run.requested ? run.time : undefined)
+    return true
+  }
+
+  /**
+   * Joins the queue if a time is due by the last read. The records are read when the permit arrives. If each due entry
+   * also read them here, the first of 1,000 runs would wait half a second behind those reads.
+   */
+  #joinsQueueUnread(): boolean {
+    const { latest } = this.parts.records
+    const { turn } = this.#entry
+    if (turn === undefined || turn.wait !== undefined || latest === undefined) return false
+    const decision = this.decide(latest)
+    return decision.is === 'start' && !decision.run.requested && this.#joinsQueue(decision)
+  }
+
+  #passPermitOn(): void {
+    this.#permit?.passOn()
+    this.#permit = undefined
+  }
+}
+
+/** The rules for an entry that was edited while a run was due: the `earlier` times until the edit, then its own. */
+function withEarlierTimes(rules: Rules, earlier: NextTime): Rules {
+  const next = (afterMs: number): number => {
+    const time = earlier(afterMs)
+    return time <= rules.upSinceMs ? time : rules.next(Math.max(afterMs, rules.upSinceMs))
+  }
+  return { ...rules, next }
+}
