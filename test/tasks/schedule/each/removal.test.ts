@@ -1,6 +1,6 @@
 // What happens to an entry of `scheduleEach` that leaves the list, in virtual time.
 import { beforeEach, expect, it } from 'vitest'
-import { fixed } from '../../../../src/index.js'
+import { fixed, StoreError } from '../../../../src/index.js'
 import { MINUTE, SECOND } from '../../health/world.js'
 import { Tenants } from './tenants.js'
 
@@ -172,4 +172,36 @@ it("a set leaves the records under another client's prefix alone", async () => {
   world.remove(1)
   await world.advanceTo(5 * MINUTE)
   expect(await world.keys()).toEqual(['other/sync:1#last'])
+})
+
+it('an entry that returns to the list during the last read before its deletion keeps its records', async () => {
+  world.add('1 * * * *', 1)
+  const worker = world.worker()
+  await world.advanceTo(1.5 * MINUTE)
+  world.remove(1)
+  await world.finish(worker.refresh())
+  const { inspect } = worker.network
+  worker.network.inspect = async (key, call) => {
+    if (key === 'sync:1' && world.rows.length === 0 && world.time.nowMs > 2 * MINUTE) {
+      world.add('1 * * * *', 1)
+      await worker.refresh()
+    }
+    return inspect(key, call)
+  }
+  await world.advanceTo(4 * MINUTE)
+  expect([world.rows.length, (await world.details(1))?.runs.length]).toEqual([1, 1])
+})
+
+it('the deletion gives up on a write that keeps failing, and goes on with the other entries', async () => {
+  const worker = world.worker()
+  world.add(EVERY_MINUTE, 2)
+  await world.advanceTo(1.5 * MINUTE)
+  const { acquire } = worker.network
+  worker.network.acquire = (request, call) =>
+    request.key === 'sync:1#ctrl' ? Promise.reject(new StoreError('down', { outcome: 'none' })) : acquire(request, call)
+  world.remove(1)
+  await world.advanceTo(2.5 * MINUTE)
+  world.remove(2)
+  await world.advanceTo(6 * MINUTE)
+  expect(await world.keys()).toEqual(['sync:1#last'])
 })
