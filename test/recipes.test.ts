@@ -1,19 +1,18 @@
 // Runs the programs of docs/guides/recipes.md unchanged on Postgres, and checks what the page says about them.
-import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { readFileSync } from 'node:fs'
 import { createServer } from 'node:http'
 import { createRequire } from 'node:module'
 import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
 import pg from 'pg'
-import { afterAll, beforeAll, describe, expect, it, onTestFailed, onTestFinished } from 'vitest'
-import { ofPages, root, sqlOf } from '../scripts/examples/found.js'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { root, sqlOf } from '../scripts/examples/found.js'
 import { createLeases } from '../src/index.js'
 import { postgresStore } from '../src/stores/postgres/index.js'
-import { fastStart } from './runner/fast-start.js'
-import { freePort, PostgresServer, waitUntil } from './servers/postgres.js'
+import { exitCodeAfterSigterm, PagePrograms } from './page-programs.js'
+import { PostgresServer, waitUntil } from './servers/postgres.js'
 
 const PAGE = 'docs/guides/recipes.md'
 
@@ -29,47 +28,20 @@ process.on('SIGTERM', () => {
 })
 process.send('ready')`
 
-// Inside the repository, where `holdfast` and the other packages are found.
-mkdirSync(join(root, '.cache'), { recursive: true })
-const cwd = mkdtempSync(join(root, '.cache/recipes-'))
 let postgres: PostgresServer
+let programs: PagePrograms
 
 beforeAll(async () => {
-  const examples = ofPages.filter(
-    ({ from, name }) => from === PAGE || `${from} ${name}` === 'docs/getting-started.md leases',
-  )
-  for (const { name, code } of [...examples, { name: 'worker', code: WORKER }])
-    writeFileSync(join(cwd, `${name}.mjs`), code)
   postgres = await PostgresServer.start()
   await postgres.sql(sqlOf(PAGE))
+  programs = new PagePrograms(postgres, PAGE, 'docs/getting-started.md')
+  programs.write('worker', WORKER)
 })
 
 afterAll(async () => {
   await postgres.stop()
-  rmSync(cwd, { recursive: true })
+  programs.remove()
 })
-
-function start(name: string, variables: NodeJS.ProcessEnv): ChildProcess {
-  const env = { ...fastStart(), PGHOST: '127.0.0.1', PGPORT: String(postgres.port), PGUSER: 'postgres', ...variables }
-  const child = fork(`${name}.mjs`, { cwd, env, execArgv: [], silent: true })
-  let errors = ''
-  child.stderr?.on('data', (data) => (errors += data))
-  onTestFailed(() => console.error(errors))
-  onTestFinished(() => void child.kill('SIGKILL'))
-  return child
-}
-
-async function serve(name: string, variables: NodeJS.ProcessEnv = {}): Promise<{ child: ChildProcess; url: string }> {
-  const port = await freePort()
-  const [child, url] = [start(name, { ...variables, PORT: String(port) }), `http://127.0.0.1:${port}`]
-  await waitUntil(`${name} listens`, () => fetch(url, { method: 'HEAD' }).catch(() => false))
-  return { child, url }
-}
-
-async function exitCodeAfterSigterm(child: ChildProcess): Promise<unknown> {
-  child.kill('SIGTERM')
-  return (await once(child, 'exit'))[0]
-}
 
 /** Makes writes to a table wait, until the returned function is called or the database restarts. */
 async function blockWrites(table: string): Promise<() => Promise<void>> {
@@ -99,7 +71,7 @@ describe('the webhook', () => {
   const creditsOf = (account: string) => postgres.sql('select amount from credits where account = $1', [account])
 
   it('credits an event once, although two processes get it concurrently in different envelopes', async () => {
-    const servers = await Promise.all([serve('webhook'), serve('webhook')])
+    const servers = await Promise.all([programs.serve('webhook'), programs.serve('webhook')])
     const unblock = await blockWrites('credits')
     const event = { id: 'event-1', account: 'ada', amount: 100 }
     const statuses = [...servers, ...servers].map(({ url }, delivery) => deliver(url, { ...event, delivery }))
@@ -117,9 +89,9 @@ describe('the webhook', () => {
     const verify = `import Stripe from '${require.resolve('stripe')}'
       const secret = '${secret}'
       const verify = (body, headers) => ${call}`
-    const program = readFileSync(join(cwd, 'webhook.mjs'), 'utf8').replace(/^function verify\(.*?^}/ms, verify)
-    writeFileSync(join(cwd, 'stripe-webhook.mjs'), program)
-    const { url } = await serve('stripe-webhook')
+    const program = programs.read('webhook').replace(/^function verify\(.*?^}/ms, verify)
+    programs.write('stripe-webhook', program)
+    const { url } = await programs.serve('stripe-webhook')
     async function post(body: string, signed?: { payload: string; secret: string }): Promise<number> {
       const signature = signed && { 'stripe-signature': require('stripe').webhooks.generateTestHeaderString(signed) }
       const headers = { 'content-type': 'application/json; charset=utf-8', ...signature }
@@ -137,7 +109,7 @@ describe('the webhook', () => {
   })
 
   it('accepts no event in production until verify is replaced', async () => {
-    const { url } = await serve('webhook', { NODE_ENV: 'production' })
+    const { url } = await programs.serve('webhook', { NODE_ENV: 'production' })
     expect(await deliver(url, { id: 'event-4', account: 'eve', amount: 1 })).toBe(500)
     expect(await creditsOf('eve')).toEqual([])
   })
@@ -147,8 +119,8 @@ describe('the webhook', () => {
     const program = `import { pool } from './database.mjs'
       import './webhook.mjs'
       Object.assign(pool.options, { query_timeout: 500, idleTimeoutMillis: 0 })`
-    writeFileSync(join(cwd, 'impatient-webhook.mjs'), program)
-    const { url } = await serve('impatient-webhook')
+    programs.write('impatient-webhook', program)
+    const { url } = await programs.serve('impatient-webhook')
     const event = { id: 'event-5', account: 'cy', amount: 3 }
     const unblock = await blockWrites('credits')
     expect(await deliver(url, event)).toBe(500)
@@ -160,7 +132,7 @@ describe('the webhook', () => {
   })
 
   it('responds with 500 if the database restarts in the handler, and processes the next delivery', async () => {
-    const { url } = await serve('webhook')
+    const { url } = await programs.serve('webhook')
     const event = { id: 'event-3', account: 'bob', amount: 7 }
     await blockWrites('credits')
     const first = deliver(url, event)
@@ -202,7 +174,7 @@ describe('the OAuth token', () => {
       rotated: (): Promise<(fields?: object) => void> => waitUntil('a refresh', () => responses.shift()),
       saved: async () => (await postgres.sql('select * from oauth_tokens where tenant = $1', [name]))[0]?.refresh_token,
       async startWorker(server = provider, variables: NodeJS.ProcessEnv = {}) {
-        const child = start('worker', {
+        const child = programs.start('worker', {
           ...variables,
           TOKEN_URL: `http://127.0.0.1:${(server.address() as AddressInfo).port}`,
         })
@@ -390,8 +362,8 @@ describe('the OAuth token', () => {
 it('the health endpoint reports a missing leader, a late or failed run, and an unreachable store', async () => {
   const skipTwoDays = encodeURIComponent('const { now } = Date; Date.now = () => now() + 2 * 86_400_000')
   const [today, twoDaysLater] = await Promise.all([
-    serve('health'),
-    serve('health', { NODE_OPTIONS: `--import=data:text/javascript,${skipTwoDays}` }),
+    programs.serve('health'),
+    programs.serve('health', { NODE_OPTIONS: `--import=data:text/javascript,${skipTwoDays}` }),
   ])
   async function health({ url } = today) {
     const response = await fetch(`${url}/health/jobs`)

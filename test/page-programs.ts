@@ -1,0 +1,59 @@
+// Runs the programs of a page of the docs unchanged, each in its own process.
+import { type ChildProcess, fork } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { onTestFailed, onTestFinished } from 'vitest'
+import { ofPages, root } from '../scripts/examples/found.js'
+import { fastStart } from './runner/fast-start.js'
+import { freePort, type PostgresServer, waitUntil } from './servers/postgres.js'
+
+export class PagePrograms {
+  readonly #folder: string
+  readonly #env: NodeJS.ProcessEnv
+
+  /** The programs of `page` can also import the modules of `otherPages`. */
+  constructor(postgres: PostgresServer, page: string, ...otherPages: string[]) {
+    // Inside the repository, where `holdfast` and the other packages are found.
+    mkdirSync(join(root, '.cache'), { recursive: true })
+    this.#folder = mkdtempSync(join(root, '.cache/programs-'))
+    this.#env = { ...fastStart(), PGHOST: '127.0.0.1', PGPORT: String(postgres.port), PGUSER: 'postgres' }
+    for (const each of [...otherPages, page])
+      for (const { name, code } of ofPages.filter(({ from }) => from === each)) this.write(name, code)
+  }
+
+  read(name: string): string {
+    return readFileSync(join(this.#folder, `${name}.mjs`), 'utf8')
+  }
+
+  write(name: string, code: string): void {
+    writeFileSync(join(this.#folder, `${name}.mjs`), code)
+  }
+
+  /** The process is killed when the test finishes. */
+  start(name: string, variables: NodeJS.ProcessEnv): ChildProcess {
+    const env = { ...this.#env, ...variables }
+    const child = fork(`${name}.mjs`, { cwd: this.#folder, env, execArgv: [], silent: true })
+    let errors = ''
+    child.stderr?.on('data', (data) => (errors += data))
+    onTestFailed(() => console.error(errors))
+    onTestFinished(() => void child.kill('SIGKILL'))
+    return child
+  }
+
+  async serve(name: string, variables: NodeJS.ProcessEnv = {}): Promise<{ child: ChildProcess; url: string }> {
+    const port = await freePort()
+    const [child, url] = [this.start(name, { ...variables, PORT: String(port) }), `http://127.0.0.1:${port}`]
+    await waitUntil(`${name} listens`, () => fetch(url, { method: 'HEAD' }).catch(() => false))
+    return { child, url }
+  }
+
+  remove(): void {
+    rmSync(this.#folder, { recursive: true })
+  }
+}
+
+export async function exitCodeAfterSigterm(child: ChildProcess): Promise<unknown> {
+  child.kill('SIGTERM')
+  return (await once(child, 'exit'))[0]
+}
