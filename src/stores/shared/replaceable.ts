@@ -5,6 +5,12 @@ import type { Clock } from '../../core/clock.js'
 /** A connection counts as silent if a request gets no response for this long. */
 export const SILENCE_MS = 5_000
 
+/**
+ * How long a new connection may take to respond for the first time. It can be slow for good reasons: ioredis waits 10
+ * seconds for each dead sentinel.
+ */
+export const FIRST_RESPONSE_MS = 60_000
+
 /** The origin of an error: the right server, a replica, or the database client, which has got no response. */
 export type ErrorOrigin = 'server' | 'replica' | 'client'
 
@@ -12,6 +18,8 @@ export interface ReplaceableOptions<Connection> {
   readonly clock: Clock
   /** Opens another connection. If it rejects, the current one stays in use. It must settle in bounded time. */
   open(): Promise<Connection>
+  /** Resolves when the server has responded on a new connection. Until then, the current one stays in use. */
+  probe(connection: Connection): Promise<unknown>
   close(connection: Connection): void
   originOf(error: unknown): ErrorOrigin
   onReplaced?(): void
@@ -23,6 +31,8 @@ export class Replaceable<Connection> {
   readonly #options: ReplaceableOptions<Connection>
   /** Replaced connections stay open for a while, because their server may only be slow. */
   readonly #retired = new Set<Connection>()
+  /** New connections that have not responded yet. The first to respond replaces the current one. */
+  readonly #candidates = new Set<Connection>()
   /** Counts the attempts to replace the connection. A request from before an attempt causes no further attempt. */
   #attempts = 0
   #responses = 0
@@ -61,16 +71,51 @@ export class Replaceable<Connection> {
     this.#isClosed = true
     for (const connection of [this.current, ...this.#retired]) this.#options.close(connection)
     this.#retired.clear()
+    this.#dropCandidates()
   }
 
   async #replace(): Promise<void> {
     if (this.#isOpening || this.#isClosed) return
     this.#isOpening = true
     const next = await this.#options.open().catch(() => undefined) // the failed requests report the outage
+    if (next !== undefined) {
+      // A connection may be slow to open, or may lead to a dead host. So it keeps trying while further attempts begin.
+      await new Promise<void>((resolve) => {
+        const timer = this.#after(SILENCE_MS, resolve)
+        void this.#try(next)
+          .then(resolve)
+          .finally(() => timer.cancel())
+      })
+    }
     this.#isOpening = false
     this.#attempts++
-    if (next === undefined) return
-    if (this.#isClosed) return this.#options.close(next)
+  }
+
+  async #try(candidate: Connection): Promise<void> {
+    if (this.#isClosed) return this.#options.close(candidate)
+    this.#candidates.add(candidate)
+    const timer = this.#after(FIRST_RESPONSE_MS, () => this.#drop(candidate))
+    try {
+      await this.#options.probe(candidate)
+    } catch {
+      return this.#drop(candidate)
+    } finally {
+      timer.cancel()
+    }
+    if (this.#candidates.delete(candidate)) this.#switchTo(candidate)
+  }
+
+  #drop(candidate: Connection): void {
+    if (this.#candidates.delete(candidate)) this.#options.close(candidate)
+  }
+
+  #dropCandidates(): void {
+    for (const candidate of this.#candidates) this.#drop(candidate)
+  }
+
+  #switchTo(next: Connection): void {
+    this.#dropCandidates()
+    this.#attempts++
     const old = this.current
     this.current = next
     this.#retired.add(old)

@@ -1,13 +1,16 @@
 // When a connection is replaced, and when it is left alone.
 import { expect, it } from 'vitest'
-import { type ErrorOrigin, Replaceable, SILENCE_MS } from '../../../src/stores/shared/replaceable.js'
+import { type ErrorOrigin, FIRST_RESPONSE_MS, Replaceable, SILENCE_MS } from '../../../src/stores/shared/replaceable.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 
 const never = () => new Promise<void>(() => {})
 const failing = (origin: ErrorOrigin) => Promise.reject(origin)
 
 /** Connections are numbers, from 0. */
-function setUp(connect: () => Promise<void> = async () => {}) {
+function setUp(
+  connect: () => Promise<void> = async () => {},
+  probe: (number: number) => Promise<void> = async () => {},
+) {
   const clock = new VirtualClock()
   const seen = { opened: 0, closed: [] as number[] }
   const connections = new Replaceable<number>(0, {
@@ -17,6 +20,7 @@ function setUp(connect: () => Promise<void> = async () => {}) {
       await connect()
       return number
     },
+    probe,
     close: (number) => void seen.closed.push(number),
     originOf: (error) => error as ErrorOrigin,
   })
@@ -93,4 +97,61 @@ it('close closes the current, the replaced and the opening connection once, and 
   connections.watch(never())
   await clock.advance(10 * SILENCE_MS)
   expect(seen).toEqual({ opened: 2, closed: [1, 0, 2] })
+})
+
+/** Sends a request that gets no response every second. */
+async function keepAsking({ clock, connections }: ReturnType<typeof setUp>, durationMs: number): Promise<void> {
+  for (let ms = 0; ms < durationMs; ms += 1_000) {
+    if (connections.current === 0) connections.watch(never())
+    await clock.advance(1_000)
+  }
+}
+
+it('a new connection that needs 20 seconds to respond is used from then on, and later attempts are closed', async () => {
+  const made = setUp(undefined, () => new Promise((resolve) => made.clock.setTimer(20_000, resolve)))
+  await keepAsking(made, SILENCE_MS + 19_000)
+  expect([made.connections.current, made.seen]).toEqual([0, { opened: 2, closed: [] }])
+  await keepAsking(made, 2 * FIRST_RESPONSE_MS)
+  expect([made.connections.current, made.seen]).toEqual([1, { opened: 2, closed: [2, 0] }])
+})
+
+it('a new connection that never responds does not hold up the next attempt', async () => {
+  const made = setUp(undefined, async (number) => (number === 1 ? never() : undefined))
+  await keepAsking(made, 3 * SILENCE_MS + 1_000)
+  expect([made.connections.current, made.seen.closed]).toEqual([2, [1]])
+})
+
+it('in a long outage, new connections that never respond do not pile up, and close closes them all', async () => {
+  const made = setUp(undefined, never)
+  const { seen, connections } = made
+  await keepAsking(made, 10 * FIRST_RESPONSE_MS)
+  expect([connections.current, seen.opened - seen.closed.length]).toEqual([0, 6])
+  connections.close()
+  await made.clock.advance(FIRST_RESPONSE_MS)
+  expect(seen.closed.toSorted((a, b) => a - b)).toEqual([...Array(seen.opened + 1).keys()])
+})
+
+it('while a new connection has not responded, errors of a replica open no other for 5 seconds', async () => {
+  const { clock, seen, connections } = setUp(undefined, never)
+  for (let ms = 0; ms < SILENCE_MS; ms += 100) {
+    connections.watch(failing('replica'))
+    await clock.advance(100)
+  }
+  expect(seen.opened).toBe(1)
+})
+
+it('a new connection whose probe fails is closed, and the old one stays', async () => {
+  const { clock, seen, connections } = setUp(undefined, () => failing('server'))
+  connections.watch(failing('replica'))
+  await clock.advance(0)
+  expect([connections.current, seen.closed]).toEqual([0, [1]])
+})
+
+it('a connection that responds after close is not used', async () => {
+  const { clock, seen, connections } = setUp(undefined, () => new Promise((resolve) => clock.setTimer(1_000, resolve)))
+  connections.watch(failing('replica'))
+  await clock.advance(0)
+  connections.close()
+  await clock.advance(FIRST_RESPONSE_MS)
+  expect([connections.current, seen.closed]).toEqual([0, [0, 1]])
 })

@@ -4,14 +4,14 @@ import { systemClock } from '../../../core/clock.js'
 import { codeOf } from '../../../stores/postgres/driver/failure.js'
 import type { PostgresJs } from '../../../stores/postgres/driver/postgres-js.js'
 import { Replaceable } from '../../../stores/shared/replaceable.js'
-import { LOGIN_MS } from '../slow-login.js'
 import type { PostgresPool } from './pool.js'
 
 /** `first` and the pools of `open` are those of postgres.js. Only the statements of the store are watched. */
 export function replacingPool(first: PostgresPool, open: () => Promise<PostgresPool>): PostgresPool {
   const pools = new Replaceable(first, {
     clock: systemClock,
-    open: async () => connected(await open()),
+    open,
+    probe: (pool) => pool.ready(),
     close: (pool) => pool.end(),
     // The store's driver handles a standby.
     originOf: (error) => (codeOf(error) === undefined ? 'client' : 'server'),
@@ -32,19 +32,5 @@ export function replacingPool(first: PostgresPool, open: () => Promise<PostgresP
     query: (text, values) => pools.current.query(text, values),
     transaction: (work) => pools.current.transaction(work),
     end: () => pools.close(),
-  }
-}
-
-async function connected(pool: PostgresPool): Promise<PostgresPool> {
-  // The new connection can go silent too. Ending the pool rejects `ready`.
-  const timer = setTimeout(pool.end, LOGIN_MS).unref()
-  try {
-    await pool.ready()
-    return pool
-  } catch (error) {
-    pool.end()
-    throw error
-  } finally {
-    clearTimeout(timer)
   }
 }

@@ -1,8 +1,9 @@
 // The driver of the command, which opens a new client after a failover behind one address or a silent connection.
-// node-redis has no option for either event, and ioredis before 5.4 has none for the second, so one rule serves all.
+// The options of node-redis and of older ioredis do not cover both events, so one rule serves all clients.
 import { systemClock } from '../../../core/clock.js'
 import type { Command, Driver, Subscriber, SubscriberEvents } from '../../../stores/redis/driver/driver.js'
 import { originOf } from '../../../stores/redis/driver/failure.js'
+import { probe } from '../../../stores/redis/driver/probe.js'
 import { RECONNECTS } from '../../../stores/redis/driver/reconnect-advice.js'
 import { Replaceable } from '../../../stores/shared/replaceable.js'
 import type { Connector } from './connector.js'
@@ -31,6 +32,7 @@ export class ReplacingDriver implements Driver {
     this.#clients = new Replaceable(first, {
       clock: systemClock,
       open,
+      probe: ({ driver }) => probe(driver.cluster, (command) => driver.send(undefined, command)),
       close: ({ connector }) => connector.close(),
       originOf: (error) => originOf(error, this.cluster),
       onReplaced: () => {

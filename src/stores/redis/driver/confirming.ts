@@ -55,6 +55,7 @@ export class ConfirmingConnection {
     return new Replaceable(this.#driver.confirmer(database), {
       clock: systemClock,
       open: async () => this.#driver.confirmer(database),
+      probe: (confirmer) => confirmer.probe(),
       close: (confirmer) => confirmer.close(),
       originOf: (error) => originOf(error, this.#driver.cluster),
     })

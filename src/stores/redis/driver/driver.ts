@@ -32,6 +32,8 @@ export interface Driver {
 export interface Confirmer {
   /** Sends a command, and then WAIT on the same connection. Returns both replies. */
   send(key: string, command: Command, replicas: number, timeoutMs: number): Promise<[unknown, unknown]>
+  /** Resolves when the server has responded on this connection. */
+  probe(): Promise<unknown>
   /** Whether the connection is closed permanently. */
   ended(): boolean
   close(): void

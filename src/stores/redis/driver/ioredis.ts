@@ -4,6 +4,7 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 import { type Breaks, breaksOf } from './breaks.js'
 import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
 import { redirectionOf } from './failure.js'
+import { probe } from './probe.js'
 import { ioredisAdvice } from './reconnect-advice.js'
 import { slotOf } from './slot.js'
 
@@ -137,7 +138,7 @@ function confirmer(
   breaks: Breaks,
   database: number | undefined,
 ): Confirmer {
-  // WAIT may block for longer than the application's `socketTimeout`. confirming.ts detects a silent connection.
+  // WAIT may block for longer than the client's `socketTimeout`. confirming.ts detects a silent connection.
   const noTimeout = { socketTimeout: undefined }
   const { redisOptions } = client.options as { redisOptions?: object }
   const shards = { redisOptions: { ...redisOptions, ...noTimeout }, lazyConnect: false, enableAutoPipelining: false }
@@ -176,6 +177,7 @@ function confirmer(
         return await both(node, ['asking'])
       }
     },
+    probe: () => opened.then(() => probe(cluster, (command) => own.call(...command))),
     ended: () => own.status === 'end',
     close: () => own.disconnect(),
   }

@@ -4,6 +4,7 @@ import { type Breaks, breaksOf } from './breaks.js'
 import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
 import { redirectionOf } from './failure.js'
 import { type Closable, destroyAfter } from './node-redis-close.js'
+import { probe } from './probe.js'
 import { nodeRedisAdvice } from './reconnect-advice.js'
 import { slotOf } from './slot.js'
 
@@ -57,6 +58,9 @@ interface CommandSender {
 }
 
 interface Duplicated {
+  readonly options?: {
+    readonly socket?: { readonly host?: string; readonly port?: number; readonly socketTimeout?: number }
+  }
   duplicate(options?: object): unknown
 }
 
@@ -68,17 +72,12 @@ type CommandConnection = CommandSender &
     connect(): Promise<unknown>
   }
 
-/** The inner client with which `createSentinel` reaches the primary. */
-interface Primary extends Duplicated {
-  readonly options?: { readonly socket?: { readonly host?: string; readonly port?: number } }
-}
-
 /** The events and internals of the client of `createSentinel`. */
 interface Sentinel {
   on(event: 'topology-change', listener: (change: { readonly type: string }) => void): unknown
   off(event: 'topology-change', listener: (change: { readonly type: string }) => void): unknown
   /** Calls `work` with the client for the primary, and repeats the call after a failover. */
-  _execute<T>(readonly: false, work: (primary: Primary) => Promise<T>): Promise<T>
+  _execute<T>(readonly: false, work: (primary: Duplicated) => Promise<T>): Promise<T>
 }
 
 /** A duplicate of a client, for subscriptions. */
@@ -163,7 +162,10 @@ export function nodeRedisDriver(tagged: TaggedClient, store: string): Driver {
 }
 
 function confirmer(kind: 'client' | 'cluster', client: Duplicated, database: number | undefined): Confirmer {
-  const own = client.duplicate(database === undefined ? {} : { database }) as CommandConnection
+  // WAIT may block for longer than the client's `socketTimeout`. confirming.ts detects a silent connection.
+  const { socketTimeout, ...socket } = client.options?.socket ?? {}
+  const options = { ...(socketTimeout !== undefined && { socket }), ...(database !== undefined && { database }) }
+  const own = client.duplicate(options) as CommandConnection
   own.on('error', () => {}) // The client reconnects by itself.
   const opened = own.connect()
   opened.catch(() => {})
@@ -189,6 +191,7 @@ function confirmer(kind: 'client' | 'cluster', client: Duplicated, database: num
         return answers
       }
     },
+    probe: () => opened.then(() => probe(kind === 'cluster', (command) => own.sendCommand(command))),
     ended: () => !own.isOpen,
     close: () => destroyAfter([opened], own),
   }
@@ -198,20 +201,27 @@ function confirmer(kind: 'client' | 'cluster', client: Duplicated, database: num
 function confirmAtPrimary(client: Sentinel): Confirmer {
   let address = ''
   let own: Confirmer | undefined
+  let isClosed = false
+  async function current(): Promise<Confirmer> {
+    // Private API of redis: _execute, to get Sentinel's client for the primary.
+    const primary = await client._execute(false, async (node) => node)
+    if (isClosed) throw new Error('Connection is closed.')
+    const { host, port } = primary.options?.socket ?? {}
+    if (own === undefined || own.ended() || address !== `${host}:${port}`) {
+      own?.close()
+      address = `${host}:${port}`
+      own = confirmer('client', primary, undefined)
+    }
+    return own
+  }
   return {
-    async send(...command) {
-      // Private API of redis: _execute, to get Sentinel's client for the primary.
-      const primary = await client._execute(false, async (node) => node)
-      const { host, port } = primary.options?.socket ?? {}
-      if (own === undefined || own.ended() || address !== `${host}:${port}`) {
-        own?.close()
-        address = `${host}:${port}`
-        own = confirmer('client', primary, undefined)
-      }
-      return await own.send(...command)
-    },
+    send: async (...command) => (await current()).send(...command),
+    probe: async () => (await current()).probe(),
     ended: () => false,
-    close: () => own?.close(),
+    close() {
+      isClosed = true
+      own?.close()
+    },
   }
 }
 
