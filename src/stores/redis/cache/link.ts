@@ -13,9 +13,9 @@ interface Emits {
 
 /**
  * The events that signal a broken connection: those of ioredis and its Cluster, and of node-redis with its Cluster and
- * Sentinel clients.
+ * Sentinel clients. If the application closes a node-redis client to connect it again, the only event is `end`.
  */
-const BREAKS = ['close', '-node', 'reconnecting', 'node-reconnecting', 'client-error', 'topology-change']
+const BREAKS = ['close', 'end', '-node', 'reconnecting', 'node-reconnecting', 'client-error', 'topology-change']
 
 export const linkOf = (client: object): ClientLink =>
   memoizeOnClient(client, 'redis.cache-link', () => {

@@ -2,6 +2,7 @@
 // processes.
 import { createHash } from 'node:crypto'
 import { Cluster, Redis } from 'ioredis'
+import { createClient } from 'redis'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { type CacheOptions, createCache } from '../../../../src/cache/index.js'
 import { messageOf } from '../../../../src/core/causes.js'
@@ -142,6 +143,31 @@ it.each([
   await rows.get(1)
   expect(table.loads).toBe(2)
   expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_CACHE_NO_IDENTITY: .*Allow INFO/)])
+})
+
+it('if INFO is forbidden, the cache takes a node-redis client that was closed and reconnected for a restart', async () => {
+  printedWarnings()
+  const server = await started('--user', 'app', 'on', '>secret', '~*', '&*', '+@all', '-info')
+  const client = await createClient({ socket: { host: '127.0.0.1', port: server.port }, ...USER }).connect()
+  onTestFinished(() => client.destroy())
+  const table = new Table()
+  const { rows } = open(client, table, frozen())
+  await rows.get(1)
+  client.destroy()
+  await client.connect()
+  await rows.get(1)
+  expect(table.loads).toBe(2)
+})
+
+it('an epoch that is a day old keeps its value when it is renewed, so its namespace keeps its entries', async () => {
+  const [client, table] = [connect((await started()).port), new Table()]
+  await open(client, table).rows.get(1)
+  const [key = ''] = await client.keys('*epoch*rows*')
+  const [epoch, dayMs] = [await client.get(key), 86_400_000]
+  await client.pexpire(key, 29 * dayMs - 1)
+  await open(client, table).rows.get(1)
+  expect(await client.pttl(key)).toBeGreaterThan(29 * dayMs)
+  expect([await client.get(key), table.loads]).toEqual([epoch, 1])
 })
 
 it('no script calls INFO, which some managed services reject there', () => {

@@ -8,12 +8,14 @@ const EPOCH_MS = 30 * DAY_MS
 export const STATUS: string = `
 -- Reads the epochs, and creates the missing ones.
 --
--- KEYS    the number of the last invalidation message, the history, the cache's epoch; the epochs to read
--- ARGV    the servers' identity, another form of it, the history and the message number that the caller last saw, and
---         whether the caller suspects a restart
--- Answer  { nowMs, message number, history, 1 if the cache's epoch was deleted, each epoch... }
+-- KEYS    the sequence, the history, the cache's epoch; the epochs to read
+-- ARGV    the servers' identity, its older form, the history and the sequence that the caller last saw, and whether
+--         the caller suspects a restart
+-- Answer  { nowMs, sequence, history, 1 if the cache's epoch was deleted, each epoch... }
 --
--- The history is a digest of the servers' identity, which changes with a restart or a failover.
+-- The sequence is the number of the last invalidation message.
+-- The history is a digest of the servers' identity, which changes with a restart or a failover. The older form of the
+-- identity matters only on a Cluster with one shard, where Holdfast 0.3 stored the id of that shard twice.
 --
 -- A full server rejects SET but allows DEL, and checks only a script's first write. So a DEL comes before each SET.
 local FIRST_EPOCH_KEY = 4
@@ -24,7 +26,7 @@ local RENEW_BELOW_MS = ${EPOCH_MS - DAY_MS} -- so that an epoch is written once 
 local SAME_COUNTER_MAX = ${SAME_COUNTER_MAX} -- values that are further apart come from different counters
 
 local messagesKey, historyKey, cacheEpochKey = KEYS[1], KEYS[2], KEYS[3]
-local identity, otherIdentity = ARGV[1], ARGV[2]
+local identity, olderIdentity = ARGV[1], ARGV[2]
 local seenHistory, seenSequence, mayHaveRestarted = ARGV[3], ARGV[4], ARGV[5] == 'true'
 ${HELPERS}${COUNTERS}
 local function historyOf(anIdentity)
@@ -56,7 +58,7 @@ end
 local history = historyOf(identity)
 local storedHistory = call('GET', historyKey)
 local callerHasMoved = seenHistory ~= '' and seenHistory ~= history
-local dataHasMoved = storedHistory ~= history and storedHistory ~= historyOf(otherIdentity)
+local dataHasMoved = storedHistory ~= history and storedHistory ~= historyOf(olderIdentity)
 local lostMessages = seenSequence - sequence
 local hasLostMessages = lostMessages > 0 and lostMessages < SAME_COUNTER_MAX
 
