@@ -13,9 +13,10 @@ import * as memory from 'holdfast/memory'
 import * as mongodb from 'holdfast/mongodb'
 import * as mysql from 'holdfast/mysql'
 import * as postgres from 'holdfast/postgres'
-import * as redis from 'holdfast/redis'
+import * as onRedis from 'holdfast/redis'
 import * as sqlite from 'holdfast/sqlite'
 import * as testing from 'holdfast/testing'
+import { Redis } from 'ioredis'
 import knex, { type Knex } from 'knex'
 
 interface User {
@@ -36,8 +37,8 @@ declare global {
   var StoreError: typeof core.StoreError
   var StaleTokenError: typeof core.StaleTokenError
   var memoryStore: typeof memory.memoryStore
-  var redisStore: typeof redis.redisStore
-  var redisFence: typeof redis.redisFence
+  var redisStore: typeof onRedis.redisStore
+  var redisFence: typeof onRedis.redisFence
   var sqliteStore: typeof sqlite.sqliteStore
   var sqliteFence: typeof sqlite.sqliteFence
   var sqliteCanLoseWrites: typeof sqlite.sqliteCanLoseWrites
@@ -65,7 +66,7 @@ declare global {
   var mysqlRecordsSchema: typeof mysql.mysqlRecordsSchema
   var postgresRecords: typeof postgres.postgresRecords
   var postgresRecordsSchema: typeof postgres.postgresRecordsSchema
-  var redisRecords: typeof redis.redisRecords
+  var redisRecords: typeof onRedis.redisRecords
   var sqliteRecords: typeof sqlite.sqliteRecords
   var sqliteTransactionRecords: typeof sqlite.sqliteTransactionRecords
   var idempotent: typeof http.idempotent
@@ -111,6 +112,10 @@ declare global {
   var db: InstanceType<typeof DatabaseSync>
   /** An application's Postgres database, with tables `users` and `prices`. */
   var orm: Knex
+  /** An application's Redis client. */
+  var redis: Redis
+  /** The Redis client that only Holdfast uses. */
+  var storeRedis: Redis
   var cache: Cache
   var users: Namespace<number, User>
   var findUser: (id: number) => Promise<User>
@@ -125,9 +130,11 @@ declare global {
   var log: (...about: unknown[]) => void
 }
 
-Object.assign(globalThis, core, etcd, http, idempotency, memory, mongodb, mysql, postgres, redis, sqlite, testing, {
+Object.assign(globalThis, core, etcd, http, idempotency, memory, mongodb, mysql, postgres, onRedis, sqlite, testing, {
   Database: DatabaseSync,
   orm: knex({ client: 'pg', connection: String(process.env.DATABASE_URL) }),
+  redis: new Redis(String(process.env.REDIS_URL), { lazyConnect: true }),
+  storeRedis: new Redis(String(process.env.REDIS_URL), { lazyConnect: true }),
   findUser: async (id: number) => ({ id, orgId: 7 }),
   renameUser: async () => {},
   sendNextBatch: () => wait(10),

@@ -11,7 +11,8 @@
 //
 // A diff block changes the example before it, and the result runs too.
 // If a block starts with a comment such as `// leases.mjs`, the other blocks of its page can import it by that name.
-// A page without its own `leases.mjs` gets that of docs/getting-started.md. Addresses come from servers.ts.
+// A page without its own `leases.mjs` gets that of docs/getting-started.md, and `redis.mjs` comes from
+// docs/stores/redis.md in the same way. Addresses come from servers.ts.
 // The sql blocks of a page run first, in a Postgres database of that page.
 // test/cli/examples.test.ts runs the `holdfast` lines of sh blocks.
 import { execFileSync } from 'node:child_process'

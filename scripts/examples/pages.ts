@@ -10,6 +10,8 @@ import type { Servers } from './servers.js'
 
 const AT_ONCE = 4
 const folder = join(out, 'pages')
+/** The modules that any page can import, and the pages that show them. */
+const SHARED_MODULES = { leases: 'docs/getting-started.md', redis: 'docs/stores/redis.md' }
 
 /** An example with a clean-up runs from a second file, because other examples import it without the clean-up. */
 const entryOf = ({ name, cleanUp }: Example): string => (cleanUp === '' ? name : `${name}-with-clean-up`)
@@ -50,14 +52,17 @@ export async function checkPages(servers: Servers, filter: string): Promise<stri
 
 function compile(examples: readonly Example[]): void {
   copyFileSync(join(root, 'scripts/examples/reader.mts'), join(folder, 'reader.mts'))
-  const clientOf = (page: string) => ofPages.find(({ from, name }) => from === page && name === 'leases')?.code
+  const codeOf = (page: string, module: string) =>
+    ofPages.find(({ from, name }) => from === page && name === module)?.code
   for (const example of examples) {
     const { from, name, code, cleanUp, language } = example
     const page = join(folder, slugOf(from))
     mkdirSync(page, { recursive: true })
     writeFileSync(join(page, `${name}.m${language}`), `${code}\nexport {}\n`)
     writeFileSync(join(page, `${entryOf(example)}.m${language}`), `${code}\n${cleanUp}export {}\n`)
-    if (clientOf(from) === undefined) writeFileSync(join(page, 'leases.mjs'), clientOf('docs/getting-started.md') ?? '')
+    for (const [module, home] of Object.entries(SHARED_MODULES)) {
+      if (codeOf(from, module) === undefined) writeFileSync(join(page, `${module}.mjs`), codeOf(home, module) ?? '')
+    }
   }
   const compilerOptions = {
     target: 'es2022',

@@ -3,6 +3,7 @@ import { StoreFullError } from '../../../cache/backend/contract.js'
 import { messageOf } from '../../../core/causes.js'
 import { type HoldfastError, StoreError } from '../../../core/errors.js'
 import { codeOf, failure, serverErrorOf } from '../driver/failure.js'
+import type { ReconnectAdvice } from '../driver/reconnect-advice.js'
 
 export const WHAT = 'a command of the cache'
 
@@ -10,7 +11,7 @@ const RIGHTS =
   '+evalsha +eval +mget +get +set +del +incr +persist +pttl +pexpireat +expire +hget +hmget +hgetall +hset +hdel +time ' +
   '+info +publish +subscribe +cluster|info +cluster|slots'
 
-export function cacheFailure(error: unknown): HoldfastError {
+export function cacheFailure(error: unknown, reconnect: ReconnectAdvice): HoldfastError {
   const cause = serverErrorOf(error)
   const code = codeOf(cause)
   const refused = (advice: string) => `Redis rejected ${WHAT}: ${advice} (${messageOf(cause)})`
@@ -19,7 +20,7 @@ export function cacheFailure(error: unknown): HoldfastError {
       outcome: 'none',
       cause,
     })
-  if (code !== 'NOPERM') return failure(error, WHAT)
+  if (code !== 'NOPERM') return failure(error, WHAT, false, reconnect)
   const advice = `the user is missing privileges: the ACL needs ${RIGHTS}, and ~prefix* &prefix*`
   return new StoreError(refused(advice), { outcome: 'none', permanent: true, cause })
 }

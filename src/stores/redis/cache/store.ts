@@ -54,15 +54,14 @@ const RECENT_TAGS = '{meta}:recent-tags'
 const ITEMS_MAX = 2_000
 
 /**
- * Keeps the entries of a cache in Redis 6.2 or newer, through your own client of ioredis or node-redis: a single
- * server, Sentinel or Cluster.
+ * Keeps the entries of a cache in Redis 6.2 or newer, through a client of ioredis or node-redis: a single server,
+ * Sentinel or Cluster. Pass a client that only Holdfast uses, as shown for `redisStore`.
  *
  * @example
  * ```ts
  * import { createCache } from 'holdfast/cache'
  * import { redisCacheStore } from 'holdfast/redis'
- * import { Redis } from 'ioredis'
- * const cache = createCache({ store: redisCacheStore(new Redis(process.env.REDIS_URL ?? 'redis://localhost')) })
+ * const cache = createCache({ store: redisCacheStore(storeRedis) })
  * ```
  */
 export function redisCacheStore(client: RedisClient, options: RedisCacheStoreOptions = {}): CacheStore {
@@ -94,6 +93,7 @@ class RedisCacheStore implements Backend {
   readonly #prefix: string
   /** The client's count of broken connections, as of the last status. */
   #breaks: number
+  readonly #reject = (error: unknown): Promise<never> => Promise.reject(cacheFailure(error, this.#server.driver.advice))
 
   constructor(server: Server, prefix: string, link: ClientLink) {
     this.link = link
@@ -256,9 +256,9 @@ class RedisCacheStore implements Backend {
     const command: Command = ['mget']
     for (const name of names) command.push(this.#prefix + name)
     try {
-      return this.#server.driver.send(command[1], command).then(textsOf, rejection)
+      return this.#server.driver.send(command[1], command).then(textsOf, this.#reject)
     } catch (error) {
-      return rejection(error)
+      return this.#reject(error)
     }
   }
 
@@ -274,7 +274,7 @@ class RedisCacheStore implements Backend {
 
   #run(script: keyof typeof cacheScripts, names: readonly string[], args: readonly string[]): Promise<unknown[]> {
     const keys = names.map((name) => this.#prefix + name)
-    return this.#server.run(WHAT, cacheScripts[script], keys, args).catch(rejection) as Promise<unknown[]>
+    return this.#server.run(WHAT, cacheScripts[script], keys, args).catch(this.#reject) as Promise<unknown[]>
   }
 
   /** Sends one command for all items, or in a Cluster one for each slot. Returns the answers in the items' order. */
@@ -296,7 +296,7 @@ class RedisCacheStore implements Backend {
       const byItem = new Map(parts.flat().map((item, i) => [item, answers[i]]))
       return items.map((item) => byItem.get(item) as Answer)
     } catch (error) {
-      if (wasClustered || !isCrossSlot(error)) throw cacheFailure(error)
+      if (wasClustered || !isCrossSlot(error)) throw cacheFailure(error, this.#server.driver.advice)
       this.#server.clustered = true // The server is a Cluster behind a single address.
       return this.#bySlot(items, send)
     }
@@ -304,7 +304,6 @@ class RedisCacheStore implements Backend {
 }
 
 const textsOf = (reply: unknown) => (reply as unknown[]).map((text) => (text === null ? undefined : String(text)))
-const rejection = (error: unknown): Promise<never> => Promise.reject(cacheFailure(error))
 
 const ticketKey = (name: string): string => `${name}:load`
 const allKeys = (name: string): string[] => [name, ticketKey(name), `${name}:writes`]

@@ -3,7 +3,7 @@
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import type { ErrorOrigin } from '../../shared/replaceable.js'
-import { RECONNECT_ON_ERROR, RECONNECTS, type ReconnectAdvice } from './reconnect-advice.js'
+import { RECONNECTS, type ReconnectAdvice } from './reconnect-advice.js'
 
 /**
  * A client may resend a fenced script whose answer was lost. The server does not run the script again, and normally
@@ -31,11 +31,17 @@ const ADVICE: Record<string, string> = {
   BUSY: 'the server is busy with a script that has run for too long: see SCRIPT KILL',
   NOREPLICAS: 'fewer replicas are connected than min-replicas-to-write requires: check the replicas',
   TRYAGAIN: 'the slot of this key is being moved: try again',
-  MOVED: `the key is on another node: ${IF_REDIRECTED}. After a failover behind one address, the client must reconnect: on ioredis, set ${RECONNECT_ON_ERROR}`,
+  MOVED: `the key is on another node: ${IF_REDIRECTED}`,
   ASK: `the key is being moved to another node: ${IF_REDIRECTED}`,
   CROSSSLOT:
     'the keys of a command are in several slots of a Cluster: give their names a common part in braces, such as {invoice:42}:paid',
   DENIED: 'the server runs in protected mode: set a password, or bind it to the right addresses',
+}
+
+function adviceFor(code: string | undefined, { afterFailover }: ReconnectAdvice): string | undefined {
+  if (code === 'READONLY') return `this server is a replica, as after a failover: ${afterFailover}`
+  if (code === 'MOVED') return `${ADVICE.MOVED}. After a failover behind one address: ${afterFailover}`
+  return ADVICE[code ?? '']
 }
 
 /** Permanent errors: a retry fails until a permission, a password or a setting is changed. */
@@ -141,10 +147,7 @@ export function failure(
       { outcome: 'unknown', cause: error },
     )
   }
-  const advice =
-    code === 'READONLY'
-      ? `this server is a replica, as after a failover: ${reconnect.afterFailover}`
-      : ADVICE[code ?? '']
+  const advice = adviceFor(code, reconnect)
   if (advice !== undefined) {
     const outcome = mayApplyPartly && isForbiddenInScript(message) ? 'unknown' : 'none'
     // A batch fails with NOPERM even if the ACL forbids only one of its keys. The operations on the other keys can

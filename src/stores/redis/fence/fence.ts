@@ -17,6 +17,7 @@ import type { Grant } from '../../../protocol/contract.js'
 import { foreignValueError } from '../../shared/common.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { failure, isCrossSlot } from '../driver/failure.js'
+import { APPLICATION_CLIENT } from '../driver/reconnect-advice.js'
 import type { Script } from '../driver/script.js'
 import { Server } from '../driver/server.js'
 import { SLOTS, slotOf, tagOf } from '../driver/slot.js'
@@ -55,8 +56,7 @@ export interface RedisFence {
    * @throws `StoreError` if Redis fails.
    * @example
    * ```ts
-   * import { Redis } from 'ioredis'
-   * const fence = redisFence(new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+   * const fence = redisFence(redis)
    * await fence.install() // at startup
    * ```
    */
@@ -70,8 +70,7 @@ export interface RedisFence {
    * @throws `StoreError` if Redis fails.
    * @example
    * ```ts
-   * import { Redis } from 'ioredis'
-   * const fence = redisFence(new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+   * const fence = redisFence(redis)
    * await fence.install() // at startup
    * await leases.hold('order:7', ({ grant }) => fence.set(grant, '{order:7}:state', 'paid'))
    * ```
@@ -91,8 +90,7 @@ export interface RedisFence {
    * @throws `StoreError` if Redis fails.
    * @example
    * ```ts
-   * import { Redis } from 'ioredis'
-   * const fence = redisFence(new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+   * const fence = redisFence(redis)
    * await fence.install() // at startup
    * await leases.hold('cart:7', ({ grant }) => fence.del(grant, '{cart:7}:items'))
    * ```
@@ -107,8 +105,7 @@ export interface RedisFence {
    * @throws `StoreError` if Redis fails.
    * @example
    * ```ts
-   * import { Redis } from 'ioredis'
-   * const fence = redisFence(new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+   * const fence = redisFence(redis)
    * await fence.install() // at startup
    * const script = "return redis.call('INCRBY', KEYS[1], ARGV[1])"
    * await leases.hold('stock:7', ({ grant }) => fence.run(grant, { script, keys: ['{stock:7}:count'], args: [5] }))
@@ -138,14 +135,16 @@ const MARKS_AT_ONCE = 256
 const INSTALL_REPEATS_MAX = 200
 
 /**
- * A fence for data that the application keeps in Redis, with the application's own client.
+ * A fence for data that the application keeps in Redis. Pass the client through which the application reads that data.
+ * On another client, such as the store's, the fence can lose updates after a failover.
  *
  * Throws InvalidArgumentError when `client` is not a client of ioredis or node-redis.
  *
  * @example
  * ```ts
  * import { Redis } from 'ioredis'
- * const fence = redisFence(new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+ * const redis = new Redis(process.env.REDIS_URL ?? 'redis://localhost').on('error', console.error)
+ * const fence = redisFence(redis)
  * await fence.install() // at the start, before the first lease
  * await leases.hold('invoice:42', async ({ grant }) => {
  *   await fence.set(grant, '{invoice:42}:paid', 'yes') // throws StaleTokenError when a later holder has written
@@ -158,7 +157,8 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   checkKey('prefix', prefix, 128)
   if (/[{}]/.test(prefix)) throw new InvalidArgumentError('prefix', prefix, 'must not contain braces')
   checkBoolean('birthMark', birthMark)
-  const server = new Server({ client, driver: driverOf(client), replicas: 0, replicasTimeoutMs: 0 })
+  const driver = { ...driverOf(client), advice: APPLICATION_CLIENT }
+  const server = new Server({ client, driver, replicas: 0, replicasTimeoutMs: 0 })
   const scripts = new Map<string, Script>()
 
   /** In a Cluster, this hash tag puts a key into the slot of the resource. */
@@ -223,7 +223,7 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
       .run('a fenced write', fencedScriptOf(script), allKeys, allArgs, { mayApplyPartly: true })
       .finally(() => endCall(calls, call))
     const [code, value] = reply as [unknown, unknown]
-    if (value instanceof Error) throw failure(value, 'a fenced write', true)
+    if (value instanceof Error) throw failure(value, 'a fenced write', true, driver.advice)
     switch (Number(code)) {
       case FENCED.admitted:
         return value ?? null

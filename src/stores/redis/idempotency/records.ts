@@ -58,15 +58,14 @@ const VIEW_STATES: Readonly<Record<number, RecordView['state']>> = {
 }
 
 /**
- * Records of `once` in Redis 6.2 or newer, through the application's own client. Redis must not evict them
- * (`maxmemory-policy noeviction`). A failover may lose the latest records, unless `replicas` confirm them.
+ * Records of `once` in Redis 6.2 or newer. Pass a client that only Holdfast uses, as shown for `redisStore`. Redis must
+ * not evict the records (`maxmemory-policy noeviction`). A failover may lose the latest, unless `replicas` confirm them.
  *
  * Throws InvalidArgumentError when `client` is not a client of ioredis or node-redis.
  *
  * @example
  * ```ts
- * import { Redis } from 'ioredis'
- * const records = redisRecords(new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+ * const records = redisRecords(storeRedis)
  * const options = { key: 'order-1', fingerprint: fingerprintOf({ amount: 100 }) }
  * const receipt = await once(records, options, () => charge(100))
  * ```

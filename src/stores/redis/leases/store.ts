@@ -85,15 +85,22 @@ export const redisCapabilities: StoreCapabilities = {
 }
 
 /**
- * A store that keeps leases in Redis 6.2 or newer, through the application's own client: standalone, Sentinel or
- * Cluster. While callers wait, one more connection is open for wake-ups, shared by all stores on this client.
+ * A store that keeps leases in Redis 6.2 or newer: standalone, Sentinel or Cluster. While callers wait, one more
+ * connection is open for wake-ups, shared by all stores on this client.
+ *
+ * Pass a client that only Holdfast uses. With the options below, ioredis resends commands after a timeout, which is
+ * safe only for Holdfast's commands.
  *
  * Throws InvalidArgumentError when `client` is not a client of ioredis or node-redis, and for invalid options.
  *
  * @example
  * ```ts
  * import { Redis } from 'ioredis'
- * const leases = createLeases({ store: redisStore(new Redis(process.env.REDIS_URL ?? 'redis://localhost')) })
+ * const storeRedis = new Redis(process.env.REDIS_URL ?? 'redis://localhost', {
+ *   socketTimeout: 5_000,
+ *   reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message),
+ * }).on('error', console.error)
+ * const leases = createLeases({ store: redisStore(storeRedis) })
  * await leases.hold('report', ({ signal }) => writeReport(signal))
  * ```
  */
