@@ -9,8 +9,9 @@ import { checkOptions } from '../core/options.js'
 import type { Grant } from '../protocol/contract.js'
 import { checkHeaderName } from './fenced-fetch.js'
 import { GRANT_HEADER, parseGrant } from './grant-header.js'
-import { type Problem, problemAnswer, responseOf } from './problem.js'
+import { type Problem, problemAnswer } from './problem.js'
 import { warnUnprotected } from './unprotected.js'
+import { rejectUnread } from './unread-body.js'
 
 /** Options of `fenced`. */
 export interface FencedOptions {
@@ -62,8 +63,17 @@ export function fenced(options: FencedOptions): {
   <Req extends Request = Request, Further extends unknown[] = []>(
     handler: FencedHandler<Req, Further>,
   ): (request: Req, ...further: Further) => Promise<Response>
+  // A function of this type, such as a test double, gets types for its parameters only if all signatures have the same
+  // type parameters. This signature cannot be called, and makes `handler` in such a function `any`.
+  <_Req extends Request = Request, _Further extends unknown[] = []>(
+    // biome-ignore lint/suspicious/noExplicitAny: a double must be able to call it without further arguments
+    handler: any,
+    unused: never,
+  ): (request: Request) => Promise<Response>
   // `Parameters` and `ReturnType` use the last signature, so this one keeps derived types free of type parameters.
-  (handler: FencedHandler): (request: Request) => Promise<Response>
+  <_Req extends Request = Request, _Further extends unknown[] = []>(
+    handler: FencedHandler,
+  ): (request: Request) => Promise<Response>
 } {
   checkOptions(options, ['key', 'admit', 'header', 'missing'])
   const { header = GRANT_HEADER, missing = 428 } = options
@@ -78,7 +88,7 @@ export function fenced(options: FencedOptions): {
     const value = request.headers.get(header)
     if (value === null) {
       if (missing === 'pass') return await respond(undefined)
-      return refusal({
+      return refusal(request, {
         status: missing,
         code: 'GRANT_MISSING',
         title: 'A grant is required',
@@ -89,7 +99,7 @@ export function fenced(options: FencedOptions): {
     try {
       grant = parseGrant(value)
     } catch {
-      return refusal({
+      return refusal(request, {
         status: 400,
         code: 'GRANT_MALFORMED',
         title: 'The grant cannot be read',
@@ -97,7 +107,7 @@ export function fenced(options: FencedOptions): {
       })
     }
     if (grant.key !== (await options.key(request))) {
-      return refusal({
+      return refusal(request, {
         status: 403,
         code: 'GRANT_OF_ANOTHER_KEY',
         title: 'The grant is for another key',
@@ -115,7 +125,7 @@ export function fenced(options: FencedOptions): {
       return await respond(grant)
     } catch (error) {
       if (!(error instanceof StaleTokenError)) throw error
-      return refusal({
+      return refusal(request, {
         status: 412,
         code: 'STALE_TOKEN',
         title: 'The token is stale',
@@ -129,4 +139,5 @@ export function fenced(options: FencedOptions): {
       guard(request, (grant) => handler(request, grant, ...further))
 }
 
-const refusal = (problem: Problem): Response => responseOf(problemAnswer(problem))
+const refusal = (request: Request, problem: Problem): Response =>
+  rejectUnread(request, problemAnswer(problem), systemClock)

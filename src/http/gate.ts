@@ -198,7 +198,7 @@ export class Gate<Request> {
     }
     if (value === undefined) {
       if (this.#options.required === false) return undefined
-      return problemAnswer({
+      return rejection({
         status: 400,
         code: 'KEY_MISSING',
         title: `${this.#header} is missing`,
@@ -207,7 +207,7 @@ export class Gate<Request> {
     }
     const sent = parseKey(value)
     if (sent === undefined) {
-      return problemAnswer({
+      return rejection({
         status: 400,
         code: 'KEY_MALFORMED',
         title: `${this.#header} is malformed`,
@@ -216,7 +216,7 @@ export class Gate<Request> {
     }
     const body = await incoming.body(this.#options.bodyBytesMax ?? MIB)
     if (body === TOO_LARGE) {
-      return problemAnswer({
+      return rejection({
         status: 413,
         code: 'BODY_TOO_LARGE',
         title: 'The body is too large',
@@ -349,6 +349,8 @@ export class Gate<Request> {
     }
   }
 }
+
+const rejection = (problem: Problem): Captured => ({ ...problemAnswer(problem), leavesBodyUnread: true })
 
 const REUSED: Problem = {
   status: 422,

@@ -1,9 +1,8 @@
 // The `Idempotency-Key` middleware for Hono 4. The types are structural: Hono is not imported.
 import type { Records } from '../idempotency/contract.js'
 import { Gate, type IdempotentOptions } from './gate.js'
-import { capture, incomingOf, peekBody } from './idempotent.js'
+import { capture, incomingOf, peekBody, responseTo } from './idempotent.js'
 import { limitSize } from './node-request.js'
-import { responseOf } from './problem.js'
 
 /** The members of a Hono context that the middleware uses. */
 export interface HonoContext {
@@ -54,7 +53,7 @@ export function honoIdempotent<Context extends HonoContext = HonoContext>(
       await next()
       return undefined
     }
-    const response = responseOf(result)
+    const response = responseTo(c.req.raw, result, gate.clock)
     // Assigning to `c.res` makes Hono copy the headers of the old response into the new response. If the handler did
     // not run, that copy is needed: it keeps the headers of earlier middlewares, such as CORS. If the handler ran, its
     // response already has those headers. In that case `c.res` is cleared first, so that Hono copies nothing.

@@ -1,11 +1,13 @@
 // `Idempotency-Key` for web-standard handlers: Request in, Response out.
 
+import type { Clock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import type { Records } from '../idempotency/contract.js'
 import type { RunInfo } from '../idempotency/options.js'
 import { Gate, type IdempotentOptions, type Incoming, TOO_LARGE } from './gate.js'
 import { readBounded, responseOf } from './problem.js'
 import type { Captured } from './stored-response.js'
+import { rejectUnread } from './unread-body.js'
 
 /**
  * A web-standard handler. If the request needs no idempotency key, `run` is undefined. `further` holds the arguments
@@ -51,8 +53,17 @@ export function idempotent(
   <Req extends Request = Request, Further extends unknown[] = []>(
     handler: IdempotentHandler<Req, Further>,
   ): (request: Req, ...further: Further) => Promise<Response>
+  // A function of this type, such as a test double, gets types for its parameters only if all signatures have the same
+  // type parameters. This signature cannot be called, and makes `handler` in such a function `any`.
+  <_Req extends Request = Request, _Further extends unknown[] = []>(
+    // biome-ignore lint/suspicious/noExplicitAny: a double must be able to call it without further arguments
+    handler: any,
+    unused: never,
+  ): (request: Request) => Promise<Response>
   // `Parameters` and `ReturnType` use the last signature, so this one keeps derived types free of type parameters.
-  (handler: IdempotentHandler): (request: Request) => Promise<Response>
+  <_Req extends Request = Request, _Further extends unknown[] = []>(
+    handler: IdempotentHandler,
+  ): (request: Request) => Promise<Response>
 } {
   const gate = new Gate(records, options)
   return <Req extends Request, Further extends unknown[]>(handler: IdempotentHandler<Req, Further>) =>
@@ -64,9 +75,13 @@ export function idempotent(
       )
       const respond = (run: RunInfo | undefined) => handler(request, run, ...further)
       const result = await gate.handle(incoming, async (run) => capture(await respond(run), gate.responseBytesMax))
-      return result === undefined ? await respond(undefined) : responseOf(result)
+      return result === undefined ? await respond(undefined) : responseTo(request, result, gate.clock)
     }
 }
+
+/** Turns the result of `Gate.handle` into a web-standard response. */
+export const responseTo = (request: Request, result: Captured, clock: Clock): Response =>
+  result.leavesBodyUnread ? rejectUnread(request, result, clock) : responseOf(result)
 
 /**
  * Keeps each clone alive as long as the body of its original. Some releases of Node, such as 20.19.0, cancel that body
@@ -86,16 +101,13 @@ export async function peekBody(request: Request, bytesMax: number): Promise<Uint
       'must be unread: use request.clone() in code that reads it earlier',
     )
   }
-  const isLong = Number(request.headers.get('content-length') ?? 0) > bytesMax
-  if (!isLong) {
-    const clone = request.clone()
-    if (request.body !== null) clonesByBody.set(request.body, clone)
-    const { bytes, rest } = await readBounded(clone.body, bytesMax)
-    if (rest === undefined) return bytes
-    rest.cancel().catch(() => {})
-  }
-  // The upload is cancelled only when the bodies of both the clone and the original are.
-  request.body?.cancel().catch(() => {})
+  if (Number(request.headers.get('content-length') ?? 0) > bytesMax) return TOO_LARGE
+  const clone = request.clone()
+  if (request.body !== null) clonesByBody.set(request.body, clone)
+  const { bytes, rest } = await readBounded(clone.body, bytesMax)
+  if (rest === undefined) return bytes
+  // The clone would otherwise buffer all that is read from the original. The upload itself goes on.
+  rest.cancel().catch(() => {})
   return TOO_LARGE
 }
 

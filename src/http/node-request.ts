@@ -2,6 +2,7 @@
 // read yet.
 import { type Incoming, TOO_LARGE } from './gate.js'
 import { concat } from './problem.js'
+import { DISCARD_BYTES_MAX } from './unread-body.js'
 
 type Headers = Readonly<Record<string, string | string[] | undefined>>
 type HeaderPairs = readonly (readonly [string, string])[]
@@ -17,6 +18,9 @@ interface NodeRequest {
   read(): Uint8Array | null
   unshift(chunk: Uint8Array): void
   on(event: 'readable' | 'error', listener: (error?: unknown) => void): void
+  on(event: 'data', listener: (chunk: Uint8Array) => void): void
+  resume(): void
+  destroy(): void
   off(event: 'readable' | 'error', listener: (error?: unknown) => void): void
 }
 
@@ -87,6 +91,17 @@ export function hasBody(request: { readonly headers: Headers }): boolean {
 export const isUnread = (request: unknown): request is NodeRequest =>
   hasBody(request as NodeRequest) && (request as NodeRequest).readableDidRead === false
 
+/** Node discards only a body that is entirely unread. The rest of any other would block the connection's next request. */
+function discard(request: NodeRequest): typeof TOO_LARGE {
+  let bytes = 0
+  request.on('data', (chunk) => {
+    bytes += chunk.length
+    if (bytes > DISCARD_BYTES_MAX) request.destroy()
+  })
+  request.resume()
+  return TOO_LARGE
+}
+
 /** Reads the body and puts it back, so that the next parser or handler can read it too. */
 export async function peek(request: NodeRequest, bytesMax: number): Promise<Uint8Array | typeof TOO_LARGE> {
   if (Number(headerOf(request, 'content-length') ?? 0) > bytesMax) return TOO_LARGE
@@ -103,7 +118,7 @@ export async function peek(request: NodeRequest, bytesMax: number): Promise<Uint
       for (let chunk = request.read(); chunk !== null; chunk = request.read()) {
         chunks.push(chunk)
         length += chunk.length
-        if (length > bytesMax) return settle(() => resolve(TOO_LARGE))
+        if (length > bytesMax) return settle(() => resolve(discard(request)))
       }
       if (!request.complete) return
       const body = concat(chunks, length)

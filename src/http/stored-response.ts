@@ -13,6 +13,8 @@ export interface Captured extends Answer {
   readonly overflow?: boolean | undefined
   /** The handler threw an error without a status, and the framework produced this response for the error. */
   readonly failed?: boolean | undefined
+  /** The request was rejected before its whole body was read. */
+  readonly leavesBodyUnread?: boolean
 }
 
 const NEVER_KEPT = new Set([

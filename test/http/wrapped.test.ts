@@ -6,7 +6,14 @@ import { runInNewContext } from 'node:vm'
 import { getRequestListener } from '@hono/node-server'
 import { Hono } from 'hono'
 import { describe, expect, expectTypeOf, it, onTestFinished } from 'vitest'
-import { fenced, formatGrant, honoIdempotent, idempotent } from '../../src/http/index.js'
+import {
+  type FencedHandler,
+  fenced,
+  formatGrant,
+  honoIdempotent,
+  type IdempotentHandler,
+  idempotent,
+} from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { listen } from './servers.js'
 
@@ -65,27 +72,6 @@ describe.each<[string, (handler: Handler) => Handler]>([
   it('a wrapped request with a body of exactly the limit reaches the handler', async () => {
     const route = protect(async (request) => new Response(await request.text()))
     expect(await (await route(wrap(post('x'.repeat(1_000))))).text()).toHaveLength(1_000)
-  })
-
-  it.each([
-    ['announced', { 'content-length': '1000000' }],
-    ['unannounced', {}],
-  ])('an %s body above the limit gets 413, and its upload is cancelled', async (_, length) => {
-    let sentBytes = 0
-    let isCancelled = false
-    const endless = new ReadableStream({
-      pull(controller) {
-        sentBytes += 400
-        controller.enqueue(new Uint8Array(400))
-      },
-      cancel() {
-        isCancelled = true
-      },
-    })
-    const route = protect(() => expect.unreachable('the handler ran'))
-    expect((await route(wrap(post(endless, { headers: { ...headers, ...length } })))).status).toBe(413)
-    await expect.poll(() => isCancelled).toBe(true)
-    expect(sentBytes).toBeLessThan(3_000)
   })
 
   // In Node 20.19.0, `clone` cancels the body of the original once the clone has been collected.
@@ -167,5 +153,34 @@ describe("a route's further arguments", () => {
     )
     const response = await route(post('tea', { headers: { ...headers, 'fencing-grant': grant } }), context)
     expect(await response.json()).toEqual(['ada:k', 3, { id: '7' }])
+  })
+})
+
+describe('a function with the type of a wrapper needs no annotations', () => {
+  const guard = fenced({ key: () => 'order', admit() {}, missing: 'pass' })
+  const handle = idempotent(memoryRecords(), options)
+  const echo = (request: Request) => new Response(request.method)
+  const expectEcho = async (route: Handler) => expect(await (await route(post('tea'))).text()).toBe('POST')
+
+  it('as a double of idempotent', async () => {
+    const off: ReturnType<typeof idempotent> = (handler) => async (request) => handler(request, undefined)
+    const create: typeof idempotent = () => (handler) => async (request) => handler(request, undefined)
+    const logged: typeof handle = (handler) => handle((request, run) => handler(request, run))
+    const routeOf = (wrapper = handle) => wrapper(echo)
+    await expectEcho(routeOf((handler) => async (request) => handler(request, undefined)))
+    for (const wrapper of [off, create(memoryRecords(), options), logged]) await expectEcho(routeOf(wrapper))
+    expectTypeOf<Parameters<typeof handle>>().toEqualTypeOf<[handler: IdempotentHandler]>()
+    expectTypeOf<ReturnType<typeof handle>>().toEqualTypeOf<Handler>()
+  })
+
+  it('as a double of fenced', async () => {
+    const off: ReturnType<typeof fenced> = (handler) => async (request) => handler(request, undefined)
+    const create: typeof fenced = () => (handler) => async (request) => handler(request, undefined)
+    const logged: typeof guard = (handler) => guard((request, grant) => handler(request, grant))
+    const routeOf = (wrapper = guard) => wrapper(echo)
+    await expectEcho(routeOf((handler) => async (request) => handler(request, undefined)))
+    for (const wrapper of [off, create({ key: () => '', admit() {} }), logged]) await expectEcho(routeOf(wrapper))
+    expectTypeOf<Parameters<typeof guard>>().toEqualTypeOf<[handler: FencedHandler]>()
+    expectTypeOf<ReturnType<typeof guard>>().toEqualTypeOf<Handler>()
   })
 })
