@@ -1,4 +1,5 @@
 // Fences with pools on two primaries: Galera on MariaDB, and a multi-primary group on MySQL. Guarantee G7.
+// Each late write that was once possible has a test in the full run, on Galera. The rest runs only in the soak.
 import type { Pool, PoolConnection } from 'mysql2/promise'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
@@ -9,6 +10,7 @@ import { connectionThrough } from '../../../../src/stores/mysql/driver/orm.js'
 import { type MysqlFenceConnection, mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { ormOf } from '../../../../src/stores/shared/sql/orms.js'
 import { A_WEEK, grantAt, OLD, RECENT } from '../../../fence/prune-cases.js'
+import { SOAK } from '../../../runner/soak.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
 import { canStartCluster } from '../../../servers/mysql-cluster.js'
 import { loadOrms, type OrmName } from '../../shared/sql/opened-orm.js'
@@ -16,6 +18,8 @@ import { ClusterBench, type NodeIndex, rowsOf } from '../cluster-bench.js'
 import { fresh, granted, grantOf, reasonOf, request } from '../harness.js'
 
 type Fenced = (grant: Grant, work?: (tx: MysqlFenceConnection) => Promise<unknown>) => Promise<unknown>
+
+const inSoak = it.runIf(SOAK)
 
 const fence = mysqlFence({ onEvent() {} })
 const concurrent = mysqlFence({ concurrent: true, onEvent() {} })
@@ -35,7 +39,7 @@ async function inTransaction<T>(pool: Pool, work: (tx: PoolConnection) => Promis
   }
 }
 
-describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two primaries', () => {
+describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () => {
   const bench = ClusterBench.here()
   const { cluster } = bench
 
@@ -96,12 +100,13 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
     return (grant, work) => fence.transaction(pool, grant, work)
   }
 
-  describe.each<[string, (node: NodeIndex) => Fenced | Promise<Fenced>]>([
+  const ORMS: OrmName[] = SOAK ? ['TypeORM', 'Prisma'] : []
+
+  describe.each<readonly [string, (node: NodeIndex) => Fenced | Promise<Fenced>]>([
     ['transaction', transacting],
     ['admit', admitting(fence)],
     ['a concurrent admit', admitting(concurrent)],
-    ['a concurrent admit through TypeORM', through('TypeORM')],
-    ['a concurrent admit through Prisma', through('Prisma')],
+    ...ORMS.map((name) => [`a concurrent admit through ${name}`, through(name)] as const),
   ])('%s', (_, open) => {
     it('a stale holder cannot commit on a node that has yet to apply the write of the next holder', async () => {
       const [near, far, key] = [await open(0), await open(1), fresh()]
@@ -114,7 +119,7 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
       expect((await historyOf(key)).tokens).toEqual([2])
     })
 
-    it('simultaneous transactions of one holder all commit, one at a time', async () => {
+    inSoak('simultaneous transactions of one holder all commit, one at a time', async () => {
       const [fenced, grant] = [await open(0), grantOf(fresh(), 'a')]
       for (const _round of ['raises the token', 'repeats it']) {
         await Promise.all(upTo(4).map(() => fenced(grant, count(grant))))
@@ -124,7 +129,7 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
       expect(await rowsOf(bench.pool(1), row, [grant.key])).toEqual([{ admissions: 8 }])
     })
 
-    it('under forced handovers between the nodes, each transaction sees all earlier ones', async () => {
+    inSoak('under forced handovers between the nodes, each transaction sees all earlier ones', async () => {
       const [nodes, key] = [[await open(0), await open(1)], fresh()]
       const store = mysqlStore(bench.pool(0))
       const holders: Promise<void>[] = []
@@ -155,7 +160,7 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
     })
   })
 
-  it('simultaneous transactions of one holder on both nodes either commit in order or get a conflict', async () => {
+  inSoak('simultaneous transactions of one holder on both nodes either commit in order or get a conflict', async () => {
     const [nodes, grant] = [[transacting(0), transacting(1)], grantOf(fresh(), 'a')]
     const outcomes = await Promise.allSettled(upTo(12).map((i) => nodes[i % 2]?.(grant, count(grant))))
     const errors = outcomes.flatMap((outcome) => (outcome.status === 'rejected' ? [outcome.reason] : []))
@@ -197,7 +202,7 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
     expect((await historyOf(grant.key)).seen).toEqual([0, 1])
   })
 
-  it('a nested admit inside an admit fails at the lock timeout', async () => {
+  inSoak('a nested admit inside an admit fails at the lock timeout', async () => {
     const [pool, grant] = [bench.pool(0), grantOf(fresh(), 'a')]
     const nested = admitting(concurrent)(0)(grant, () =>
       inTransaction(pool, (tx) => tx.query('SET innodb_lock_wait_timeout = 1').then(() => concurrent.admit(tx, grant))),
@@ -225,7 +230,7 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
     await expect(fence.transaction(near, grantAt(key, OLD))).rejects.toThrow(StaleTokenError)
   })
 
-  it('onceInTransaction commits once, although a lagging node runs the function again', async () => {
+  inSoak('onceInTransaction commits once, although a lagging node runs the function again', async () => {
     const records = mysqlRecords(bench.pool(0))
     await records.install()
     const grant = grantOf(fresh(), 'a')
@@ -242,7 +247,7 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
     expect((await historyOf(grant.key)).seen).toEqual([0])
   })
 
-  it("whileHeld blocks a new grant on the store's node, and not from another node", async () => {
+  inSoak("whileHeld blocks a new grant on the store's node, and not from another node", async () => {
     const store = mysqlStore(bench.pool(0))
     async function isGrantedMeanwhile(node: NodeIndex): Promise<boolean> {
       const key = fresh()
