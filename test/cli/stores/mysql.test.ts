@@ -1,10 +1,12 @@
 // The commands on a real MariaDB server.
 import { execFileSync } from 'node:child_process'
+import { mkdirSync, symlinkSync } from 'node:fs'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { replicationFindings } from '../../../src/cli/stores/mysql/doctor-replication.js'
 import { readMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { isMysql, MysqlServer } from '../../servers/mysql.js'
 import { programPath } from '../../servers/programs.js'
+import { folderOf } from '../../stores/older-clients.js'
 import { expectWarningOfClock } from '../doctor/clock-offset.js'
 import { letGo, type Place, place, waitUntil } from '../harness.js'
 import { inProcess } from '../in-process.js'
@@ -36,6 +38,19 @@ describe('on one server', () => {
     expect(readMysqlUrl(String(at.env.HOLDFAST_STORE)).allowPublicKeyRetrieval).toBe(true)
     expect(readMysqlUrl('mysql://db/a').allowPublicKeyRetrieval).toBe(false)
     expect(await at.holdfast('run', 'key-retrieval', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
+  })
+
+  it.runIf(isMysql)('without TLS, mysql2 3.27 logs in only with allowPublicKeyRetrieval', async () => {
+    // The server needs no key for a user who has logged in before, so this user is new.
+    await sql("CREATE USER keyless IDENTIFIED WITH caching_sha2_password BY 'secret'")
+    await sql('GRANT ALL ON test.* TO keyless')
+    const at = place()
+    mkdirSync(at.file('node_modules'))
+    symlinkSync(folderOf('mysql327'), at.file('node_modules/mysql2'))
+    const url = `mysql://keyless:secret@127.0.0.1:${server.port}/test?sslmode=disable`
+    const ls = (parameter: string) => at.holdfast('ls', '--store', url + parameter)
+    expect(await ls('')).toMatchObject({ code: 69, stderr: expect.stringContaining('?allowPublicKeyRetrieval=true') })
+    expect(await ls('&allowPublicKeyRetrieval=true')).toMatchObject({ code: 0 })
   })
 
   it('run, ls, show, watch and revoke work as on SQLite', async () => {
