@@ -29,6 +29,10 @@ it('npm test runs the conformance suite of every store', () => {
   }
 })
 
+it('npm test checks that the patches of the mutants apply', () => {
+  expect(sizeOf('test/patches.test.ts')).toBe('default')
+})
+
 it('the files that npm test lists exist, and load no package of test/clients', () => {
   expect(ESSENTIALS.filter((file) => !files.includes(file))).toEqual([])
   expect(ESSENTIALS.filter((file) => loads(file, /clients\/node_modules/))).toEqual([])

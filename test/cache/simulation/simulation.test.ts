@@ -1,7 +1,7 @@
 // The real cache code keeps its promises in simulated runs, and breaks one when any guard is removed.
-// The mutants run with HOLDFAST_SOAK=1. Other runs only check that each patch applies.
+// The mutants run with HOLDFAST_SOAK=1.
 import { expect, it } from 'vitest'
-import { loadLibrary, patchedSource } from './library.js'
+import { loadLibrary } from './library.js'
 import { mutations } from './mutations.js'
 import { type ScenarioName, scenarios, simulate } from './simulate.js'
 
@@ -19,10 +19,6 @@ it.each(Object.keys(scenarios) as ScenarioName[])('the cache keeps its promises:
     reads += checkedReads
   }
   expect(reads).toBeGreaterThan(50 * RUNS)
-})
-
-it.each(mutations)('the patch that removes this guard applies exactly once: $guard', ({ patch }) => {
-  expect(() => patchedSource(patch)).not.toThrow()
 })
 
 const mutants = SOAK ? mutations : []

@@ -1,12 +1,12 @@
 // Builds mutants, which are copies of the built package with one guard removed, and runs their simulation.
 import { spawn } from 'node:child_process'
-import { cpSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { cpSync, mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import type { Mutation } from './mutations.js'
+import { MODULES, type Patches, patchedFiles } from './patches.js'
 
 const root = join(dirname(fileURLToPath(import.meta.url)), '../../..')
-const modules = join(root, 'build/modules')
 const mutants = join(root, '.cache/mutants')
 
 /** The result of a mutant's simulation. */
@@ -18,25 +18,12 @@ export interface MutantResult {
   readonly output: string
 }
 
-type Patches = Pick<Mutation, 'name' | 'file' | 'find' | 'replace' | 'also'>
-
-/** Returns the patched text of each file that the mutation changes. Throws unless each patch applies exactly once. */
-export function patchedFiles({ name, file, find, replace, also }: Patches): Map<string, string> {
-  const files = new Map<string, string>()
-  for (const patch of [{ file, find, replace }, ...(also === undefined ? [] : [also])]) {
-    const parts = (files.get(patch.file) ?? readFileSync(join(modules, patch.file), 'utf8')).split(patch.find)
-    if (parts.length !== 2) throw new Error(`${name}: its text occurs ${parts.length - 1} times in ${patch.file}`)
-    files.set(patch.file, parts.join(patch.replace))
-  }
-  return files
-}
-
 /** Writes the mutant's files and returns their folder. */
 export function makeMutant(mutation: Patches): string {
   const folder = join(mutants, mutation.name)
   rmSync(folder, { recursive: true, force: true })
   mkdirSync(folder, { recursive: true })
-  cpSync(modules, folder, { recursive: true })
+  cpSync(MODULES, folder, { recursive: true })
   for (const [file, text] of patchedFiles(mutation)) writeFileSync(join(folder, file), text)
   return folder
 }

@@ -1,8 +1,8 @@
 // Tests the simulation itself: with any one guard removed, it must find a violation of the guarantee that the guard
-// upholds. The mutants run with HOLDFAST_SOAK=1. Other runs only check that each patch applies.
+// upholds. The mutants run with HOLDFAST_SOAK=1.
 import { availableParallelism } from 'node:os'
 import { beforeAll, describe, expect, it } from 'vitest'
-import { type MutantResult, patchedFiles, runMutant } from './mutants.js'
+import { type MutantResult, runMutant } from './mutants.js'
 import { mutations } from './mutations.js'
 
 const SOAK = process.env.HOLDFAST_SOAK === '1'
@@ -36,8 +36,4 @@ if (SOAK)
 
 it('names are unique', () => {
   expect(new Set(mutations.map(({ name }) => name)).size).toBe(mutations.length)
-})
-
-it.each(mutations)('the patch of the mutation $name applies exactly once', (mutation) => {
-  expect(() => patchedFiles(mutation)).not.toThrow()
 })

@@ -1,0 +1,52 @@
+// The guards of tasks, each with a change that removes it, and the violation that the simulation must then find.
+import type { SCENARIOS } from './simulation.js'
+
+type Scenario = keyof typeof SCENARIOS
+
+const NOT_ONCE = 'without faults, a time does not start exactly once'
+const DROPPED = 'an interrupted run is dropped'
+
+// biome-ignore format: a table with two lines for each mutation
+export const MUTATIONS: [guard: string, scenario: Scenario, violation: string, file: string, find: string, replace: string][] = [
+  ['waiting for the work', 'election', 'work overlaps',
+    'tasks/task.js', '[inLeaseSpan(lease.grant, work, undefined), abandoned]', '[void work().catch(() => {})]'],
+  ['the release after a term', 'election', 'a candidate never leads',
+    'tasks/election/elect.js', 'await lease.release()', ''],
+  ['standing again', 'election', 'a candidate never leads',
+    'tasks/election/elect.js', 'while (!task.stopped)', 'if (!task.stopped)'],
+  ['stopping tasks at close', 'election', 'a closed process stays alive',
+    'leases.js', 'task.close(options?.drainMs)', 'void 0'],
+  ['recording the time before the run', 'schedule', 'a time starts too often',
+    'tasks/schedule/run-progress.js', 'Math.max(before.last, run.time)', 'before.last'],
+  ['replacing only the version that was read', 'schedule', 'a time starts too often',
+    'tasks/cas-register.js', 'context.store.acquire(request, call)',
+    'this.read().then(({ claim }) => context.store.acquire({ ...request, replaces: claim || undefined }, call))'],
+  ['giving up after a refused write', 'schedule', 'a time starts too often',
+    'tasks/schedule/runs.js', 'await this.#recordStart(lease, start, before, rules)', '(await this.#recordStart(lease, start, before, rules)) ?? before'],
+  ['checking the lease after the write', 'schedule', 'work starts without the lease',
+    'tasks/schedule/runs.js', 'if (!lease.held || permit?.isLost) {', 'if (false) {'],
+  ['treating an aborted run as unfinished', 'restarts', DROPPED,
+    'tasks/schedule/runs.js', 'aborted && !isDone', 'false'],
+  ['recording that a run is unfinished', 'restarts', DROPPED,
+    'tasks/schedule/run-progress.js', 'toRestart: start.run', 'toRestart: undefined'],
+  ['recording the end of a run', 'restarts', NOT_ONCE,
+    'tasks/schedule/run-progress.js', '{ ...run, starts } : undefined', '{ ...run, starts } : run'],
+  ['the limit of three starts', 'restarts', 'a time starts too often',
+    'tasks/schedule/decide.js', 'unfinished.starts >= STARTS_MAX', 'false'],
+  ['the report of a skipped time', 'progress', 'a time is neither run nor reported',
+    'tasks/schedule/reports.js', 'this.skipped(time, because)', 'void 0'],
+  ['the campaign for an assigned partition', 'progress', 'work stays without a holder',
+    'tasks/partitions/member.js', 'partition.assign()', 'void 0'],
+  ['waiting for prepare', 'partitions', 'a call starts before prepare has ended',
+    'tasks/partitions/ownership.js', 'await prepare', 'void prepare'],
+  ['waiting for running calls', 'partitions', 'the lease is released under running work',
+    'tasks/partitions/ownership.js', '!ended.signal.aborted && lease.held', 'false'],
+  ['checking the lease for each call', 'partitions', 'work starts without the lease',
+    'tasks/partitions/ownership.js', '&& !this.#term.signal.aborted', ''],
+  ['one call per id', 'partitions', 'work overlaps',
+    'tasks/partitions/turns.js', 'this.#queues.set(id, queue)', ''],
+  ['joining again', 'partitions', 'shares stay uneven',
+    'tasks/partitions/member.js', '?.signal.aborted === false', ''],
+  ['following the plan', 'partitions', 'shares stay uneven',
+    'tasks/partitions/member.js', 'plan[partition.number] === token', 'true'],
+]
