@@ -86,6 +86,17 @@ groups:
           runbook: docs/guides/operations.md#key-stuck
           description: Callers cannot get a lock. Find its holder with `holdfast ls`, and check that process's log.
 
+      - alert: HoldfastListBroken
+        expr: |
+          max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_problem{holdfast_problem="List broken"}[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "List broken: {{ $labels.holdfast_group }}"
+          runbook: docs/guides/operations.md#list-broken
+          description: The list of this set has invalid or duplicate rows, or cannot be read. `holdfast show NAME` prints the ids and the reason.
+
       - alert: HoldfastRunFailed
         expr: |
           max by (job, namespace, holdfast_group) (max_over_time(holdfast_task_problem{holdfast_problem="Run failed"}[2m])) > 0
@@ -101,9 +112,11 @@ groups:
       # A skip is left out if a run has succeeded in the same hour, as after a short restart.
       # A restart is not short if no scrape showed a worker for 150 seconds. Its skips fire the alert.
       # The 10m window finds the worker before such a gap, so that the first start of a task does not count as one.
+      # A skip for want of a permit always counts, because the other entries of its set keep succeeding.
       - alert: HoldfastRunMissed
         expr: |
           max by (job, namespace, holdfast_group) (holdfast_task_problem{holdfast_problem="Run missed"}) > 0
+          or sum by (job, namespace, holdfast_group) (increase(holdfast_schedule_permit_skips_total[1h])) > 0
           or sum by (job, namespace, holdfast_group) (
             increase(holdfast_schedule_skips_total{error_type="too-late"}[1h]) > 0
             or (holdfast_schedule_skips_total{error_type="too-late"} unless holdfast_schedule_skips_total offset 1h)
@@ -122,7 +135,7 @@ groups:
         annotations:
           summary: "Run missed: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#run-missed
-          description: A scheduled or requested run did not start. Check for a stopped worker or a hung run with `holdfast show NAME`. If the worker then skips the run, make up for it with `holdfast run-now NAME --scheduled-for TIME`.
+          description: A scheduled or requested run did not start. Check for a stopped worker or a hung run with `holdfast show NAME`. If holdfast_schedule_permit_skips_total has risen, the limit of the set is too low. If the worker then skips the run, make up for it with `holdfast run-now NAME --scheduled-for TIME`.
 
       - alert: HoldfastPauseIgnored
         expr: |

@@ -5,7 +5,7 @@ import { counted, duration } from '../src/tasks/health/words.js'
 import { type Ending, type KeyView, RANGES_MS, rangeFor, type Term } from '../src/ui/views.js'
 import { Actions } from './actions.js'
 import { DueText, LastRunText, NextRunText, PatternText } from './cells.js'
-import { KIND_NAMES, moment, numberRanges, RANGE_NAMES, shown } from './format.js'
+import { KIND_NAMES, moment, numberRanges, RANGE_NAMES, shown, withCommas } from './format.js'
 import { Frame, Process } from './frame.js'
 import { Past } from './past.js'
 import { Problems } from './problems.js'
@@ -42,6 +42,7 @@ export function KeyPage({ name }: { name: string }) {
   const terms = allTerms.filter(({ end }) => end === undefined || end.atMs > nowMs - rangeMs)
   // A free key that the page has never seen held may also be an election.
   const isKindKnown = view?.row.kind !== 'lease' || allTerms.length > 0
+  const isOnlySet = view?.entries !== undefined && !isKindKnown
   const notice = result.text || (view?.row.schedule?.requestedMs === undefined ? '' : REQUESTED)
   return (
     <Frame polled={polled}>
@@ -53,8 +54,9 @@ export function KeyPage({ name }: { name: string }) {
           {shown(name)}
         </h1>
         {view && isKindKnown && <span class="tag">{KIND_NAMES[view.row.kind]}</span>}
+        {isOnlySet && <span class="tag">Set of schedules</span>}
         {view?.row.isStopping && <span class="tag is-bad">asked to stop</span>}
-        {view?.hasActions && (
+        {view?.hasActions && !isOnlySet && (
           <Actions
             view={view}
             nowMs={nowMs}
@@ -66,9 +68,14 @@ export function KeyPage({ name }: { name: string }) {
       {view?.error !== undefined && (
         <Problems problems={[{ name: 'Store down', key: '', detail: view.error }]} nowMs={nowMs} />
       )}
-      {view?.polledMs !== undefined && (
+      {view?.polledMs !== undefined && <Problems problems={view.row.problems} nowMs={nowMs} isOfKey />}
+      {isOnlySet && (
+        <dl class="card facts">
+          <Fact name="Entries with records">{withCommas(view.entries)}</Fact>
+        </dl>
+      )}
+      {view?.polledMs !== undefined && !isOnlySet && (
         <>
-          <Problems problems={view.row.problems} nowMs={nowMs} isOfKey />
           <Facts view={view} nowMs={nowMs} />
           {view.task && <Past task={view.task} nowMs={nowMs} />}
           <section class="card" aria-label="History">

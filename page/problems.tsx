@@ -15,6 +15,9 @@ const ADVICE: Record<ProblemName, string> = {
   'No owner':
     'No process has joined, or the function fails for these partitions. Start a process, or fix the error. If you have ' +
     'removed the partitions from the code, forget them, here or with "holdfast forget".',
+  'List broken':
+    'Correct these rows, or the query of the list. The log of a worker names the first 100 ids. The problem ends within ' +
+    'two minutes after every process has read a correct list.',
   'Run failed':
     'Fix the error, and then repeat the run. The log of the process has the stack trace. The problem stays until this ' +
     'run or a later one succeeds.',

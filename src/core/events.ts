@@ -123,6 +123,11 @@ export class Events<Event extends { readonly type: string } = LeaseEvent> {
     if (isWanted) this.#deliver(event)
   }
 
+  /** Prints a warning that sums up events of this type, if those events are printed too. */
+  sumUp(type: Event['type'], trouble: Trouble): void {
+    if (!this.wanted(type) || this.#keepWarnings) warn(this.#clock, trouble)
+  }
+
   emit(event: Event): void {
     telemetry.observer?.event?.(event)
     this.#deliver(event)

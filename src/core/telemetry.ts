@@ -48,6 +48,8 @@ export interface Observer {
   workFailed(grants: readonly object[], error: unknown): void
   holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void
   writeRefused(resource: string): void
+  /** An entry of a set has skipped a time while it waited for a permit. Its event says only `too-late`. */
+  skippedForPermit?(key: string): void
   /** Receives the events that have a warning. */
   trouble(event: { readonly type: string }): void
   /** Receives all other events. */

@@ -94,9 +94,10 @@ export class Collector {
       totals.at('held', attributes).value += is === 'held' && !isMembership && !isPermit(name, kind) ? 1 : 0
       if (is === 'task') totals.at('active', attributes).value++
       else if (kind === 'lease') totals.raise('oldestAge', attributes, (reading.ageMs ?? 0) / 1_000)
-      if (kind === 'schedule')
-        for (const because of ['too-late', 'still-running', 'store-failed'])
-          totals.at('skips', { ...attributes, 'error.type': because })
+      if (kind !== 'schedule') return
+      for (const because of ['too-late', 'still-running', 'store-failed'])
+        totals.at('skips', { ...attributes, 'error.type': because })
+      if (telemetry.sets?.includes(attributes['holdfast.group'])) totals.at('permitSkips', attributes)
     }
   }
 

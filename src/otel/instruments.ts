@@ -24,6 +24,7 @@ const OBSERVED = {
   paused: ['schedule.paused', 'Gauge', '{schedule}', 'Whether a schedule, or every entry of a set, is paused'],
   rejections: ['fence.rejections', 'Counter', '{write}', 'Stale writes rejected by a fence'],
   skips: ['schedule.skips', 'Counter', '{run}', 'Scheduled times that passed without a run'],
+  permitSkips: ['schedule.permit_skips', 'Counter', '{run}', 'Skipped times whose run was waiting for a permit'],
   requests: ['cache.requests', 'Counter', '{request}', 'Reads of the cache, by where the value came from'],
   loads: ['cache.loads', 'Counter', '{load}', 'Calls of a loader'],
   loadTime: ['cache.load.time', 'Counter', 's', 'Time spent in loaders'],

@@ -109,6 +109,10 @@ export class OtelObserver implements Observer {
     this.trouble({ type: WRITE_REJECTED })
   }
 
+  skippedForPermit(key: string): void {
+    this.#collector.totals.at('permitSkips', this.#groups.ofLease(key, 'schedule')).value++
+  }
+
   trouble(event: { readonly type: string }): void {
     const { totals } = this.#collector
     const { type, key, because, namespace } = event as Record<'type' | 'key' | 'because' | 'namespace', string>

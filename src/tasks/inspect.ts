@@ -100,8 +100,8 @@ export async function* withoutRegisters(
 function fold(records: ReadonlyMap<string, LeaseRecord>, prefix: string): Listed[] {
   const listed = new Map<string, Listed>()
   for (const [key, record] of records) {
-    const [, name = '', suffix] = /^(.+)#(last|ctrl|terms|plan|members|0|[1-9]\d*)$/su.exec(key) ?? []
-    if ((suffix === 'ctrl' || suffix === 'terms') && isRegister(key, record)) continue
+    const [, name = '', suffix] = /^(.+)#(last|ctrl|terms|health|plan|members|0|[1-9]\d*)$/su.exec(key) ?? []
+    if ((suffix === 'ctrl' || suffix === 'terms' || suffix === 'health') && isRegister(key, record)) continue
     const lease = records.get(name) ?? null
     const schedule = suffix === 'last' ? scheduleInfoOf(name, (each) => records.get(each)) : undefined
     const count = suffix === undefined ? undefined : storedNumber(records.get(`${name}#plan`), 'count')

@@ -104,6 +104,7 @@ export class Dashboard {
       polledMs: status.polledMs && Math.max(status.polledMs, seenMs),
       row: { ...row, terms: termsOf(snapshot, row, 0, TERMS_PER_KEY_MAX) },
       task: taskOf(snapshot, key),
+      entries: this.#entriesOf(key),
       lease: record &&
         oldest && {
           token: oldest.token,
@@ -144,6 +145,13 @@ export class Dashboard {
     await Promise.allSettled(changed.map((key) => poller.inspect(key)))
     this.#rows = undefined
     return isDone
+  }
+
+  /** A healthy set has no record of its own, so its entries show that it exists. */
+  #entriesOf(name: string): number | undefined {
+    const { tasks = [], sets = [] } = this.poller.facts ?? {}
+    const { length } = tasks.filter(({ kind, key }) => kind === 'schedule' && key.startsWith(`${name}:`))
+    return length > 0 || sets.some(({ key }) => key === name) ? length : undefined
   }
 
   #status(): Status {

@@ -4,6 +4,7 @@
 import type { LeaseRecord } from '../protocol/contract.js'
 import type { RunFacts } from '../tasks/health/facts.js'
 import { LATE_SHARE } from '../tasks/health/records.js'
+import { listProblemOf } from '../tasks/health/set-record.js'
 import type { Ending, Term } from './views.js'
 
 const KEPT_MS = 86_400_000
@@ -65,7 +66,9 @@ export class KeyHistory {
    */
   see(record: LeaseRecord | undefined, atMs: number): void {
     if (atMs < this.seenMs) return
-    const holders = record?.state === 'held' ? (record.holders ?? [record]) : []
+    // The health record of a set has no terms, so the history drops its key when it expires.
+    const isLease = record?.state === 'held' && listProblemOf(record.key, record) === undefined
+    const holders = isLease ? (record.holders ?? [record]) : []
     const tokens = new Set(holders.map(({ token }) => token))
     const open = new Map(this.openTerms.map((term) => [term.token, term]))
     const arrived = holders.filter(({ token }) => !open.has(token))

@@ -116,8 +116,9 @@ function partitionsOf(history: History, name: string): (KeyHistory | undefined)[
 
 function summaryOf(facts: ScheduleFacts): Schedule {
   const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = facts
-  const { nextAttemptMs, mayWaitForPermit, isRemoved } = facts
-  const next = { nextMs, nextAttemptMs, ...(mayWaitForPermit && { mayWaitForPermit }), ...(isRemoved && { isRemoved }) }
+  const { nextAttemptMs, willRestart = false, mayWaitForPermit, isRemoved } = facts
+  const permit = mayWaitForPermit && { mayWaitForPermit, willRestart }
+  const next = { nextMs, nextAttemptMs, ...permit, ...(isRemoved && { isRemoved }) }
   return { lastRun: runs[0], pattern, timezone, ...next, pausedMs, requestedMs, retryMs, retryableMs }
 }
 

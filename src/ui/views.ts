@@ -66,6 +66,7 @@ export interface Schedule
     | 'retryMs'
     | 'retryableMs'
     | 'nextAttemptMs'
+    | 'willRestart'
     | 'mayWaitForPermit'
     | 'isRemoved'
   > {
@@ -129,6 +130,8 @@ export interface KeyView extends Status {
   readonly row: RowWithTerms
   /** What the store has recorded about the task, such as a schedule's runs. Undefined for a lock. */
   readonly task: TaskFacts | undefined
+  /** If the key names a set of schedules, how many entries have records. */
+  readonly entries?: number | undefined
   /** The lease of the oldest holder. A request to stop the holder or free the key must include this lease's token. */
   readonly lease: LeaseView | undefined
   /** If the key is free, the name of its most recent holder. */

@@ -34,7 +34,8 @@ export function addCheck(program: Command): void {
     const problems = problemsOf(facts)
     const taskCount = facts.tasks.length
     const seen = `${counted(problems.length, 'problem').replace(/^0/, 'no')}, ${counted(taskCount, 'task')} seen`
-    const summary = taskCount === 0 && facts.storeError === undefined ? `${seen}. ${NO_TASKS}` : seen
+    const summary =
+      taskCount === 0 && facts.storeError === undefined && !facts.sets?.length ? `${seen}. ${NO_TASKS}` : seen
     const details = problems.length === 0 ? '' : `${problemsTable(problems)}\n${nextSteps(problems)}\n`
     process.stdout.write(options.json ? jsonText({ problems, taskCount }) : `${details}${summary}\n`)
     if (problems.length > 0) process.exitCode = EXIT.nothing

@@ -6,17 +6,19 @@ import { storedNumber } from '../../client/task-kinds.js'
 import { KEY_BYTES_MAX } from '../../core/keys.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
 import { TERMS_SUFFIX } from '../../tasks/election/terms.js'
-import type { Records } from '../../tasks/health/records.js'
+import { permitKeysOf, type Records } from '../../tasks/health/records.js'
+import { HEALTH_SUFFIX } from '../../tasks/health/set-record.js'
 import { PARTITIONS_MAX } from '../../tasks/partitions/plan.js'
 import { CONTROL_SUFFIX, unlessDenied } from '../../tasks/schedule/control.js'
 import { PROGRESS_SUFFIX } from '../../tasks/schedule/progress.js'
 import { holdersOf } from './records.js'
 
-/** Reads the key `name`, and the records that a schedule or an election of this name keeps. */
+export const fitsStore = (store: LeaseStore, key: string): boolean =>
+  Buffer.byteLength(key) <= Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
+
+/** Reads the key `name`, the records that a schedule, a set or an election of this name keeps, and its set's permits. */
 export async function readRecords(store: LeaseStore, name: string): Promise<Records> {
-  const bytesMax = Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
-  const read = async (key: string) =>
-    [key, Buffer.byteLength(key) > bytesMax ? null : await store.inspect(key)] as const
+  const read = async (key: string) => [key, fitsStore(store, key) ? await store.inspect(key) : null] as const
   const optional = (key: string) => read(key).catch((error: unknown) => [key, unlessDenied(error)] as const)
   const records = new Map<string, LeaseRecord | null | undefined>(
     await Promise.all([
@@ -24,6 +26,8 @@ export async function readRecords(store: LeaseStore, name: string): Promise<Reco
       read(name + PROGRESS_SUFFIX),
       optional(name + CONTROL_SUFFIX),
       optional(name + TERMS_SUFFIX),
+      optional(name + HEALTH_SUFFIX),
+      ...permitKeysOf(name).map(optional),
     ]),
   )
   return (key) => records.get(key)

@@ -1,6 +1,7 @@
 // `holdfast ls`: lists leases with their holders and waiters.
 import type { Command } from 'commander'
 import type { LeaseRecord } from '../../index.js'
+import type { Facts } from '../../tasks/health/facts.js'
 import { type Problem, problemsOf } from '../../tasks/health/problems.js'
 import { type Listed, withoutRegisters } from '../../tasks/inspect.js'
 import { jsonText, log, roughDuration, shownName, table } from '../text.js'
@@ -37,7 +38,7 @@ export function addLs(program: Command): void {
       return
     }
     if (problems.length > 0) process.stdout.write(`${problemsTable(problems)}\n`)
-    process.stdout.write(asTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown, facts.nowMs))
+    process.stdout.write(asTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown, facts))
     if (listed.length === 0) log('no leases are held')
     if (shown.length < listed.length) log(`--all shows ${listed.length - shown.length} more (partition keys)`)
   })
@@ -67,9 +68,10 @@ const asJson = ({ key, record, schedule }: Listed, problems: readonly Problem[])
   problems: problems.filter((problem) => problem.key === key),
 })
 
-function schedulesTable(listed: readonly Listed[], nowMs: number): string {
+function schedulesTable(listed: readonly Listed[], { tasks, nowMs }: Facts): string {
+  const byKey = new Map(tasks.map((task) => [task.key, task]))
   const rows = listed.flatMap(({ key, schedule }) =>
-    schedule ? [[shownName(key), ...scheduleCells(schedule, nowMs)]] : [],
+    schedule ? [[shownName(key), ...scheduleCells(schedule, byKey.get(key), nowMs)]] : [],
   )
   return rows.length === 0 ? '' : `\n${table(['SCHEDULE', ...SCHEDULE_FIELDS.map((name) => name.toUpperCase())], rows)}`
 }

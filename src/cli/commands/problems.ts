@@ -23,6 +23,7 @@ const NEXT_STEPS: Readonly<Record<ProblemName, string>> = {
   'No leader': 'start a process that runs the election; holdfast show KEY lists its last terms',
   'No owner': 'fix the error, or start a process that runs the partitions',
   'Key stuck': "check the holder's log; holdfast revoke KEY asks it to stop",
+  'List broken': 'correct these rows, or the query of the list; the log of a worker names the first 100 ids',
   'Run failed': 'fix the error that holdfast show KEY prints, then repeat the run with holdfast run-now',
   'Run missed':
     'start a worker, or abort a hung run with holdfast revoke KEY; the worker then runs the missed time, or warns that it was skipped',

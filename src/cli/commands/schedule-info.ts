@@ -1,7 +1,8 @@
 // Formats the runs of a schedule and the terms of an election, for `ls` and `show`.
 import type { LastRun, RecordedRun } from '../../index.js'
 import { unsuccessfulOf } from '../../tasks/health/attempts.js'
-import type { ScheduleFacts, TermFacts } from '../../tasks/health/facts.js'
+import type { ScheduleFacts, TaskFacts, TermFacts } from '../../tasks/health/facts.js'
+import { type WaitingRun, waitingRunOf } from '../../tasks/health/permit-waits.js'
 import { problemsOf } from '../../tasks/health/problems.js'
 import { duration } from '../../tasks/health/words.js'
 import type { ScheduleFields } from '../../tasks/inspect.js'
@@ -12,8 +13,17 @@ import { printable, roughDuration, shownName, table } from '../text.js'
 /** The names of the values that `scheduleCells` returns. */
 export const SCHEDULE_FIELDS = ['last run', 'outcome', 'started', 'took', 'ran on', 'next run'] as const
 
-export function scheduleCells(fields: ScheduleFields, nowMs: number): string[] {
-  return [...runCells(fields.schedule.lastRun), nextOf(fields, nowMs)]
+const PERMIT_WAITS: Readonly<Record<WaitingRun, string>> = {
+  scheduled: '',
+  request: ' for a permit',
+  restart: '; a restart waits for a permit',
+  attempt: '; the next attempt waits for a permit',
+}
+
+/** `task` has the facts that `fields` describe. */
+export function scheduleCells(fields: ScheduleFields, task: TaskFacts | undefined, nowMs: number): string[] {
+  const waiting = task?.kind === 'schedule' ? waitingRunOf(task, nowMs) : undefined
+  return [...runCells(fields.schedule.lastRun), nextOf(fields, waiting, nowMs)]
 }
 
 function runCells(lastRun: LastRun | undefined): string[] {
@@ -28,13 +38,16 @@ function runCells(lastRun: LastRun | undefined): string[] {
 
 function nextOf(
   { schedule: { nextRun }, scheduleDetails: { pausedAt, requestedAt, retryFor } }: ScheduleFields,
+  waiting: WaitingRun | undefined,
   nowMs: number,
 ): string {
   const age = (date: Date): string => duration(nowMs - date.getTime())
   const isOverdue = nextRun !== undefined && nowMs - nextRun.getTime() > ON_TIME_MS
-  const next = pausedAt ? `paused for ${age(pausedAt)}` : `${timeOf(nextRun)}${isOverdue ? ' (overdue)' : ''}`
+  const late = waiting === undefined ? ' (overdue)' : ' (waits for a permit)'
+  const next = pausedAt ? `paused for ${age(pausedAt)}` : `${timeOf(nextRun)}${isOverdue ? late : ''}`
   const request = retryFor ? `a retry of ${timeOf(retryFor)}` : 'a requested run'
-  return requestedAt ? `${next}; ${request} has waited ${age(requestedAt)}` : next
+  const text = requestedAt ? `${next}; ${request} has waited ${age(requestedAt)}` : next
+  return waiting === undefined ? text : text + PERMIT_WAITS[waiting]
 }
 
 export function runsTable(runs: readonly RecordedRun[]): string {

@@ -10,6 +10,8 @@ export interface Facts {
   readonly tasks: readonly TaskFacts[]
   /** The locks for which a caller was seen waiting. */
   readonly locks: readonly LockFacts[]
+  /** The sets of schedules whose list has a problem. They are kept apart, because a task can have the name of a set. */
+  readonly sets?: readonly SetFacts[]
 }
 
 export type TaskFacts = ScheduleFacts | ElectionFacts | PartitionFacts
@@ -34,6 +36,12 @@ export interface LockFacts extends KeyFacts {
   readonly heldMs: number
   /** How many callers were last seen waiting for this holder. */
   readonly waiters: number
+}
+
+export interface SetFacts extends KeyFacts {
+  readonly kind: 'set'
+  /** What a process has found wrong with the list. */
+  readonly problem: string
 }
 
 export interface RunFacts {

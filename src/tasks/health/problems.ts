@@ -4,7 +4,16 @@
 import { rerunCommand } from '../schedule/rerun-command.js'
 import { MISSED_MS, makesTimesWait, STEP_BACK_MS_MAX } from '../schedule/rules.js'
 import { latestAttemptsOf, unsuccessfulOf } from './attempts.js'
-import type { ElectionFacts, Facts, LockFacts, PartitionFacts, RunFacts, ScheduleFacts, TaskFacts } from './facts.js'
+import type {
+  ElectionFacts,
+  Facts,
+  LockFacts,
+  PartitionFacts,
+  RunFacts,
+  ScheduleFacts,
+  SetFacts,
+  TaskFacts,
+} from './facts.js'
 import { ENTRIES_MAX } from './stored-text.js'
 import { counted, duration, stuckText } from './words.js'
 
@@ -14,6 +23,7 @@ export const PROBLEM_NAMES = [
   'No leader',
   'No owner',
   'Key stuck',
+  'List broken',
   'Run failed',
   'Run missed',
   'Pause ignored',
@@ -27,7 +37,7 @@ export interface Problem {
   readonly name: ProblemName
   /** The key or the task's name. Empty for `Store down`. */
   readonly key: string
-  /** One or two sentences of plain text. They can quote an application's error. */
+  /** A few sentences of plain text. They can quote an application's error. */
   readonly detail: string
   /** For a failed or skipped run, the shell command that runs its time. */
   readonly command?: string
@@ -66,9 +76,9 @@ type Found = Partial<Record<ProblemName, string | AboutRun | undefined>>
 
 /** Returns the problems, most urgent first. `prefix` is that of the client that has read the facts. */
 export function problemsOf(facts: Facts, thresholds: Thresholds = THRESHOLDS, prefix = ''): Problem[] {
-  const { storeError, nowMs } = facts
+  const { storeError, nowMs, tasks, locks, sets = [] } = facts
   if (storeError !== undefined) return [{ name: 'Store down', key: '', detail: storeError }]
-  const all = [...facts.tasks, ...facts.locks].map((each) => ({ key: each.key, found: check(each, nowMs, thresholds) }))
+  const all = [...tasks, ...locks, ...sets].map((each) => ({ key: each.key, found: check(each, nowMs, thresholds) }))
   return PROBLEM_NAMES.flatMap((name) =>
     all.flatMap(({ key, found: { [name]: finding } }): Problem[] => {
       if (finding === undefined) return []
@@ -79,7 +89,7 @@ export function problemsOf(facts: Facts, thresholds: Thresholds = THRESHOLDS, pr
   )
 }
 
-function check(facts: TaskFacts | LockFacts, nowMs: number, thresholds: Thresholds): Found {
+function check(facts: TaskFacts | LockFacts | SetFacts, nowMs: number, thresholds: Thresholds): Found {
   const { late } = facts
   const found: Found = {
     'Renewals late':
@@ -88,6 +98,8 @@ function check(facts: TaskFacts | LockFacts, nowMs: number, thresholds: Threshol
   switch (facts.kind) {
     case 'lease':
       return { ...found, 'Key stuck': keyStuck(facts, thresholds) }
+    case 'set':
+      return { 'List broken': facts.problem }
     case 'partition':
       return { ...found, 'No owner': noOwner(facts, nowMs, thresholds) }
     case 'leader': {
@@ -96,7 +108,7 @@ function check(facts: TaskFacts | LockFacts, nowMs: number, thresholds: Threshol
       return { ...found, 'Leader keeps changing': keepsChanging(facts, nowMs) }
     }
     case 'schedule': {
-      if (facts.isRemoved) return {}
+      if (facts.isRemoved) return { 'Run missed': removedRunHangs(facts, nowMs, thresholds) }
       const missedMs = Math.max(thresholds.missedMs, facts.mayWaitForPermit ? PERMIT_WAIT_MS : 0)
       const failure = isBeingRetried(facts, nowMs, missedMs) ? undefined : runFailed(facts)
       const failed = { ...found, 'Run failed': failure ?? runCutOff(facts, nowMs) }
@@ -223,6 +235,16 @@ function requestWaits({ requestedMs, runs: [last] }: ScheduleFacts, nowMs: numbe
   if (requestedMs === undefined || last?.outcome === 'running') return undefined
   const waitedMs = nowMs - Math.max(requestedMs, last === undefined ? 0 : last.startMs + (last.durationMs ?? 0))
   return waitedMs < REQUEST_WAIT_MS ? undefined : `A requested run has waited ${duration(waitedMs)} for a worker.`
+}
+
+/** A removed entry keeps its records and its permit until its run ends. Its later times are not worth a command. */
+function removedRunHangs(
+  { nextMs, runs: [last] }: ScheduleFacts,
+  nowMs: number,
+  { missedMs }: Thresholds,
+): string | undefined {
+  if (last?.outcome !== 'running' || nextMs === undefined || nowMs - nextMs < missedMs) return undefined
+  return `The schedule was removed, but its run is still in progress on ${last.holder} after ${duration(nowMs - last.startMs)}.`
 }
 
 function runMissed(facts: ScheduleFacts, nowMs: number, missedMs: number): string | AboutRun | undefined {

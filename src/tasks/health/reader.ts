@@ -4,10 +4,12 @@ import { describeCauses } from '../../core/causes.js'
 import { hidePasswords } from '../../core/passwords.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord, ListOptions } from '../../protocol/contract.js'
+import { fitsStore } from '../cas-register.js'
 import { Calendar } from '../schedule/calendar.js'
 import { unlessDenied } from '../schedule/control.js'
-import type { Facts, LockFacts, TaskFacts } from './facts.js'
-import { isPermits, isRegister, nameOf, permitKeysOf, taskFactsOf } from './records.js'
+import type { Facts, LockFacts, SetFacts, TaskFacts } from './facts.js'
+import { isPermits, isRegister, nameOf, permitKeysOf, setFactsOf, setsOf, taskFactsOf } from './records.js'
+import { HEALTH_SUFFIX } from './set-record.js'
 
 /** A caller that was seen waiting counts for this long, because callers give up and come back. */
 export const LOOK_MS = 30_000
@@ -113,6 +115,11 @@ export class FactsReader {
       const permits = await this.#inspectUnlisted(key)
       if (permits && isPermits(permits)) records.set(key, permits)
     }
+    // It also omits `sync#health`, which a set can have before any of its entries has a record.
+    for (const key of setsOf(options.prefix ?? '').map((set) => set + HEALTH_SUFFIX)) {
+      const health = await this.#inspectUnlisted(key)
+      if (health && isRegister(key, health)) records.set(key, health)
+    }
     // Only tasks store times. Without one, the store's clock is left alone: an older NATS tells it only after a write.
     if (register !== undefined) await this.#calendar.measure(register, { callTimeoutMs: SILENCE_MS, lateMs: 0 })
     return Math.round(this.#calendar.now() - (timeline.now() - startMs))
@@ -131,8 +138,9 @@ export class FactsReader {
   }
 
   /** Reads a key outside the listing. A login may be limited to the listed keys, so a denied read finds no record. */
-  #inspectUnlisted(key: string): Promise<LeaseRecord | null | undefined> {
+  async #inspectUnlisted(key: string): Promise<LeaseRecord | null | undefined> {
     const { caller, store, prefix } = this.#context
+    if (!fitsStore(this.#context, key)) return null
     return caller.run('an inspect', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call)).catch(unlessDenied)
   }
 
@@ -143,7 +151,10 @@ export class FactsReader {
     this.#waited = new Map()
     const tasks: TaskFacts[] = []
     const locks: LockFacts[] = []
+    const sets: SetFacts[] = []
     for (const key of new Set(Array.from(records.keys(), (each) => nameOf(each, get)))) {
+      const set = setFactsOf(key, get)
+      if (set !== undefined) sets.push(set)
       const task = taskFactsOf(key, get, nowMs)
       const record = records.get(key)
       if (task !== undefined) tasks.push(task)
@@ -154,7 +165,7 @@ export class FactsReader {
       this.#waited.set(key, waited)
       locks.push(lockFactsOf(key, record, waited.waiters))
     }
-    return { nowMs, tasks, locks }
+    return { nowMs, tasks, locks, sets }
   }
 }
 

@@ -9,7 +9,8 @@ import { PARTITIONS_MAX } from '../partitions/plan.js'
 import { CONTROL_SUFFIX, parseControl } from '../schedule/control.js'
 import { pastWith, requestFactsOf, runFactsOf } from '../schedule/history.js'
 import { PROGRESS_SUFFIX, parseProgress } from '../schedule/progress.js'
-import type { LateRenewal, PartitionFacts, ScheduleFacts, TaskFacts } from './facts.js'
+import type { LateRenewal, PartitionFacts, ScheduleFacts, SetFacts, TaskFacts } from './facts.js'
+import { HEALTH_SUFFIX, listProblemOf } from './set-record.js'
 import { ENTRIES_MAX, timeOrNone } from './stored-text.js'
 
 /** Looks up a record by its key, without the client's prefix. */
@@ -32,6 +33,7 @@ export function isRegister(key: string, record: LeaseRecord | null | undefined):
   if (key.endsWith(PROGRESS_SUFFIX)) return storedNumber(record, 'last') !== undefined
   if (key.endsWith('#plan')) return storedNumber(record, 'count') !== undefined
   if (key.endsWith(CONTROL_SUFFIX)) return storedNumber(record, 'control') !== undefined
+  if (listProblemOf(key, record) !== undefined) return true
   const meta = record?.meta ?? null
   return key.endsWith(TERMS_SUFFIX) && (parseTerms(meta) ?? parseFailures(meta)) !== undefined
 }
@@ -108,9 +110,18 @@ export function scheduleFactsOf(name: string, records: Records): ScheduleFacts |
   }
 }
 
-/** The keys of the permits of each set that can have `name` as an entry. An id can contain colons too. */
-export const permitKeysOf = (name: string): string[] =>
-  Array.from(name.matchAll(/(?<=.):/gs), ({ index }) => name.slice(0, index) + PERMITS_SUFFIX)
+/** Returns undefined unless `name` is a set of schedules whose list has a problem. */
+export function setFactsOf(name: string, records: Records): SetFacts | undefined {
+  const key = name + HEALTH_SUFFIX
+  const problem = listProblemOf(key, held(records(key)))
+  return problem === undefined ? undefined : { kind: 'set', key: name, problem }
+}
+
+/** The names of the sets that can have `name` as an entry. An id can contain colons too. */
+export const setsOf = (name: string): string[] =>
+  Array.from(name.matchAll(/(?<=.):/gs), ({ index }) => name.slice(0, index))
+
+export const permitKeysOf = (name: string): string[] => setsOf(name).map((set) => set + PERMITS_SUFFIX)
 
 export const isPermits = (record: LeaseRecord): boolean =>
   record.key.endsWith(PERMITS_SUFFIX) && isPermitClaim(record.claim)

@@ -2,6 +2,7 @@
 import type { Context } from '../../client/context.js'
 import { describeDuration } from '../../core/durations.js'
 import type { Events, InterruptReason, SkipReason } from '../../core/events.js'
+import { telemetry } from '../../core/telemetry.js'
 import type { GiveUp } from './decide.js'
 import type { RunRecord } from './progress.js'
 import { loggedRerunCommand } from './rerun-command.js'
@@ -65,6 +66,7 @@ export class Reports {
   skipped(time: number, cause: SkipCause): void {
     const key = this.#key
     const because = cause === 'no-permit' ? 'too-late' : cause
+    if (cause === 'no-permit') telemetry.observer?.skippedForPermit?.(key)
     const [why, remedy] = SKIP_REASONS[cause]
     const nextStep = `${remedy}. Make up for the run with ${this.commandFor(time)}`
     this.#events.report(
