@@ -177,6 +177,17 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
     }
   })
 
+  it.runIf(!isMysql)('the error of a Galera node that is not ready names the majority, and is temporary', async () => {
+    const [store, admin] = [mysqlStore(bench.pool(1)), await bench.pool(1).getConnection()]
+    await store.install()
+    await admin.query("SET GLOBAL wsrep_reject_queries = 'ALL'")
+    const error = await reasonOf(store.inspect('k')).finally(() =>
+      admin.query("SET GLOBAL wsrep_reject_queries = 'NONE'"),
+    )
+    await store.close()
+    expect(error).toMatchObject({ permanent: false, message: expect.stringContaining('has lost the majority') })
+  })
+
   it('if both nodes get the same new idempotency key at once, exactly one may run it', async () => {
     const both = [mysqlRecords(bench.pool(0)), mysqlRecords(bench.pool(1))]
     await both[0]?.install()
