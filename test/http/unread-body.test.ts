@@ -1,7 +1,7 @@
 // A request can be rejected while its body is still arriving.
 import { once } from 'node:events'
 import { Agent, createServer, type IncomingMessage, type RequestListener, request } from 'node:http'
-import { type AddressInfo, connect } from 'node:net'
+import { type AddressInfo, connect, type Socket } from 'node:net'
 import { Readable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { getRequestListener } from '@hono/node-server'
@@ -19,6 +19,7 @@ const MIB = 2 ** 20
 const options = { scope: () => 'ada', bodyBytesMax: 1_000 }
 const KEY = { 'idempotency-key': 'k' }
 const CHUNKED = { 'transfer-encoding': 'chunked' }
+const CHUNK = Buffer.from(`${MIB.toString(16)}\r\n${'x'.repeat(MIB)}\r\n`)
 const ok = () => new Response()
 
 /** Like the adapters of React Router and SvelteKit, it pauses an unread body, and destroys a cancelled one. */
@@ -64,10 +65,17 @@ describe.each<[string, number, object, () => RequestListener | Promise<RequestLi
     return { host: '127.0.0.1', port: (server.address() as AddressInfo).port }
   }
 
+  async function startUpload(): Promise<Socket> {
+    const socket = connect(await start()).on('error', () => {})
+    const lines = Object.entries({ host: 'shop.test', ...headers, ...CHUNKED }).map((line) => line.join(': '))
+    socket.write(`POST / HTTP/1.1\r\n${lines.join('\r\n')}\r\n\r\n`)
+    return socket
+  }
+
   it.each([
     ['an announced', { 'content-length': 8 * MIB }],
     ['a chunked', CHUNKED],
-  ])('to %s upload that is sent in full, and to the next one', async (_, length) => {
+  ])('to %s upload, and to the next one', async (_, length) => {
     const [address, agent] = [await start(), new Agent({ keepAlive: true, maxSockets: 1 })]
     for (const _upload of ['first', 'next']) {
       const asked = request({ ...address, agent, method: 'POST', headers: { ...headers, ...length } })
@@ -80,12 +88,16 @@ describe.each<[string, number, object, () => RequestListener | Promise<RequestLi
     }
   })
 
+  it('to a client that reads only after it has sent its whole upload', async () => {
+    const socket = await startUpload()
+    const upload = Buffer.concat([...Array(16).fill(CHUNK), Buffer.from('0\r\n\r\n')])
+    expect(await new Promise((resolve) => socket.write(upload, resolve))).toBeFalsy()
+    expect(String(await once(socket, 'data'))).toContain(`HTTP/1.1 ${status}`)
+  })
+
   it('to an endless upload, and then closes its connection', async () => {
-    const socket = connect(await start()).on('error', () => {})
-    const lines = Object.entries({ host: 'shop.test', ...headers, ...CHUNKED }).map((line) => line.join(': '))
-    socket.write(`POST / HTTP/1.1\r\n${lines.join('\r\n')}\r\n\r\n`)
-    const chunk = Buffer.from(`${MIB.toString(16)}\r\n${'x'.repeat(MIB)}\r\n`)
-    const send = () => socket.write(chunk, (error) => error ?? send())
+    const socket = await startUpload()
+    const send = () => socket.write(CHUNK, (error) => error ?? send())
     send()
     expect(String(await once(socket, 'data'))).toContain(`HTTP/1.1 ${status}`)
     await new Promise((resolve) => socket.once('close', resolve))
