@@ -1,11 +1,19 @@
 // The command replaces its connections after a failover behind one address, and when they go silent.
+import { once } from 'node:events'
 import { mkdirSync, symlinkSync } from 'node:fs'
+import { Redis } from 'ioredis'
+import postgres from 'postgres'
 import { describe, it, type TestContext, vi } from 'vitest'
 import { openPostgres } from '../../../src/cli/stores/postgres/client.js'
+import type { PostgresPool } from '../../../src/cli/stores/postgres/pool.js'
+import { replacingPool } from '../../../src/cli/stores/postgres/replacing-pool.js'
 import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { openRedis } from '../../../src/cli/stores/redis/client.js'
+import type { Connector } from '../../../src/cli/stores/redis/connector.js'
 import { readRedisUrl } from '../../../src/cli/stores/redis/open.js'
+import { type OpenClient, ReplacingDriver } from '../../../src/cli/stores/redis/replacing-driver.js'
 import { postgresStore } from '../../../src/stores/postgres/index.js'
+import { driverOf } from '../../../src/stores/redis/driver/client.js'
 import { redisStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 import { tcpProxy } from '../../../src/testing/proxy.js'
@@ -167,6 +175,65 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
         () => false,
       )
     await waitUntil('a response', responds, RESUME_MS)
+  })
+
+  it('after an error of a replica, the driver keeps its client until a new one has responded', async (test) => {
+    const address = await startAddress(test)
+    const open = async (): Promise<OpenClient> => {
+      // Without a handshake, the client is ready as soon as the proxy accepts it, as older releases are.
+      const client = new Redis(address.url, { enableReadyCheck: false, disableClientInfo: true, protocol: 2 })
+      await once(client, 'ready')
+      return { driver: driverOf(client), connector: { client, close: () => client.disconnect() } as Connector }
+    }
+    const first = await open()
+    const opened: OpenClient[] = []
+    const driver = new ReplacingDriver(first, async () => {
+      address.proxy.hang()
+      const next = await open()
+      opened.push(next)
+      return next
+    })
+    test.onTestFinished(() => driver.close())
+    await address.failOver()
+    await test.expect(driver.send('key', ['set', 'key', '1'])).rejects.toThrow('READONLY')
+    await waitUntil('a new client', () => opened.length === 1)
+    test.expect(driver.connector === first.connector).toBe(true)
+    address.proxy.heal()
+    await waitUntil('the switch', () => driver.connector === opened[0]?.connector)
+    test.expect(await driver.send('key', ['set', 'key', '1'])).toBe('OK')
+  })
+
+  it('a silent pool of postgres.js stays in use until a new one has responded', async (test) => {
+    const server = await PostgresServer.start()
+    const proxy = await tcpProxy({ port: server.port })
+    let pools = 0
+    const open = async (): Promise<PostgresPool> => {
+      pools++
+      const sql = postgres(server.url.replace(String(server.port), String(proxy.port)), { fetch_types: false })
+      const query = (text: string) => sql.unsafe(text)
+      const end = () => void sql.end({ timeout: 0 })
+      return { client: sql, query, ready: () => query('select 1'), end } as unknown as PostgresPool
+    }
+    const first = await open()
+    const pool = replacingPool(first, open)
+    test.onTestFinished(async () => {
+      pool.end()
+      await Promise.all([proxy.close(), server.stop()])
+    })
+    const query = vi.spyOn(first, 'query')
+    const usesFirst = () => {
+      query.mockClear()
+      pool.query('select 1').catch(() => {})
+      return query.mock.calls.length > 0
+    }
+    proxy.hang()
+    void postgresStore(pool.client)
+      .inspect('key')
+      .catch(() => {})
+    await waitUntil('a new pool', () => pools > 1, RESUME_MS)
+    test.expect(usesFirst()).toBe(true)
+    proxy.heal()
+    await waitUntil('the switch', () => !usesFirst())
   })
 
   it('a waiter whose connections have gone silent is woken through new ones', async (test) => {

@@ -18,7 +18,7 @@ import { ioredisAdvice } from '../../../../src/stores/redis/driver/reconnect-adv
 import { type RedisClient, redisCacheStore, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { ROOT } from '../../../runner/projects.js'
-import { cli, hasInfo, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { RedisAddress } from '../../../servers/redis-address.js'
 import { clientKind } from '../clients.js'
 import { fresh } from '../harness.js'
@@ -299,50 +299,61 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
   })
 })
 
-describe.skip.for([
-  ['node-redis 6', createClient],
-  ['node-redis 5', createClient5 as unknown as typeof createClient],
-] as const)('with the check of the Redis page, %s', { timeout: 4 * RESUME_MS }, ([, create]) => {
-  it('recovers from a failover and from a silent connection', async (test) => {
+describe.concurrent('the check of the Redis page', { timeout: 4 * RESUME_MS }, () => {
+  const clients = [
+    ['node-redis 6', createClient],
+    ['node-redis 5', createClient5 as unknown as typeof createClient],
+  ] as const
+
+  it.for(clients)('%s: recovers from a failover and from a silent connection', async ([, create], test) => {
     const address = await startAddress(test)
     await expectRecovery([address], lockerOn(redisStore(await checkedClient(create, address.url, test)), test))
   })
 
-  it('recovers if the address moves only after several new connections have got no response', async (test) => {
-    const [old, next] = await Promise.all([startServer(test), startServer(test)])
-    const target = { port: old.port }
-    const proxy = await startProxy(target, test)
-    const lock = lockerOn(redisStore(await checkedClient(create, `redis://127.0.0.1:${proxy.port}`, test)), test)
-    await succeeds(lock, 'at first')
-    await old.freeze()
-    await waitUntil('two new connections', () => proxy.counts.accepted >= 3, RESUME_MS)
-    target.port = next.port
-    await succeeds(lock, 'after the address has moved')
-    // A forgotten connection would pass its late replies to the client's current commands.
-    old.thaw()
-    await waitUntil('only one connection is open', () => proxy.counts.open === 1)
-  })
+  it.for(clients)(
+    '%s: recovers if the address moves only after several new connections have got no response',
+    async ([, create], test) => {
+      const [old, next] = await Promise.all([startServer(test), startServer(test)])
+      const target = { port: old.port }
+      const proxy = await startProxy(target, test)
+      const lock = lockerOn(redisStore(await checkedClient(create, `redis://127.0.0.1:${proxy.port}`, test)), test)
+      await succeeds(lock, 'at first')
+      await old.freeze()
+      await waitUntil('two new connections', () => proxy.counts.accepted >= 3, RESUME_MS)
+      target.port = next.port
+      await succeeds(lock, 'after the address has moved')
+      // A forgotten connection would pass its late replies to the client's current commands.
+      old.thaw()
+      await waitUntil('only one connection is open', () => proxy.counts.open === 1)
+    },
+  )
 
-  it('leaves the client open while the server is down, and recovers with one connection', async (test) => {
-    const server = await startServer(test)
-    const client = await checkedClient(create, `redis://127.0.0.1:${server.port}`, test)
-    const lock = lockerOn(redisStore(client), test)
-    await succeeds(lock, 'at first')
-    await server.kill()
-    await waitUntil('the client notices', () => !client.isReady)
-    const [info, destroy] = [vi.spyOn(client, 'info'), vi.spyOn(client, 'destroy')]
-    await waitUntil('a whole check', () => info.mock.calls.length >= 2, RESUME_MS)
-    test.expect([client.isOpen, destroy.mock.calls.length]).toEqual([true, 0])
-    await server.start()
-    await succeeds(lock, 'after the restart')
-    await waitUntil('only the client and redis-cli are connected', () => hasInfo(server, 'connected_clients:2'))
-  })
+  it.for(clients)(
+    '%s: leaves the client open while the server is down, and recovers with one connection',
+    async ([, create], test) => {
+      const server = await startServer(test)
+      const client = await checkedClient(create, `redis://127.0.0.1:${server.port}`, test)
+      const lock = lockerOn(redisStore(client), test)
+      await succeeds(lock, 'at first')
+      const seen = { reconnecting: 0, end: 0 }
+      client.on('reconnecting', () => seen.reconnecting++).on('end', () => seen.end++)
+      await server.kill()
+      // The client retries twice a second, so these attempts take longer than one check.
+      await waitUntil('18 attempts', () => seen.reconnecting >= 18, RESUME_MS)
+      test.expect([client.isOpen, seen.end]).toEqual([true, 0])
+      await server.start()
+      await succeeds(lock, 'after the restart')
+      await waitUntil('only one other connection', async () =>
+        /clients:2\b/.test(await cli(server.port, 'info', 'clients')),
+      )
+    },
+  )
 
-  it('a wait for replicas may take longer than the socketTimeout', async (test) => {
+  it.for(clients)('%s: a wait for replicas may take longer than the socketTimeout', async ([, create], test) => {
     const client = await checkedClient(create, (await startAddress(test)).url, test)
-    const store = redisStore(client, { replicas: 2, replicasTimeoutMs: 8_000 })
+    const store = redisStore(client, { replicas: 2, replicasTimeoutMs: 6_000 })
     test.onTestFinished(() => store.close())
     const acquire = () => store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 })
-    test.expect(await messageOfFailure(acquire)).toMatch(/2 replicas had to confirm it within 8000 ms \(\d did\)/)
+    test.expect(await messageOfFailure(acquire)).toMatch(/2 replicas had to confirm it within 6000 ms \(\d did\)/)
   })
 })
