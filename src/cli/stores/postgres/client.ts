@@ -77,16 +77,20 @@ function byPg(pool: import('pg').Pool, isTlsOptional: boolean): PostgresPool {
     query: async (text, values) => (await pool.query(text, values)).rows,
     async transaction(work) {
       const client = await pool.connect()
+      let isBroken = false
       try {
         await client.query('begin')
         const result = await work(client, async (text, values) => (await client.query(text, values)).rows)
         await client.query('commit')
         return result
       } catch (error) {
-        await client.query('rollback')
+        isBroken = await client.query('rollback').then(
+          () => false,
+          () => true,
+        )
         throw error
       } finally {
-        client.release()
+        client.release(isBroken)
       }
     },
     end: () => void pool.end().catch(() => {}),

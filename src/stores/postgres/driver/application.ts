@@ -10,6 +10,7 @@ import { ormOf } from '../../shared/sql/orms.js'
 import { cellsOf } from './adapter.js'
 import { guardInPlace, type PostgresJsTransaction } from './postgres-js-guard.js'
 import { isQuery, viaPrimary } from './proxies.js'
+import { outlastingQueryTimeout } from './query-timeout.js'
 
 /** The application's transaction: a client of pg after `begin`, the `tx` of postgres.js, or a wrapper of either. */
 export type PostgresTransaction =
@@ -56,7 +57,7 @@ export async function guard(tx: unknown): Promise<Guarded> {
   const orm = ormOfTransaction(tx)
   // Private API of drizzle-orm: session.client, to reach the transaction's client, which other ORMs hide.
   const client = Object(orm === undefined ? tx : (tx as { session?: { client?: unknown } }).session?.client)
-  const executor = executorOf(tx)
+  const executor = executorInside(tx)
   if (typeof client === 'function' && 'unsafe' in client) {
     return { ...executor, isPool: 'end' in client, isSafe: String(await guardInPlace(client as PostgresJsTransaction)) }
   }
@@ -110,6 +111,9 @@ export function warnIfUnsafe(isSafe: unknown): void {
     nextStep: 'Upgrade to postgres.js 4, or pass the tx of sql.begin or of Drizzle before it opens a savepoint',
   })
 }
+
+/** Returns an executor for the application's transaction. */
+export const executorInside = (tx: unknown): Executor => outlastingQueryTimeout(systemClock, tx, executorOf(tx))
 
 /** Returns an executor for a pool, an ORM or a transaction. */
 export const executorOf = (tx: unknown): Executor => ({

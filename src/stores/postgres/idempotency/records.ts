@@ -35,7 +35,13 @@ import {
 } from '../../shared/sql/record-rows.js'
 import { SQL_RECORDS_CAPABILITIES, type SqlRecordsOptions } from '../../shared/sql/records.js'
 import type { Schema } from '../../shared/sql/schema.js'
-import { executorOf, guard, outsideTransaction, type PostgresTransaction, warnIfUnsafe } from '../driver/application.js'
+import {
+  executorInside,
+  guard,
+  outsideTransaction,
+  type PostgresTransaction,
+  warnIfUnsafe,
+} from '../driver/application.js'
 import { INSTALL_CALL, inspectTables, migrateOnce } from '../driver/catalog.js'
 import type { PostgresClient } from '../driver/client.js'
 import { PostgresDriver } from '../driver/driver.js'
@@ -218,7 +224,7 @@ export function postgresRecords(client: PostgresClient, options: PostgresRecords
         return begun
       },
       finish: (tx, { key, claim }, end, retentionMs) =>
-        finish(within(executorOf(tx)), sql.doneInside, key, claim, end, retentionMs),
+        finish(within(executorInside(tx)), sql.doneInside, key, claim, end, retentionMs),
     },
   }
 }

@@ -48,6 +48,8 @@ export interface Orm {
   isTransaction(object: Untyped): boolean
   /** Only Drizzle on a synchronous SQLite driver answers without a promise. */
   send(object: Untyped, statement: OrmStatement): OrmAnswer | PromiseLike<OrmAnswer>
+  /** The driver's connection of a transaction, or a promise of it. Missing if the ORM hides it. */
+  connectionOf?(transaction: Untyped): unknown
   /** The expression for the ORM's own pool, if Holdfast can use that. */
   readonly pool?: { readonly postgres: string; readonly mysql: string }
 }
@@ -70,6 +72,8 @@ const drizzle: Orm = {
   pool: { postgres: 'db.$client', mysql: 'db.$client' },
   recognizes: (object) => hasMethods(object, 'selectDistinct', 'transaction'),
   isTransaction: (object) => hasMethods(object, 'rollback'),
+  // Private API of drizzle-orm: session.client, to reach the transaction's client.
+  connectionOf: (transaction) => transaction.session?.client,
   send(object, { engine, text, values, returnsRows }) {
     // Drizzle accepts any object with `getSQL` as a query.
     // Private API of drizzle-orm: getSQL().toQuery(), to pass text and parameters without importing its `sql`.
@@ -88,6 +92,7 @@ const typeorm: Orm = {
   recognizes: (object) =>
     hasMethods(object, 'query', 'createQueryBuilder') || hasMethods(object, 'query', 'startTransaction', 'hasTable'),
   isTransaction: (object) => (object.queryRunner ?? object).isTransactionActive === true,
+  connectionOf: (transaction) => (transaction.queryRunner ?? transaction).connect(),
   async send(object, { text, values }) {
     const answer = await object.query(text, [...values])
     // For an UPDATE on Postgres, TypeORM returns the pair `[rows, count]`.
@@ -143,6 +148,8 @@ const knex: Orm = {
   opening: 'knex.transaction(async (tx) => …)',
   recognizes: (object) => hasMethods(object, 'raw', 'queryBuilder'),
   isTransaction: (object) => object.isTransaction === true,
+  // Private API of knex: client.acquireConnection, which in a transaction returns its connection.
+  connectionOf: (transaction) => transaction.client.acquireConnection(),
   async send(object, statement) {
     const { text, values } = withQuestionMarks(statement)
     return fromDriver(statement.engine, await object.raw(text, values))

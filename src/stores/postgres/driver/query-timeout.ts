@@ -1,0 +1,54 @@
+// Protects the application's transaction from pg's option `query_timeout`. At that timeout, pg only stops waiting, and
+// the statement keeps running. The application's `rollback` would queue behind it, time out too, and be dropped. Its
+// connection would return to the pool inside the transaction, where later writes succeed and are never committed.
+import { hasMethods } from '../../../core/checks.js'
+import type { Clock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
+import { waitAtMost } from '../../../core/time-limit.js'
+import type { Executor } from '../../shared/sql/driver.js'
+import { driverErrorOf, ormOf } from '../../shared/sql/orms.js'
+
+/** Longer than the longest slice of a wait at the fence. */
+const RECOVERY_LIMIT_MS = 25_000
+
+/** The error has no code. Some ORMs wrap it, and others put text before its message. */
+const isQueryTimeout = (error: unknown): boolean =>
+  error instanceof Error &&
+  [error, driverErrorOf(error) as Error].some(({ message }) => /Query read timeout\W*$/.test(message))
+
+/** Wraps the executor of `tx`. After pg's timeout, a statement rejects only once the connection can take a `rollback`. */
+export const outlastingQueryTimeout = (clock: Clock, tx: unknown, executor: Executor): Executor => ({
+  query: (text, values) =>
+    executor.query(text, values).catch(async (cause: unknown) => {
+      if (!isQueryTimeout(cause)) throw cause
+      const isFree = await respondsAgain(clock, executor)
+      if (!isFree) await close(tx).catch(() => {})
+      const next = isFree
+        ? 'Roll the transaction back'
+        : `The connection has not responded for another ${RECOVERY_LIMIT_MS / 1000} s, so it must not be used again`
+      throw new StoreError(
+        `a statement of Holdfast exceeded the query_timeout of pg (Query read timeout). ${next}. Remove query_timeout from this pool: it can drop a rollback, and later writes are then lost`,
+        { outcome: 'none', cause },
+      )
+    }),
+})
+
+/** Any other error counts too: it comes from an aborted transaction, or from a closed connection. */
+async function respondsAgain(clock: Clock, executor: Executor): Promise<boolean> {
+  const untilMs = clock.monoMs() + RECOVERY_LIMIT_MS
+  for (let leftMs = RECOVERY_LIMIT_MS; leftMs > 0; leftMs = untilMs - clock.monoMs()) {
+    const probe = executor.query('select 1 as holdfast_probe').then(
+      () => true,
+      (error: unknown) => !isQueryTimeout(error),
+    )
+    if (await waitAtMost(clock, leftMs, probe)) return true
+  }
+  return false
+}
+
+/** Closes the connection of `tx`, unless its ORM hides it. A pool discards a client that has been ended. */
+async function close(tx: unknown): Promise<void> {
+  const orm = ormOf(tx)
+  const client = Object(orm === undefined ? tx : await orm.connectionOf?.(tx))
+  if (hasMethods(client, 'end', 'escapeLiteral')) Promise.resolve(client.end()).catch(() => {})
+}
