@@ -1,9 +1,12 @@
 // The steps of `fence.transaction` that Postgres and MySQL share. A holder's first transaction locks the fence's row
 // exclusively and raises the token. The holder's later transactions take a shared lock, so they run concurrently. The
 // next holder needs the exclusive lock, so it waits until all those transactions have ended.
+import { type Clock, systemClock } from '../core/clock.js'
 import type { Grant } from '../protocol/contract.js'
 import { withGuardedConnection } from './connection-guard.js'
 import { inKeyOrder } from './fence.js'
+import { Followers } from './followers.js'
+import { NoResponseError } from './responses.js'
 
 /**
  * How a transaction has locked the fence. `outdated` means that the lock is exclusive, but the transaction took its
@@ -32,11 +35,11 @@ export interface FencedDatabase<Tx> {
 const ATTEMPTS_MAX = 5
 
 export class FencedTransactions {
-  /**
-   * While one transaction checks its grants against the fence, other transactions with the same grants wait. For each
-   * set of grants, this map holds the callbacks that start the waiting transactions.
-   */
-  readonly #followers = new Map<string, (() => void)[]>()
+  readonly #followers: Followers
+
+  constructor(clock: Clock = systemClock) {
+    this.#followers = new Followers(clock)
+  }
 
   async run<Tx, Result>(
     database: FencedDatabase<Tx>,
@@ -49,31 +52,25 @@ export class FencedTransactions {
     // others wait. If others are waiting, the first transaction raises the token and commits without running `work`. It
     // then starts again, and all the transactions run their `work` under the shared lock.
     const id = JSON.stringify(grants.map(({ key, token }) => [key, token]))
-    const followers: (() => void)[] = []
-    const earlier = this.#followers.get(id)
-    if (earlier === undefined) this.#followers.set(id, followers)
-    else await new Promise<void>((resolve) => earlier.push(resolve))
-    const startFollowers = () => {
-      if (this.#followers.get(id) === followers) this.#followers.delete(id)
-      for (const start of followers.splice(0)) start()
-    }
+    const turn = this.#followers.lead(id) ?? (await this.#followers.follow(id))
 
     let hasBegunWork = false
     const use = async (tx: Tx, locks: readonly FenceLock[]) => {
-      if (locks.includes('outdated') || (locks.includes('exclusive') && followers.length > 0)) return undefined
-      startFollowers()
+      if (locks.includes('outdated') || (locks.includes('exclusive') && turn.hasCompany)) return undefined
+      turn.startFollowers()
       hasBegunWork = true
       return work && withGuardedConnection(tx, work)
     }
     try {
       for (let attempt = 1; ; attempt++) {
-        const result = await database.transact(grants, use, startFollowers).catch(async (error: unknown) => {
-          if (hasBegunWork || attempt >= ATTEMPTS_MAX || !(await database.repair(error))) throw error
+        const result = await database.transact(grants, use, turn.startFollowers).catch(async (error: unknown) => {
+          if (hasBegunWork || attempt >= ATTEMPTS_MAX) throw error
+          if (!(error instanceof NoResponseError || (await database.repair(error)))) throw error
         })
         if (hasBegunWork) return result as Result
       }
     } finally {
-      startFollowers()
+      turn.startFollowers()
     }
   }
 }

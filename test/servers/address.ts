@@ -4,12 +4,22 @@ import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 
 const HOST = '127.0.0.1'
 
+/** A connection whose requests are held back. */
+export interface Stalled {
+  /** Whether the client has closed the connection. */
+  readonly isClosed: boolean
+  /** Delivers the requests after all. */
+  resume(): void
+}
+
 export class Address {
   #target: number
   readonly #listener = createServer({ allowHalfOpen: true, noDelay: true }, (client) => this.#accept(client))
   /** The other end of each socket that still forwards its data. */
   readonly #peers = new Map<Socket, Socket>()
   readonly #sockets = new Set<Socket>()
+  #trap: { readonly request: RegExp; spring(stalled: Stalled): void } | undefined
+  readonly #heldBack = new Map<Socket, Buffer[]>()
 
   private constructor(target: number) {
     this.#target = target
@@ -35,6 +45,13 @@ export class Address {
     this.#peers.clear()
   }
 
+  /** Resolves when a client sends such a request. Its connection delivers no request from then on. */
+  stallAt(request: RegExp): Promise<Stalled> {
+    return new Promise((spring) => {
+      this.#trap = { request, spring }
+    })
+  }
+
   /** Closes the silent connections, as the operating system does after many minutes. */
   closeSilent(): void {
     for (const socket of this.#sockets) if (!this.#peers.has(socket)) socket.destroy()
@@ -47,14 +64,31 @@ export class Address {
 
   #accept(client: Socket): void {
     const server = connect({ host: HOST, port: this.#target, allowHalfOpen: true, noDelay: true })
+    client.on('data', (chunk) => this.#stallIfTrapped(client, chunk))
     this.#forward(client, server)
     this.#forward(server, client)
+  }
+
+  #stallIfTrapped(client: Socket, chunk: Buffer): void {
+    if (!this.#trap?.request.test(chunk.toString('latin1'))) return
+    const held: Buffer[] = []
+    this.#heldBack.set(client, held)
+    this.#trap.spring({
+      get isClosed() {
+        return client.readableEnded || client.destroyed
+      },
+      resume: () => {
+        this.#heldBack.delete(client)
+        this.#peers.get(client)?.write(Buffer.concat(held))
+      },
+    })
+    this.#trap = undefined
   }
 
   #forward(from: Socket, to: Socket): void {
     this.#peers.set(from, to)
     this.#sockets.add(from)
-    from.on('data', (chunk) => this.#peers.get(from)?.write(chunk))
+    from.on('data', (chunk) => this.#heldBack.get(from)?.push(chunk) ?? this.#peers.get(from)?.write(chunk))
     from.on('end', () => this.#peers.get(from)?.end())
     from.on('error', () => this.#peers.get(from)?.destroy())
     from.on('close', () => {

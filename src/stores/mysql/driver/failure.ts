@@ -29,6 +29,7 @@ const ADVICE = new Map<number, string>([
   [1040, 'the server has too many connections: use a smaller pool, or raise max_connections'],
   [1203, 'the user has too many connections: use a smaller pool, or raise max_user_connections'],
   [1226, 'the user has reached an account limit such as MAX_QUERIES_PER_HOUR: raise it with ALTER USER'],
+  [1047, 'on Galera, this node has lost the majority or is still joining: connect to another node'],
   [1046, 'no database is selected: set `database` on the pool or on the store'],
   [1049, 'the database does not exist, and this user may not create it: create it, or correct its name'],
   [1054, 'this table already exists and was not created by Holdfast: set a different `database` or `table`'],

@@ -2,6 +2,7 @@
 // transaction, its row locks block the next holder. So the server is told to close the connection after 30 s without a
 // statement.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import type { Responses } from '../../../fence/responses.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import { type MysqlCallbackPool, promised } from './client.js'
 import { errnoOf, isReadOnly, NO_SUCH_SAVEPOINT } from './failure.js'
@@ -18,6 +19,8 @@ export interface MysqlFencePool<Connection extends MysqlFencePoolConnection = My
   getConnection(): Promise<Connection>
 }
 
+type Sender = Pick<MysqlFencePoolConnection, 'query'>
+
 /** With `completion_type`, the short forms would begin another transaction, or close the connection. */
 export const COMMIT = 'COMMIT AND NO CHAIN NO RELEASE'
 export const ROLLBACK = 'ROLLBACK AND NO CHAIN NO RELEASE'
@@ -28,7 +31,7 @@ export const HAS_IDLE_LIMIT = '@holdfast_own_timeout IS NOT NULL'
 
 /**
  * Runs `use` on a connection that the server closes after IDLE_SECONDS_MAX without a statement. Rolls back if `use`
- * rejects.
+ * rejects. `use` also gets the connection as `limited`, whose statements have the time limits of `responses`.
  *
  * This function also turns autocommit off. After a deadlock, the server rolls back the transaction, including the fence
  * check. The application may catch that error and keep writing. With autocommit on, those writes would be committed
@@ -36,23 +39,25 @@ export const HAS_IDLE_LIMIT = '@holdfast_own_timeout IS NOT NULL'
  */
 export async function withIdleLimit<Connection extends MysqlFencePoolConnection, T>(
   pool: MysqlFencePool<Connection> | MysqlCallbackPool<MysqlFencePool<Connection>>,
-  use: (connection: Connection) => Promise<T>,
+  responses: Responses,
+  use: (connection: Connection, limited: Sender) => Promise<T>,
 ): Promise<T> {
   const connection = await connectionOf(promised(pool))
+  const limited: Sender = { query: (...statement) => responses.limit(() => connection.query(...statement)) }
   try {
     // The CAST is for MySQL, where this LEAST returns a decimal. `wait_timeout` accepts only an integer.
-    await connection.query(
+    await limited.query(
       `SET @holdfast_own_timeout = @@SESSION.wait_timeout, @holdfast_autocommit = @@SESSION.autocommit,
       SESSION autocommit = 0, SESSION wait_timeout = CAST(LEAST(@@SESSION.wait_timeout, ${IDLE_SECONDS_MAX}) AS UNSIGNED)`,
     )
-    return await use(connection)
+    return await use(connection, limited)
   } catch (error) {
-    await connection.query(ROLLBACK).catch(() => connection.destroy())
+    await limited.query(ROLLBACK).catch(() => connection.destroy())
     destroyIfReadOnly(connection, error)
     throw error
   } finally {
     const restore = 'SESSION wait_timeout = @holdfast_own_timeout, autocommit = @holdfast_autocommit'
-    await connection.query(`SET ${restore}, @holdfast_own_timeout = NULL`).then(
+    await limited.query(`SET ${restore}, @holdfast_own_timeout = NULL`).then(
       () => connection.release(),
       () => connection.destroy(),
     )
@@ -65,12 +70,17 @@ export function destroyIfReadOnly(connection: MysqlFencePoolConnection, error: u
 }
 
 /** Runs `use` in a new transaction, and commits if it resolves. */
-export async function inTransaction<T>(connection: MysqlFencePoolConnection, use: () => Promise<T>): Promise<T> {
-  await connection.query('START TRANSACTION')
+export async function inTransaction<T>(connection: Sender, responses: Responses, use: () => Promise<T>): Promise<T> {
+  await responses.limit(() => connection.query('START TRANSACTION'))
   // A deadlock or a statement that commits can end this transaction while `use` runs. The next statement then silently
   // opens a new transaction. The new transaction lacks this savepoint, so the RELEASE below fails.
-  await connection.query('SAVEPOINT holdfast_fence')
+  await responses.limit(() => connection.query('SAVEPOINT holdfast_fence'))
   const result = await use()
+  await responses.commit(commit(connection))
+  return result
+}
+
+async function commit(connection: Sender): Promise<void> {
   await connection.query('RELEASE SAVEPOINT holdfast_fence').catch((cause) => {
     if (errnoOf(cause) !== NO_SUCH_SAVEPOINT) throw cause
     throw new StoreError(
@@ -79,7 +89,6 @@ export async function inTransaction<T>(connection: MysqlFencePoolConnection, use
     )
   })
   await connection.query(COMMIT)
-  return result
 }
 
 function connectionOf<Connection extends MysqlFencePoolConnection>(

@@ -2,6 +2,7 @@
 // for the lock on the resource's row. docs/internals/mysql-fence.md explains the marks.
 import { systemClock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
+import type { Responses } from '../../../fence/responses.js'
 import type { FenceWaits, SlicedLock } from '../../../fence/waits.js'
 import { errnoOf } from '../driver/failure.js'
 import { type Found, inspect } from './blockers.js'
@@ -45,17 +46,17 @@ export class FenceChecks {
     this.#fence = { table, waits, latest: new WeakMap(), mayMark: new Map() }
   }
 
-  async run(tx: Connection, session: Session, checks: readonly Check[]): Promise<void> {
+  async run(tx: Connection, session: Session, checks: readonly Check[], responses: Responses): Promise<void> {
     await rejectNested(session, checks)
     const fence = this.#fence
     const mayMark = session.survivesTimeouts && (fence.mayMark.get(session.user) ?? (await session.mayDelete()))
     fence.mayMark.set(session.user, mayMark)
     for (const check of checks) {
-      const lock = new RowLock(fence, session, check, mayMark)
+      const lock = new RowLock(fence, session, check, mayMark, responses)
       await fence.waits.watch(check.resource, async (acquire) => {
         if (session.survivesTimeouts) await acquire(check.token, lock)
         // The timeout of a slice would roll the transaction back, so the check waits in one piece.
-        else await lock.compare(tx, session.limitMs, true)
+        else await responses.allowing(session.limitMs, () => lock.compare(tx, session.limitMs, true))
       })
     }
   }
@@ -80,6 +81,7 @@ class RowLock implements SlicedLock<Found> {
   readonly #session: Session
   readonly #check: Check
   readonly #mayMark: boolean
+  readonly #responses: Responses
   readonly #marks: Marks
   readonly #raised: RaisedToken
   readonly #sinceMs = systemClock.monoMs()
@@ -87,12 +89,13 @@ class RowLock implements SlicedLock<Found> {
   /** Whether this transaction has locked a key on each side of the resource's marks. Only then may it test them. */
   #hasBounds = false
 
-  constructor(fence: FenceState, session: Session, check: Check, mayMark: boolean) {
+  constructor(fence: FenceState, session: Session, check: Check, mayMark: boolean, responses: Responses) {
     this.limitMs = session.limitMs
     this.#fence = fence
     this.#session = session
     this.#check = check
     this.#mayMark = mayMark
+    this.#responses = responses
     this.#marks = new Marks(check.resource)
     this.#raised = raisedTokenOf(JSON.stringify([session.database, fence.table, check.resource]), check.token)
     // The server itself ends a transaction that has an idle limit, so no waiter needs its marks.
@@ -147,11 +150,12 @@ class RowLock implements SlicedLock<Found> {
   }
 
   async #takeWithin(waitMs: number, isLast: boolean): Promise<boolean> {
+    const take = async (limited: Connection): Promise<boolean> => {
+      if (this.#phase === 'marking' && !isLast) await this.#setMarks(limited)
+      return this.compare(limited, waitMs, isLast)
+    }
     try {
-      return await this.#session.within(waitMs, async (limited) => {
-        if (this.#phase === 'marking' && !isLast) await this.#setMarks(limited)
-        return this.compare(limited, waitMs, isLast)
-      })
+      return await this.#session.within(waitMs, (limited) => this.#responses.allowing(waitMs, () => take(limited)))
     } catch (error) {
       if (isTimeout(error) && !isLast) return false
       throw error

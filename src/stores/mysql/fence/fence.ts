@@ -6,10 +6,12 @@ import { InvalidArgumentError, LeaseLostError, StoreError } from '../../../core/
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { pruneRequestOf } from '../../../fence/prune.js'
+import { LimitedResponses, ResponseTimer, UNLIMITED } from '../../../fence/responses.js'
 import { FencedTransactions } from '../../../fence/transactions.js'
 import { FenceWaits } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
+import { INSTALL_TIMEOUT_MS } from '../../shared/sql/driver.js'
 import { checkPruneDb, fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { ormOf } from '../../shared/sql/orms.js'
 import { joinConnection } from '../driver/application.js'
@@ -95,7 +97,8 @@ export function mysqlFence(options: MysqlFenceOptions = {}): PrunableMysqlFence 
 
   const waits = new FenceWaits(options)
   const checks = new FenceChecks(name, waits)
-  const transactions = new FencedTransactions()
+  const timer = new ResponseTimer(options)
+  const transactions = new FencedTransactions(timer.clock)
   let hasSeenTable = false
 
   const install = (connection: MysqlFenceConnection): Promise<void> =>
@@ -139,30 +142,36 @@ export function mysqlFence(options: MysqlFenceOptions = {}): PrunableMysqlFence 
       const session = await Session.of(connection, name)
       const sharesIf = concurrent ? await sharingCondition(connection, session) : undefined
       const list = grants.map((one) => checkOf(one, 'concurrent', sharesIf, options))
-      await checks.run(connection, session, list).catch(advise)
+      await checks.run(connection, session, list, UNLIMITED).catch(advise)
     },
 
     transaction: (pool, grant, work) =>
       transactions.run(
         {
-          transact: (grants, use, startFollowers) =>
-            withIdleLimit(pool, async (tx) => {
+          transact: (grants, use, startFollowers) => {
+            const responses = new LimitedResponses(timer, grants[0]?.key)
+            return withIdleLimit(pool, responses, async (tx, limited) => {
               // A transaction takes its snapshot at its first non-locking read, so the tokens are read before it starts.
               // Otherwise the previous holder could commit after the snapshot, and `work` would not see those writes.
-              const session = await Session.of(tx, name, grants)
-              const sharesIf = await sharingCondition(tx, session)
+              const session = await Session.of(limited, name, grants)
+              const sharesIf = await sharingCondition(limited, session)
               if (sharesIf === undefined) startFollowers()
               const list = grants.map((one, i) => checkOf(one, session.locks[i] ?? 'exclusive', sharesIf))
               hasSeenTable = true
-              return inTransaction(tx, async () => {
-                await checks.run(tx, session, list)
+              return inTransaction(tx, responses, async () => {
+                await checks.run(limited, session, list, responses)
                 const locks = list.map(({ lock }) => (lock === 'shared' ? lock : 'exclusive'))
                 return sharesIf === undefined ? runAsOuter(session, list, () => use(tx, locks)) : use(tx, locks)
               })
-            }),
+            })
+          },
           async repair(error) {
             if (!isMissingTable(error)) return errnoOf(error) === DEADLOCK
-            await withIdleLimit(pool, install)
+            const responses = new LimitedResponses(timer)
+            // An installation can wait for a restore first.
+            await withIdleLimit(pool, responses, (tx) =>
+              responses.allowing(2 * INSTALL_TIMEOUT_MS, () => responses.limit(() => install(tx))),
+            )
             return true
           },
         },

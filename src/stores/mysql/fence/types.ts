@@ -88,7 +88,11 @@ export interface MysqlFence {
    * transactions run concurrently. On Galera and in a group with several primaries, they always run one at a time, and a
    * nested one rejects with `StoreError`. The server aborts a transaction that is idle for 30 seconds.
    *
+   * Before `work` runs, a connection that does not respond for 10 seconds is replaced. The statements of `work` and the
+   * commit have no time limit.
+   *
    * @throws `StaleTokenError` if a later holder has written. The transaction is rolled back.
+   * @throws `StoreError` if five connections in a row do not respond.
    * @throws `InvalidArgumentError` if you pass an ORM instead of a pool: use `admit`.
    * @example
    * ```ts

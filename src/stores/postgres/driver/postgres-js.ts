@@ -105,8 +105,8 @@ export function postgresJsAdapter(sql: PostgresJs, clock: Clock): Adapter {
 }
 
 /** False for the promise of `sql.begin`, which does not show whether it has a connection. */
-function isQueued(query: { readonly state?: unknown } | undefined): boolean {
-  // Private API of postgres: query.state, which is null until a connection takes the query, only to explain a timeout.
+export function isQueued(query: { readonly state?: unknown } | undefined): boolean {
+  // Private API of postgres: query.state, which is null until a connection takes the query, to tell a full pool from silence.
   return query?.state === null
 }
 

@@ -1,7 +1,9 @@
 // Opens transactions on the application's pool. The server ends a transaction that sends no statement for 30 s.
 // Otherwise a frozen process would keep its locks.
+import { deferred } from '../../../core/deferred.js'
 import { StoreError } from '../../../core/errors.js'
 import { transactionEnded } from '../../../fence/connection-guard.js'
+import { NoResponseError, type Responses, UNLIMITED } from '../../../fence/responses.js'
 import { executorOf, type PostgresTransaction } from './application.js'
 import type { PostgresClient } from './client.js'
 import { connected, type PgPool } from './pg-pool.js'
@@ -14,6 +16,7 @@ import {
   pendingIfAborted,
   rejectsOnClose,
 } from './postgres-js-guard.js'
+import { beginOn, noteAbandoned } from './postgres-js-queue.js'
 
 const IDLE_LIMIT = "set local idle_in_transaction_session_timeout = '30s'"
 /** The same as an SQL expression. Sending `begin; set local …` as one string would break savepoints in Pgpool-II. */
@@ -31,16 +34,22 @@ export type PostgresTransactionOf<Client> = Client extends {
       ? Connection
       : PostgresTransaction
 
+interface TransactionOptions {
+  readonly signal?: AbortSignal | undefined
+  /** Whether the first statement of `use` evaluates `SET_IDLE_LIMIT`, which saves a round trip. */
+  readonly setsLimit?: boolean
+  /** Limits the wait for `begin` and `rollback`, and reports a slow `commit`. */
+  readonly responses?: Responses
+}
+
 /**
  * Runs `use` in a new transaction, and commits if `use` resolves. A caller may stop waiting for work that is still
  * running inside `use`, for example after a timeout. The caller must then abort `signal` and make `use` reject. The
  * abandoned work cannot send further statements after that.
- *
- * With `setsLimit`, the first statement of `use` must evaluate `SET_IDLE_LIMIT`, which saves a round trip.
  */
 export function inTransaction<T>(
   client: PostgresClient,
-  { signal, setsLimit }: { readonly signal?: AbortSignal | undefined; readonly setsLimit?: boolean },
+  { signal, setsLimit, responses = UNLIMITED }: TransactionOptions,
   use: (tx: PostgresTransaction) => Promise<T>,
 ): Promise<T> {
   const limited = setsLimit
@@ -49,7 +58,9 @@ export function inTransaction<T>(
         executorOf(tx)
           .query(IDLE_LIMIT)
           .then(() => use(tx))
-  return typeof client === 'function' ? withPostgresJs(client, limited) : withPg(client, limited, signal)
+  return typeof client === 'function'
+    ? withPostgresJs(client, limited, responses)
+    : withPg(client, limited, responses, signal)
 }
 
 /**
@@ -57,35 +68,59 @@ export function inTransaction<T>(
  *
  * postgres.js also sends COMMIT or ROLLBACK when the callback of `begin` settles. To prevent those statements too, the
  * callback stays pending if the connection has closed.
+ *
+ * postgres.js cannot close a silent connection, so its transaction is abandoned. If it ever responds, it rolls back.
  */
-async function withPostgresJs<T>(sql: PostgresJs, use: (tx: PostgresTransaction) => Promise<T>): Promise<T> {
+async function withPostgresJs<T>(
+  sql: PostgresJs,
+  use: (tx: PostgresTransaction) => Promise<T>,
+  responses: Responses,
+): Promise<T> {
   const ended = new AbortController()
   // The first reason wins. With `AbortSignal.any`, Node 24 can report the reason of the later signal.
   const refusing = new AbortController()
+  const begun = deferred()
   let working: Promise<T> | undefined
-  try {
-    await sql.begin('', (tx) => {
-      const start = () => use(guarded(tx, refusing.signal))
-      working = (rejectsOnClose(sql) ? start() : guardInPlace(tx as PostgresJsTransaction).then(start))
-        .then(async (result) => {
-          // postgres.js sends a statement only when the statement is awaited. With a plain `sql.begin`, a callback may
-          // return an array of statements, and postgres.js awaits them. `use` may return such an array too.
-          if (Array.isArray(result)) await Promise.all(result.filter(isStatement))
-          return result
-        })
-        .finally(() => refusing.abort(transactionEnded()))
-      return pendingIfAborted(working, ended.signal).then(() => [])
-    })
-  } catch (error) {
+  const { finished, waitsForPool } = beginOn(sql, (tx) => {
+    if (responses.silence !== undefined) return Promise.reject(responses.silence)
+    begun.resolve()
+    const start = () => use(guarded(tx, refusing.signal))
+    working = (
+      rejectsOnClose(sql) ? start() : responses.limit(() => guardInPlace(tx as PostgresJsTransaction)).then(start)
+    )
+      .then(async (result) => {
+        // postgres.js sends a statement only when the statement is awaited. With a plain `sql.begin`, a callback may
+        // return an array of statements, and postgres.js awaits them. `use` may return such an array too.
+        if (Array.isArray(result)) await Promise.all(result.filter(isStatement))
+        return result
+      })
+      .finally(() => refusing.abort(transactionEnded()))
+    return pendingIfAborted(working, ended.signal).then(() => [])
+  })
+  finished.catch((error: unknown) => {
     refusing.abort(error)
     ended.abort(error)
-    await working?.catch(() => {})
+  })
+  try {
+    await responses.limit(() => Promise.race([begun.promise, finished]), waitsForPool)
+    const result = await working
+    await responses.commit(finished)
+    return result as T
+  } catch (error) {
+    // After its rollback, postgres.js rejects with the first cause, such as the loss of the connection.
+    const cause: unknown = await responses.limit(() => finished).catch((reported: unknown) => reported)
+    if (!(cause instanceof NoResponseError)) throw cause
+    noteAbandoned(sql, finished)
     throw error
   }
-  return working as Promise<T>
 }
 
-async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise<T>, signal?: AbortSignal): Promise<T> {
+async function withPg<T>(
+  pool: PgPool,
+  use: (tx: PostgresTransaction) => Promise<T>,
+  responses: Responses,
+  signal?: AbortSignal,
+): Promise<T> {
   const connection = await connected(pool)
   let isReleased = false
   const release = (destroy: boolean): void => {
@@ -97,9 +132,9 @@ async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise
   const destroy = (): void => release(true)
   signal?.addEventListener('abort', destroy)
   try {
-    await connection.query('begin')
+    await responses.limit(() => connection.query('begin'))
     const result = await use(connection as PostgresTransaction)
-    const { command } = (await connection.query('commit')) as { command?: string }
+    const { command } = (await responses.commit(connection.query('commit'))) as { command?: string }
     if (command === 'ROLLBACK') {
       throw new StoreError(
         'the transaction was rolled back, because one of its statements failed: let SQL errors propagate, or use a savepoint',
@@ -110,7 +145,7 @@ async function withPg<T>(pool: PgPool, use: (tx: PostgresTransaction) => Promise
     }
     return result
   } catch (error) {
-    await connection.query('rollback').catch(destroy)
+    await responses.limit(() => connection.query('rollback')).catch(destroy)
     throw error
   } finally {
     signal?.removeEventListener('abort', destroy)

@@ -1,6 +1,7 @@
 // The check of a grant that `admit` and `fence.transaction` share. It locks the resource, and then compares the tokens.
 import { BoundedMap } from '../../../core/bounded-map.js'
 import { systemClock } from '../../../core/clock.js'
+import type { Responses } from '../../../fence/responses.js'
 import type { FenceLock } from '../../../fence/transactions.js'
 import type { Blocker, FenceWaits, SlicedLock } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
@@ -21,6 +22,7 @@ import {
 export interface Check extends Pick<FirstStep, 'isConcurrent' | 'isOwn'> {
   readonly grant: Grant
   readonly resource: string
+  readonly responses: Responses
 }
 
 export interface Checked {
@@ -33,7 +35,7 @@ export interface Checked {
 
 interface Attempt {
   readonly transaction: string
-  readonly state: 'locked' | 'blocked' | 'row'
+  readonly state: 'locked' | 'blocked' | 'row' | 'unsliced'
   readonly lock: FenceLock
   readonly isSafe: unknown
   /** Whether the transaction keeps one snapshot, in which the fence has a lower token. */
@@ -42,6 +44,8 @@ interface Attempt {
   readonly wasBlocked: boolean
   readonly limits: { readonly lockMs: number; readonly statementMs: number }
 }
+
+const needsSlices = ({ state }: Attempt): boolean => state === 'blocked' || state === 'row'
 
 /** A forgotten resource only costs its next check two more statements. */
 const REMEMBERED_MAX = 10_000
@@ -74,17 +78,19 @@ export class FenceChecks {
       let last = first
       const isDone = async (): Promise<boolean> => {
         last = await this.#attempt(tx, check)
-        return last.state === 'locked' || last.transaction !== transaction
+        return !needsSlices(last) || last.transaction !== transaction
       }
-      if (first.state !== 'locked') {
+      if (needsSlices(first)) {
         const wait = () => acquire(grant.token, this.#lockOf(tx, check, first, isDone))
         const turn = this.#turns.get(transaction)?.then(wait, wait) ?? wait()
         this.#turns.set(transaction, turn)
         await turn.finally(() => this.#turns.get(transaction) === turn && this.#turns.delete(transaction))
       }
       const values = [resource, grant.token, grant.claim, transaction]
-      const shared = last.lock === 'shared' ? (await tx.query(compareSql(this.#table), values)).rows : []
-      const rows = shared.length > 0 ? shared : (await tx.query(raiseSql(this.#table), values)).rows
+      const rows = await check.responses.allowing(last.state === 'unsliced' ? last.limits.lockMs : 0, async () => {
+        const shared = last.lock === 'shared' ? (await tx.query(compareSql(this.#table), values)).rows : []
+        return shared.length > 0 ? shared : (await tx.query(raiseSql(this.#table), values)).rows
+      })
       if (rows.length > 0) warnIfUnsafe(first.isSafe)
       return { rows, lock: last.lock, missesCommits: first.isHandover && first.wasBlocked }
     })
@@ -114,7 +120,7 @@ export class FenceChecks {
     const row = (await tx.query(attemptSql(this.#table, tx.isSafe), values)).rows[0] ?? []
     const [transaction, state, lock, isSafe, lockMs, statementMs, firstStepFailed] = row
     const [wasBlocked, isHandover] = [
-      (firstStepFailed === 'true' && !tx.isPool) || state !== 'locked',
+      (firstStepFailed === 'true' && !tx.isPool) || needsSlices({ state } as Attempt),
       row.at(-1) === 'true',
     ]
     const limits = { lockMs: Number(lockMs) || Infinity, statementMs: Number(statementMs) || Infinity }
@@ -133,7 +139,8 @@ export class FenceChecks {
         const untilMs = systemClock.monoMs() + waitMs
         // The wait returns early if the kind of lock that it needs has changed.
         for (let leftMs = waitMs; leftMs > 0; leftMs = untilMs - systemClock.monoMs()) {
-          await tx.query(waitSql(table, Math.ceil(leftMs), isLast ? timeout : 'slice'))
+          const sql = waitSql(table, Math.ceil(leftMs), isLast ? timeout : 'slice')
+          await check.responses.allowing(leftMs, () => tx.query(sql))
           if (await isDone()) return true
         }
         return false

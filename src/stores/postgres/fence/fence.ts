@@ -8,6 +8,7 @@ import { memoize } from '../../../core/maps.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { pruneRequestOf } from '../../../fence/prune.js'
+import { LimitedResponses, type Responses, ResponseTimer, UNLIMITED } from '../../../fence/responses.js'
 import { FencedTransactions } from '../../../fence/transactions.js'
 import { FenceWaits } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
@@ -24,7 +25,7 @@ import {
   restoringError,
   type Schema,
 } from '../../shared/sql/schema.js'
-import { executorOf, guard, join, outsideTransaction } from '../driver/application.js'
+import { executorInside, executorOf, type Guarded, guard, join, outsideTransaction } from '../driver/application.js'
 import {
   beginInstallSql,
   INSTALL_CALL,
@@ -138,7 +139,8 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     reportRepair(systemClock, tables, before)
   }
 
-  const transactions = new FencedTransactions()
+  const timer = new ResponseTimer(options)
+  const transactions = new FencedTransactions(timer.clock)
   const poolOf = memoize((client: PostgresClient) => {
     const driver = new PostgresDriver(client, systemClock)
     const tables = tablesOn(() => driver.script(schema, INSTALL_CALL))
@@ -147,10 +149,20 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
   }, new WeakMap())
 
   /** Checks the grants in order, and returns the kind of lock that each took. */
-  async function check(tx: unknown, grants: readonly Grant[], isOwn: boolean, options?: AdmitOptions) {
+  async function check(tx: unknown, grants: readonly Grant[], responses: Responses, options?: AdmitOptions) {
+    const isOwn = responses !== UNLIMITED
     const isConcurrent = isOwn || concurrent
-    const list = grants.map((grant) => ({ grant, resource: resourceOf(grant, options), isConcurrent, isOwn }))
-    const guarded = await guard(tx)
+    const list = grants.map((grant) => ({
+      grant,
+      resource: resourceOf(grant, options),
+      isConcurrent,
+      isOwn,
+      responses,
+    }))
+    const plain = await guard(tx)
+    const guarded: Guarded = isOwn
+      ? { ...plain, query: (text, values) => responses.limit(() => plain.query(text, values)) }
+      : plain
     const results: Checked[] = []
     for (const one of list) {
       const checked = await checks.run(guarded, one)
@@ -179,12 +191,14 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       const { driver, database, migrate } = poolOf(client)
       const result = await transactions.run(
         {
-          transact: (grants, use) =>
-            inTransaction(client, { setsLimit: true }, async (tx) => {
-              const locks = (await check(tx, grants, true)).map(({ lock }) => lock)
+          transact: (grants, use) => {
+            const responses = new LimitedResponses(timer, grants[0]?.key)
+            return inTransaction(client, { setsLimit: true, responses }, async (tx) => {
+              const locks = (await check(tx, grants, responses)).map(({ lock }) => lock)
               database.noteTablesSeen()
               return use(tx as PostgresTransactionOf<typeof client>, locks)
-            }),
+            })
+          },
           // Runs after a failed check has rolled the transaction back. Returns whether to try again.
           async repair(error) {
             refuseKeyless(error)
@@ -201,9 +215,9 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     },
 
     async admit(tx, grant, admit) {
-      const results = await check(tx, inKeyOrder(grant, admit), false, admit).catch(advise(noFence))
+      const results = await check(tx, inKeyOrder(grant, admit), UNLIMITED, admit).catch(advise(noFence))
       // A transaction with a shared lock leaves the row unchanged, so Postgres itself sees no conflict with it.
-      if (results.some(({ missesCommits }) => missesCommits)) await executorOf(tx).query(FAIL_AS_OUTDATED)
+      if (results.some(({ missesCommits }) => missesCommits)) await executorInside(tx).query(FAIL_AS_OUTDATED)
     },
 
     predicate(grant, predicateOptions) {

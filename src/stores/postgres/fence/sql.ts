@@ -123,7 +123,7 @@ const settingMs = (name: string): string =>
  * | ---------------------------- | ------------------------------------------------- |
  * | not `is_taken`               | `blocked`                                         |
  * | the row was free             | `locked`: the tokens can be compared              |
- * | the row is locked or missing | `row`, or `locked` for a role that cannot wait    |
+ * | the row is locked or missing | `row`, or `unsliced` for a role without PL/pgSQL  |
  */
 export function attemptSql(table: string, isSafe: string): string {
   const id = resourceIdSql(table)
@@ -153,7 +153,7 @@ select ${TRANSACTION_ID} as id,
     when not is_taken then 'blocked'
     when ${locksRow} then 'locked'
     when ${CAN_WAIT} then 'row'
-    else 'locked' end as state,
+    else 'unsliced' end as state,
   case when is_shared then 'shared' when ${IS_READ_COMMITTED} then 'exclusive' else 'outdated' end as kind,
   is_safe::text as is_safe,
   ${settingMs('lock_timeout')} as lock_ms,

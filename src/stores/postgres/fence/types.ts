@@ -78,7 +78,11 @@ export interface PostgresFence {
    * A holder's first transaction can block that holder's other transactions until it ends. After that, the holder's
    * transactions run concurrently. The server aborts a transaction that is idle for 30 seconds.
    *
+   * Before `work` runs, a connection that does not respond for 10 seconds is replaced. The statements of `work` and the
+   * commit have no time limit.
+   *
    * @throws `StaleTokenError` if a later holder has written. The transaction is rolled back.
+   * @throws `StoreError` if five connections in a row do not respond.
    * @throws `InvalidArgumentError` if you pass an ORM instead of a pool: use `admit`.
    * @example
    * ```ts

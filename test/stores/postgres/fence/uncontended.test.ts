@@ -1,7 +1,9 @@
 // The first step of the check on Postgres: what an uncontended check costs, and when that step must give way.
+
 import type pg from 'pg'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { InvalidArgumentError, StaleTokenError } from '../../../../src/core/errors.js'
+import { UNLIMITED } from '../../../../src/fence/responses.js'
 import { FenceWaits } from '../../../../src/fence/waits.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { guard } from '../../../../src/stores/postgres/driver/application.js'
@@ -331,7 +333,7 @@ describe('a token that the fence object has admitted before', () => {
     { others: 10_000, statements: 3 },
   ])('after $others other resources, a repeated token takes $statements statements', async ({ others, statements }) => {
     const [grant, checks] = [await remembered(), new FenceChecks('holdfast_fence', new FenceWaits())]
-    const check = { grant, resource: grant.key, isConcurrent: true, isOwn: false }
+    const check = { grant, resource: grant.key, isConcurrent: true, isOwn: false, responses: UNLIMITED }
     checks.remember(check, 'shared')
     for (let i = 0; i < others; i++) checks.remember({ ...check, resource: String(i) }, 'exclusive')
     const sent: string[] = []

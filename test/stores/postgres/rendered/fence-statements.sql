@@ -49,7 +49,7 @@ select pg_backend_pid()::text || ' ' || extract(epoch from now())::text as id,
     when case when is_shared then exists (select from "public"."holdfast_fence" where resource = $1::text for share skip locked)
       else exists (select from "public"."holdfast_fence" where resource = $1::text for no key update skip locked) end then 'locked'
     when has_language_privilege('plpgsql', 'usage') then 'row'
-    else 'locked' end as state,
+    else 'unsliced' end as state,
   case when is_shared then 'shared' when current_setting('transaction_isolation') = 'read committed' then 'exclusive' else 'outdated' end as kind,
   is_safe::text as is_safe,
   (1000 * extract(epoch from current_setting('lock_timeout')::interval))::bigint::text as lock_ms,

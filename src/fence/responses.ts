@@ -1,0 +1,158 @@
+// Time limits for the statements that `fence.transaction` sends itself. If the server's host dies, its connections stay
+// open and never respond. Without a limit, a leader would keep its lease while it waits for such a connection.
+import { type Clock, systemClock } from '../core/clock.js'
+import { StoreError } from '../core/errors.js'
+import { warn } from '../core/warnings.js'
+
+const RESPONSE_LIMIT_MS = 10_000
+const COMMIT_WARNING_MS = 20_000
+const TICK_MS = 250
+
+/** Tests pass the clock of these limits under this key of a fence's options. No entry of the package exports it. */
+export const RESPONSE_CLOCK = Symbol('clock of the response limits')
+
+/** The transaction has not sent its commit, so another connection may repeat the check. */
+export class NoResponseError extends StoreError {
+  constructor(limitMs: number) {
+    super(
+      `the database did not respond to a statement of the fence within ${Math.round(limitMs / 1000)} s: check the server, the network, whether a proxy such as PgBouncer has a free connection, and whether a migration or a backup has locked the fence's table`,
+      { outcome: 'none' },
+    )
+  }
+}
+
+interface Countdown {
+  leftMs: number
+  /** While this returns true, the time does not count. */
+  readonly isPaused?: (() => boolean) | undefined
+  expire(): void
+}
+
+/**
+ * One timer for all statements of a fence, so that a statement neither sets a timer nor reads the clock. It counts
+ * ticks, so a blocked event loop uses up only one tick of a limit.
+ */
+export class ResponseTimer {
+  readonly clock: Clock
+  readonly #countdowns = new Set<Countdown>()
+  #isTicking = false
+
+  constructor(options: object & { [RESPONSE_CLOCK]?: Clock }) {
+    this.clock = options[RESPONSE_CLOCK] ?? systemClock
+  }
+
+  start(countdown: Countdown): void {
+    this.#countdowns.add(countdown)
+    if (!this.#isTicking) this.#arm()
+  }
+
+  stop(countdown: Countdown): void {
+    this.#countdowns.delete(countdown)
+  }
+
+  #arm(): void {
+    this.#isTicking = true
+    this.clock.setTimer(TICK_MS, () => this.#tick()).keepAlive(false)
+  }
+
+  #tick(): void {
+    this.#isTicking = false
+    if (this.#countdowns.size > 0) this.#arm()
+    for (const countdown of this.#countdowns) {
+      if (countdown.isPaused?.()) continue
+      countdown.leftMs -= TICK_MS
+      // The first tick can come immediately. One more tick lets Node read a response that has arrived in time.
+      if (countdown.leftMs > -2 * TICK_MS) continue
+      this.stop(countdown)
+      countdown.expire()
+    }
+  }
+}
+
+/** Waits for the responses on the connection of one transaction. */
+export interface Responses {
+  /** Set once a statement has exceeded its limit. The caller must then close the connection, if it can. */
+  readonly silence: NoResponseError | undefined
+  /** Sends a statement, and rejects with NoResponseError at its limit. After that, it sends no further statement. */
+  limit<T>(send: () => PromiseLike<T>, isPaused?: () => boolean): Promise<T>
+  /** Adds `waitMs` to the limit of each statement that `wait` sends, because it may wait that long for a lock. */
+  allowing<T>(waitMs: number, wait: () => Promise<T>): Promise<T>
+  /** Waits without a limit, because an abandoned commit can still succeed. Prints a warning if it takes long. */
+  commit<T>(response: Promise<T>): Promise<T>
+}
+
+/** For the application's own transactions, and those of other features. */
+export const UNLIMITED: Responses = {
+  silence: undefined,
+  limit: async (send) => send(),
+  allowing: (_, wait) => wait(),
+  commit: (response) => response,
+}
+
+export class LimitedResponses implements Responses {
+  silence: NoResponseError | undefined
+  #waitMs = 0
+  readonly #timer: ResponseTimer
+  readonly #key: string | undefined
+
+  /** `key` names the transaction in a warning. */
+  constructor(timer: ResponseTimer, key?: string) {
+    this.#timer = timer
+    this.#key = key
+  }
+
+  limit<T>(send: () => PromiseLike<T>, isPaused?: () => boolean): Promise<T> {
+    return new Promise((resolve, reject) => {
+      if (this.silence !== undefined) throw this.silence
+      const limitMs = RESPONSE_LIMIT_MS + this.#waitMs
+      const expire = (): void => {
+        this.silence = new NoResponseError(limitMs)
+        reject(this.silence)
+      }
+      this.#count(send(), { leftMs: limitMs, isPaused, expire }, resolve, reject)
+    })
+  }
+
+  async allowing<T>(waitMs: number, wait: () => Promise<T>): Promise<T> {
+    this.#waitMs = waitMs
+    try {
+      return await wait()
+    } finally {
+      this.#waitMs = 0
+    }
+  }
+
+  commit<T>(response: Promise<T>): Promise<T> {
+    const expire = (): void =>
+      warn(this.#timer.clock, {
+        code: 'HOLDFAST_COMMIT_OVERDUE',
+        key: this.#key,
+        summary: `the commit of a fenced transaction for ${JSON.stringify(this.#key)} has had no response for ${COMMIT_WARNING_MS / 1000} s`,
+        nextStep:
+          'It can still succeed, so the call keeps waiting. Check the server, its standbys and the network. Set maxHoldMs, so that another process can take over',
+      })
+    return new Promise((resolve, reject) => {
+      this.#count(response, { leftMs: COMMIT_WARNING_MS, expire }, resolve, reject)
+    })
+  }
+
+  /** Runs the countdown until the response arrives. */
+  #count<T>(
+    response: PromiseLike<T>,
+    countdown: Countdown,
+    resolve: (value: T) => void,
+    reject: (error: unknown) => void,
+  ) {
+    response.then(
+      (value) => {
+        this.#timer.stop(countdown)
+        resolve(value)
+      },
+      (error: unknown) => {
+        this.#timer.stop(countdown)
+        reject(error)
+      },
+    )
+    this.#timer.start(countdown)
+  }
+}

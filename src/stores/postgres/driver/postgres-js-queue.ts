@@ -1,0 +1,43 @@
+// Tells whether `sql.begin` of postgres.js waits for a free connection, or for the server. Only the second wait has a
+// time limit, because a healthy pool can be busy for minutes.
+import { channel } from 'node:diagnostics_channel'
+import { isQueued, type PostgresJs } from './postgres-js.js'
+
+/** For each pool, how many of its connections are stuck in a transaction that has had no response. */
+const abandoned = new WeakMap<PostgresJs, number>()
+
+/** Version 4 publishes each new transaction here, and sets its `connection` later. */
+const starts = channel('tracing:postgres:transaction:start')
+
+export function noteAbandoned(sql: PostgresJs, finished: Promise<unknown>): void {
+  const count = (change: number) => abandoned.set(sql, (abandoned.get(sql) ?? 0) + change)
+  const forget = () => count(-1)
+  count(1)
+  finished.then(forget, forget)
+}
+
+/** Calls `sql.begin`. Once silent connections fill the whole pool, `waitsForPool` is false: none will become free. */
+export function beginOn(
+  sql: PostgresJs,
+  use: Parameters<PostgresJs['begin']>[1],
+): { readonly finished: Promise<unknown>; waitsForPool(): boolean } {
+  const { unsafe, options } = sql as PostgresJs & { options?: { max?: number } }
+  let isInQueue = () => false
+  const waitsForPool = () => isInQueue() && (abandoned.get(sql) ?? 0) < (options?.max ?? 1)
+  const onStart = (transaction: unknown): void => {
+    isInQueue = () => (transaction as { connection?: unknown }).connection === null
+  }
+  starts.subscribe(onStart)
+  // Private API of postgres: sql.unsafe (written), to get the statement that `begin` of version 3 sends before it returns.
+  Reflect.set(sql, 'unsafe', (...values: Parameters<typeof unsafe>) => {
+    const query = unsafe.apply(sql, values)
+    isInQueue = () => isQueued(query as object)
+    return query
+  })
+  try {
+    return { finished: sql.begin('', use), waitsForPool }
+  } finally {
+    Reflect.set(sql, 'unsafe', unsafe)
+    starts.unsubscribe(onStart)
+  }
+}

@@ -1,0 +1,114 @@
+// The time limits of `fence.transaction`, and the transactions that wait for a check, in virtual time.
+import { expect, it, vi } from 'vitest'
+import { deferred } from '../../src/core/deferred.js'
+import { LimitedResponses, NoResponseError, RESPONSE_CLOCK, ResponseTimer } from '../../src/fence/responses.js'
+import { type FencedDatabase, FencedTransactions } from '../../src/fence/transactions.js'
+import { VirtualClock } from '../../src/testing/clock.js'
+
+const never = () => new Promise<never>(() => {})
+const GRANT = { key: 'prices', token: 2, claim: 'claim', holder: 'a test' }
+
+function open() {
+  const clock = new VirtualClock()
+  return { clock, responses: new LimitedResponses(new ResponseTimer({ [RESPONSE_CLOCK]: clock })) }
+}
+
+it.each([0, 20_000])('a statement that may wait %i ms for a lock is given up 10 seconds later', async (waitMs) => {
+  const { clock, responses } = open()
+  const failed = vi.fn()
+  responses.allowing(waitMs, () => responses.limit(never)).catch(failed)
+  await clock.advance(waitMs + 10_000)
+  expect([failed.mock.calls, clock.keepsAlive]).toEqual([[], false])
+  await clock.advance(500)
+  expect(failed).toHaveBeenCalledWith(expect.objectContaining({ code: 'STORE_ERROR', outcome: 'none' }))
+  const send = vi.fn(never)
+  await expect(responses.limit(send)).rejects.toThrow(`within ${10 + waitMs / 1000} s`)
+  expect(send).not.toHaveBeenCalled()
+})
+
+it('the time allowed for a lock does not extend the limit of later statements', async () => {
+  const { clock, responses } = open()
+  await responses.allowing(20_000, async () => {})
+  responses.limit(never).catch(() => {})
+  await clock.advance(10_500)
+  expect(responses.silence).toBeInstanceOf(NoResponseError)
+})
+
+it.each([0, 9_999])('a response is read although the event loop was blocked after %i ms', async (afterMs) => {
+  const { clock, responses } = open()
+  await responses.limit(async () => {})
+  await clock.advance(249) // The statement begins just before a tick.
+  const response = deferred<string>()
+  const limited = responses.limit(() => response.promise)
+  await clock.advance(afterMs)
+  clock.block(60_000)
+  await clock.advance(0) // Node runs timers before it reads sockets.
+  response.resolve('rows')
+  expect(await limited).toBe('rows')
+})
+
+it('all statements share one timer, which stops when they have their responses', async () => {
+  const { clock, responses } = open()
+  for (let n = 0; n < 10; n++) await responses.limit(async () => {})
+  await responses.limit(() => Promise.reject(new Error('rejected'))).catch(() => {})
+  expect(clock.pending).toBe(1)
+  await clock.advance(250)
+  expect(clock.pending).toBe(0)
+})
+
+it('a call tries five silent connections, and then rejects without having run its function', async () => {
+  const transact = vi.fn(() => Promise.reject(new NoResponseError(10_000)))
+  const work = vi.fn()
+  const call = new FencedTransactions().run({ transact, repair: async () => false }, GRANT, work)
+  await expect(call).rejects.toThrow(NoResponseError)
+  expect([transact.mock.calls.length, work.mock.calls.length]).toEqual([5, 0])
+})
+
+/** Each check waits for `respond`. The lock is exclusive until a transaction has committed. */
+function databaseOf(respond: (check: number) => Promise<unknown>) {
+  const state = { checks: 0, isRaised: false }
+  const database: FencedDatabase<string> = {
+    async transact(_, use) {
+      const lock = state.isRaised ? 'shared' : 'exclusive'
+      await respond(++state.checks)
+      return use(lock, [lock]).finally(() => (state.isRaised = true))
+    },
+    repair: async () => false,
+  }
+  const clock = new VirtualClock()
+  const transactions = new FencedTransactions(clock)
+  return { clock, state, run: (work = (lock: string) => lock) => transactions.run(database, GRANT, work) }
+}
+
+it('a function is not repeated if a fenced transaction inside it gets no response', async () => {
+  const work = vi.fn(() => {
+    throw new NoResponseError(10_000)
+  })
+  await expect(databaseOf(async () => {}).run(work)).rejects.toThrow(NoResponseError)
+  expect(work).toHaveBeenCalledOnce()
+})
+
+it("a hung check delays the holder's other transactions by 3 seconds, and they still share the lock", async () => {
+  const { clock, run } = databaseOf(async (check) => check === 1 && never())
+  void run()
+  const others = Promise.all([run(), run(), run()])
+  expect(clock.keepsAlive).toBe(false)
+  expect(await clock.advanceUntil(others, 3_001)).toEqual(['shared', 'shared', 'shared'])
+  expect(await run()).toBe('shared')
+})
+
+it.each([
+  [2, 2],
+  [50, 4],
+])(
+  'during 10 seconds of waiting for a lock, %i transactions use %i connections, and then share the lock',
+  async (count, checks) => {
+    const lock = deferred()
+    const { clock, state, run } = databaseOf(() => lock.promise)
+    const all = Promise.all(Array.from({ length: count }, () => run()))
+    await clock.advance(10_000)
+    expect(state.checks).toBe(checks)
+    lock.resolve()
+    expect(new Set(await all)).toEqual(new Set(['shared']))
+  },
+)

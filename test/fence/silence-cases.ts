@@ -1,0 +1,163 @@
+// `fence.transaction` on a connection that stops responding. The server is real, and the time limits are virtual.
+import { expect, it, onTestFinished, vi } from 'vitest'
+import { deferred } from '../../src/core/deferred.js'
+import { LimitedResponses, RESPONSE_CLOCK } from '../../src/fence/responses.js'
+import type { Grant } from '../../src/protocol/contract.js'
+import { VirtualClock } from '../../src/testing/clock.js'
+import { printedWarnings } from '../core/printed.js'
+import { Address } from '../servers/address.js'
+import { waitUntil } from '../servers/waiting.js'
+
+type Work = (query: (sql: string) => PromiseLike<unknown>) => unknown
+
+export interface Client {
+  transaction(grant: Grant, work?: Work): Promise<unknown>
+  end(): unknown
+}
+
+export interface SilentWay {
+  port(): number
+  /** Opens a pool of `max` connections to `port`, and a fence with `options`. */
+  open(port: number, max: number, options: object): Client
+  /** Statements that the fence sends before the function runs. */
+  readonly before: readonly RegExp[]
+  /** The statement that restores the session after the transaction. */
+  readonly reset?: RegExp
+  readonly closesConnections: boolean
+  /** The statement with which a new holder waits for the lock. */
+  readonly wait: RegExp
+}
+
+const PAST_LIMIT_MS = 10_500
+const FIRST_SLICE_MS = 2_000
+let keys = 0
+
+async function stage(way: SilentWay, max = 3) {
+  const [clock, address] = [new VirtualClock(), await Address.of({ port: way.port() })]
+  const client = way.open(address.port, max, { [RESPONSE_CLOCK]: clock, onEvent() {} })
+  const direct = way.open(way.port(), 1, {})
+  onTestFinished(async () => {
+    await address.stop()
+    await Promise.allSettled([client.end(), direct.end()])
+  })
+  const grant = { key: `silent ${++keys}`, token: 1, claim: 'claim', holder: 'a test' }
+  await direct.transaction(grant)
+
+  /** Opens a transaction, and returns the function that commits it. */
+  async function keepOpen(through: Client): Promise<() => Promise<unknown>> {
+    const [begun, done] = [deferred(), deferred()]
+    const open = through.transaction(grant, () => {
+      begun.resolve()
+      return done.promise
+    })
+    await begun.promise
+    return () => {
+      done.resolve()
+      return open
+    }
+  }
+  return { clock, address, client, direct, grant, keepOpen }
+}
+
+/** A new holder waits for the previous one, while `ms` pass. It must get in with its first connection. */
+export async function expectToWait(way: SilentWay, ms: number): Promise<void> {
+  const { clock, address, client, direct, grant, keepOpen } = await stage(way)
+  const commit = await keepOpen(direct)
+  const limit = vi.spyOn(LimitedResponses.prototype, 'limit')
+  onTestFinished(() => limit.mockRestore())
+  const stalling = address.stallAt(way.wait)
+  const next = client.transaction({ ...grant, token: 2 }, () => 'in')
+  const stalled = await stalling
+  const responses = limit.mock.contexts.at(-1) as LimitedResponses
+  await clock.advance(ms)
+  stalled.resume()
+  await commit()
+  expect([await next, responses.silence]).toEqual(['in', undefined])
+}
+
+export function silenceCases(way: SilentWay): void {
+  it.each(way.before)('after no response to %s, the function runs once, on another connection', async (statement) => {
+    const { clock, address, client, grant } = await stage(way)
+    const work = vi.fn<Work>((query) => query('select 1'))
+    const stalling = address.stallAt(statement)
+    const call = client.transaction(grant, work)
+    const stalled = await stalling
+    await clock.advance(PAST_LIMIT_MS + FIRST_SLICE_MS)
+    await call
+    if (way.closesConnections) await waitUntil('the closed connection', () => stalled.isClosed)
+    stalled.resume()
+    // The pool has all its connections again once these three can meet.
+    let open = 0
+    const meet = () => waitUntil('three transactions', () => open === 3)
+    await Promise.all([1, 2, 3].map(() => client.transaction(grant, () => ++open && meet())))
+    expect(work).toHaveBeenCalledOnce()
+  })
+
+  it("after no response to the rollback, the call rejects with the function's error", async () => {
+    const { clock, address, client, grant } = await stage(way)
+    const stalling = address.stallAt(/rollback(?!_)/i)
+    const work = vi.fn(() => Promise.reject(new Error('mine')))
+    const call = client.transaction(grant, work).catch((error: unknown) => error)
+    const stalled = await stalling
+    await clock.advance(PAST_LIMIT_MS)
+    expect(await call).toEqual(new Error('mine'))
+    expect(work).toHaveBeenCalledOnce()
+    if (way.closesConnections) await waitUntil('the closed connection', () => stalled.isClosed)
+  })
+
+  const { reset } = way
+  if (reset !== undefined) {
+    it('after no response to the reset, the call returns its result and closes the connection', async () => {
+      const { clock, address, client, grant } = await stage(way)
+      const stalling = address.stallAt(reset)
+      const call = client.transaction(grant, () => 'committed')
+      const stalled = await stalling
+      await clock.advance(PAST_LIMIT_MS)
+      expect(await call).toBe('committed')
+      await waitUntil('the closed connection', () => stalled.isClosed)
+    })
+  }
+
+  it("the function's statements and the commit have no limit, and a slow commit warns after 20 seconds", async () => {
+    const [{ clock, address, client, grant }, printed] = [await stage(way), printedWarnings()]
+    const stalling = address.stallAt(/select 42/)
+    const call = client.transaction(grant, async (query) => (await query('select 42')) && 'committed')
+    const statement = await stalling
+    await clock.advance(60_000)
+    const committing = address.stallAt(/\bcommit\b/i)
+    statement.resume()
+    const commit = await committing
+    await clock.advance(20_000)
+    expect(printed).toEqual([])
+    await clock.advance(60_000)
+    expect(printed).toEqual([expect.stringMatching(`^HOLDFAST_COMMIT_OVERDUE: .*"${grant.key}".*maxHoldMs`)])
+    commit.resume()
+    expect(await call).toBe('committed')
+  })
+
+  it('a statement that waits for the lock has more than 10 seconds', () => expectToWait(way, 11_000))
+
+  it('the wait for a connection of a busy pool has no limit', async () => {
+    const { clock, client, grant, keepOpen } = await stage(way, 1)
+    const commit = await keepOpen(client)
+    const queued = client.transaction(grant, () => 'in')
+    await clock.advance(120_000)
+    await commit()
+    expect(await queued).toBe('in')
+  })
+
+  it('if no connection responds, the call rejects, and names the possible causes', async () => {
+    const { clock, address, client, grant } = await stage(way, 1)
+    const work = vi.fn()
+    let stalling = address.stallAt(way.before[0] as RegExp)
+    const call = client.transaction(grant, work).catch((error: unknown) => error)
+    // The later attempts of postgres.js wait for its only connection.
+    for (let attempt = 1; attempt <= 5; attempt++) {
+      if (attempt === 1 || way.closesConnections) await stalling
+      stalling = address.stallAt(way.before[0] as RegExp)
+      await clock.advance(PAST_LIMIT_MS)
+    }
+    expect(await call).toMatchObject({ outcome: 'none', message: expect.stringMatching(/within 10 s.*PgBouncer/) })
+    expect(work).not.toHaveBeenCalled()
+  })
+}

@@ -1,0 +1,28 @@
+// `fence.transaction` on connections of mysql2 that stop responding.
+import { describe, it } from 'vitest'
+import { mysqlFence } from '../../../../src/stores/mysql/index.js'
+import { expectToWait, type SilentWay, silenceCases } from '../../../fence/silence-cases.js'
+import { Bench } from '../harness.js'
+
+const wayOn = (bench: Bench): SilentWay => ({
+  port: () => bench.server.port,
+  before: [/SET @holdfast_own_timeout/, /CONNECTION_ID/, /START TRANSACTION/, /SAVEPOINT/, /LOCK IN SHARE MODE/],
+  reset: /@holdfast_own_timeout = NULL/,
+  wait: /ON DUPLICATE KEY/,
+  closesConnections: true,
+  open(port, connectionLimit, options) {
+    const [fence, pool] = [mysqlFence(options), bench.server.pool({ port, connectionLimit })]
+    return {
+      transaction: (grant, work) => fence.transaction(pool, grant, (tx) => work?.((sql) => tx.query(sql))),
+      end: () => pool.end(),
+    }
+  },
+})
+
+describe('with default settings', () => silenceCases(wayOn(Bench.here())))
+
+describe('with innodb_rollback_on_timeout', () => {
+  const bench = Bench.here({ args: ['--innodb-rollback-on-timeout'] })
+  it("the check waits in one piece, for the application's limit of 50 seconds", () =>
+    expectToWait(wayOn(bench), 55_000))
+})
