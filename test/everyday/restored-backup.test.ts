@@ -9,7 +9,7 @@ requires('pg_dump', 'psql')
 
 /** Returns the errors of the restore. */
 async function dumpAndRestore({ scene, server, servers }: Stage): Promise<string> {
-  if (scene.store === 'mysql') return await copyMysql(server, server)
+  if (scene.store === 'mysql') return await copyMysql(server, server, '--insert-ignore')
   const { url } = servers.postgres
   // The pause stands for the time that a large table takes to load.
   const { stdout: backup } = await run('pg_dump', ['--clean', '--if-exists', url])

@@ -22,8 +22,12 @@ watchStalls(now, (ms) => console.log(JSON.stringify({ type: 'stalled', at: now()
 const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
 const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5, ...PG_OPTIONS }).on('error', () => {})
-const redis = new Redis(settings.redisUrl, { lazyConnect: true, ...IOREDIS_OPTIONS }).on('error', () => {})
-const { store, mongodb, end } = await openStore(settings, redis)
+const openRedis = () => new Redis(settings.redisUrl, { lazyConnect: true, ...IOREDIS_OPTIONS }).on('error', () => {})
+/** For stores, records and caches. */
+const storeRedis = openRedis()
+/** The application's own client, which its fence uses. It may reconnect too, because its writes are safe to resend. */
+const redis = openRedis()
+const { store, mysql, mongodb, end } = await openStore(settings, storeRedis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 
 /** Each module in features/ exports `run`, which works until `stopping` aborts, and `runOnce` for a short life. */
@@ -35,7 +39,9 @@ async function runFeature(feature, index) {
     leases,
     store,
     pool,
+    storeRedis,
     redis,
+    mysql,
     mongodb,
     log,
     now,
@@ -63,4 +69,4 @@ process.send('started')
 
 await Promise.all(settings.features.map(runFeature))
 await close()
-await Promise.all([end(), pool.end(), redis.disconnect()])
+await Promise.all([end(), pool.end(), storeRedis.disconnect(), redis.disconnect()])

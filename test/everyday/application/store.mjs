@@ -4,9 +4,12 @@ const ignore = () => {}
 
 export const IOREDIS_OPTIONS = {
   socketTimeout: 5_000,
-  reconnectOnError: (error) => /READONLY|MOVED/.test(error.message),
+  reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message),
 }
-/** For the application's own pools. The store sets its own time limits. */
+/**
+ * The application limits its own queries, which the docs do not advise. It must then close a connection whose query has
+ * timed out. `pool.query` and `fence.transaction` do that themselves.
+ */
 export const PG_OPTIONS = { query_timeout: 5_000 }
 
 const OPENERS = {
@@ -14,8 +17,8 @@ const OPENERS = {
     const pool = new (await import('pg')).default.Pool({ connectionString: url, max: 3 }).on('error', ignore)
     return { store: (await import('holdfast/postgres')).postgresStore(pool), end: () => pool.end() }
   },
-  async redis(_, { redis }) {
-    return { store: (await import('holdfast/redis')).redisStore(redis), end: ignore }
+  async redis(_, { storeRedis }) {
+    return { store: (await import('holdfast/redis')).redisStore(storeRedis), end: ignore }
   },
   async quorum(urls) {
     const { Redis } = await import('ioredis')
@@ -25,8 +28,10 @@ const OPENERS = {
     return { store, end: () => clients.map((client) => client.disconnect()) }
   },
   async mysql([url]) {
-    const pool = (await import('mysql2/promise')).createPool(url)
-    return { store: (await import('holdfast/mysql')).mysqlStore(pool), end: () => pool.end().catch(ignore) }
+    const { createPool } = await import('mysql2/promise')
+    const [storePool, mysql] = [createPool(url), createPool(url)]
+    const end = () => Promise.allSettled([storePool.end(), mysql.end()])
+    return { store: (await import('holdfast/mysql')).mysqlStore(storePool), mysql, end }
   },
   async mongodb(urls) {
     // The driver learns the members' own addresses from any of them, and then bypasses the proxies.
@@ -56,5 +61,5 @@ const OPENERS = {
   },
 }
 
-/** Returns the store, and a function that closes its database client. */
-export const openStore = ({ store, storeUrls, mount }, redis) => OPENERS[store](storeUrls, { redis, mount })
+/** Returns the store, the application's own client of MySQL or MongoDB, and a function that closes their clients. */
+export const openStore = ({ store, storeUrls, mount }, storeRedis) => OPENERS[store](storeUrls, { storeRedis, mount })

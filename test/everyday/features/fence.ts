@@ -4,7 +4,7 @@ import type { Feature } from '../feature.js'
 import lock from './lock.js'
 
 export default {
-  runsIn: ({ store }) => ['postgres', 'redis', 'quorum', 'mongodb'].includes(store),
+  runsIn: ({ store }) => ['postgres', 'redis', 'quorum', 'mysql', 'mongodb'].includes(store),
   jobs: ['ledger'],
 
   assertSafe({ lines, storeWasUnsafe, event, store }) {
@@ -24,6 +24,7 @@ export default {
       ...(scene.event === 'slow-server' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
       // The server keeps the open transaction of a silent connection, until the next holder or a time limit ends it.
       ...(scene.event === 'silent-connection' ? ['HOLDFAST_FENCE_BLOCKED', 'HOLDFAST_TRANSACTION_ENDED'] : []),
+      ...(scene.event === 'silent-connection' ? ['HOLDFAST_COMMIT_OVERDUE'] : []),
       // MongoDB keeps the open transaction of a killed process for a minute or more.
       ...(scene.event === 'crash-loop' && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
     ],

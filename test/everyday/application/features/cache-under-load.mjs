@@ -8,8 +8,8 @@ const KEYS = 20
 /** Each cache gets `KEYS` reads at this interval, or 200 a second. The pool answers 50 loads a second. */
 const ROUND_MS = 100
 
-async function serve({ settings, pool, redis, log, now, stopping }, job) {
-  const store = redisCacheStore(redis, { prefix: `${settings.tenant}:load:` })
+async function serve({ settings, pool, storeRedis, log, now, stopping }, job) {
+  const store = redisCacheStore(storeRedis, { prefix: `${settings.tenant}:load:` })
   const cache = createCache(job === 'redis' ? { store, storeTimeoutMs: 5_000 } : {})
   let queries = 0
   const rows = cache.namespace('rows', {

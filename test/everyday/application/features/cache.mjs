@@ -4,12 +4,12 @@ import { redisCacheStore } from 'holdfast/redis'
 import { Cluster } from 'ioredis'
 import { hang, pause, repeat } from '../repeat.mjs'
 
-function open({ settings, pool, redis, log, now }) {
+function open({ settings, pool, storeRedis, log, now }) {
   const { tenant, release, hangs, scale, ttlMs, clusterPorts } = settings
   const cluster = clusterPorts && new Cluster(clusterPorts.map((port) => ({ host: '127.0.0.1', port })))
   cluster?.on('error', () => {})
   // A busy machine must not count as an outage.
-  const store = redisCacheStore(cluster ?? redis, { prefix: `${tenant}:cache:` })
+  const store = redisCacheStore(cluster ?? storeRedis, { prefix: `${tenant}:cache:` })
   const cache = createCache({ store, storeTimeoutMs: 5_000 })
   const field = release === 1 ? 'n' : 'count'
   const counters = cache.namespace('counters', {

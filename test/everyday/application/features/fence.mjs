@@ -1,18 +1,19 @@
 // Each holder of `ledger` writes through a fence, and then tries the same with the grant that its process had before.
-// The fence is in Redis or MongoDB if the leases are, and otherwise in the application's database.
+// The fence is in Redis, MySQL or MongoDB if the leases are, and otherwise in the application's database.
 import { mongodbFence } from 'holdfast/mongodb'
+import { mysqlFence } from 'holdfast/mysql'
 import { postgresFence } from 'holdfast/postgres'
 import { redisFence } from 'holdfast/redis'
 import { repeat } from '../repeat.mjs'
 
-function fenceOf({ settings, pool, redis, mongodb }) {
+function fenceOf({ settings, pool, redis, mysql, mongodb }) {
   if (mongodb !== undefined) {
     const fence = mongodbFence(mongodb)
     return { install() {}, write: (grant) => fence.transaction(grant) }
   }
   if (settings.store !== 'redis') {
-    const fence = postgresFence()
-    return { install() {}, write: (grant) => fence.transaction(pool, grant) }
+    const fence = mysql === undefined ? postgresFence() : mysqlFence()
+    return { install() {}, write: (grant) => fence.transaction(mysql ?? pool, grant) }
   }
   const fence = redisFence(redis)
   return {
@@ -32,7 +33,8 @@ function writerOf(app) {
   return async () => {
     if (earlier === undefined) await fence.install()
     const stale = earlier
-    await app.leases.hold('ledger', { waitMs: 60_000 }, ({ grant }) => {
+    // A commit on a silent connection has no time limit.
+    await app.leases.hold('ledger', { waitMs: 60_000, maxHoldMs: 60_000 }, ({ grant }) => {
       earlier = grant
       return write('done', grant)
     })

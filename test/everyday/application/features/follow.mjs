@@ -8,9 +8,9 @@ import { hang, pause, repeat } from '../repeat.mjs'
 const LATE_MS = { memory: 5_000, redis: 15_000 }
 
 function open(app, job) {
-  const { settings, pool, redis, log, now, stopping } = app
+  const { settings, pool, storeRedis, log, now, stopping } = app
   const { name, tenant, release, hangs, scale } = settings
-  const store = redisCacheStore(redis, { prefix: `${tenant}:follow:` })
+  const store = redisCacheStore(storeRedis, { prefix: `${tenant}:follow:` })
   const cache = createCache(job === 'redis' ? { store, storeTimeoutMs: 3_000 } : {})
   const load = async (id) => (await pool.query('select n from followed where id = $1', [id])).rows[0]?.n
   // Only the handler of release 2 knows its namespace.

@@ -8,9 +8,9 @@ import { hang, pause, repeat } from '../repeat.mjs'
 
 const PERIOD_MS = 300
 
-function recordsOf({ settings, pool, redis, mongodb }) {
+function recordsOf({ settings, pool, storeRedis, mongodb }) {
   if (mongodb !== undefined) return mongodbRecords(mongodb)
-  return settings.store === 'redis' ? redisRecords(redis) : postgresRecords(pool)
+  return settings.store === 'redis' ? redisRecords(storeRedis) : postgresRecords(pool)
 }
 
 async function pay({ settings, log, now, stopping }, records, finish = () => pause(20)) {

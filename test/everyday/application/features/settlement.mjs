@@ -13,7 +13,7 @@ import { untilDone, untilStopping } from '../turns.mjs'
 const number = () => bigint({ mode: 'number' })
 const settlements = pgTable('settlements', { tenant: text(), time: number(), token: number(), fee: text() })
 
-function open({ settings, leases, redis, log }) {
+function open({ settings, leases, storeRedis, log }) {
   const { tenant, ttlMs, hangs } = settings
   // Drizzle sets no error listener on the connection of a transaction.
   const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1, ...PG_OPTIONS })
@@ -21,7 +21,7 @@ function open({ settings, leases, redis, log }) {
     .on('connect', (client) => client.on('error', () => {}))
   const db = drizzle(pool)
   const fence = postgresFence()
-  const inRedis = { store: redisCacheStore(redis, { prefix: `${tenant}:fees:` }), storeTimeoutMs: 5_000 }
+  const inRedis = { store: redisCacheStore(storeRedis, { prefix: `${tenant}:fees:` }), storeTimeoutMs: 5_000 }
   const cache = createCache(settings.store === 'redis' ? inRedis : {})
   const fees = cache.namespace('fees', { ttlMs: 5_000, load: async (id) => `${id} of ${tenant}` })
   let isInstalled = false
