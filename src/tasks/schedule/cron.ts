@@ -1,9 +1,15 @@
 // Cron patterns and their time zones. The library croner parses the patterns and computes their times.
 import { Cron } from 'croner'
+import { BoundedMap } from '../../core/bounded-map.js'
 import { InvalidArgumentError } from '../../core/errors.js'
+import { getOrInsert } from '../../core/maps.js'
 import { checkOptions } from '../../core/options.js'
 import { dialectProblem, foreignProblem, springProblem, syntaxProblem } from './cron-pattern.js'
-import type { CronSchedule, Schedule, Timetable } from './times.js'
+import { type CronSchedule, type NextTime, nextTimeOf, type Schedule, type Timetable } from './times.js'
+
+const SHARED_MAX = 1_000
+/** Schedules ask for the times after their last run and after the present. Their last runs can differ. */
+const GAPS_MAX = 8
 
 /** A checked pattern without its `CRON_TZ=` prefix. */
 export interface ParsedCron {
@@ -13,6 +19,28 @@ export interface ParsedCron {
 
 export const isCron = (when: Schedule): when is string | CronSchedule =>
   typeof when === 'string' || ('cron' in Object(when) && !('nextRun' in Object(when)))
+
+/** What all schedules with one pattern and zone have in common. */
+export interface SharedCron extends ParsedCron {
+  readonly next: NextTime
+  /** The reasons why the pattern or zone may not mean what its author expects. */
+  readonly problems: readonly string[]
+}
+
+const shared = new BoundedMap<SharedCron>(SHARED_MAX)
+
+/** Like `parseCron`. Tenants tend to choose the same patterns, so equal ones share their checks and computed times. */
+export function sharedCron(when: string | CronSchedule): SharedCron {
+  const { pattern, timezone } = splitCron(when)
+  // A valid zone has no space, so the key is unambiguous.
+  checkTimezone(timezone)
+  return getOrInsert(shared, `${timezone} ${pattern}`, () => ({
+    pattern,
+    timezone,
+    next: nextTimeOf(timetableOf(parseCron(when))),
+    problems: [springProblem(pattern), timezoneProblem(timezone)].filter((problem) => problem !== undefined),
+  }))
+}
 
 /** Throws if the pattern is invalid, if it matches no date, or if other dialects of cron read it differently. */
 export function parseCron(when: string | CronSchedule): ParsedCron {
@@ -25,8 +53,7 @@ export function parseCron(when: string | CronSchedule): ParsedCron {
 /** Like `parseCron`, but accepts a pattern that other dialects read differently. */
 export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
   const parsed = splitCron(when)
-  if (!isTimezone(parsed.timezone))
-    throw new InvalidArgumentError('timezone', parsed.timezone, 'must be a name such as Europe/Berlin or UTC')
+  checkTimezone(parsed.timezone)
   const problem = syntaxProblem(parsed.pattern)
   if (problem !== undefined)
     throw new InvalidArgumentError('cron', typeof when === 'string' ? when : when.cron, problem)
@@ -39,7 +66,7 @@ export function splitCron(when: string | CronSchedule): ParsedCron {
   checkOptions(given, ['cron', 'timezone'])
   if (typeof given.cron !== 'string') throw new InvalidArgumentError('cron', given.cron, 'must be a string')
   const [, prefixed, pattern = ''] = /^(?:(?:CRON_)?TZ=(\S+)\s)?(.*)$/s.exec(given.cron.trim()) ?? []
-  // A table without a zone gives null.
+  // A database row without a time zone has null here.
   const timezone = given.timezone ?? prefixed ?? 'UTC'
   if (prefixed !== undefined && prefixed !== timezone)
     throw new InvalidArgumentError('timezone', timezone, `must match the pattern's CRON_TZ=${prefixed}`)
@@ -50,8 +77,7 @@ export function splitCron(when: string | CronSchedule): ParsedCron {
  * Builds the timetable of a pattern. Daylight saving is handled as in crontab: a job with a fixed
  * time, such as 02:30, runs exactly once even on a day when that hour is skipped or repeated.
  *
- * A `Cron` occupies 80 kB, so each computation makes its own. The scheduler keeps asking for the times after its last
- * run and after the present, so the two latest results are kept instead.
+ * A `Cron` occupies 80 kB, so each computation makes its own, and the latest results are kept instead.
  */
 export function timetableOf({ pattern, timezone }: ParsedCron): Timetable & ParsedCron {
   let gaps: { readonly fromMs: number; readonly nextMs: number }[] = []
@@ -60,7 +86,9 @@ export function timetableOf({ pattern, timezone }: ParsedCron): Timetable & Pars
     const known = gaps.find(({ fromMs, nextMs }) => fromMs <= afterMs && afterMs < nextMs)
     if (known !== undefined) return new Date(known.nextMs)
     const next = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' }).nextRun(after)
-    if (next !== null) gaps = [{ fromMs: afterMs, nextMs: next.getTime() }, ...gaps.slice(0, 1)]
+    if (next === null) return null
+    const nextMs = next.getTime()
+    gaps = [{ fromMs: afterMs, nextMs }, ...gaps.filter((gap) => gap.nextMs !== nextMs)].slice(0, GAPS_MAX)
     return next
   }
   return { pattern, timezone, nextRun }
@@ -73,11 +101,10 @@ export interface CronObject extends Partial<Timetable> {
 }
 
 /** Lists the reasons why a valid schedule may not run as intended. */
-export function problemsOf(when: Schedule): string[] {
-  const parsed = isCron(when) ? splitCron(when) : undefined
-  const problems = parsed === undefined ? problemsOfCronObject(when) : [springProblem(parsed.pattern)]
-  const timezone = parsed?.timezone ?? (Object(when) as CronObject).options?.timezone
-  return [...problems, timezoneProblem(timezone)].filter((problem) => problem !== undefined)
+export function problemsOf(when: Schedule): readonly string[] {
+  if (isCron(when)) return sharedCron(when).problems
+  const timezone = (Object(when) as CronObject).options?.timezone
+  return [...problemsOfCronObject(when), timezoneProblem(timezone)].filter((problem) => problem !== undefined)
 }
 
 /** Names of three letters that mean what their users expect. */
@@ -114,6 +141,11 @@ function problemsOfCronObject(when: Schedule): string[] {
 
 /** An `Intl.DateTimeFormat` is slow to create, so each name is checked once. */
 const knownZones = new Set<string>()
+
+function checkTimezone(timezone: string): void {
+  if (!isTimezone(timezone))
+    throw new InvalidArgumentError('timezone', timezone, 'must be a name such as Europe/Berlin or UTC')
+}
 
 function isTimezone(timeZone: string): boolean {
   if (typeof timeZone !== 'string') return false

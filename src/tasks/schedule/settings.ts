@@ -4,7 +4,7 @@ import { checkBoolean, checkDuration } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkKey, KEY_BYTES_MAX } from '../../core/keys.js'
 import type { TaskHost } from '../task.js'
-import { isCron, parseCron, timetableOf } from './cron.js'
+import { isCron, sharedCron } from './cron.js'
 import { descriptionOf } from './description.js'
 import type { Job, Times } from './job.js'
 import { PROGRESS_SUFFIX } from './progress.js'
@@ -30,7 +30,7 @@ export function checkName({ context: { prefix, store }, checkKey: checkWholeKey 
 }
 
 export function timingOf(when: Schedule): Timing {
-  const next = nextTimeOf(isCron(when) ? timetableOf(parseCron(when)) : when)
+  const next = isCron(when) ? sharedCron(when).next : nextTimeOf(when)
   return { next, description: descriptionOf(when) }
 }
 

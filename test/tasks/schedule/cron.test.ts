@@ -3,7 +3,7 @@ import { Cron } from 'croner'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { heapBytes } from '../../../bench/harness/heap.js'
 import type { CronSchedule, Schedule } from '../../../src/index.js'
-import { parseCron, timetableOf } from '../../../src/tasks/schedule/cron.js'
+import { parseCron, sharedCron, timetableOf } from '../../../src/tasks/schedule/cron.js'
 import { nextTimeOf, timesBetween } from '../../../src/tasks/schedule/times.js'
 import { Cluster } from '../cluster.js'
 
@@ -68,6 +68,36 @@ it('a timetable computes each time once while it is asked about the last run and
   const next = nextTimeOf(timetableOf({ pattern: '@daily', timezone: 'UTC' }))
   for (let ms = 0; ms < 10; ms++) expect([next(ms), next(86_400_000 + ms)]).toEqual([86_400_000, 172_800_000])
   expect(computed).toHaveBeenCalledTimes(2)
+})
+
+it('200 schedules with one pattern compute no more times than one schedule, from their creation to their runs', async () => {
+  const computed = vi.spyOn(Cron.prototype, 'nextRun')
+  onTestFinished(() => computed.mockRestore())
+  async function computationsOf(count: number, timezone: string): Promise<number> {
+    computed.mockClear()
+    const cluster = new Cluster()
+    const { leases } = cluster.start()
+    let runs = 0
+    for (let id = 0; id < count; id++) leases.schedule(`job-${id}`, { cron: '1 1 * * *', timezone }, () => runs++)
+    await cluster.advance(90_000)
+    expect(runs).toBe(count)
+    return computed.mock.calls.length
+  }
+  expect(await computationsOf(200, 'Europe/Oslo')).toBe(await computationsOf(1, 'Europe/Rome'))
+})
+
+it('the latest 1,000 patterns are shared, however their zone is written', () => {
+  const first = sharedCron({ cron: '1 2 3 4 *', timezone: 'Asia/Seoul' })
+  const add = (number: number) => sharedCron(`${number % 60} ${Math.floor(number / 60)} 9 9 *`)
+  for (let number = 1; number < 1_000; number++) add(number)
+  expect(sharedCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).toBe(first)
+  add(0)
+  expect(sharedCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).not.toBe(first)
+})
+
+it('an invalid zone is rejected although its text and its pattern together spell a shared pattern', () => {
+  sharedCron('5 0 3 * * *')
+  expect(() => sharedCron({ cron: '0 3 * * *', timezone: 'UTC 5' })).toThrow(/timezone must be/)
 })
 
 it.each([

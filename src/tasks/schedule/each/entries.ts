@@ -1,6 +1,5 @@
 // The schedules of one set in one process. Starts, edits and removes them to match the rows of the list.
 import { messageOf } from '../../../core/causes.js'
-import { getOrInsert } from '../../../core/maps.js'
 import { sleep } from '../../../core/sleep.js'
 import type { BackgroundTask, TaskHost } from '../../task.js'
 import { problemsOf } from '../cron.js'
@@ -52,26 +51,24 @@ export class Entries {
     const removed = [...this.#rows.keys()].filter((name) => !rows.has(name))
     const stopped = removed.filter((name) => this.#entries.has(name))
     const changed = [...rows].filter(([name, row]) => !isSame(this.#rows.get(name), row)).map(([name]) => name)
-    // Tenants tend to choose the same patterns, which then share their computed times.
-    const timings = new Map<string, Timing>()
     for (const [index, name] of [...removed, ...changed].entries()) {
       if (index > 0 && index % CHANGES_PER_TURN === 0) await sleep(host.context.alarms, 0)
       if (task.stopped) break
       const row = rows.get(name)
       if (row === undefined) this.#remove(name)
       else if ('problem' in row) this.#reject(name, row.problem)
-      else this.#apply(name, row.id, row.when, timings)
+      else this.#apply(name, row.id, row.when)
     }
     this.#rows = rows
     return stopped
   }
 
-  #apply(name: string, id: EntryId, when: CronSchedule, timings: Map<string, Timing>): void {
+  #apply(name: string, id: EntryId, when: CronSchedule): void {
     const { host } = this.#shared
     let timing: Timing
     try {
       checkName(host, name)
-      timing = getOrInsert(timings, JSON.stringify(when), () => timingOf(when))
+      timing = timingOf(when)
     } catch (error) {
       this.#reject(name, messageOf(error))
       return
@@ -119,7 +116,7 @@ export class Entries {
 function isSame(before: Row | undefined, row: Row): boolean {
   if (before === undefined) return false
   if ('problem' in before || 'problem' in row) return 'problem' in before && 'problem' in row
-  // An object is invalid, and each read returns a new one.
+  // Treat any two objects as equal, so that an invalid row is reported only once.
   const isEqual = (a: unknown, b: unknown): boolean => a === b || (typeof a === 'object' && typeof b === 'object')
   return (
     before.id === row.id && isEqual(before.when.cron, row.when.cron) && isEqual(before.when.timezone, row.when.timezone)
