@@ -59,7 +59,14 @@ export type { Held, Hints, Turn } from './protocol/deprecated.js'
 export type { LeaderWork } from './tasks/election/elect.js'
 export { NotOwnerError, type PartitionLease, type PartitionOptions, type Partitions } from './tasks/partitions/types.js'
 export { scheduleEach } from './tasks/schedule/each/schedule-each.js'
-export type { EntryId, EntryRun, ScheduleEachOptions, ScheduleEntry, ScheduleSet } from './tasks/schedule/each/types.js'
+export type {
+  EntryId,
+  EntryRun,
+  IntervalEntry,
+  ScheduleEachOptions,
+  ScheduleEntry,
+  ScheduleSet,
+} from './tasks/schedule/each/types.js'
 export { type NextTimesOptions, nextTimes } from './tasks/schedule/next-times.js'
 export type { CronSchedule, Schedule } from './tasks/schedule/times.js'
 export type { CurrentRun, ScheduledRun, ScheduleOptions } from './tasks/schedule/types.js'

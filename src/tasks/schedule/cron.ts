@@ -7,6 +7,7 @@ import { checkOptions } from '../../core/options.js'
 import { dialectProblem, foreignProblem, springProblem, syntaxProblem } from './cron-pattern.js'
 import { type CronSchedule, type NextTime, nextTimeOf, type Schedule, type Timetable } from './times.js'
 
+const ZONE_RULE = 'must be a name such as Europe/Berlin or UTC'
 const SHARED_MAX = 1_000
 /** Schedules ask for the times after their last run and after the present. Their last runs can differ. */
 const GAPS_MAX = 8
@@ -67,7 +68,9 @@ export function splitCron(when: string | CronSchedule): ParsedCron {
   if (typeof given.cron !== 'string') throw new InvalidArgumentError('cron', given.cron, 'must be a string')
   const [, prefixed, pattern = ''] = /^(?:(?:CRON_)?TZ=(\S+)\s)?(.*)$/s.exec(given.cron.trim()) ?? []
   // A database row without a time zone has null here.
-  const timezone = given.timezone ?? prefixed ?? 'UTC'
+  const zone = given.timezone ?? prefixed ?? 'UTC'
+  const timezone = typeof zone === 'string' ? zone.trim() : zone
+  if (timezone === '') throw new InvalidArgumentError('timezone', zone, `${ZONE_RULE}. For no time zone, use null`)
   if (prefixed !== undefined && prefixed !== timezone)
     throw new InvalidArgumentError('timezone', timezone, `must match the pattern's CRON_TZ=${prefixed}`)
   return { pattern: pattern.trim(), timezone }
@@ -143,8 +146,7 @@ function problemsOfCronObject(when: Schedule): string[] {
 const knownZones = new Set<string>()
 
 function checkTimezone(timezone: string): void {
-  if (!isTimezone(timezone))
-    throw new InvalidArgumentError('timezone', timezone, 'must be a name such as Europe/Berlin or UTC')
+  if (!isTimezone(timezone)) throw new InvalidArgumentError('timezone', timezone, ZONE_RULE)
 }
 
 function isTimezone(timeZone: string): boolean {

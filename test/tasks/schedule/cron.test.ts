@@ -17,6 +17,7 @@ it.each([
   ['0 3 * * *', '2026-01-01T03:00:00.000Z'],
   ['CRON_TZ=Europe/Berlin 0 3 * * *', '2026-01-01T02:00:00.000Z'],
   [{ cron: '0 3 * * *', timezone: 'Europe/Berlin' }, '2026-01-01T02:00:00.000Z'],
+  [{ cron: 'CRON_TZ=Europe/Berlin 0 3 * * *', timezone: ' Europe/Berlin\n' }, '2026-01-01T02:00:00.000Z'],
 ])('a job with the schedule %j runs at %s', async (when, expected) => {
   const cluster = new Cluster()
   const runs: string[] = []
@@ -131,7 +132,8 @@ it.each([
   ['0 0 12 ? * 2', /Quartz/],
   ['0 0 */2 * 1', /crontab requires both/],
   [{ cron: '@daily', timezone: 'Berlin' }, /timezone must be a name such as/],
-  [{ cron: '@daily', timezone: '' }, /timezone must be/],
+  [{ cron: '@daily', timezone: '' }, /timezone must be .* use null; got ""/],
+  [{ cron: '@daily', timezone: ' ' }, /timezone must be .* use null; got " "/],
   [{ cron: 'CRON_TZ=UTC @daily', timezone: 'Europe/Berlin' }, /must match the pattern/],
   [{ cron: '@daily', tz: 'UTC' }, /tz is not an option/],
   [{ cron: 5 }, /cron must be a string/],

@@ -2,16 +2,16 @@
 import { messageOf } from '../../../core/causes.js'
 import { sleep } from '../../../core/sleep.js'
 import type { BackgroundTask, TaskHost } from '../../task.js'
+import { type Columns, cronOf, timingOfColumns } from '../columns.js'
 import { problemsOf } from '../cron.js'
 import type { EntryState } from '../job.js'
 import { Reports } from '../reports.js'
 import type { Scheduler } from '../scheduler.js'
 import type { Schedules } from '../schedules.js'
-import { checkName, type Settings, type Timing, timingOf } from '../settings.js'
-import type { CronSchedule } from '../times.js'
+import { checkName, type Settings, type Timing } from '../settings.js'
 import type { CurrentRun } from '../types.js'
 import { type Permits, Turn } from './permits.js'
-import type { Row } from './rows.js'
+import { isSame, type Row } from './rows.js'
 import type { EntryId, EntryRun } from './types.js'
 
 /** Parsing a pattern takes about a millisecond. After this many changes, other timers get a turn, such as renewals. */
@@ -63,17 +63,19 @@ export class Entries {
     return stopped
   }
 
-  #apply(name: string, id: EntryId, when: CronSchedule): void {
+  #apply(name: string, id: EntryId, when: Columns): void {
     const { host } = this.#shared
     let timing: Timing
     try {
       checkName(host, name)
-      timing = timingOf(when)
+      timing = timingOfColumns(when)
     } catch (error) {
       this.#reject(name, messageOf(error))
       return
     }
-    for (const problem of problemsOf(when)) new Reports(host.context, name).misconfigured(problem)
+    const cron = cronOf(when)
+    for (const problem of cron === undefined ? [] : problemsOf(cron))
+      new Reports(host.context, name).misconfigured(problem)
     const entry = this.#entries.get(name)
     if (entry === undefined || entry.scheduler.hasEnded) this.#start(name, id, timing)
     else {
@@ -111,14 +113,4 @@ export class Entries {
     entry.state.turn?.leave()
     entry.scheduler.wake()
   }
-}
-
-function isSame(before: Row | undefined, row: Row): boolean {
-  if (before === undefined) return false
-  if ('problem' in before || 'problem' in row) return 'problem' in before && 'problem' in row
-  // Treat any two objects as equal, so that an invalid row is reported only once.
-  const isEqual = (a: unknown, b: unknown): boolean => a === b || (typeof a === 'object' && typeof b === 'object')
-  return (
-    before.id === row.id && isEqual(before.when.cron, row.when.cron) && isEqual(before.when.timezone, row.when.timezone)
-  )
 }

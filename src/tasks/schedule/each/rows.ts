@@ -1,12 +1,20 @@
 // Checks what the `list` of `scheduleEach` has returned, and gives each row the name of its schedule.
 import { InvalidArgumentError } from '../../../core/errors.js'
-import type { CronSchedule } from '../times.js'
-import type { EntryId, ScheduleEntry } from './types.js'
+import { COLUMNS, type Columns, cronOf, timeOf } from '../columns.js'
+import type { EntryId, IntervalEntry } from './types.js'
 
 /** Each entry costs memory and polls in every process. docs/reference/benchmarks.md has the figures. */
 export const ROWS_MAX = 20_000
 
-export type Row = { readonly id: EntryId; readonly when: CronSchedule } | { readonly problem: string }
+/** Postgres turns an unquoted alias into lower case. */
+const MISSPELLINGS = [
+  { wrong: 'timeZone', right: 'timezone', hasCron: true },
+  { wrong: 'time_zone', right: 'timezone', hasCron: true },
+  { wrong: 'startsat', right: 'startsAt', hasCron: false },
+  { wrong: 'starts_at', right: 'startsAt', hasCron: false },
+] as const
+
+export type Row = { readonly id: EntryId; readonly when: Columns } | { readonly problem: string }
 
 /** Returns the rows by the names of their schedules. Rows without an id are listed under the set's own name. */
 export function rowsOf(set: string, listed: unknown): Map<string, Row> {
@@ -16,13 +24,47 @@ export function rowsOf(set: string, listed: unknown): Map<string, Row> {
     throw new InvalidArgumentError('list', listed.length, `must return at most ${ROWS_MAX} entries`)
   const rows = new Map<string, Row>()
   for (const entry of listed) {
-    const { id, cron, timezone } = Object(entry) as ScheduleEntry
+    const { id } = Object(entry) as IntervalEntry
     const name = ['string', 'number', 'bigint'].includes(typeof id) ? `${set}:${id}` : set
     // The order of the list can differ between processes, so none of the duplicates is preferred.
     const problem = problemOfId(id) ?? (rows.has(name) ? 'the list has its id more than once' : undefined)
-    rows.set(name, problem === undefined ? { id, when: { cron, timezone: timezone ?? undefined } } : { problem })
+    rows.set(name, problem === undefined ? { id, when: usedColumnsOf(entry) } : { problem })
   }
   return rows
+}
+
+/** Copies the start, because the application may edit its `Date` in place. */
+function usedColumnsOf(entry: Columns): Columns {
+  const pattern = cronOf(entry)
+  if (pattern !== undefined) return pattern
+  const { cron, everyMs, startsAt } = entry
+  const startMs = timeOf(startsAt)
+  return { cron, everyMs, startsAt: startMs === undefined ? startsAt : new Date(startMs) }
+}
+
+/** Whether a row is unchanged since the previous read. */
+export function isSame(before: Row | undefined, row: Row): boolean {
+  if (before === undefined) return false
+  if ('problem' in before || 'problem' in row) return 'problem' in before && 'problem' in row
+  return before.id === row.id && COLUMNS.every((name) => isEqual(before.when[name], row.when[name]))
+}
+
+function isEqual(a: unknown, b: unknown): boolean {
+  // Treat any two objects as equal, so that an invalid row is reported only once. Valid dates are compared by their time.
+  if (Object(a) === a && Object(b) === b) return timeOf(a) === timeOf(b)
+  return Object.is(a ?? null, b ?? null)
+}
+
+/** Describes each column that has a value, and is ignored only because of its spelling. */
+export function misspellingsOf(listed: readonly unknown[]): string[] {
+  const isSet = (value: unknown): boolean => value !== undefined && value !== null
+  const entries: Record<string, unknown>[] = listed.map(Object)
+  const found = MISSPELLINGS.filter(({ wrong, right, hasCron }) =>
+    entries.some((entry) => isSet(entry[wrong]) && !isSet(entry[right]) && isSet(entry.cron) === hasCron),
+  )
+  return found.map(
+    ({ wrong, right }) => `its list has the column ${wrong}, which is ignored because the name must be ${right}`,
+  )
 }
 
 /** A `#` would let an id name the records of another schedule. */

@@ -1,7 +1,7 @@
 // `scheduleEach`. It is a function and no method of the client's type, so that test doubles of the client need not have it.
 import type { Leases } from '../../../client/create-leases.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import type { EntryId, EntryRun, ScheduleEachOptions, ScheduleSet } from './types.js'
+import type { EntryId, EntryRun, IntervalEntry, ScheduleEachOptions, ScheduleEntry, ScheduleSet } from './types.js'
 
 /** The client's hidden method. The symbol is global, because a process can load the library twice. */
 export const ADD_SET: unique symbol = Symbol.for('holdfast.scheduleEach')
@@ -27,7 +27,7 @@ export const ADD_SET: unique symbol = Symbol.for('holdfast.scheduleEach')
 export function scheduleEach<Id extends EntryId>(
   leases: Leases,
   name: string,
-  options: ScheduleEachOptions<Id>,
+  options: ScheduleEachOptions<Id, ScheduleEntry<Id> | IntervalEntry<Id>>,
   work: (run: EntryRun<Id>) => unknown,
 ): ScheduleSet {
   if (typeof Object(leases)[ADD_SET] !== 'function')

@@ -8,11 +8,13 @@ import { checkOptions } from '../../../core/options.js'
 import { sleep } from '../../../core/sleep.js'
 import { withTimeLimit } from '../../../core/time-limit.js'
 import { BackgroundTask, type TaskHost } from '../../task.js'
+import { Reports } from '../reports.js'
 import type { Schedules } from '../schedules.js'
 import { SCHEDULE_OPTIONS, type Settings, settingsOf } from '../settings.js'
 import { Entries } from './entries.js'
+import { MovingStarts } from './moving-starts.js'
 import { type PermitOptions, Permits } from './permits.js'
-import { type Row, rowsOf } from './rows.js'
+import { misspellingsOf, type Row, rowsOf } from './rows.js'
 import { Sweeper } from './sweeper.js'
 import type { EntryRun, ScheduleEachOptions, ScheduleSet } from './types.js'
 
@@ -30,6 +32,8 @@ export class LocalSet implements ScheduleSet {
   readonly #list: () => unknown
   readonly #entries: Entries
   readonly #sweeper: Sweeper
+  readonly #movingStarts = new MovingStarts()
+  readonly #reportedMisspellings = new Set<string>()
   /** The calls of `refresh` that wait for the next read. A read in progress may have missed their edits. */
   readonly #refreshes: Refresh[] = []
   #woken = new AbortController()
@@ -103,7 +107,21 @@ export class LocalSet implements ScheduleSet {
     const { key, signal } = this.#task
     const timedOut = () => new Error(`list has not returned within ${describeDuration(READ_MS_MAX)}`)
     const limit = { ms: READ_MS_MAX, timedOut, signal }
-    return rowsOf(key, await withTimeLimit(this.#host.context.alarms, limit, async () => this.#list()))
+    const { alarms, timeline } = this.#host.context
+    const listed = await withTimeLimit(alarms, limit, async () => this.#list())
+    const rows = rowsOf(key, listed)
+    this.#movingStarts.reject(rows, timeline.now())
+    this.#reportMisspellings(listed as unknown[])
+    return rows
+  }
+
+  #reportMisspellings(listed: readonly unknown[]): void {
+    for (const problem of misspellingsOf(listed)) {
+      if (this.#reportedMisspellings.has(problem)) continue
+      this.#reportedMisspellings.add(problem)
+      const nextStep = 'Rename the column in the query, with the alias in quotes. This moves the times of those entries'
+      new Reports(this.#host.context, this.#task.key).misconfigured(problem, nextStep)
+    }
   }
 
   async #follow(rows: ReadonlyMap<string, Row>): Promise<void> {

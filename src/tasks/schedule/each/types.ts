@@ -13,10 +13,23 @@ export interface ScheduleEntry<Id extends EntryId = EntryId> {
   readonly timezone?: string | null | undefined
 }
 
-/** Options of `scheduleEach`. Those of `schedule` apply to each entry. */
-export interface ScheduleEachOptions<Id extends EntryId = EntryId> extends ScheduleOptions {
+/** An element of the list that can have an interval instead of a pattern. It needs `cron` or `everyMs`. */
+export interface IntervalEntry<Id extends EntryId = EntryId> extends Omit<ScheduleEntry<Id>, 'cron'> {
+  /** If it is set, `everyMs` and `startsAt` are ignored. Otherwise `timezone` is ignored. */
+  readonly cron?: string | null | undefined
+  /** The milliseconds between runs: a whole number of at least 1,000. */
+  readonly everyMs?: number | string | bigint | null | undefined
+  /** The first time of the interval. Default: the start of 1970 in UTC. */
+  readonly startsAt?: Date | null | undefined
+}
+
+/**
+ * Options of `scheduleEach`. Those of `schedule` apply to each entry. For a list with intervals, pass `IntervalEntry` as
+ * `Entry`.
+ */
+export interface ScheduleEachOptions<Id extends EntryId = EntryId, Entry = ScheduleEntry<Id>> extends ScheduleOptions {
   /** Returns all entries, at most 20,000. Each process calls it every 10 seconds, and waits up to 30 seconds for it. */
-  list: () => readonly ScheduleEntry<Id>[] | PromiseLike<readonly ScheduleEntry<Id>[]>
+  list: () => readonly Entry[] | PromiseLike<readonly Entry[]>
   /** How many runs may work at once across all processes, up to 1,000. Further runs wait. Default: no limit. */
   limit?: number | undefined
 }

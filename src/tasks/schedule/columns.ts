@@ -1,0 +1,49 @@
+// The columns that say when a row of `scheduleEach` runs: a cron pattern, or else an interval. `nextTimes` takes them too.
+import { checkInteger } from '../../core/checks.js'
+import { InvalidArgumentError } from '../../core/errors.js'
+import { describeInterval } from './description.js'
+import type { IntervalEntry } from './each/types.js'
+import { type Timing, timingOf } from './settings.js'
+import type { CronSchedule } from './times.js'
+
+export type Columns = Omit<IntervalEntry, 'id'>
+
+export const COLUMNS = ['cron', 'timezone', 'everyMs', 'startsAt'] as const
+
+/** A smaller number probably means seconds or minutes. */
+const EVERY_MS_MIN = 1_000
+const DATE_MS_MAX = 8.64e15
+
+/** Returns the row's pattern and zone, or undefined if it has no pattern. */
+export function cronOf({ cron, timezone }: Columns): CronSchedule | undefined {
+  return cron === null || cron === undefined ? undefined : { cron, timezone: timezone ?? undefined }
+}
+
+/** Returns undefined unless `value` is a valid `Date`, from this realm or another. */
+export function timeOf(value: unknown): number | undefined {
+  const time: unknown = typeof Object(value).getTime === 'function' ? Object(value).getTime() : undefined
+  return Number.isFinite(time) ? Number(time) : undefined
+}
+
+/** Throws `InvalidArgumentError` for the first invalid column that the row uses. */
+export function timingOfColumns(columns: Columns): Timing {
+  const cron = cronOf(columns)
+  if (cron !== undefined) return timingOf(cron)
+  const everyMs = everyMsOf(columns)
+  const startMs = timeOf(columns.startsAt ?? new Date(0))
+  if (startMs === undefined)
+    throw new InvalidArgumentError('startsAt', columns.startsAt, 'must be a valid Date, or null')
+  const next = (afterMs: number): number => {
+    const time = startMs + Math.max(0, Math.floor((afterMs - startMs) / everyMs) + 1) * everyMs
+    return time <= DATE_MS_MAX ? time : Number.POSITIVE_INFINITY
+  }
+  return { next, description: describeInterval(everyMs, startMs) }
+}
+
+/** Database clients return a `bigint` or `numeric` column as a bigint, or as a string such as `60000.000`. */
+function everyMsOf({ cron, everyMs }: Columns): number {
+  if (everyMs === null || everyMs === undefined)
+    throw new InvalidArgumentError('cron', cron, 'must be a string, unless everyMs is set')
+  const isWhole = typeof everyMs === 'bigint' || (typeof everyMs === 'string' && /^\d+(\.0+)?$/.test(everyMs))
+  return checkInteger('everyMs', isWhole ? Number(everyMs) : everyMs, { min: EVERY_MS_MIN })
+}
