@@ -2,9 +2,11 @@
 
 import { type Command, Option } from 'commander'
 import { type CurrentRun, exponential, InvalidArgumentError, nextTimes, type RetryPolicy } from '../../index.js'
-import { parseCron, parseCronSyntax, timetableOf, timezoneProblem } from '../../tasks/schedule/cron.js'
+import { parseCron, parseCronSyntax, timetableOf } from '../../tasks/schedule/cron.js'
 import { dialectProblem } from '../../tasks/schedule/cron-pattern.js'
-import type { Timetable } from '../../tasks/schedule/times.js'
+import { neverProblem } from '../../tasks/schedule/doubts.js'
+import { nextTimeOf, type Timetable } from '../../tasks/schedule/times.js'
+import { timezoneProblem } from '../../tasks/schedule/zones.js'
 import { parseDuration } from '../duration.js'
 import { EXIT, usageError } from '../exit.js'
 import { type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
@@ -121,13 +123,16 @@ function readSchedule(words: readonly string[], { every, timezone }: ScheduleFla
  * warning. It is refused if it matches NEWER_SYNTAX, because those versions refuse that syntax too.
  */
 function readCron(cron: string, timezone: string | undefined): Schedule {
+  if (timezone?.trim() === '')
+    throw usageError('--timezone is empty: use a name such as Europe/Berlin, or leave it out')
   try {
     const parsed = (NEWER_SYNTAX.test(cron) ? parseCron : parseCronSyntax)({ cron, timezone })
     const problem = dialectProblem(parsed.pattern)
     if (problem !== undefined) log(`warning: CRON ${quote(cron)} is ambiguous: ${problem}`)
-    const zoneProblem = timezoneProblem(parsed.timezone)
-    if (zoneProblem !== undefined) log(`warning: ${zoneProblem}`)
-    return timetableOf(parsed)
+    const timetable = timetableOf(parsed)
+    const never = neverProblem(nextTimeOf(timetable), parsed.timezone, Date.now())
+    for (const each of [timezoneProblem(parsed.timezone), never]) if (each !== undefined) log(`warning: ${each}`)
+    return timetable
   } catch (error) {
     if (!(error instanceof InvalidArgumentError)) throw error
     const rule = error.message.slice(error.option.length + 1)

@@ -32,6 +32,9 @@ const FIELDS: readonly Field[] = [
   },
 ]
 
+/** These years contain every date on every weekday. Without a limit, croner would search 400 years. */
+const ALL_CALENDARS = '2001-2028'
+
 const AWS =
   'AWS reads its six fields as minute to year, but in Holdfast the first of six fields is seconds. Remove the year, and replace ? with *. ' +
   'AWS counts weekdays from Sunday as 1, but in Holdfast Monday is 1. Write names such as MON'
@@ -43,6 +46,8 @@ function fieldsOf(pattern: string): string[] | undefined {
   if (fields.length === 5) return ['0', ...fields]
   return fields.length === 6 ? fields : undefined
 }
+
+const hasSeconds = (pattern: string): boolean => pattern.trim().split(/\s+/).length === 6
 
 /**
  * Recognizes a pattern from AWS, which requires `?` in the third or fifth of six fields. No other dialect has `?`
@@ -56,13 +61,24 @@ function isFromAws(pattern: string): boolean {
 /** Describes a syntax error. The result is the second half of an error message: "must have…" or "is invalid…". */
 export function syntaxProblem(pattern: string): string | undefined {
   if (NICKNAMES.test(pattern)) return undefined
+  const invisible = invisibleProblem(pattern)
+  if (invisible !== undefined) return invisible
   const fields = fieldsOf(pattern)
   if (fields === undefined) return 'must have five or six fields, as in "0 3 * * *", or be a name such as @daily'
-  const cron = cronOf(fields)
+  const cron = cronOf([...fields, ALL_CALENDARS])
   if (cron !== undefined) return cron.nextRun(new Date(0)) === null ? 'is invalid: no date matches it' : undefined
   if (isFromAws(pattern)) return `is invalid: ${AWS}`
   const problems = FIELDS.map((field, index) => fieldProblem(field, fields[index] ?? ''))
-  return `is invalid: ${problems.find((problem) => problem !== undefined) ?? 'its fields contradict each other'}`
+  const problem = problems.find((each) => each !== undefined) ?? 'its fields contradict each other'
+  // A stray space makes a sixth field, and the problem then seems to be in the wrong one.
+  return `is invalid: ${problem}${hasSeconds(pattern) ? '. It has six fields, so the first is seconds' : ''}`
+}
+
+/** Names a character such as a zero-width space, which the rest of an error message cannot show. */
+export function invisibleProblem(text: unknown): string | undefined {
+  const code = typeof text === 'string' ? /(?!\s)\p{Cf}/u.exec(text)?.[0].codePointAt(0) : undefined
+  if (code === undefined) return undefined
+  return `is invalid: it contains the invisible character U+${code.toString(16).toUpperCase().padStart(4, '0')}`
 }
 
 function fieldProblem(field: Field, text: string): string | undefined {
@@ -90,14 +106,25 @@ function cronOf(fields: readonly string[]): Cron | undefined {
 }
 
 /** Detects a valid pattern that was probably copied from another dialect, and would run at different times here. */
-export const dialectProblem = (pattern: string): string | undefined => foreignProblem(pattern) ?? springProblem(pattern)
+export const dialectProblem = (pattern: string): string | undefined =>
+  foreignProblem(pattern) ?? doubtfulProblems(pattern)[0]
+
+/** Lists the likely mistakes in a valid pattern. `schedule` only warns of these, because running programs may have them. */
+export const doubtfulProblems = (pattern: string): string[] =>
+  [spaceProblem(pattern), springProblem(pattern)].filter((problem) => problem !== undefined)
+
+/** Detects a space inside a step, which is how block comments have to spell it. */
+function spaceProblem(pattern: string): string | undefined {
+  const [, step] = (hasSeconds(pattern) && /\*\s+(\/\S*)/.exec(pattern)) || []
+  if (step === undefined) return undefined
+  return `the space in "* ${step}" makes six fields, of which the first is seconds. Remove the space, or write "* *${step}" if you mean six fields`
+}
 
 /** Detects a valid pattern from AWS, Quartz or crontab. `schedule` rejects these. */
 export function foreignProblem(pattern: string): string | undefined {
   if (isFromAws(pattern)) return AWS
   const [, , , day = '*', , weekday = '*'] = fieldsOf(pattern) ?? []
-  const hasSeconds = pattern.trim().split(/\s+/).length === 6
-  if (hasSeconds && day === '?' && /(^|[,-])\d/.test(weekday))
+  if (hasSeconds(pattern) && day === '?' && /(^|[,-])\d/.test(weekday))
     return 'Quartz counts weekdays from Sunday as 1, but in Holdfast Monday is 1. Write names such as MON'
   if (matchesEither(day, weekday) && [day, weekday].some((field) => field.startsWith('*')))
     return `crontab requires ${BOTH_DAYS}`
@@ -106,10 +133,9 @@ export function foreignProblem(pattern: string): string | undefined {
 
 /**
  * Detects a pattern that makes sense only if both the day and the weekday must match: one of the two lists all its
- * values, or the days are whole weeks, as in `1-7 * MON` for the first Monday. `schedule` only warns of these, because
- * running programs may have them.
+ * values, or the days are whole weeks, as in `1-7 * MON` for the first Monday.
  */
-export function springProblem(pattern: string): string | undefined {
+function springProblem(pattern: string): string | undefined {
   const [, , , day = '*', , weekday = '*'] = fieldsOf(pattern) ?? []
   if (!matchesEither(day, weekday)) return undefined
   const parsed = new CronPattern(`0 0 ${day} * ${weekday}`, undefined, { sloppyRanges: true })

@@ -1,13 +1,16 @@
-// Cron patterns and their time zones. The library croner parses the patterns and computes their times.
-import { Cron } from 'croner'
+// Checks a cron pattern and its time zone, and gives equal patterns one timetable.
 import { BoundedMap } from '../../core/bounded-map.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'
 import { checkOptions } from '../../core/options.js'
-import { dialectProblem, foreignProblem, springProblem, syntaxProblem } from './cron-pattern.js'
+import { doubtfulProblems, foreignProblem, invisibleProblem, syntaxProblem } from './cron-pattern.js'
+import { nextCronTime } from './cron-search.js'
 import { type CronSchedule, type NextTime, nextTimeOf, type Schedule, type Timetable } from './times.js'
+import { isTimezone } from './zones.js'
 
 const ZONE_RULE = 'must be a name such as Europe/Berlin or UTC'
+/** Bounds the time for parsing. A pattern that lists every value of every field has under 1,000 characters. */
+const LENGTH_MAX = 10_000
 const SHARED_MAX = 1_000
 /** Schedules ask for the times after their last run and after the present. Their last runs can differ. */
 const GAPS_MAX = 8
@@ -24,7 +27,7 @@ export const isCron = (when: Schedule): when is string | CronSchedule =>
 /** What all schedules with one pattern and zone have in common. */
 export interface SharedCron extends ParsedCron {
   readonly next: NextTime
-  /** The reasons why the pattern or zone may not mean what its author expects. */
+  /** The reasons why the pattern may not mean what its author expects. */
   readonly problems: readonly string[]
 }
 
@@ -39,7 +42,7 @@ export function sharedCron(when: string | CronSchedule): SharedCron {
     pattern,
     timezone,
     next: nextTimeOf(timetableOf(parseCron(when))),
-    problems: [springProblem(pattern), timezoneProblem(timezone)].filter((problem) => problem !== undefined),
+    problems: doubtfulProblems(pattern),
   }))
 }
 
@@ -66,6 +69,8 @@ export function splitCron(when: string | CronSchedule): ParsedCron {
   const given: CronSchedule = typeof when === 'string' ? { cron: when } : when
   checkOptions(given, ['cron', 'timezone'])
   if (typeof given.cron !== 'string') throw new InvalidArgumentError('cron', given.cron, 'must be a string')
+  if (given.cron.length > LENGTH_MAX)
+    throw new InvalidArgumentError('cron', given.cron, `is too long: the limit is ${LENGTH_MAX} characters`)
   const [, prefixed, pattern = ''] = /^(?:(?:CRON_)?TZ=(\S+)\s)?(.*)$/s.exec(given.cron.trim()) ?? []
   // A database row without a time zone has null here.
   const zone = given.timezone ?? prefixed ?? 'UTC'
@@ -76,23 +81,16 @@ export function splitCron(when: string | CronSchedule): ParsedCron {
   return { pattern: pattern.trim(), timezone }
 }
 
-/**
- * Builds the timetable of a pattern. Daylight saving is handled as in crontab: a job with a fixed
- * time, such as 02:30, runs exactly once even on a day when that hour is skipped or repeated.
- *
- * A `Cron` occupies 80 kB, so each computation makes its own, and the latest results are kept instead.
- */
+/** Builds the timetable of a checked pattern. It keeps its latest results, each with the span in which it holds. */
 export function timetableOf({ pattern, timezone }: ParsedCron): Timetable & ParsedCron {
   let gaps: { readonly fromMs: number; readonly nextMs: number }[] = []
   const nextRun = (after: Date): Date | null => {
     const afterMs = after.getTime()
     const known = gaps.find(({ fromMs, nextMs }) => fromMs <= afterMs && afterMs < nextMs)
-    if (known !== undefined) return new Date(known.nextMs)
-    const next = new Cron(pattern, { timezone, sloppyRanges: true, fixedTimeRule: 'no-wildcard' }).nextRun(after)
-    if (next === null) return null
-    const nextMs = next.getTime()
-    gaps = [{ fromMs: afterMs, nextMs }, ...gaps.filter((gap) => gap.nextMs !== nextMs)].slice(0, GAPS_MAX)
-    return next
+    const nextMs = known?.nextMs ?? nextCronTime(pattern, timezone, afterMs)
+    if (known === undefined)
+      gaps = [{ fromMs: afterMs, nextMs }, ...gaps.filter((gap) => gap.nextMs !== nextMs)].slice(0, GAPS_MAX)
+    return nextMs === Number.POSITIVE_INFINITY ? null : new Date(nextMs)
   }
   return { pattern, timezone, nextRun }
 }
@@ -103,58 +101,7 @@ export interface CronObject extends Partial<Timetable> {
   readonly options?: Readonly<Record<string, unknown>>
 }
 
-/** Lists the reasons why a valid schedule may not run as intended. */
-export function problemsOf(when: Schedule): readonly string[] {
-  if (isCron(when)) return sharedCron(when).problems
-  const timezone = (Object(when) as CronObject).options?.timezone
-  return [...problemsOfCronObject(when), timezoneProblem(timezone)].filter((problem) => problem !== undefined)
-}
-
-/** Names of three letters that mean what their users expect. */
-const UNAMBIGUOUS_ZONES = /^(UTC|UCT|GMT|[CEMW]ET|PRC|RO[CK])$/i
-
-/** Detects an abbreviation that the runtime takes for one particular place: `BST` is Bangladesh, not Britain. */
-export function timezoneProblem(timeZone: unknown): string | undefined {
-  if (typeof timeZone !== 'string' || !/^[a-z]{3}$/i.test(timeZone)) return undefined
-  if (UNAMBIGUOUS_ZONES.test(timeZone) || !isTimezone(timeZone)) return undefined
-  const zone = new Intl.DateTimeFormat('en', { timeZone }).resolvedOptions().timeZone
-  const meaning = zone.includes('/') ? zone : 'a zone without daylight saving'
-  return `the time zone ${timeZone} stands for ${meaning}. Use the name of a place instead, such as Europe/London`
-}
-
-/** For a `Cron` object that the application made, lists the reasons why it may not run as intended. */
-function problemsOfCronObject(when: Schedule): string[] {
-  const cron: CronObject = Object(when)
-  const pattern = cron.getPattern?.()
-  if (typeof pattern !== 'string' || cron.options === undefined) return []
-  const { paused, maxRuns, timezone, fixedTimeRule, alternativeWeekdays, domAndDow } = cron.options
-  const [minute = '', hour = ''] = pattern.trim().split(/\s+/).slice(0, 6).slice(-5)
-  const listsNightHour = /^[\d,-]+$/.test(minute + hour) && /[,-]/.test(minute + hour) && /\b0?[0-3]\b/.test(hour)
-  const hasDaylightSaving = timezone !== 'UTC' && cron.options.utcOffset === undefined
-  return [
-    (paused === true || Number.isFinite(maxRuns)) && "croner's options paused and maxRuns have no effect here",
-    cron.nextRun?.(new Date(0)) === null && `no date matches "${pattern}"`,
-    alternativeWeekdays !== true && domAndDow !== true && dialectProblem(pattern),
-    listsNightHour &&
-      hasDaylightSaving &&
-      fixedTimeRule !== 'no-wildcard' &&
-      'daylight saving can repeat or skip one of its times: pass { cron, timezone } instead of a Cron',
-  ].filter((problem) => typeof problem === 'string')
-}
-
-/** An `Intl.DateTimeFormat` is slow to create, so each name is checked once. */
-const knownZones = new Set<string>()
-
 function checkTimezone(timezone: string): void {
-  if (!isTimezone(timezone)) throw new InvalidArgumentError('timezone', timezone, ZONE_RULE)
-}
-
-function isTimezone(timeZone: string): boolean {
-  if (typeof timeZone !== 'string') return false
-  try {
-    if (!knownZones.has(timeZone) && new Intl.DateTimeFormat('en', { timeZone })) knownZones.add(timeZone)
-    return true
-  } catch {
-    return false
-  }
+  if (!isTimezone(timezone))
+    throw new InvalidArgumentError('timezone', timezone, invisibleProblem(timezone) ?? ZONE_RULE)
 }

@@ -1,9 +1,10 @@
 // `nextTimes`: the times of a schedule, without starting it.
-import { checkInteger } from '../../core/checks.js'
+import { checkBoolean, checkInteger } from '../../core/checks.js'
 import { systemClock } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
-import { COLUMNS, type Columns, timeOf, timingOfColumns } from './columns.js'
+import { COLUMNS, type Columns, cronOf, timeOf, timingOfColumns } from './columns.js'
+import { checkMatches, doubtsOf } from './doubts.js'
 import type { IntervalEntry, ScheduleEntry } from './each/types.js'
 import { timingOf } from './settings.js'
 import { type Schedule, timesBetween } from './times.js'
@@ -16,6 +17,8 @@ export interface NextTimesOptions {
   count?: number | undefined
   /** Only later times are returned. Default: the present. */
   after?: Date | undefined
+  /** Also rejects a pattern or time zone that `schedule` only warns of, such as `BST`. Default false. */
+  strict?: boolean | undefined
 }
 
 /**
@@ -23,6 +26,7 @@ export interface NextTimesOptions {
  * It also takes the columns of a row of `scheduleEach`, without the `id`.
  *
  * @throws `InvalidArgumentError` for a pattern or time zone that `schedule` would reject, with the same message.
+ * @throws `InvalidArgumentError` for a pattern that never matches in its time zone.
  * @example
  * ```ts
  * const [first, second, third] = nextTimes({ cron: '0 3 * * MON', timezone: 'Europe/Berlin' }, { count: 3 })
@@ -34,12 +38,24 @@ export function nextTimes(
 ): Date[] {
   if (isColumns(when)) checkOptions(when, COLUMNS)
   const { next } = isColumns(when) ? timingOfColumns(when) : timingOf(when)
-  checkOptions(options, ['count', 'after'])
-  const { count = 1, after = new Date(systemClock.wallMs()) } = options
+  checkOptions(options, ['count', 'after', 'strict'])
+  const nowMs = systemClock.wallMs()
+  const { count = 1, after = new Date(nowMs), strict = false } = options
   checkInteger('count', count, { min: 1, max: COUNT_MAX })
   const afterMs = timeOf(after)
   if (afterMs === undefined) throw new InvalidArgumentError('after', after, 'must be a valid Date')
-  return timesBetween(next, afterMs, Number.MAX_SAFE_INTEGER, count).map((time) => new Date(time))
+  checkBoolean('strict', strict)
+  const times = timesBetween(next, afterMs, Number.MAX_SAFE_INTEGER, count)
+  const schedule = isColumns(when) ? cronOf(when) : when
+  if (schedule !== undefined && times.length === 0) checkMatches(schedule, nowMs)
+  if (schedule !== undefined && strict) rejectDoubts(schedule, nowMs)
+  return times.map((time) => new Date(time))
+}
+
+function rejectDoubts(when: Schedule, nowMs: number): void {
+  const [doubt] = doubtsOf(when, nowMs)
+  if (doubt !== undefined)
+    throw new InvalidArgumentError(doubt.option, doubt.value, `is probably a mistake: ${doubt.problem}`)
 }
 
 const isColumns = (when: Schedule | Columns): when is Columns =>

@@ -3,7 +3,7 @@ import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
 import { BackgroundTask, type Task, type TaskHost } from '../task.js'
-import { problemsOf } from './cron.js'
+import { doubtsOf } from './doubts.js'
 import type { EntryState, Job } from './job.js'
 import { Reports } from './reports.js'
 import { Scheduler } from './scheduler.js'
@@ -35,7 +35,10 @@ export class Schedules {
     checkOptions(options, SCHEDULE_OPTIONS)
     checkFunction('work', work)
     this.#checkOutsideSets(name, name)
-    const problems = [...problemsOf(when), ...(this.active.has(name) ? [SAME_NAME] : [])]
+    const problems = [
+      ...doubtsOf(when, host.calendar.now()).map(({ problem }) => problem),
+      ...(this.active.has(name) ? [SAME_NAME] : []),
+    ]
     const { task } = this.start(name, timing, settingsOf(host, options), work)
     for (const problem of problems) new Reports(host.context, name).misconfigured(problem)
     return task

@@ -123,6 +123,15 @@ it('CRON may have a CRON_TZ= prefix, and a step such as 15/50', async () => {
   expect(job.stdout()).toContain('T21:45:00.000Z')
 })
 
+it.each([
+  ['* 2 * 3 0L', 'warning: no date matches the pattern in Europe/Berlin'],
+  ['0 * /2 1 1 *', 'is ambiguous: the space in "* /2"'],
+])('the CRON %s gets a warning', async (cron, warning) => {
+  const job = place().start('schedule', 'k', cron, '--timezone', 'Europe/Berlin', '--', 'true')
+  await waitUntil('it prints a line', () => job.stderr().includes('\n'))
+  expect(job.stderr()).toContain(warning)
+})
+
 it('--every counts from 1970: the next time of 1d is midnight UTC', async () => {
   const job = onTerminal(place(), 'schedule k --every 1d -- true')
   await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
@@ -181,6 +190,7 @@ it.each<[string[], RegExp]>([
   [['k', 'CRON_TZ=UTC 0 12 * * ? *'], /is ambiguous: AWS/],
   [['k', '@daily', '--every', '1h'], /either CRON or --every/],
   [['k', '@daily', '--timezone', 'Berlin'], /--timezone must be a name such as Europe\/Berlin/],
+  [['k', '@daily', '--timezone', ''], /--timezone is empty/],
   [['k', '@daily', '--retry-failed', '3x'], /--retry-failed must be a whole number/],
   [['k', '--every', '0s'], /--every must be longer than 0s/],
   [['k', '--every', '1h', '--timezone', 'UTC'], /--timezone.*cannot be used with.*--every/],

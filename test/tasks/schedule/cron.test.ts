@@ -122,6 +122,13 @@ it.each([
   ['0 0 * * Monday-Friday', /the name of a weekday has three letters, as in MON/],
   ['0 0 1 January *', /the name of a month has three letters, as in JAN/],
   ['0 0 * * Mo', /the weekday must be from 0 to 7, a name such as MON/],
+  ['30 9 * * MON, WED', /the month must be .* It has six fields, so the first is seconds/],
+  ['0 9 * * * America/Chicago', /It has six fields/],
+  ['0 9 * *\u200b *', /cron is invalid: it contains the invisible character U\+200B/],
+  [
+    { cron: '@daily', timezone: 'Asia/Tokyo\u200e' },
+    /timezone is invalid: it contains the invisible character U\+200E/,
+  ],
   ['0 3 * *', /five or six fields/],
   ['0 03:00 * * *', /the hour must be/],
   ['@reboot', /five or six fields/],

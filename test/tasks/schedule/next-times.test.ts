@@ -1,4 +1,5 @@
 // `nextTimes`, and timetables whose `nextRun` misbehaves.
+import { Cron } from 'croner'
 import { expect, it } from 'vitest'
 import { nextTimes, type Schedule } from '../../../src/index.js'
 import { MIDNIGHT } from '../cluster.js'
@@ -45,10 +46,72 @@ it.each<Schedule>(['61 * * * *', '0 0 30 2 *', { cron: '0 3 * * *', timezone: 'M
   },
 )
 
-it.each([{ count: 0 }, { count: 1_001 }, { after: '2026-01-01' }, { after: new Date(Number.NaN) }, { cout: 3 }])(
-  'nextTimes rejects the options %j',
-  (options) => expect(() => nextTimes('@daily', options as never)).toThrow(/^(count|after|cout) /),
+it.each([
+  { count: 0 },
+  { count: 1_001 },
+  { after: '2026-01-01' },
+  { after: new Date(Number.NaN) },
+  { cout: 3 },
+  { strict: 'yes' },
+])('nextTimes rejects the options %j', (options) =>
+  expect(() => nextTimes('@daily', options as never)).toThrow(/^(count|after|cout|strict) /),
 )
+
+it('nextTimes rejects an unknown column', () => {
+  expect(() => nextTimes({ everyMs: MINUTE, startAt: after } as never)).toThrow(/use startsAt/)
+})
+
+function warningsOf(when: Schedule): string[] {
+  const world = new World()
+  world.start().leases.schedule('job', when, () => {})
+  return world.events('schedule-misconfigured').map(({ problem }) => problem)
+}
+
+it.each<[Schedule, string, RegExp]>([
+  [{ cron: '0 9 * * *', timezone: 'BST' }, 'timezone', /Asia\/Dhaka/],
+  ['CRON_TZ=EST 0 9 * * *', 'timezone', /name of a place/],
+  ['0 9 1-7 * MON', 'cron', /Put \+ before the weekday/],
+  ['* /5 * * * *', 'cron', /the space in "\* \/5" makes six fields/],
+  ['CRON_TZ=Asia/Tokyo 0 *\t /2 * * *', 'cron', /Remove the space, or write "\* \*\/2"/],
+  [new Cron('0 3 * * *', { maxRuns: 1 }), 'when', /maxRuns/],
+])('only with strict, nextTimes rejects a schedule of which schedule warns (%#)', (when, option, problem) => {
+  expect(warningsOf(when)).toEqual([expect.stringMatching(problem)])
+  expect(nextTimes(when)).toHaveLength(1)
+  const error = { code: 'INVALID_ARGUMENT', option, message: expect.stringMatching(problem) }
+  expect(() => nextTimes(when, { strict: true })).toThrow(expect.objectContaining(error))
+})
+
+it.each<Schedule>([
+  '/5 * * * *',
+  '* /5 * * *',
+  '0 /5 * * * *',
+  '* */5 * * * *',
+  '* * * * * *',
+  'TZ=CET @daily',
+  MINUTE,
+])('with strict, nextTimes accepts %j, of which schedule does not warn', (when) => {
+  expect(warningsOf(when)).toEqual([])
+  expect(nextTimes(when, { after, strict: true })).toEqual(nextTimes(when, { after }))
+})
+
+it('with strict, nextTimes ignores the zone of an interval', () => {
+  expect(nextTimes({ everyMs: MINUTE, timezone: 'BST' }, { strict: true })).toHaveLength(1)
+})
+
+it('with strict, nextTimes rejects an offset as the zone on every version of Node', () => {
+  expect(() => nextTimes({ cron: '@daily', timezone: '+02:00' }, { strict: true })).toThrow(/^timezone /)
+})
+
+it('a pattern that never matches in its zone is rejected by nextTimes, and schedule warns of it', () => {
+  const when = { cron: '* * 2 * 3 0L', timezone: 'Europe/Berlin' }
+  expect(() => nextTimes(when)).toThrow(/^cron is invalid: no date matches the pattern in Europe\/Berlin/)
+  expect(warningsOf(when)).toEqual([expect.stringMatching(/daylight saving skips all its times/)])
+})
+
+it('nextTimes returns no times after the year 9999, and does not blame the pattern', () => {
+  for (const time of [Date.UTC(9999, 11, 31, 12), 8.64e15])
+    expect(nextTimes('@daily', { after: new Date(time) })).toEqual([])
+})
 
 /** A job that runs every minute, and whose `nextRun` throws while `state.isBroken`. */
 function jobWith(work: (state: { isBroken: boolean }, markDone: () => void) => void) {

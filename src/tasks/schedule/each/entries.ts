@@ -3,7 +3,7 @@ import { messageOf } from '../../../core/causes.js'
 import { sleep } from '../../../core/sleep.js'
 import type { BackgroundTask, TaskHost } from '../../task.js'
 import { type Columns, cronOf, timingOfColumns } from '../columns.js'
-import { problemsOf } from '../cron.js'
+import { checkMatches, doubtsOf } from '../doubts.js'
 import type { EntryState } from '../job.js'
 import { Reports } from '../reports.js'
 import type { Scheduler } from '../scheduler.js'
@@ -65,16 +65,17 @@ export class Entries {
 
   #apply(name: string, id: EntryId, when: Columns): void {
     const { host } = this.#shared
+    const [cron, nowMs] = [cronOf(when), host.calendar.now()]
     let timing: Timing
     try {
       checkName(host, name)
       timing = timingOfColumns(when)
+      if (cron !== undefined) checkMatches(cron, nowMs)
     } catch (error) {
       this.#reject(name, messageOf(error))
       return
     }
-    const cron = cronOf(when)
-    for (const problem of cron === undefined ? [] : problemsOf(cron))
+    for (const { problem } of cron === undefined ? [] : doubtsOf(cron, nowMs))
       new Reports(host.context, name).misconfigured(problem)
     const entry = this.#entries.get(name)
     if (entry === undefined || entry.scheduler.hasEnded) this.#start(name, id, timing)

@@ -60,6 +60,7 @@ describe('an entry', () => {
     [{ id: 'x', cron: 'at noon' }, 'sync:x', /cron must have five or six fields/],
     [{ id: 'x', cron: null }, 'sync:x', /cron must be a string/],
     [{ id: 'x', cron: AT_10, timezone: 'Mars/Olympus' }, 'sync:x', /timezone must be a name/],
+    [{ id: 'x', cron: '* * 2 * 3 0L', timezone: 'Europe/Berlin' }, 'sync:x', /^cron is invalid: no date matches/],
     [{ id: 'x#last', cron: AT_10 }, 'sync:x#last', /without #/],
     [{ id: 1.5, cron: AT_10 }, 'sync:1.5', /id must be an integer/],
     [{ id: '', cron: AT_10 }, 'sync:', /non-empty/],

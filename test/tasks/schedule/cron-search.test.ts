@@ -1,0 +1,64 @@
+// The search for a pattern's next time in a zone: it agrees with croner's own, and is quick for every pattern.
+import { Cron } from 'croner'
+import { expect, it } from 'vitest'
+import { nextTimes } from '../../../src/index.js'
+import { nextCronTime } from '../../../src/tasks/schedule/cron-search.js'
+import { DAY, HOUR, MINUTE } from '../health/world.js'
+
+it.each([
+  ['Europe/Berlin', '2030-03-31T01:00Z', 2],
+  ['Europe/Berlin', '2030-10-27T01:00Z', 2],
+  ['America/St_Johns', '2030-11-03T04:30Z', 1],
+  ['America/Santiago', '2030-09-08T04:00Z', 0],
+  ['America/Santiago', '2030-04-07T03:00Z', 23],
+  ['America/Nuuk', '2030-03-31T01:00Z', 23],
+  ['Australia/Lord_Howe', '2030-10-05T15:30Z', 2],
+  ['Antarctica/Troll', '2030-10-27T01:00Z', 1],
+  ['Pacific/Apia', '2011-12-30T10:00Z', 12],
+  ['Africa/Monrovia', '1972-01-07T00:44:30Z', 0],
+])('the times in %s around the change at %s are those of croner', (timezone, change, hour) => {
+  const distances = [-200 * DAY, -3 * DAY - 1, -DAY, -HOUR, -20 * MINUTE, -1, 0, 20 * MINUTE, HOUR]
+  const afters = distances.map((ms) => Date.parse(change) + ms)
+  const month = new Date(change).getUTCMonth() + 1
+  for (const pattern of [
+    `0 ${hour} * * *`,
+    `10,50 ${hour} * ${month} *`,
+    `*/25 ${hour} * * 0,6`,
+    '@hourly',
+    '@daily',
+  ]) {
+    const cron = new Cron(pattern, { timezone, fixedTimeRule: 'no-wildcard' })
+    const expected = afters.map((afterMs) => cron.nextRun(new Date(afterMs))?.getTime())
+    expect(
+      afters.map((afterMs) => nextCronTime(pattern, timezone, afterMs)),
+      pattern,
+    ).toEqual(expected)
+  }
+})
+
+it('a date that is 40 years away is found', () => {
+  const times = nextTimes('0 0 29 2 +MON', { after: new Date('2072-03-01') })
+  expect(times).toEqual([new Date('2112-02-29')])
+})
+
+const NEAREST_WEEKDAYS = Array.from({ length: 31 }, (_, day) => `${day + 1}W`).join()
+
+it.each([
+  ['every second of a skipped hour', '* * 2 * 3 0L', 'Europe/Berlin', /daylight saving/],
+  ['every second of two skipped hours', '* * 1,2 * 3 0L', 'Antarctica/Troll', /daylight saving/],
+  ['fixed times in a skipped last hour', '0-59 0-59 23 24-30 3 +6', 'America/Nuuk', /daylight saving/],
+  ['an hour that is skipped in most years', '* * 2 * 3 0#4', 'Europe/Berlin', /^2030-03-24/],
+  ['nearest weekdays on a weekend', `0 0 ${NEAREST_WEEKDAYS} * +0,6`, 'UTC', /no date matches it/],
+  ['a long list of names', `0 0 * * ${'sun-sun,'.repeat(1_200)}!`, 'UTC', /the weekday must be/],
+  ['a megabyte of text', `0 0 * * ${'sun-sun,'.repeat(125_000)}1`, 'UTC', /too long/],
+])('nextTimes needs less than 250 ms of CPU time for %s', (_, cron, timezone, expected) => {
+  const before = process.cpuUsage()
+  let result: unknown
+  try {
+    result = nextTimes({ cron, timezone }, { after: new Date('2030-01-01') })[0]?.toISOString()
+  } catch (error) {
+    result = String(error)
+  }
+  expect(process.cpuUsage(before).user / 1_000).toBeLessThan(250)
+  expect(result).toMatch(expected)
+})
