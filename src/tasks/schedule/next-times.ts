@@ -58,5 +58,5 @@ function rejectDoubts(when: Schedule, nowMs: number): void {
     throw new InvalidArgumentError(doubt.option, doubt.value, `is probably a mistake: ${doubt.problem}`)
 }
 
-const isColumns = (when: Schedule | Columns): when is Columns =>
+const isColumns = (when: unknown): when is Columns | Omit<ScheduleEntry, 'id'> =>
   !('nextRun' in Object(when)) && COLUMNS.some((name) => name in Object(when))
