@@ -2,7 +2,7 @@
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { FlushSchedule } from '../../../core/flush-schedule.js'
 import { chunks, groupBy } from '../../../core/lists.js'
-import { failure, mayWorkPerKey } from '../driver/failure.js'
+import { codeOf, failure, mayWorkPerKey, serverErrorOf } from '../driver/failure.js'
 import type { Script } from '../driver/script.js'
 import type { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
@@ -18,7 +18,7 @@ const URGENT_BATCH_MAX = 16
  */
 const BUSY_BATCH_MAX = 64
 /**
- * If a Cluster refuses a batch, the slot is probably migrating, and the next batch would be refused too. So batching
+ * If a batch has to be resent key by key, as while its slot migrates, the next batch would be refused too. So batching
  * pauses for that group of operations (same slot, same `ScriptCall`), and they are sent one by one. The pause lasts for
  * this many flushes. Only flushes that contain an operation of the group are counted.
  */
@@ -44,6 +44,8 @@ export interface ScriptCall {
    * in flight, an urgent operation is sent at once.
    */
   readonly urgent?: boolean
+  /** Set for a script that changes nothing. It returns a list even for one key. */
+  readonly isRead?: boolean
 }
 
 interface Operation {
@@ -86,7 +88,7 @@ export class ScriptBatcher {
   #waiting: Operation[] = []
   /** The number of operations in the batches that are in flight. */
   #inFlight = 0
-  /** Counts down from `UNBATCHED_TIMES` for each group (slot and call id) whose batch a Cluster has refused. */
+  /** Counts down from `UNBATCHED_TIMES` for each group (slot and call id) whose batch had to be resent. */
   readonly #unbatched = new Map<string, number>()
 
   constructor(server: BatchServer, clock: Clock = systemClock) {
@@ -146,7 +148,7 @@ export class ScriptBatcher {
 
   async #send(call: ScriptCall, batch: readonly Operation[], group: string): Promise<void> {
     const keys = batch.map(({ key }) => key)
-    const mayApplyPartly = batch.length > 1
+    const mayApplyPartly = batch.length > 1 && !call.isRead
     this.#inFlight += batch.length
     this.#schedule.commandSent()
     try {
@@ -159,10 +161,13 @@ export class ScriptBatcher {
       if (batch.some(({ extraArg }) => extraArg !== '')) for (const { extraArg } of batch) args.push(extraArg)
       const options = { mayApplyPartly, confirm: call.confirm }
       const reply = await this.#server.run(call.label, call.script, keys, args, options)
-      // For a single key, the reply is not wrapped in a list.
-      for (const [i, { resolve }] of batch.entries()) resolve(batch.length === 1 ? reply : (reply as unknown[])[i])
+      const isList = batch.length > 1 || call.isRead
+      for (const [i, { resolve }] of batch.entries()) resolve(isList ? (reply as unknown[])[i] : reply)
     } catch (error) {
-      if (batch.length > 1 && mayWorkPerKey(error)) {
+      // One key that an ACL forbids fails a whole batch. A schedule takes a forbidden read for "not paused", so each
+      // read must get the response for its own key.
+      const isReadForbidden = call.isRead && codeOf(serverErrorOf(error)) === 'NOPERM'
+      if (batch.length > 1 && (isReadForbidden || mayWorkPerKey(error))) {
         this.#unbatched.set(group, UNBATCHED_TIMES)
         for (const operation of batch) void this.#send(call, [operation], group)
       } else for (const { reject } of batch) reject(error)

@@ -1,4 +1,4 @@
-// Builds the arguments of the scripts that acquire, renew and release. Every argument makes a call slower, so as few as
+// Builds the arguments of the scripts that acquire, renew, release and inspect. Every argument makes a call slower, so as few as
 // possible are sent. One script call carries a batch of operations. The values that the operations share are sent once,
 // followed by the claim of each operation. Rarely used options come last, and only if an operation sets them. The
 // store's settings are not sent at all, because they are part of the scripts' text.
@@ -13,6 +13,14 @@ export class LeaseCalls {
     args: [],
     confirm: false,
     urgent: true,
+  }
+  readonly inspect: ScriptCall = {
+    id: 'inspect',
+    label: 'an inspection',
+    script: 'inspect',
+    args: [],
+    confirm: false,
+    isRead: true,
   }
   readonly #retentionMs: number
   readonly #inbox: string

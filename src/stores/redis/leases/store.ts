@@ -195,8 +195,7 @@ export function redisStoreOn(client: object, driver: Driver, options: RedisStore
 
     async inspect(key, call) {
       check(call)
-      const reply = await runUnbatched('an inspection', 'inspect', key, [])
-      return readRecord((reply as unknown[])[0], key)
+      return readRecord(await batcher.run(calls.inspect, prefix + key, []), key)
     },
 
     async *list(listOptions = {}) {

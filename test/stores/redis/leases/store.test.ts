@@ -36,6 +36,28 @@ describe('commands', () => {
     expect(await commands()).toEqual({ evalsha: 2, getrange: 2, set: 2, setrange: 1, time: 2 })
   })
 
+  it('concurrent inspections share one script call, and each gets the record of its own key', async () => {
+    const store = await bench.store()
+    const keys = [fresh(), fresh(), fresh()]
+    await granted(store, keys[1] as string, 'a')
+    expect(await store.inspect(keys[1] as string)).toMatchObject({ claim: 'a' })
+    await on('config', 'resetstat')
+    expect(await Promise.all(keys.map((key) => store.inspect(key)))).toMatchObject([null, { claim: 'a' }, null])
+    expect(await commands()).toMatchObject({ evalsha: 1 })
+  })
+
+  it('an inspection that an ACL forbids fails permanently, and the others of its batch succeed', async () => {
+    await on('acl', 'setuser', 'shop', 'reset', 'on', '>pw', '~holdfast:shop:*', '&*', '+@all')
+    const client = new Redis({ port: bench.port, username: 'shop', password: 'pw' })
+    bench.closing({ close: () => client.disconnect() })
+    const store = bench.closing(redisStore(client))
+    expect(await Promise.allSettled(['shop:a', 'other', 'shop:b'].map((key) => store.inspect(key)))).toMatchObject([
+      { value: null },
+      { reason: { permanent: true } },
+      { value: null },
+    ])
+  })
+
   it('a lease changes hands between processes by two commands: a release, and the acquire of the waiter that it wakes', async () => {
     const stores = [await bench.store(), await bench.store()]
     const [one, other] = stores.map((store) => createLeases({ store, closeStore: false }))
