@@ -1,5 +1,5 @@
 // Three processes have the same cron schedules: their cost at rest, and how late the runs start if all are due together.
-// Further tables measure a set of schedules.
+// Further tables measure a set of schedules, and the cost of one long run.
 import { setTimeout } from 'node:timers/promises'
 import { postgresStore } from 'holdfast/postgres'
 import { bundled } from '../../test/bundled.js'
@@ -7,6 +7,7 @@ import { Remote } from '../../test/cache/remote.js'
 import type { Defer, Sample, Samples } from '../harness/benchmark.js'
 import { percentile, sum } from '../harness/statistics.js'
 import { emptyPostgres, postgresServer } from '../measure/postgres.js'
+import { RUN_SUBJECTS } from '../measure/schedule-runs.js'
 import { DUE_SUBJECTS, IDLE_SUBJECTS, RATIO, RECHECK_MS } from '../measure/schedule-sets.js'
 import type { Scheduler } from '../workers/scheduler.js'
 
@@ -57,6 +58,11 @@ export default {
   title: 'Many cron schedules and sets of them, at rest and all due in the same second',
   seconds: 25, // At rest, each process reads each schedule's pause once in this time.
   isSingle: true,
-  subjects: [{ name: `Postgres, ${TENANTS.toLocaleString('en-US')}`, run }, ...DUE_SUBJECTS, ...IDLE_SUBJECTS],
+  subjects: [
+    { name: `Postgres, ${TENANTS.toLocaleString('en-US')}`, run },
+    ...DUE_SUBJECTS,
+    ...IDLE_SUBJECTS,
+    ...RUN_SUBJECTS,
+  ],
   better: { [RATIO]: 'lower' },
 } satisfies Samples
