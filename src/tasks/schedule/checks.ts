@@ -9,6 +9,7 @@ import type { BackgroundTask, TaskHost } from '../task.js'
 import { Announcement } from './announcement.js'
 import { attemptDueAt, callsJob, type Decision, decide, type RunDecision } from './decide.js'
 import type { Job } from './job.js'
+import { OtherRun } from './other-run.js'
 import { dueAfter, type Progress, withNext } from './progress.js'
 import type { JobRecords, Stored } from './records.js'
 import type { SkipCause } from './reports.js'
@@ -24,6 +25,8 @@ export type CheckResult =
   | 'settled'
   /** A step may be left: another process has the lease or has written first, or a further run may be due. */
   | 'check-again'
+  /** Another process is running the job. `otherRun` tells when that run has ended. */
+  | 'running-elsewhere'
   /** A run is due and has to wait. The loop is woken when the run may start. */
   | 'queued'
 
@@ -40,6 +43,8 @@ export interface Parts {
 
 export class Checks {
   readonly announcement: Announcement
+  /** Set if the latest check has found the job running in another process. */
+  otherRun: OtherRun | undefined
   protected readonly parts: Parts
   /**
    * Rebuilt before each check, because the wall clock may have been corrected. `upSinceMs` must follow such a
@@ -69,6 +74,7 @@ export class Checks {
   /** Reads the clocks. Call it before each check. */
   async prepare(): Promise<void> {
     const { host, task, job } = this.parts
+    this.otherRun = undefined
     await job.calendar.measure(host.context.prefix + task.key, job.callTimes)
     const skewMs = job.calendar.skewMs()
     if (skewMs !== 0) job.reports.clockSkew(skewMs)
@@ -116,13 +122,15 @@ export class Checks {
     return this.parts.records.read(this.rules)
   }
 
-  protected decide({ progress, control }: Stored): Decision {
+  protected decide({ progress, control }: Pick<Stored, 'progress' | 'control'>): Decision {
     return decide({ progress, control, rules: this.rules, nowMs: this.now() })
   }
 
   /** Acquires the job's lease, takes the steps, and releases it. The first decision is made again under the lease. */
-  protected async underLease(_first: Decision, before: Stored, signal: AbortSignal): Promise<CheckResult> {
+  protected async underLease(first: Decision, before: Stored, signal: AbortSignal): Promise<CheckResult> {
     const { host, task, job, records, runs } = this.parts
+    if (first.is === 'record-crash') this.otherRun = await OtherRun.find(host, job, before, this.rules)
+    if (this.otherRun !== undefined) return 'running-elsewhere'
     const isRequested = before.control.requestedAt !== undefined
     const lease = (await host.client.tryAcquire(task.key, { ...job.leaseOptions, signal })) as LeaseHandle | null
     // The process that holds the lease may die before its run is complete.

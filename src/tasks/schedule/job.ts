@@ -12,6 +12,7 @@ import type { Reports } from './reports.js'
 import type { Rules } from './rules.js'
 import type { NextTime } from './times.js'
 import type { CurrentRun } from './types.js'
+import type { Wakes } from './wakes.js'
 
 /** When a job runs. An entry of `scheduleEach` gets new times when its pattern is edited. */
 export interface Times {
@@ -28,6 +29,7 @@ export interface Job extends Times, Omit<Rules, 'next' | 'upSinceMs' | 'waitingF
   readonly ttlMs: number
   readonly callTimes: CallTimes
   readonly calendar: Calendar
+  readonly wakes: Wakes
   readonly reports: Reports
   /** Set if the job is an entry of `scheduleEach`. */
   readonly entry: EntryState | undefined

@@ -28,10 +28,20 @@ export interface Stored {
   readonly control: Control
 }
 
+/** What a process keeps of the records between checks. The past runs are left out, because they take the most memory. */
+interface Latest {
+  readonly progress: Omit<Progress, 'past'>
+  /** The version of the progress record. */
+  readonly claim: string
+  readonly control: Control
+}
+
 /** Stored progress that lies more than this far in the future is reported. */
 const AHEAD_MS_NORMAL = 60_000
 /** A client with more tasks than this reads their progress only at some of the polls, to limit the load on the store. */
 const POLLED_TASKS_MAX = 1_000
+/** Polls come early, at a multiple of this time, so that those of many schedules share a batch. */
+const POLL_GRID_MS = 250
 
 export class JobRecords {
   markStarted = (): void => {}
@@ -40,7 +50,7 @@ export class JobRecords {
     this.markStarted = resolve
   })
   /** The records as this process has last read or written them. */
-  latest: Stored | undefined
+  latest: Latest | undefined
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #job: Job
@@ -75,8 +85,7 @@ export class JobRecords {
     const isPauseLost = isLostPause(this.latest?.control ?? {}, control)
     if (isPauseLost) reports.misconfigured('the store has lost its pause, so it runs again', 'Pause it again')
     const progress = afterPause(known, isPauseLost ? { resumedAt: nowMs } : control, nowMs, rules)
-    this.latest = { progress, version, control, isCurrent: progress === found }
-    return this.latest
+    return this.#remember({ progress, version, control, isCurrent: progress === found })
   }
 
   /** Returns undefined if another process has written since `previous`. Without a lease, it makes one attempt. */
@@ -85,8 +94,7 @@ export class JobRecords {
     const version = await this.#progress.write(value, previous.version, this.#patience(lease))
     if (version === undefined) return undefined
     this.markStarted()
-    this.latest = { progress, version, control: (this.latest ?? previous).control, isCurrent: true }
-    return this.latest
+    return this.#remember({ progress, version, control: (this.latest ?? previous).control, isCurrent: true })
   }
 
   /** Removes the request for `time`. Returns false if it is gone. */
@@ -108,7 +116,8 @@ export class JobRecords {
   async change(signal: AbortSignal): Promise<void> {
     const { alarms, timeline } = this.#host.context
     for (;;) {
-      await sleep(alarms, Math.max(0, this.#controlReadMs + CONTROL_POLL_MS - timeline.now()), { signal })
+      const pollAt = Math.floor((this.#controlReadMs + CONTROL_POLL_MS) / POLL_GRID_MS) * POLL_GRID_MS
+      await sleep(alarms, Math.max(0, pollAt - timeline.now()), { signal })
       if (signal.aborted) return
       try {
         const record = await this.#readControl()
@@ -116,11 +125,17 @@ export class JobRecords {
         // The store may have lost the progress, or a process with another schedule may have written it.
         const isTurn = ++this.#polls % Math.ceil(this.#host.tasks.size / POLLED_TASKS_MAX) === 0
         if (!isTurn || signal.aborted) continue
-        if ((await this.#progress.read()).claim !== (this.latest?.version.claim ?? '')) return
+        if ((await this.#progress.read()).claim !== (this.latest?.claim ?? '')) return
       } catch {
         // The client reports a store that keeps failing, and the next poll tries again.
       }
     }
+  }
+
+  #remember(stored: Stored): Stored {
+    const { past: _, ...progress } = stored.progress
+    this.latest = { progress, claim: stored.version.claim, control: stored.control }
+    return stored
   }
 
   #readControl(): Promise<LeaseRecord | undefined> {

@@ -12,7 +12,7 @@ import { JobRecords } from './records.js'
 import { ON_TIME_MS, STEP_BACK_MS_MAX } from './rules.js'
 import { Runs } from './runs.js'
 
-/** The pause between checks while a run is due or running, and another process holds the lease. */
+/** The pause between checks while a step is left, usually because another process holds the lease. */
 const RECHECK_BACKOFF = { minMs: 250, maxMs: 5_000 }
 /** After its own failure, a process waits this long with the next attempt, so that another process can go first. */
 const ATTEMPT_STEP_BACK_MS = 250
@@ -120,6 +120,7 @@ export class Scheduler {
         return this.#attemptAt(nextTime)
       case 'check-again':
         return this.#now() + Math.min(backoffMs(this.#rechecks, RECHECK_BACKOFF), this.#job.ttlMs / 4)
+      case 'running-elsewhere':
       case 'queued':
         return NEVER
     }
@@ -162,13 +163,16 @@ export class Scheduler {
     return backoffMs(this.#runs.failuresInARow, { minMs: 1_000, maxMs })
   }
 
-  /** Sleeps until a time of day, or until the records have changed. */
+  /** Sleeps until a time of day, until the records have changed, or until another process's run has ended. */
   async #sleepUntilChange(time: number): Promise<void> {
     const woken = this.#woken
     if (woken.signal.aborted) return
-    void this.#records.change(woken.signal).then(() => woken.abort(null))
+    const wake = (): void => woken.abort(null)
+    void this.#records.change(woken.signal).then(wake)
+    void this.#checks.otherRun?.ended(woken.signal).then(wake)
     await sleepUntil(this.#host.context, this.#job, time, woken.signal)
-    woken.abort(null)
+    if (!woken.signal.aborted) await this.#job.wakes.turnFor(time, woken.signal)
+    wake()
   }
 
   #now(): number {

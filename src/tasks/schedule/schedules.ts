@@ -10,6 +10,7 @@ import { Scheduler } from './scheduler.js'
 import { checkName, SCHEDULE_OPTIONS, type Settings, settingsOf, type Timing, timingOf } from './settings.js'
 import type { Schedule } from './times.js'
 import type { ScheduleOptions } from './types.js'
+import { Wakes } from './wakes.js'
 
 const SAME_NAME =
   'this client has another schedule with the same name, so only one of the two runs at each scheduled time'
@@ -20,9 +21,11 @@ export class Schedules {
   readonly active = new Map<string, Scheduler>()
   /** The names of the sets that have not been stopped. */
   readonly #sets = new Set<string>()
+  readonly #wakes: Wakes
 
   constructor(host: TaskHost) {
     this.#host = host
+    this.#wakes = new Wakes(host.context.alarms)
   }
 
   /** `leases.schedule`. */
@@ -59,6 +62,7 @@ export class Schedules {
       name,
       addedMs: host.context.timeline.now(),
       calendar: host.calendar,
+      wakes: this.#wakes,
       reports: new Reports(host.context, name, settings.restartInterrupted),
       entry,
       work,

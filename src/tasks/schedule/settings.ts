@@ -19,7 +19,7 @@ export const SCHEDULE_OPTIONS = [
   ...TASK_OPTIONS,
 ] as const
 
-export type Settings = Omit<Job, keyof Times | 'name' | 'calendar' | 'reports' | 'entry' | 'work'>
+export type Settings = Omit<Job, keyof Times | 'name' | 'calendar' | 'wakes' | 'reports' | 'entry' | 'work'>
 
 export type Timing = Omit<Times, 'addedMs'>
 
