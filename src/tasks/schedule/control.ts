@@ -17,9 +17,12 @@ export type Control = {
   readonly pausedAt?: number | undefined
   /** The end of the last pause. Scheduled times up to this one are not due. */
   readonly resumedAt?: number | undefined
-  /** A request for a run, and that run's `scheduledFor`. The process that starts the run removes it. */
+  /**
+   * An operator's request for a run. The value is that run's `scheduledFor`: the time of the request, or the past time
+   * that it names. The process that starts the run removes the request.
+   */
   readonly requestedAt?: number | undefined
-  /** When the request was made, if it is a retry. Holdfast 0.4.0 erases this field, and still runs the right time. */
+  /** When the request was made, if it names a time that has not succeeded. Holdfast 0.4.0 erases this field, and still runs the right time. */
   readonly retriedAt?: number | undefined
   /** When the request was made, if it repeats a time that has succeeded. Holdfast 1.0.0 sees a plain request. */
   readonly repeatedAt?: number | undefined

@@ -85,14 +85,15 @@ const mayRestart = (situation: Situation): boolean =>
 const isReplacedByRequest = ({ progress: { unfinished }, control }: Situation): boolean =>
   unfinished !== undefined && unfinished.time === control.requestedAt
 
-function decideRestart(unfinished: Run, { progress: { run }, rules, nowMs }: Situation): Decision {
+function decideRestart(unfinished: Run, { progress: { run: latest }, rules, nowMs }: Situation): Decision {
   if (unfinished.starts >= STARTS_MAX) return { is: 'give-up', run: unfinished, because: 'too-many-starts' }
-  const lastSeenMs = run?.time === unfinished.time ? run.startedAt + (run.durationMs ?? 0) : unfinished.time
+  const lastSeenMs = latest?.time === unfinished.time ? latest.startedAt + (latest.durationMs ?? 0) : unfinished.time
   if (nowMs - lastSeenMs > Math.max(rules.maxLateMs, RESTART_LATE_MS_MIN))
     return { is: 'give-up', run: unfinished, because: 'too-old' }
-  // A crash is the first failure of a series of attempts. A shutdown is no failure, and leaves `starts` at 0.
-  const series = rules.retryFailed !== undefined && unfinished.starts > 0 && { attempt: 1 }
-  return { is: 'restart', run: { ...series, ...unfinished, starts: unfinished.starts + 1 } }
+  const run = { ...unfinished, starts: unfinished.starts + 1 }
+  // With `retryFailed`, a crash begins a series of attempts. If only shutdowns have interrupted the run, `starts` is 0.
+  const beginsSeries = rules.retryFailed !== undefined && unfinished.starts > 0 && unfinished.attempt === undefined
+  return { is: 'restart', run: beginsSeries ? { ...run, attempt: 1 } : run }
 }
 
 /** `scheduled` is the step that the job would take without the request. */
@@ -100,11 +101,10 @@ function decideRequest(requestedAt: number, scheduled: Decision, situation: Situ
   const { progress, control } = situation
   const { retriedAt, repeatedAt } = control
   if (scheduled.is === 'too-late') return { is: 'skip', time: scheduled.time }
-  const isServed =
-    retriedAt === undefined
-      ? repeatedAt === undefined && scheduled.is === 'start' && isForMissedRun(requestedAt, situation)
-      : [progress.run, ...(progress.past?.runs ?? [])].find((each) => each?.time === requestedAt)?.outcome === 'ok'
-  if (isServed) return { is: 'drop-request', requestedAt }
+  const hasRetrySucceeded = retriedAt !== undefined && outcomeOf(requestedAt, progress) === 'ok'
+  const isPlain = retriedAt === undefined && repeatedAt === undefined
+  const isServedByMissedRun = isPlain && scheduled.is === 'start' && isForMissedRun(requestedAt, situation)
+  if (hasRetrySucceeded || isServedByMissedRun) return { is: 'drop-request', requestedAt }
   // A scheduled run goes first, but only one. Otherwise a job that is always due would never serve the request.
   const isOlderThanLastRun = (retriedAt ?? repeatedAt ?? requestedAt) < (progress.run?.startedAt ?? 0)
   if (scheduled.is === 'start' && !isOlderThanLastRun && !isReplacedByRequest(situation)) return scheduled
@@ -113,6 +113,10 @@ function decideRequest(requestedAt: number, scheduled: Decision, situation: Situ
   const retry = retriedAt !== undefined && { retry: true as const }
   return { is: 'start', run: { time: requestedAt, starts: 1, requested: true, ...retry } }
 }
+
+/** The outcome of the latest run for `time`. */
+const outcomeOf = (time: number, { run, past }: Progress): RunRecord['outcome'] =>
+  [run, ...(past?.runs ?? [])].find((each) => each?.time === time)?.outcome
 
 /** Whether a run was already missed at the time of a request, and both have waited for this process. */
 function isForMissedRun(requestedAt: number, { progress, rules }: Situation): boolean {
@@ -126,9 +130,10 @@ function decideAttempt(situation: Situation): Decision | undefined {
   const dueMs = attemptDueAt(situation)
   if (run === undefined || dueMs === undefined) return undefined
   // Drop the attempt if a later scheduled time has passed, even if that time was skipped.
-  const failedMs = run.startedAt + (run.durationMs ?? 0)
-  if (rules.next(dueAfter(progress, rules)) <= nowMs || rules.next(failedMs) <= progress.last)
-    return { is: 'drop-attempt', run, because: 'next-time' }
+  const isLaterTimeDue = rules.next(dueAfter(progress, rules)) <= nowMs
+  // The end of a pause moves `last` past the times of that pause. See `afterPause`.
+  const wasLaterTimeSkipped = rules.next(run.startedAt + (run.durationMs ?? 0)) <= progress.last
+  if (isLaterTimeDue || wasLaterTimeSkipped) return { is: 'drop-attempt', run, because: 'next-time' }
   if (nowMs < dueMs) return undefined
   const { time, requested, retry, attempt = 1 } = run
   const kind = { ...(requested && { requested }), ...(retry && { retry }) }

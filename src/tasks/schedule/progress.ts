@@ -36,7 +36,7 @@ export type RunRecord = {
   readonly retry?: true
   /**
    * With `retryFailed`, the attempts for one time form a series, which counts as one failure. This is the number of the
-   * attempt. It is missing until the series has had a failure, so it is 1 only in the restart of a first attempt.
+   * attempt. A first attempt has no number, unless it is restarted after a crash.
    */
   readonly attempt?: number
   /** When the next attempt of the series is to start. */

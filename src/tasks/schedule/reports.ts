@@ -94,7 +94,7 @@ export class Reports {
     )
   }
 
-  /** The planned attempt of `run` will not start. */
+  /** The planned attempt of `run` will not start. The event's `starts` is then the number of attempts so far. */
   attemptDropped({ time, attempt = 1 }: RunRecord, because: 'next-time' | 'other-run'): void {
     const why = because === 'next-time' ? 'the next scheduled time came' : 'a run for another time started'
     this.#givenUp(time, attempt, `${why} before attempt ${attempt + 1}`)

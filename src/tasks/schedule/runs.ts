@@ -140,7 +140,7 @@ export class Runs {
     const isShutdown = result.outcome === 'interrupted' && this.#task.stopped && lease.held
     const ending: Ending = { ...result, isShutdown, error: this.#errorOf(lease, result, isShutdown) }
     const ended = endedProgress(start, ending, rules)
-    // During a pause, `ended.next` can be a time that the pause has skipped.
+    // A requested run can start during a pause. `ended.next` can then be a past time, which the pause skips.
     const nextMs = started.control.pausedAt === undefined ? ended.next : rules.next(start.startedAt)
     const plan = result.mayBeRetried
       ? planAttempt(this.#host, this.#job, start, result.failure?.cause, nextMs)
