@@ -25,6 +25,14 @@ const UPDATE_ATTEMPTS = 10
 export const fitsStore = ({ prefix, store }: Context, key: string): boolean =>
   utf8Bytes(prefix + key) <= Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
 
+/**
+ * Whether `delete` was cut off after it had emptied this register. Any process may finish the deletion, and any writer
+ * may replace the record.
+ */
+export function isEmptied(record: LeaseRecord | null | undefined): boolean {
+  return record?.state === 'held' && record.ttlMs >= REGISTER_TTL_MS && JSON.stringify(record.meta) === '{}'
+}
+
 /** The register's content, as read or written. A register that does not exist has the value null and an empty claim. */
 export interface RegisterVersion {
   readonly value: Json

@@ -6,7 +6,7 @@ import { storedNumber } from '../client/task-kinds.js'
 import { byText } from '../core/keys.js'
 import type { CallTimes } from '../core/repeats.js'
 import type { LeaseRecord } from '../protocol/contract.js'
-import { fitsStore } from './cas-register.js'
+import { fitsStore, isEmptied } from './cas-register.js'
 import { isRegister, type Records, scheduleFactsOf } from './health/records.js'
 import { CONTROL_SUFFIX, unlessDenied } from './schedule/control.js'
 import { PROGRESS_SUFFIX } from './schedule/progress.js'
@@ -101,7 +101,8 @@ function fold(records: ReadonlyMap<string, LeaseRecord>, prefix: string): Listed
   const listed = new Map<string, Listed>()
   for (const [key, record] of records) {
     const [, name = '', suffix] = /^(.+)#(last|ctrl|terms|health|plan|members|0|[1-9]\d*)$/su.exec(key) ?? []
-    if ((suffix === 'ctrl' || suffix === 'terms' || suffix === 'health') && isRegister(key, record)) continue
+    const isHidden = suffix === 'ctrl' || suffix === 'terms' || suffix === 'health' || isEmptied(record)
+    if (isHidden && isRegister(key, record)) continue
     const lease = records.get(name) ?? null
     const schedule = suffix === 'last' ? scheduleInfoOf(name, (each) => records.get(each)) : undefined
     const count = suffix === undefined ? undefined : storedNumber(records.get(`${name}#plan`), 'count')

@@ -7,7 +7,7 @@ import type { CallTimes } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import { PAUSE_MS_MAX } from './backoff.js'
-import { CasRegister, fitsStore } from './cas-register.js'
+import { CasRegister, fitsStore, isEmptied } from './cas-register.js'
 import { parseTerms, TERMS_SUFFIX } from './election/terms.js'
 import type { RunFacts } from './health/facts.js'
 import { held, isRegister, partitionCount, scheduleFactsOf } from './health/records.js'
@@ -86,7 +86,7 @@ export class Operator {
     if (records.size === 0) return false
     await this.#measureClock(name)
     await this.#checkUnused(name, records)
-    if (records.has(name + PROGRESS_SUFFIX)) {
+    if (isSchedule(name, records.get(name + PROGRESS_SUFFIX))) {
       const control = await this.#askForUsers(name)
       if (control !== undefined) records.set(name + CONTROL_SUFFIX, control)
     }
@@ -147,8 +147,7 @@ export class Operator {
   async #control(name: string, change: (control: Control, nowMs: number) => Control | false): Promise<boolean> {
     this.#host.checkKey(name)
     const local = this.#local.get(name)
-    const progress = await this.#read(name + PROGRESS_SUFFIX)
-    if (progress?.state !== 'held' || !isRegister(name + PROGRESS_SUFFIX, progress)) {
+    if (!isSchedule(name, await this.#read(name + PROGRESS_SUFFIX))) {
       const rule = 'must be the name of a schedule that has been started on this store'
       if (local === undefined) throw new InvalidArgumentError('name', name, rule)
       await local.started
@@ -186,6 +185,9 @@ export class Operator {
     return () => !context.closed && context.timeline.now() < untilMs
   }
 }
+
+const isSchedule = (name: string, progress: LeaseRecord | null | undefined): boolean =>
+  progress?.state === 'held' && isRegister(name + PROGRESS_SUFFIX, progress) && !isEmptied(progress)
 
 function inUse(name: string, holder: string): LeaseHeldError {
   const error = new LeaseHeldError(name, { holder, remainingMs: 0 }, 0)

@@ -3,6 +3,7 @@ import { storedNumber } from '../../client/task-kinds.js'
 import { PERMITS_SUFFIX } from '../../core/keys.js'
 import { isLeaderClaim, isPermitClaim } from '../../protocol/claims.js'
 import type { LeaseRecord } from '../../protocol/contract.js'
+import { isEmptied } from '../cas-register.js'
 import { electionFactsOf, JUST_WRITTEN_MS, parseTerms, TERMS_SUFFIX } from '../election/terms.js'
 import { parseFailures, unownedOf } from '../partitions/failures.js'
 import { PARTITIONS_MAX } from '../partitions/plan.js'
@@ -30,6 +31,7 @@ export const held = (record: LeaseRecord | null | undefined): LeaseRecord | unde
  * content decides.
  */
 export function isRegister(key: string, record: LeaseRecord | null | undefined): boolean {
+  if (isEmptied(record)) return /#(last|ctrl|terms|plan)$/.test(key)
   if (key.endsWith(PROGRESS_SUFFIX)) return storedNumber(record, 'last') !== undefined
   if (key.endsWith('#plan')) return storedNumber(record, 'count') !== undefined
   if (key.endsWith(CONTROL_SUFFIX)) return storedNumber(record, 'control') !== undefined
