@@ -40,7 +40,16 @@ export type LeaseEvent =
   /** A function given to Holdfast threw or rejected. */
   | { readonly type: 'callback-failed'; readonly callback: string; readonly cause: unknown }
   /** The function of a task or the `list` of a set threw, or the store failed. `retryInMs` is set if it is tried again. */
-  | { readonly type: 'work-failed'; readonly key: string; readonly cause: unknown; readonly retryInMs?: number }
+  | {
+      readonly type: 'work-failed'
+      readonly key: string
+      readonly cause: unknown
+      readonly retryInMs?: number
+      /** Set if a scheduled run threw. Without `retryInMs`, that run has failed for good. */
+      readonly scheduledFor?: Date
+      /** Set with `scheduledFor` for an entry of `scheduleEach`: the entry's id, as a string. */
+      readonly id?: string
+    }
   /**
    * The function of a task was asked to stop through its signal, but did not end within `drainMs`. `overdueMs` is the
    * time since the signal aborted.
@@ -57,7 +66,14 @@ export type LeaseEvent =
       readonly because: InterruptReason
     }
   /** A run is too old for a restart or was interrupted too often, or another time came before its planned attempt. */
-  | { readonly type: 'run-given-up'; readonly key: string; readonly scheduledFor: Date; readonly starts: number }
+  | {
+      readonly type: 'run-given-up'
+      readonly key: string
+      readonly scheduledFor: Date
+      readonly starts: number
+      /** Set for an entry of `scheduleEach`: the entry's id, as a string. */
+      readonly id?: string
+    }
   /** A schedule probably does not run as it was meant to, or an entry of `scheduleEach` is invalid. */
   | { readonly type: 'schedule-misconfigured'; readonly key: string; readonly problem: string }
   /**

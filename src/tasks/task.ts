@@ -53,6 +53,12 @@ export interface Failure {
   readonly cause: unknown
 }
 
+/** The fields by which an event names a scheduled run. `id` is set for an entry of `scheduleEach`. */
+export interface RunFields {
+  readonly scheduledFor: Date
+  readonly id?: string
+}
+
 export class BackgroundTask implements Task {
   readonly key: string
   /** Resolves when the loop has ended. Never rejects. */
@@ -203,8 +209,8 @@ export class BackgroundTask implements Task {
   }
 
   /** Reports an error of the application's work. */
-  reportFailure(cause: unknown, retryInMs?: number, nextStep?: string): void {
-    this.#report('the work for', cause, retryInMs, nextStep)
+  reportFailure(cause: unknown, retryInMs?: number, nextStep?: string, run?: RunFields): void {
+    this.#report('the work for', cause, retryInMs, nextStep, run)
   }
 
   /** Reports an error outside that work, usually of the store. */
@@ -213,10 +219,16 @@ export class BackgroundTask implements Task {
   }
 
   /** Emits `work-failed`. Without a listener it prints a warning, so that a failure is never silent. */
-  #report(what: string, cause: unknown, retryInMs: number | undefined, nextStep = 'Fix the cause'): void {
+  #report(
+    what: string,
+    cause: unknown,
+    retryInMs: number | undefined,
+    nextStep = 'Fix the cause',
+    run?: RunFields,
+  ): void {
     const { key } = this
     this.#host.context.events.report(
-      { type: 'work-failed', key, cause, ...(retryInMs === undefined ? {} : { retryInMs }) },
+      { type: 'work-failed', key, cause, ...run, ...(retryInMs === undefined ? {} : { retryInMs }) },
       {
         code: 'HOLDFAST_WORK_FAILED',
         key,

@@ -38,11 +38,22 @@ export interface Job extends Times, Omit<Rules, 'next' | 'upSinceMs' | 'waitingF
 
 /** What the set of an entry tells the entry's loop. The loop acts on a change after the run in progress. */
 export interface EntryState {
+  /** The entry's id, as events give it. */
+  readonly id: string
+  readonly list: ListReads
   /** The entry's place in the queue for the set's permits. Undefined without `limit`. */
   readonly turn: Turn | undefined
   /** The times of an edited pattern, until the loop has taken them. */
   edit: Times | undefined
   isRemoved: boolean
+}
+
+/** This process's reads of the list of a set. */
+export interface ListReads {
+  /** When the latest read that the entries match began, on the client's timeline. */
+  readMs: number
+  /** As in `ScheduleSet`. */
+  refresh(): Promise<void>
 }
 
 /**

@@ -3,6 +3,7 @@ import type { Context } from '../../client/context.js'
 import { describeDuration } from '../../core/durations.js'
 import type { Events, InterruptReason, SkipReason } from '../../core/events.js'
 import { telemetry } from '../../core/telemetry.js'
+import type { RunFields } from '../task.js'
 import type { GiveUp } from './decide.js'
 import type { RunRecord } from './progress.js'
 import { loggedRerunCommand } from './rerun-command.js'
@@ -40,10 +41,12 @@ export class Reports {
   readonly #restartsInterrupted: boolean
   readonly #key: string
   readonly #name: string
+  readonly #entryId: string | undefined
   /** Skipped times up to this one have been reported. */
   #reportedUntil = Number.NEGATIVE_INFINITY
 
-  constructor({ events, prefix }: Context, key: string, restartsInterrupted = false) {
+  constructor({ events, prefix }: Context, key: string, restartsInterrupted = false, entryId?: string) {
+    this.#entryId = entryId
     this.#prefix = prefix
     this.#restartsInterrupted = restartsInterrupted
     this.#events = events
@@ -54,6 +57,10 @@ export class Reports {
   /** The command that runs `time`, in backquotes, or where to find it. */
   commandFor(time: number): string {
     return loggedRerunCommand(this.#prefix + this.#key, time, '`')
+  }
+
+  fieldsOf(time: number): RunFields {
+    return { scheduledFor: new Date(time), ...(this.#entryId !== undefined && { id: this.#entryId }) }
   }
 
   /** Reports the scheduled times in (afterMs, untilMs] that have not been reported yet. */
@@ -116,7 +123,7 @@ export class Reports {
   #givenUp(time: number, starts: number, why: string): void {
     const key = this.#key
     this.#events.report(
-      { type: 'run-given-up', key, scheduledFor: new Date(time), starts },
+      { type: 'run-given-up', key, ...this.fieldsOf(time), starts },
       {
         code: 'HOLDFAST_RUN_GIVEN_UP',
         key,

@@ -156,14 +156,15 @@ export class Runs {
 
   #reportEnd({ run, holder }: Start, { outcome, isShutdown }: Ending, failure?: Failure, plan?: PlannedAttempt): void {
     const { reports, restartInterrupted } = this.#job
-    if (failure !== undefined && plan !== undefined) {
-      // A repeated warning is printed up to a minute later, so it gives a time and no delay.
-      const nextStep = `Attempt ${(run.attempt ?? 1) + 1} is planned for ${new Date(plan.atMs).toJSON()}. Fix the cause if it lasts`
-      this.#task.reportFailure(failure.cause, plan.delayMs, nextStep)
-    } else if (failure !== undefined) {
-      const restarts = restartInterrupted && outcome === 'interrupted'
-      const nextStep = restarts ? undefined : `Fix the cause and repeat the run with ${reports.commandFor(run.time)}`
-      this.#task.reportFailure(failure.cause, undefined, nextStep)
+    if (failure !== undefined) {
+      const report = (retryInMs: number | undefined, nextStep?: string): void =>
+        this.#task.reportFailure(failure.cause, retryInMs, nextStep, reports.fieldsOf(run.time))
+      if (plan !== undefined) {
+        // A repeated warning is printed up to a minute later, so it gives a time and no delay.
+        const planned = `Attempt ${(run.attempt ?? 1) + 1} is planned for ${new Date(plan.atMs).toJSON()}`
+        report(plan.delayMs, `${planned}. Fix the cause if it lasts`)
+      } else if (restartInterrupted && outcome === 'interrupted') report(0)
+      else report(undefined, `Fix the cause and repeat the run with ${reports.commandFor(run.time)}`)
     }
     if (outcome === 'interrupted') reports.interrupted(run.time, holder, isShutdown ? 'shutdown' : 'lease-ended')
   }
@@ -216,7 +217,7 @@ export class Runs {
       isDone = true
       if (!ended.signal.aborted) storeMark(Math.round(timeline.now() - startedMs))
     }
-    const current = Object.assign(lease, { scheduledFor: new Date(run.time), markDone })
+    const current = Object.assign(lease, { scheduledFor: new Date(run.time), attempt: run.attempt ?? 1, markDone })
     const failure = await this.#task.runWork(lease, () => work(current))
     ended.abort()
     try {

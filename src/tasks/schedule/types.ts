@@ -38,6 +38,11 @@ export interface ScheduledRun extends Lease {
  */
 export interface CurrentRun extends ScheduledRun {
   /**
+   * 1 at first, and one higher in each further attempt of `retryFailed`. A restart after a crash or a shutdown keeps the
+   * number. It is always set, and optional only so that a test double can omit it.
+   */
+  readonly attempt?: number
+  /**
    * Marks the run as finished, even if its signal has aborted. This is saved in the background. Once it is saved, a
    * crash cannot repeat the run.
    */

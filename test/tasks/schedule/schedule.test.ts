@@ -132,7 +132,9 @@ it('a run that throws is reported and not restarted', async () => {
   const cause = new Error('broken')
   cluster.start().leases.schedule('report', MINUTE, { restartInterrupted: true }, () => Promise.reject(cause))
   await advanceTo(2.9)
-  expect(cluster.events('work-failed')).toEqual(Array(2).fill({ type: 'work-failed', key: 'report', cause }))
+  expect(cluster.events('work-failed')).toEqual(
+    Array(2).fill({ type: 'work-failed', key: 'report', cause, scheduledFor: expect.any(Date) }),
+  )
 })
 
 it.each([

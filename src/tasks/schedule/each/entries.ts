@@ -4,7 +4,7 @@ import { sleep } from '../../../core/sleep.js'
 import type { BackgroundTask, TaskHost } from '../../task.js'
 import { type Columns, cronOf, timingOfColumns } from '../columns.js'
 import { checkMatches, doubtsOf } from '../doubts.js'
-import type { EntryState } from '../job.js'
+import type { EntryState, ListReads } from '../job.js'
 import { Reports } from '../reports.js'
 import type { Scheduler } from '../scheduler.js'
 import type { Schedules } from '../schedules.js'
@@ -24,6 +24,7 @@ export interface Shared {
   readonly task: BackgroundTask
   readonly settings: Settings
   readonly permits: Permits | undefined
+  readonly list: ListReads
   work(run: EntryRun): unknown
 }
 
@@ -45,21 +46,24 @@ export class Entries {
     this.#shared = shared
   }
 
-  /** Returns the names of the schedules that have left the list. */
-  async match(rows: ReadonlyMap<string, Row>): Promise<string[]> {
-    const { host, task } = this.#shared
+  /** Returns the names of the schedules that have left the list. `readMs` is when the read of `rows` began. */
+  async match(rows: ReadonlyMap<string, Row>, readMs: number): Promise<string[]> {
+    const { host, task, list } = this.#shared
     const removed = [...this.#rows.keys()].filter((name) => !rows.has(name))
     const stopped = removed.filter((name) => this.#entries.has(name))
     const changed = [...rows].filter(([name, row]) => !isSame(this.#rows.get(name), row)).map(([name]) => name)
     for (const [index, name] of [...removed, ...changed].entries()) {
       if (index > 0 && index % CHANGES_PER_TURN === 0) await sleep(host.context.alarms, 0)
       if (task.stopped) break
+      // The removals are done. A new entry must not wait for the end of a long list.
+      if (index === removed.length) list.readMs = readMs
       const row = rows.get(name)
       if (row === undefined) this.#remove(name)
       else if ('problem' in row) this.#reject(name, row.problem)
       else this.#apply(name, row.id, row.when)
     }
     this.#rows = rows
+    list.readMs = readMs
     return stopped
   }
 
@@ -88,8 +92,9 @@ export class Entries {
   }
 
   #start(name: string, id: EntryId, timing: Timing): void {
-    const { schedules, settings, permits, work } = this.#shared
-    const state = { turn: permits && new Turn(permits, () => scheduler.wake()), edit: undefined, isRemoved: false }
+    const { schedules, settings, permits, list, work } = this.#shared
+    const turn = permits && new Turn(permits, () => scheduler.wake())
+    const state = { id: String(id), list, turn, edit: undefined, isRemoved: false }
     const run = (current: CurrentRun): unknown => work(Object.assign(current, { id: entry.id }))
     const { task, scheduler } = schedules.start(name, timing, settings, run, state)
     const entry: Entry = { id, state, scheduler }

@@ -62,7 +62,8 @@ export class LocalSet implements ScheduleSet {
     this.#host = host
     this.#task = task
     this.#list = () => list.call(options)
-    this.#entries = new Entries({ host, schedules, task, settings, permits, work })
+    const reads = { readMs: Number.NEGATIVE_INFINITY, refresh: this.refresh }
+    this.#entries = new Entries({ host, schedules, task, settings, permits, list: reads, work })
     this.#sweeper = new Sweeper(host, task, settings.callTimes)
     task.signal.addEventListener('abort', () => this.#woken.abort(null))
     schedules.addSet(name, task.signal)
@@ -92,7 +93,8 @@ export class LocalSet implements ScheduleSet {
       this.#woken = new AbortController()
       const refreshes = this.#refreshes.splice(0)
       try {
-        await this.#follow(await this.#read())
+        const readMs = this.#host.context.timeline.now()
+        await this.#follow(await this.#read(), readMs)
         for (const { resolve } of refreshes) resolve()
       } catch (cause) {
         if (!signal.aborted) this.#reportFailedRead(cause)
@@ -124,10 +126,10 @@ export class LocalSet implements ScheduleSet {
     }
   }
 
-  async #follow(rows: ReadonlyMap<string, Row>): Promise<void> {
+  async #follow(rows: ReadonlyMap<string, Row>, readMs: number): Promise<void> {
     const { key, signal } = this.#task
     if (!this.#hasRead) this.#showInMetrics()
-    const removed = await this.#entries.match(rows)
+    const removed = await this.#entries.match(rows, readMs)
     signal.throwIfAborted()
     // If no row has an id, the query has probably misnamed that column. The records must survive such a mistake.
     if (rows.size !== 1 || !rows.has(key)) this.#sweeper.sweep(rows, removed)
