@@ -6,6 +6,7 @@ import { CasRegister, type RegisterVersion } from '../cas-register.js'
 import { isRegister } from '../health/records.js'
 import type { BackgroundTask, TaskHost } from '../task.js'
 import {
+  ANSWER_MS,
   CONTROL_POLL_MS,
   CONTROL_SUFFIX,
   type Control,
@@ -42,6 +43,8 @@ const AHEAD_MS_NORMAL = 60_000
 const POLLED_TASKS_MAX = 1_000
 /** Polls come early, at a multiple of this time, so that those of many schedules share a batch. */
 const POLL_GRID_MS = 250
+/** A deletion waits for `ANSWER_MS`, so an entry that was listed this recently still has its records. */
+const LIST_TRUSTED_MS = ANSWER_MS / 2
 
 export class JobRecords {
   markStarted = (): void => {}
@@ -88,8 +91,9 @@ export class JobRecords {
     return this.#remember({ progress, version, control, isCurrent: progress === found })
   }
 
-  /** Returns undefined if another process has written since `previous`. Without a lease, it makes one attempt. */
+  /** Returns undefined if another process has written since `previous`, or has deleted the records. Without a lease, it makes one attempt. */
   async write(lease: Lease | undefined, progress: Progress, previous: Stored): Promise<Stored | undefined> {
+    if (await this.#wasDeleted()) return undefined
     const value = encodeProgress(progress, this.#job.description)
     const version = await this.#progress.write(value, previous.version, this.#patience(lease))
     if (version === undefined) return undefined
@@ -130,6 +134,19 @@ export class JobRecords {
         // The client reports a store that keeps failing, and the next poll tries again.
       }
     }
+  }
+
+  /**
+   * Whether this job is an entry whose records were deleted while this process was frozen or cut off. A write would
+   * then succeed, and could repeat a run. Only the list tells a deletion from a loss of data, so this rejects if the
+   * progress record is missing and the list cannot be read.
+   */
+  async #wasDeleted(): Promise<boolean> {
+    const { entry } = this.#job
+    if (entry === undefined || this.#host.context.timeline.now() - entry.list.readMs < LIST_TRUSTED_MS) return false
+    if (parseProgress((await this.#progress.read()).value) !== undefined) return false
+    if (!entry.isRemoved) await entry.list.refresh()
+    return entry.isRemoved
   }
 
   #remember(stored: Stored): Stored {

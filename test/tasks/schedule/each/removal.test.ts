@@ -1,5 +1,5 @@
 // What happens to an entry of `scheduleEach` that leaves the list, in virtual time.
-import { beforeEach, expect, it } from 'vitest'
+import { beforeEach, describe, expect, it } from 'vitest'
 import { fixed, StoreError } from '../../../../src/index.js'
 import { MINUTE, SECOND } from '../../health/world.js'
 import { Tenants } from './tenants.js'
@@ -51,7 +51,8 @@ it('a run that fails after its removal announces no further attempt', async () =
   await world.advanceTo(MINUTE + 5 * SECOND)
   world.remove(1)
   await world.advanceTo(3 * MINUTE)
-  expect(world.troubles).toEqual([{ type: 'work-failed', key: 'sync:1', cause: expect.any(Error) }])
+  const run = { id: '1', scheduledFor: expect.any(Date) }
+  expect(world.troubles).toEqual([{ type: 'work-failed', key: 'sync:1', ...run, cause: expect.any(Error) }])
 })
 
 it('stop waits for the working run of a removed entry', async () => {
@@ -204,4 +205,103 @@ it('the deletion gives up on a write that keeps failing, and goes on with the ot
   world.remove(2)
   await world.advanceTo(6 * MINUTE)
   expect(await world.keys()).toEqual(['sync:1#last'])
+})
+
+describe('a process that was away while another ran an entry and deleted its records', () => {
+  /** Runs the entry in a second process, removes it, and waits for the deletion. */
+  async function runAndDelete(options = {}): Promise<void> {
+    world.runMs = SECOND
+    const other = world.worker(options)
+    await world.until(() => world.runs.some(({ holder, end }) => holder === other.name && end === 'finished'))
+    await world.advance(SECOND)
+    world.remove(1)
+    await world.advance(MINUTE)
+    expect(await world.keys()).toEqual([])
+  }
+  /** Takes three seconds, so that the entry's check comes first. */
+  const slowList = () => new Promise((resolve) => world.clock.setTimer(3 * SECOND, () => resolve(world.rows)))
+  const finished = () => world.runs.filter(({ end }) => end === 'finished').length
+  beforeEach(() => world.add('1 * * * *', 1))
+
+  it.each([{}, { limit: 2 }])('does not repeat the run after an outage of store and list, with %o', async (options) => {
+    let isCutOff = false
+    const away = world.worker({ ...options, list: () => (isCutOff ? Promise.reject(new Error('down')) : world.rows) })
+    await world.advanceTo(0.5 * MINUTE)
+    isCutOff = true
+    away.network.always('any', { dropBefore: 'error' })
+    await runAndDelete(options)
+    away.network.heal()
+    await world.advance(5 * MINUTE)
+    isCutOff = false
+    await world.advance(5 * MINUTE)
+    expect([finished(), await world.keys()]).toEqual([1, []])
+  })
+
+  it.each([
+    ['before the scheduled time', 0.5 * MINUTE],
+    ['between its read of the records and its acquire', MINUTE + 1.5],
+    ['during its own start of that run', MINUTE + 5 * SECOND],
+  ])('does not repeat the run after a freeze %s', async (_, atMs) => {
+    const options = { restartInterrupted: true }
+    world.runMs = 20 * MINUTE
+    const away = world.worker({ ...options, list: slowList as () => Promise<[]> })
+    await world.advanceTo(atMs)
+    away.process.pause()
+    await runAndDelete(options)
+    away.process.resume()
+    await world.advance(10 * MINUTE)
+    expect([finished(), await world.keys()]).toEqual([1, []])
+  })
+})
+
+it('an entry that is still listed runs after a freeze in which the store has lost its records', async () => {
+  world.add('1 * * * *', 1)
+  const worker = world.worker()
+  await world.advanceTo(0.5 * MINUTE)
+  worker.process.pause()
+  await world.finish(world.store.withdraw('sync:1#last', (await world.store.inspect('sync:1#last'))?.claim ?? ''))
+  await world.advance(MINUTE)
+  worker.process.resume()
+  await world.advance(MINUTE)
+  expect(world.minutesOf(1)).toEqual([1])
+})
+
+describe.each(['#last', '#ctrl'])('a process dies after it has emptied %s', (suffix) => {
+  beforeEach(async () => {
+    const worker = world.worker()
+    await world.advanceTo(1.5 * MINUTE)
+    const { withdraw } = worker.network
+    worker.network.withdraw = (key, claim, call) => {
+      if (key !== `sync:1${suffix}`) return withdraw(key, claim, call)
+      world.crash(worker)
+      return new Promise(() => {})
+    }
+    world.remove(1)
+    await world.advanceTo(5 * MINUTE)
+    expect(await world.keys()).toContain(`sync:1${suffix}`)
+  })
+
+  it('and the record is not listed as a lock, and the next process deletes it', async () => {
+    const listed = async () => {
+      for await (const { key } of world.operator.list()) return key
+      return undefined
+    }
+    expect([await world.finish(listed()), await world.problems()]).toEqual([undefined, []])
+    world.worker()
+    await world.advance(MINUTE)
+    expect(await world.keys()).toEqual([])
+  })
+
+  it('and the entry can be run and paused when it returns', async () => {
+    world.add('0 0 1 6 *', 1)
+    world.worker()
+    await world.advance(SECOND)
+    expect([await world.act('runNow', 'sync:1'), await world.act('pause', 'sync:1')]).toEqual([true, true])
+    await world.until(() => world.runs.length === 2)
+  })
+
+  it('and forget finishes the deletion', async () => {
+    await expect(world.act('pause', 'sync:1')).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+    expect([await world.act('forget', 'sync:1'), await world.keys()]).toEqual([true, []])
+  })
 })
