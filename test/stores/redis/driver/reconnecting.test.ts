@@ -18,7 +18,7 @@ import { ioredisAdvice } from '../../../../src/stores/redis/driver/reconnect-adv
 import { type RedisClient, redisCacheStore, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { ROOT } from '../../../runner/projects.js'
-import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { cli, type RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { RedisAddress } from '../../../servers/redis-address.js'
 import { clientKind } from '../clients.js'
 import { fresh } from '../harness.js'
@@ -280,6 +280,24 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
         username: 'app',
         password: 'secret',
       })
+      const store = redisStore(client, { replicas: 1 })
+      test.onTestFinished(() => store.close().then(close))
+      const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
+      await succeeds(() => leases.tryAcquire(fresh()), 'at first')
+      address.silence()
+      await succeeds(() => leases.tryAcquire(fresh()), 'after the silence')
+    },
+  )
+
+  it.for(['ioredis 6', 'node-redis 6'])(
+    'with Sentinel and %s, a silent connection for replicas is replaced',
+    async (name, test) => {
+      const address = await startAddress(test)
+      const { host, port } = address.proxy
+      const sentinel = await RedisServer.sentinel(`sentinel monitor holdfast ${host} ${port} 2`) // alone, it never fails over
+      test.onTestFinished(() => sentinel.stop())
+      const group = { name: 'holdfast', sentinelPorts: [sentinel.port] } as RedisReplication
+      const { client, close } = await clientKind(name).sentinel(group)
       const store = redisStore(client, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
       const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
