@@ -183,7 +183,10 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
       // Without a handshake, the client is ready as soon as the proxy accepts it, as older releases are.
       const client = new Redis(address.url, { enableReadyCheck: false, disableClientInfo: true, protocol: 2 })
       await once(client, 'ready')
-      return { driver: driverOf(client), connector: { client, close: () => client.disconnect() } as Connector }
+      return {
+        driver: driverOf(client),
+        connector: { client, close: () => client.disconnect() } as unknown as Connector,
+      }
     }
     const first = await open()
     const opened: OpenClient[] = []

@@ -2,7 +2,6 @@
 // recover, others get an error that names the remedy, and the store replaces the connections that it has opened.
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { setTimeout as sleep } from 'node:timers/promises'
 import { Redis, type RedisOptions } from 'ioredis'
 import { Redis as Redis5 } from 'ioredis5'
 import { createClient } from 'redis'
@@ -39,6 +38,7 @@ const optionsOf = (page: string): RedisOptions =>
 /** Runs the Redis page's example for node-redis as printed, and returns its client. */
 async function checkedClient(create: typeof createClient, url: string, { onTestFinished }: TestContext) {
   const code = /```js\n([^`]*createClient\([^`]*)```/.exec(read('stores/redis.md'))?.[1]?.replaceAll(/^import .*/gm, '')
+  const sleep = (ms: number, value: unknown) => new Promise((resolve) => setTimeout(resolve, ms, value))
   const scope = { createClient: create, sleep, process: { env: { REDIS_URL: url } }, console: { error: quiet } }
   const run = new Function(...Object.keys(scope), `return (async () => {${code}; return { redis, checks }})()`)
   const { redis, checks } = await run(...Object.values(scope))
@@ -255,17 +255,17 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     const client = await open(`redis://127.0.0.1:${(await startProxy(target, test)).port}`, test)
     const store = redisStore(client, { replicas: 1 })
     test.onTestFinished(() => store.close())
-    const acquire = () => store.acquire({ key: fresh(), claim: 'a', holder: 'a', ttlMs: 60_000 }).catch(() => false)
+    const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
     await store.inspect('connected')
 
     for (const proxy of [slow, dead]) proxy.hang()
     target.port = slow.port
-    void acquire()
+    store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 }).catch(quiet)
     await waitUntil('the first connection', () => slow.counts.accepted === 1)
     target.port = dead.port
     await waitUntil('the second connection', () => dead.counts.accepted === 1, RESUME_MS)
     slow.heal()
-    await succeeds(() => Promise.race([acquire(), sleep(2_000, false)]), 'on the first connection')
+    await succeeds(() => leases.tryAcquire(fresh()), 'on the first connection')
     await store.close()
     dead.heal()
     await waitUntil('both connections are closed', () => slow.counts.open + dead.counts.open === 0)
