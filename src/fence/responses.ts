@@ -71,9 +71,10 @@ export class ResponseTimer {
 
 /** Waits for the responses on the connection of one transaction. */
 export interface Responses {
-  /** Set once a statement has exceeded its limit. The caller must then close the connection, if it can. */
-  readonly silence: NoResponseError | undefined
-  /** Sends a statement, and rejects with NoResponseError at its limit. After that, it sends no further statement. */
+  /**
+   * Sends a statement, and rejects with NoResponseError at its limit. After that, it rejects all statements without
+   * sending them. So the rollback fails too, which closes the connection.
+   */
   limit<T>(send: () => PromiseLike<T>, isPaused?: () => boolean): Promise<T>
   /** Adds `waitMs` to the limit of each statement that `wait` sends, because it may wait that long for a lock. */
   allowing<T>(waitMs: number, wait: () => Promise<T>): Promise<T>
@@ -83,13 +84,13 @@ export interface Responses {
 
 /** For the application's own transactions, and those of other features. */
 export const UNLIMITED: Responses = {
-  silence: undefined,
   limit: async (send) => send(),
   allowing: (_, wait) => wait(),
   commit: (response) => response,
 }
 
 export class LimitedResponses implements Responses {
+  /** Set once a statement has exceeded its limit. */
   silence: NoResponseError | undefined
   #waitMs = 0
   readonly #timer: ResponseTimer

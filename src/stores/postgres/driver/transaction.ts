@@ -69,7 +69,8 @@ export function inTransaction<T>(
  * postgres.js also sends COMMIT or ROLLBACK when the callback of `begin` settles. To prevent those statements too, the
  * callback stays pending if the connection has closed.
  *
- * postgres.js cannot close a silent connection, so its transaction is abandoned. If it ever responds, it rolls back.
+ * postgres.js cannot close a silent connection, so its transaction is abandoned. If it ever responds, `responses`
+ * rejects its next statement, and it rolls back.
  */
 async function withPostgresJs<T>(
   sql: PostgresJs,
@@ -82,7 +83,6 @@ async function withPostgresJs<T>(
   const begun = deferred()
   let working: Promise<T> | undefined
   const { finished, waitsForPool } = beginOn(sql, (tx) => {
-    if (responses.silence !== undefined) return Promise.reject(responses.silence)
     begun.resolve()
     const start = () => use(guarded(tx, refusing.signal))
     working = (

@@ -93,8 +93,7 @@ const untilWaiting = () => waitUntil('the wait for the lock', () => count("wait_
 const untilRolledBack = () =>
   waitUntil('no open transaction', async () => (await count("state like 'idle in%' or wait_event_type = 'Lock'")) === 0)
 
-// Sequelize closes the connection itself.
-describe.each(['pg', ...ORMS.filter((name) => name !== 'Sequelize')] as const)('through %s', (name) => {
+describe.each(['pg', ...ORMS] as const)('through %s', (name) => {
   it.each(Object.keys(WAITS))(
     '%s rejects only once its connection can roll back, and names the option',
     async (call) => {
