@@ -46,10 +46,6 @@ const ADVICE = new Map<number, string>([
   ],
   [1213, 'other transactions kept changing the same rows: try again'],
   [3101, 'transactions on other primaries kept changing the same rows: connect all processes to one member'],
-  [
-    1047,
-    'a Galera node rejects statements while it joins, or has lost the majority: check wsrep_cluster_status and the network between the nodes',
-  ],
   [1205, 'another transaction has locked the row of this key: see information_schema.innodb_trx'],
   [1461, 'the server has too many prepared statements: raise max_prepared_stmt_count'],
   [1114, 'the table is full: free disk space, or raise the limit in innodb_data_file_path'],
