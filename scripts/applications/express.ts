@@ -1,13 +1,12 @@
 // The promises of examples/express.
 import assert from 'node:assert/strict'
-import { once } from 'node:events'
-import { connect } from 'node:net'
 import { createLeases } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
 import { RedisServer } from '../../test/servers/redis.js'
 import { waitUntil } from '../../test/servers/waiting.js'
 import { type Application, eventually, type Process } from './application.js'
 import { CHECKOUT_CASES, cachedStock, checkAbandonedOrder, Provider, type Shop } from './checkout-cases.js'
+import { checkShutdown, SHOP_ROUTES } from './shutdown.js'
 
 export async function checkExpress(app: Application): Promise<void> {
   const redis = await RedisServer.start()
@@ -25,7 +24,7 @@ export async function checkExpress(app: Application): Promise<void> {
     await checkAbandonedOrder(shop)
     await checkFailingJob(shop, both)
     await checkMissedInvalidation(shop)
-    await checkShutdownBehindProxy(both)
+    await checkShutdown(both[0], SHOP_ROUTES)
   } finally {
     provider.close()
     await leases.close()
@@ -48,14 +47,4 @@ async function checkMissedInvalidation({ pool, urls: [url] }: Shop): Promise<voi
   await pool.query("update products set stock = 4 where id = 'coffee'")
   // The entry itself would last for a minute.
   await waitUntil('the new stock', async () => (await cachedStock(url, 'coffee')) === 4, 30_000)
-}
-
-/** The processes exit by themselves after SIGTERM, although a proxy keeps using its connection. */
-async function checkShutdownBehindProxy(both: readonly [Process, Process]): Promise<void> {
-  // The next request is always half sent, so the connection is never idle.
-  const head = 'GET /products/tea HTTP/1.1\r\nHost: shop\r\n'
-  const proxy = connect(Number(new URL(both[0].url).port), '127.0.0.1').on('error', () => {})
-  proxy.on('data', () => proxy.write(`\r\n${head}`)).write(`${head}\r\n${head}`)
-  await once(proxy, 'data')
-  assert.deepEqual(await Promise.all(both.map((one) => one.terminate())), [0, 0])
 }

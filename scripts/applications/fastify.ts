@@ -4,6 +4,7 @@ import { createLeases } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
 import { type Application, eventually, type Process } from './application.js'
 import { CHECKOUT_CASES, cachedStock, checkAbandonedOrder, Provider, type Shop } from './checkout-cases.js'
+import { checkShutdown, SHOP_ROUTES } from './shutdown.js'
 
 const leads = ({ output }: Process) => output.includes('this process completes abandoned orders')
 
@@ -24,7 +25,7 @@ export async function checkFastify(app: Application): Promise<void> {
 
     assert.ok(!leads(other), 'both processes have led')
     await checkAbandonedOrder(shop, () => leader.stop()) // the next leader starts by looking for such orders
-    await other.stop()
+    await checkShutdown(other, SHOP_ROUTES)
   } finally {
     provider.close()
     await leases.close()

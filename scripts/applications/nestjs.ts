@@ -1,9 +1,7 @@
 // The promises of examples/nestjs.
 import assert from 'node:assert/strict'
-import { once } from 'node:events'
-import { request } from 'node:http'
-import { json } from 'node:stream/consumers'
 import { type Application, eventually, type Process } from './application.js'
+import { checkShutdown } from './shutdown.js'
 
 const LOGIN = { authorization: `Basic ${btoa('admin:secret')}` }
 
@@ -47,7 +45,8 @@ export async function checkNestjs(app: Application): Promise<void> {
   assert.equal(await nights(), nightsBefore + 1)
   assert.equal(await app.count('select from price_history'), await nights(), 'a scheduled time ran twice')
 
-  await checkRequestInDeploy(await app.start({ ADMIN_PASSWORD: 'secret' }))
+  const write = { path: '/prices/tea/raise', ...LOGIN, body: { cents: 10 } }
+  await checkShutdown(await app.start({ ADMIN_PASSWORD: 'secret' }), { read: '/prices/tea', write })
   await app.test()
 }
 
@@ -59,20 +58,6 @@ async function checkIdempotency(one: Process, two: Process): Promise<void> {
   assert.equal((await two.request('POST /prices/tea/raise', { cents: 10 }, LOGIN)).body.code, 'KEY_MISSING')
   await Promise.all([raise(one, 'second'), raise(two, 'third')])
   await eventually('both raises count', async () => (await one.request('GET /prices/tea')).body.cents === 430)
-}
-
-/** A request is under way while two signals arrive. It sends its body, and takes its lock, afterwards. */
-async function checkRequestInDeploy(started: Process): Promise<void> {
-  const headers = { ...LOGIN, 'idempotency-key': 'deploy', 'content-type': 'application/json', expect: '100-continue' }
-  const slow = request(`${started.url}/prices/tea/raise`, { method: 'POST', headers, agent: false })
-  await once(slow, 'continue')
-  const first = started.stop()
-  // A kept-alive connection that is busy when the server closes would go on answering.
-  const probe = () => started.request('GET /', undefined, { connection: 'close' })
-  await eventually('the server has stopped listening', () => probe().then(() => false, Boolean))
-  const second = started.stop()
-  const [[response]] = await Promise.all([once(slow.end('{"cents":10}'), 'response'), first, second])
-  assert.deepEqual(await json(response), { cents: 440 })
 }
 
 /** One route serves the page's files, data and actions, and only after a login. */

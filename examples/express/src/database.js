@@ -29,8 +29,6 @@ export async function prepareDatabase() {
 }
 
 export async function closeDatabase() {
-  await leases.close() // waits for the job's current step
-  await Promise.all([cache.close(), records.close()])
-  storeRedis.disconnect() // quit() would wait while Redis is down
-  await Promise.all([pool.end(), storePool.end()])
+  await leases.close().catch(console.error) // waits for the job's current step
+  await Promise.all([cache.close().catch(console.error), records.close()])
 }

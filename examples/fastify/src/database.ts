@@ -38,7 +38,6 @@ export async function prepareDatabase() {
 }
 
 export async function closeDatabase() {
-  await leases.close() // waits for the leader's current step
-  await Promise.all([cache.close(), records.close()])
-  await Promise.all([pool.end(), storePool.end()])
+  await leases.close().catch(console.error) // waits for the leader's current step
+  await Promise.all([cache.close().catch(console.error), records.close()])
 }

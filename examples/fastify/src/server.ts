@@ -1,3 +1,4 @@
+import { setTimeout as sleep } from 'node:timers/promises'
 import fastify from 'fastify'
 import { completeAbandonedOrders } from './abandoned-orders.js'
 import { closeDatabase, prepareDatabase } from './database.js'
@@ -7,18 +8,19 @@ import { routes } from './routes.js'
 await prepareDatabase()
 await followProducts()
 
-const app = fastify({ logger: true })
-app.addHook('onClose', closeDatabase)
+const app = fastify({ logger: true, return503OnClosing: false })
 await app.register(routes)
 
-let stoppingSince: number | undefined
-function stop() {
-  // One signal can arrive twice, for example through npm. Only a later signal exits immediately.
-  if (stoppingSince === undefined) void app.close()
-  else if (Date.now() - stoppingSince > 1_000) process.exit(1)
-  stoppingSince ??= Date.now()
+async function stop() {
+  setTimeout(() => process.exit(1), 25_000) // in case a step hangs
+  // Fastify closes a proxy's keep-alive connection after its next request. This closes one that stays idle.
+  app.server.keepAliveTimeout = 1
+  await Promise.race([app.close(), sleep(10_000)])
+  await closeDatabase()
+  process.exit()
 }
-process.on('SIGINT', stop).on('SIGTERM', stop)
+let stopping: Promise<void> | undefined // one signal can arrive twice, for example through npm
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => (stopping ??= stop()))
 
 completeAbandonedOrders(app.log)
 await app.listen({ port: Number(process.env.PORT ?? 3000), host: process.env.HOST ?? 'localhost' })

@@ -20,8 +20,8 @@ export class Holdfast {
 
   // The last request has finished. Running jobs finish here, while TypeORM is still connected.
   async onApplicationShutdown() {
-    await this.leases.close()
-    await Promise.all([this.cache.close(), this.records.close()])
+    await this.leases.close().catch(console.error)
+    await Promise.all([this.cache.close().catch(console.error), this.records.close()])
     await this.pool.end()
   }
 }

@@ -1,0 +1,145 @@
+// Runs the set-up and the shutdown of docs/guides/production.md unchanged, on Postgres and Redis.
+import { once } from 'node:events'
+import { Agent, request } from 'node:http'
+import { buffer } from 'node:stream/consumers'
+import pg from 'pg'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { createLeases } from '../src/index.js'
+import { postgresStore } from '../src/stores/postgres/index.js'
+import { exitCodeAfterSigterm, PagePrograms } from './page-programs.js'
+import { keepAliveTraffic, untilNotListening } from './servers/keep-alive.js'
+import { PostgresServer } from './servers/postgres.js'
+import { RedisServer } from './servers/redis.js'
+
+/** Larger than the buffers of a connection. */
+const REPORT_BYTES = 30_000_000
+
+/** Adds the reader's part to `server.mjs`. The wait for requests ends only when the test sends "time is up". */
+const APPLICATION = `
+import { subscribe } from 'node:diagnostics_channel'
+import { once } from 'node:events'
+import { syncBuiltinESMExports } from 'node:module'
+import { leases } from './database.mjs'
+
+const told = (word) => new Promise((resolve) => process.on('message', (message) => message === word && resolve()))
+const timeIsUp = told('time is up')
+process.getBuiltinModule('timers/promises').setTimeout = () => timeIsUp
+syncBuiltinESMExports()
+// As behind a load balancer, idle connections stay open for long.
+subscribe('http.server.request.start', ({ server }) => server.listening && (server.keepAliveTimeout = 600_000))
+
+globalThis.writeReport = async (signal) => {
+  process.send('writing')
+  await Promise.race([told('finish'), once(signal, 'abort')])
+  signal.throwIfAborted()
+  return 'x'.repeat(${REPORT_BYTES})
+}
+const job = await leases.acquire(process.env.JOB, { ttlMs: 600_000 })
+job.signal.addEventListener('abort', () => job.release().catch(console.error))
+if (process.env.HUNG_JOB) {
+  await leases.acquire(process.env.HUNG_JOB)
+  const { close } = leases
+  leases.close = () => close.call(leases, { drainMs: 100 })
+}
+await import('./server.mjs')`
+
+/** Pauses inside a transaction until its connection has ended and a message has arrived. */
+const TRANSACTIONS = `
+import { once } from 'node:events'
+import { pool } from './database.mjs'
+
+const client = await pool.connect()
+await client.query("begin; insert into notes values ('interrupted')")
+await pool.query('select') // leaves an idle connection in the pool
+process.send((await client.query('show idle_in_transaction_session_timeout')).rows[0])
+await Promise.all([new Promise((resolve) => client.on('end', resolve)), once(process, 'message')])
+const outcome = await client.query('commit').then(() => 'committed', () => 'rejected')
+client.release()
+await pool.query("insert into notes values ('later')")
+process.send(outcome)`
+
+let postgres: PostgresServer
+let redis: RedisServer
+let programs: PagePrograms
+
+beforeAll(async () => {
+  ;[postgres, redis] = await Promise.all([PostgresServer.start(), RedisServer.start()])
+  programs = new PagePrograms(postgres, 'docs/guides/production.md', 'docs/stores/redis.md')
+  programs.write('application', APPLICATION)
+  programs.write('transactions', TRANSACTIONS)
+})
+
+afterAll(async () => {
+  await Promise.all([postgres.stop(), redis.stop()])
+  programs.remove()
+})
+
+const redisUrl = () => ({ REDIS_URL: `redis://127.0.0.1:${redis.port}` })
+
+describe('the shutdown', () => {
+  let jobs = 0
+
+  async function serve(variables: NodeJS.ProcessEnv = {}) {
+    const job = `job-${++jobs}`
+    const { child, url } = await programs.serve('application', { ...redisUrl(), JOB: job, ...variables })
+    const pool = new pg.Pool({ connectionString: postgres.url })
+    onTestFinished(() => pool.end())
+    const leases = createLeases({ store: postgresStore(pool) })
+    return {
+      child,
+      url,
+      heldKeys: async () =>
+        (await Promise.all([job, 'report'].map((key) => leases.inspect(key)))).flatMap(({ holders }) => holders),
+      /** Returns once the handler has its lock. The client never closes its connection. */
+      async beginReport() {
+        const agent = new Agent({ keepAlive: true })
+        agent.keepSocketAlive = () => true
+        const post = request(`${url}/report`, { method: 'POST', agent }).end()
+        const responded = once(post, 'response')
+        await once(child, 'message')
+        return { response: responded.then(([response]) => response) }
+      },
+    }
+  }
+
+  it('finishes under keep-alive traffic, lets a request finish through two signals, and frees the keys', async () => {
+    const { child, url, beginReport, heldKeys } = await serve()
+    const { lastResponse } = await keepAliveTraffic(url)
+    const { response } = await beginReport()
+    const exitCode = exitCodeAfterSigterm(child)
+    await untilNotListening(url)
+    child.kill('SIGINT')
+    expect(await lastResponse).toMatch(/^connection: close/im)
+    expect(await heldKeys()).toHaveLength(2)
+    child.send('finish')
+    expect((await buffer(await response)).length).toBe(REPORT_BYTES)
+    expect([await exitCode, await heldKeys()]).toEqual([0, []])
+  })
+
+  it('aborts the work of a request that outlasts the wait, and frees the keys', async () => {
+    const { child, url, beginReport, heldKeys } = await serve()
+    const { response } = await beginReport()
+    response.catch(() => {}) // the exit can come before the response
+    const exitCode = exitCodeAfterSigterm(child)
+    await untilNotListening(url)
+    child.send('time is up')
+    expect([await exitCode, await heldKeys()]).toEqual([0, []])
+  })
+
+  it('logs a job that outlasts drainMs, and takes the remaining steps', async () => {
+    const { child } = await serve({ HUNG_JOB: 'hung' })
+    const log = buffer(child.stderr as NodeJS.ReadableStream)
+    expect(await exitCodeAfterSigterm(child)).toBe(0)
+    expect(String(await log)).toContain('DRAIN_TIMEOUT')
+  })
+})
+
+it("the application's pool survives a restart of the database, and the open transaction rejects", async () => {
+  await postgres.sql('create table notes (body text)')
+  const child = programs.start('transactions', redisUrl())
+  expect((await once(child, 'message'))[0]).toEqual({ idle_in_transaction_session_timeout: '30s' })
+  await postgres.restart()
+  child.send('go on')
+  expect((await once(child, 'message'))[0]).toBe('rejected')
+  expect(await postgres.sql('select body from notes')).toEqual([{ body: 'later' }])
+})
