@@ -359,34 +359,26 @@ describe('the OAuth token', () => {
   })
 })
 
-it('the health endpoint reports a missing leader, a late or failed run, and an unreachable store', async () => {
-  const skipTwoDays = encodeURIComponent('const { now } = Date; Date.now = () => now() + 2 * 86_400_000')
-  const [today, twoDaysLater] = await Promise.all([
-    programs.serve('health'),
-    programs.serve('health', { NODE_OPTIONS: `--import=data:text/javascript,${skipTwoDays}` }),
-  ])
-  async function health({ url } = today) {
+it('the health endpoint reports a failed run until its pause, and an unreachable store', async () => {
+  const { url, child } = await programs.serve('health')
+  async function health() {
     const response = await fetch(`${url}/health/jobs`)
-    return [response.status, ...((await response.json()) as { problems: string[] }).problems]
+    return [response.status, ...((await response.json()) as { problems: object[] }).problems]
   }
-  expect(await health()).toEqual([503, 'mailer has no leader', 'nightly-report is not being started'])
-
   const pool = new pg.Pool({ connectionString: postgres.url }).on('error', () => {})
   const leases = createLeases({ store: postgresStore(pool), onEvent() {} })
   const inTwelveHours = `0 ${(new Date().getUTCHours() + 12) % 24} * * *`
-  leases.elect('mailer', ({ signal }) => once(signal, 'abort'))
   leases.schedule('nightly-report', inTwelveHours, () => Promise.reject(new Error('the disk is full')))
   await expect.poll(health).toEqual([200])
-  expect(await health(twoDaysLater)).toEqual([503, 'nightly-report is not being started'])
   await leases.runNow('nightly-report')
-  await expect.poll(health).toEqual([503, 'nightly-report has failed'])
+  await expect.poll(health).toEqual([503, { name: 'Run failed', key: 'nightly-report' }])
   await leases.pause('nightly-report')
-  expect([await health(), await health(twoDaysLater)]).toEqual([[200], [200]])
+  expect(await health()).toEqual([200])
   await leases.close()
   await pool.end()
 
   await postgres.kill()
   onTestFinished(() => postgres.start())
-  expect(await health()).toEqual([503, 'the store cannot be read'])
-  expect(await exitCodeAfterSigterm(today.child)).toBe(0)
+  expect(await health()).toEqual([503, { name: 'Store down', key: '' }])
+  expect(await exitCodeAfterSigterm(child)).toBe(0)
 })

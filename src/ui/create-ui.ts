@@ -57,11 +57,16 @@ export function createUi(options: UiOptions): Ui {
   return uiOf(dashboardOf(leases, { hasActions: checkBoolean('actions', actions) }))
 }
 
-/** `settings` lets the command-line tool set options that `createUi` does not offer. */
-export function dashboardOf(leases: LockClient, settings: Partial<DashboardOptions>): Dashboard {
+export function internalsOf(leases: LockClient): ClientInternals {
   // `instanceof` would fail if the client comes from the ES module build and this code from CommonJS, or the reverse.
   const internals: ClientInternals | undefined = Object(leases).internals
   if (internals?.context === undefined) throw new InvalidArgumentError('leases', leases, 'must be made by createLeases')
+  return internals
+}
+
+/** `settings` lets the command-line tool set options that `createUi` does not offer. */
+export function dashboardOf(leases: LockClient, settings: Partial<DashboardOptions>): Dashboard {
+  const internals = internalsOf(leases)
   const { store, prefix } = internals.context
   const storeName = prefix === '' ? store.name : `${store.name} · ${prefix}`
   const defaults = { hasActions: false, storeName, thresholds: THRESHOLDS, lingerMs: LINGER_MS }

@@ -1,0 +1,39 @@
+// `findProblems` gives a program the problems that the page and `holdfast check` show.
+import type { LockClient } from '../client/create-leases.js'
+import { ClosedError } from '../core/errors.js'
+import { problemsOf, THRESHOLDS } from '../tasks/health/problems.js'
+import { FactsReader, factsOfFailure } from '../tasks/health/reader.js'
+import { internalsOf } from './create-ui.js'
+
+/** A problem, with the fields of `holdfast check --json`. */
+export interface Problem {
+  /** Such as `Run failed`. Later versions can add names. */
+  readonly name: string
+  /** The key or the task's name, without the client's prefix. Empty for `Store down`. */
+  readonly key: string
+  /** Plain text, which can quote your errors. Its wording can change. */
+  readonly detail: string
+  /** For a failed or missed run, the shell command that runs its time. It includes the client's prefix. */
+  readonly command?: string
+}
+
+/**
+ * Lists all keys of the client once, and returns their problems, most urgent first. A store that fails is the problem
+ * `Store down`. A key counts as stuck only if a caller waits for it at that moment.
+ *
+ * @throws `ClosedError` after `close`.
+ * @example
+ * ```ts
+ * import { findProblems } from 'holdfast/ui'
+ * for (const { name, key, detail } of await findProblems(leases)) console.warn(name, key, detail)
+ * ```
+ */
+export async function findProblems(leases: LockClient): Promise<Problem[]> {
+  const { context } = internalsOf(leases)
+  if (context.closed) throw new ClosedError()
+  const facts = await new FactsReader(context).read().catch((error: unknown) => {
+    if (context.closed) throw new ClosedError()
+    return factsOfFailure(error, context.timeline.wallMs)
+  })
+  return problemsOf(facts, THRESHOLDS, context.prefix)
+}

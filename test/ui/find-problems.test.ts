@@ -1,0 +1,53 @@
+// `findProblems`, in virtual time.
+import { expect, it } from 'vitest'
+import { ClosedError } from '../../src/index.js'
+import { findProblems } from '../../src/ui/index.js'
+import { MINUTE, SECOND, World } from '../tasks/health/world.js'
+
+const QUIET = { onEvent() {} }
+
+it('findProblems returns the most urgent problem first, with the prefix in its command and not in its key', async () => {
+  const world = new World()
+  const start = (prefix = 'app/') => world.start({ ...QUIET, prefix }).leases
+  start().schedule('report', '1 * * * *', () => Promise.reject(new Error('broken')))
+  await world.finish(Promise.all([start().acquire('stuck'), start().acquire('long')]))
+  void start().acquire('stuck', { waitMs: Number.POSITIVE_INFINITY })
+  await world.advanceTo(6 * MINUTE)
+  expect(await world.finish(findProblems(start()))).toStrictEqual([
+    { name: 'Key stuck', key: 'stuck', detail: expect.stringContaining('1 caller waiting') },
+    {
+      name: 'Run failed',
+      key: 'report',
+      detail: expect.stringContaining('Error: broken'),
+      command: 'holdfast run-now app/report --scheduled-for 2026-01-01T00:01:00.000Z',
+    },
+  ])
+  expect(await world.finish(findProblems(start('other/')))).toEqual([])
+  // The key `long` is not watched for a caller.
+  expect(world.time.nowMs).toBeLessThan(6 * MINUTE + SECOND)
+})
+
+it.each(['error', 'hang'] as const)(
+  'findProblems returns "Store down" within 15 s after a store\'s %s',
+  async (fault) => {
+    const world = new World()
+    const { leases, network } = world.start(QUIET)
+    if (fault === 'hang') network.hang()
+    else network.always('any', { dropBefore: 'error' })
+    expect(await world.finish(findProblems(leases))).toEqual([
+      { name: 'Store down', key: '', detail: expect.any(String) },
+    ])
+    expect(world.time.nowMs).toBeLessThan(15 * SECOND)
+  },
+)
+
+it('findProblems rejects an object that is no client, and a client that is closed before or during the call', async () => {
+  await expect(findProblems({} as never)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option: 'leases' })
+  const world = new World()
+  const [before, during] = [world.start(QUIET), world.start(QUIET)]
+  during.network.hang()
+  const found = findProblems(during.leases).catch((error: unknown) => error)
+  await world.finish(Promise.all([before.leases.close(), during.leases.close()]))
+  expect(await world.finish(found)).toBeInstanceOf(ClosedError)
+  await expect(world.finish(findProblems(before.leases))).rejects.toBeInstanceOf(ClosedError)
+})
