@@ -1,6 +1,5 @@
 // How a schedule and a partitioned job are summed up, in the list and on their own page.
 import type { RunFacts } from '../src/tasks/health/facts.js'
-import { waitingRunOf } from '../src/tasks/health/permit-waits.js'
 import { duration } from '../src/tasks/health/words.js'
 import type { Partitions, Schedule } from '../src/ui/views.js'
 import { colourOf, moment, shown } from './format.js'
@@ -39,16 +38,15 @@ export function tookText(run: RunFacts | undefined, nowMs: number): string {
 }
 
 export function NextRunText({ schedule, nowMs }: { schedule: Schedule; nowMs: number }) {
-  const { nextMs, pausedMs, requestedMs, retryMs, isRemoved } = schedule
+  const { nextMs, pausedMs, requestedMs, retryMs, isRemoved, waitingRun } = schedule
   if (isRemoved) return <span class="tag">removed</span>
-  const waiting = waitingRunOf(schedule, nowMs)
   const paused = pausedMs !== undefined && <span class="tag">paused since {moment(pausedMs, nowMs)}</span>
   if (requestedMs !== undefined) {
     return (
       <>
         <span class="tag">{`${retryMs === undefined ? 'requested' : 'retry requested'} ${duration(nowMs - requestedMs)} ago`}</span>{' '}
         {paused}
-        {waiting === 'request' && <div class="quiet">waits for a permit</div>}
+        {waitingRun === 'request' && <div class="quiet">waits for a permit</div>}
       </>
     )
   }
@@ -57,7 +55,7 @@ export function NextRunText({ schedule, nowMs }: { schedule: Schedule; nowMs: nu
   return (
     <>
       <DueText dueMs={nextMs} schedule={schedule} nowMs={nowMs} />
-      {waiting === 'restart' && <div class="quiet">a restart waits for a permit</div>}
+      {waitingRun === 'restart' && <div class="quiet">a restart waits for a permit</div>}
     </>
   )
 }

@@ -1,6 +1,7 @@
 // Turns the store's keys into the rows of the page. A schedule or a partitioned job has several keys and one row.
 import { getOrInsert } from '../core/maps.js'
 import type { ScheduleFacts, TaskFacts } from '../tasks/health/facts.js'
+import { waitingRunOf } from '../tasks/health/permit-waits.js'
 import { PROBLEM_NAMES, type Problem } from '../tasks/health/problems.js'
 import { nameOf, partitionCount, taskFactsOf } from '../tasks/health/records.js'
 import { type History, type KeyHistory, runOf } from './history.js'
@@ -66,7 +67,7 @@ export function rowOf(snapshot: Snapshot, key: string): Row {
     limit: own?.record?.holders?.[0]?.limit ?? 1,
     waiting: hasQueues ? { count: waiters.length, sinceMs: own?.waitingSinceMs ?? nowMs, holders: names } : undefined,
     isStopping: own?.record?.revoked === true,
-    schedule: task?.kind === 'schedule' ? summaryOf(task) : undefined,
+    schedule: task?.kind === 'schedule' ? summaryOf(task, nowMs) : undefined,
     partitions: task?.kind === 'partition' ? ownersOf(partitionsOf(history, key)) : undefined,
     problems: problems.get(key) ?? [],
   }
@@ -114,10 +115,10 @@ function partitionsOf(history: History, name: string): (KeyHistory | undefined)[
   return Array.from({ length }, (_, number) => history.keys.get(`${name}#${number}`))
 }
 
-function summaryOf(facts: ScheduleFacts): Schedule {
+function summaryOf(facts: ScheduleFacts, nowMs: number): Schedule {
   const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = facts
-  const { nextAttemptMs, willRestart = false, mayWaitForPermit, isRemoved } = facts
-  const permit = mayWaitForPermit && { mayWaitForPermit, willRestart }
+  const { nextAttemptMs, mayWaitForPermit, isRemoved } = facts
+  const permit = mayWaitForPermit && { mayWaitForPermit, waitingRun: waitingRunOf(facts, nowMs) }
   const next = { nextMs, nextAttemptMs, ...permit, ...(isRemoved && { isRemoved }) }
   return { lastRun: runs[0], pattern, timezone, ...next, pausedMs, requestedMs, retryMs, retryableMs }
 }

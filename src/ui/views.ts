@@ -2,6 +2,7 @@
 // knows the claim can release the lease. Points in time are milliseconds since 1970, by the server's clock.
 import type { LeaseKind } from '../core/telemetry.js'
 import type { RunFacts, ScheduleFacts, TaskFacts } from '../tasks/health/facts.js'
+import type { WaitingRun } from '../tasks/health/permit-waits.js'
 import type { Problem } from '../tasks/health/problems.js'
 
 export type Kind = LeaseKind
@@ -66,11 +67,11 @@ export interface Schedule
     | 'retryMs'
     | 'retryableMs'
     | 'nextAttemptMs'
-    | 'willRestart'
     | 'mayWaitForPermit'
     | 'isRemoved'
   > {
   readonly lastRun: RunFacts | undefined
+  readonly waitingRun?: WaitingRun | undefined
 }
 
 export interface Partitions {

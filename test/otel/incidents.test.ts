@@ -89,8 +89,8 @@ class Fleet extends Cluster {
   }
 
   /** The latest values of a metric, by group. */
-  valuesOf(metric: string): Record<string, unknown> {
-    const series = [...this.#series].filter(([name]) => name.startsWith(`${metric}{`))
+  valuesOf(metric: string, label = ''): Record<string, unknown> {
+    const series = [...this.#series].filter(([name]) => name.startsWith(`${metric}{`) && name.includes(label))
     return Object.fromEntries(series.map(([name, values]) => [/group="(.*?)"/.exec(name)?.[1], values.at(-1)]))
   }
 
@@ -249,8 +249,51 @@ const INCIDENTS: Incident[] = [
       fleet.launch((leases) => scheduleEach(leases, 'sync', { list: failing }, () => {}))
       await fleet.pass(7)
     },
-    problems: ['Run missed sync:1'],
-    alerts: ['HoldfastNoWorker sync'],
+    problems: ['List broken sync', 'Run missed sync:1'],
+    alerts: ['HoldfastListBroken sync', 'HoldfastNoWorker sync'],
+  },
+  {
+    title: 'a set whose rows are doubled by a join',
+    async play(fleet) {
+      const rows = [1, 2].map((id) => ({ id, cron: '@daily' }))
+      fleet.launch((leases) => scheduleEach(leases, 'sync', { list: () => [...rows, ...rows] }, () => {}))
+      await fleet.pass(7)
+    },
+    problems: ['List broken sync'],
+    alerts: ['HoldfastListBroken sync'],
+  },
+  {
+    title: 'a set with an invalid row that a deploy mends',
+    async play(fleet) {
+      const launch = (cron: string) =>
+        fleet.launch((leases) => scheduleEach(leases, 'sync', { list: () => [{ id: 1, cron }] }, () => {}))
+      const old = launch('at noon')
+      await fleet.pass(1)
+      await fleet.finish(old.leases.close())
+      launch('@daily')
+      await fleet.pass(7)
+    },
+    problems: [],
+    alerts: [],
+  },
+  {
+    // No wait reaches the hour after which the page and the command show it.
+    title: 'a set that skips runs for want of a permit, while others succeed',
+    async play(fleet) {
+      const list = () => [1, 2, 3].map((id) => ({ id, cron: '*/2 * * * *' }))
+      const work = () => new Promise<void>((done) => fleet.clock.setTimer(100_000, done))
+      fleet.launch((leases) => scheduleEach(leases, 'sync', { list, limit: 1 }, work))
+      await fleet.pass(1)
+      expect(fleet.valuesOf('holdfast_schedule_permit_skips_total')).toEqual({ sync: '0' })
+      await fleet.pass(10)
+      const { length } = fleet.events('run-skipped').filter(({ because }) => because === 'too-late')
+      expect(fleet.valuesOf('holdfast_schedule_permit_skips_total')).toEqual({ sync: String(length) })
+      expect(fleet.valuesOf('holdfast_schedule_skips_total', 'too-late')).toEqual({ sync: String(length) })
+      // An entry whose next time passes during its own run shows as missed until that run ends.
+      await fleet.until(() => fleet.time.nowMs % (2 * MINUTE) < MINUTE)
+    },
+    problems: [],
+    alerts: ['HoldfastRunMissed sync'],
   },
   {
     title: 'a hung job',

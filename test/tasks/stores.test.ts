@@ -27,7 +27,7 @@ import { postgresStore } from '../../src/stores/postgres/index.js'
 import { quorumStore } from '../../src/stores/quorum/index.js'
 import { redisStore } from '../../src/stores/redis/index.js'
 import { sqliteStore } from '../../src/stores/sqlite/index.js'
-import { createUi } from '../../src/ui/index.js'
+import { createUi, findProblems } from '../../src/ui/index.js'
 import { EtcdServer } from '../servers/etcd.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
 import { MongodbServer } from '../servers/mongodb.js'
@@ -250,6 +250,27 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     await waitUntil('the deletion', async () => (await detailsOf('gone')) === undefined)
     await Promise.all(sets.map(({ set }) => set.stop()))
     expect([started.sort(), mostAtOnce]).toEqual([[1, 1, 2, 2, 3, 3, 4, 4], limit])
+  })
+
+  it('a set with the longest name stores its problem, or replaces an older one, and list hides the record', async () => {
+    const [a] = clients as [OperatorClient]
+    const longest = 'broken'.padEnd(Math.min(512, firstStore.capabilities.keyBytesMax) - 'app/#permits'.length, 'x')
+    const older = {
+      key: 'app/broken#health',
+      claim: 'older',
+      holder: 'older',
+      ttlMs: 70_000,
+      meta: { listProblem: 'old' },
+    }
+    await waitUntil('the older record', async () => (await firstStore.acquire(older)).is === 'granted')
+    await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, onEvent() {} })
+    const list = () => Array.from({ length: 11 }, (_, id) => ({ id: `${id}${'"€\0\ud800'.repeat(99)}`, cron: '' }))
+    for (const name of ['broken', longest]) scheduleEach(leases, name, { list }, () => {})
+    const brokenSets = async () =>
+      (await findProblems(a)).filter(({ detail }) => detail.startsWith('11 entries')).map(({ key }) => key)
+    await waitUntil('both problems', async () => (await brokenSets()).length === 2)
+    expect((await brokenSets()).sort()).toEqual(['broken', longest])
+    for await (const { key } of a.list({ prefix: 'broken' })) expect.unreachable(key)
   })
 
   it('inspect and list show the last run of a schedule, and not its register', async () => {

@@ -98,10 +98,13 @@ it('the list and the page of a schedule give the time of its next attempt, and s
   const { clock, leases, open } = world()
   const retryFailed = () => 20_000
   leases.schedule('report', '1 * * * *', { retryFailed }, fail)
-  const list = () => [1, 2].map((id) => ({ id, cron: '1 * * * *' }))
+  const list = () => [1, 2, 3].map((id) => ({ id, cron: id < 3 ? '1 * * * *' : '@daily' }))
   scheduleEach(leases, 'sync', { list, limit: 1 }, untilAborted)
-  await clock.advance(90_000)
+  await clock.advance(61_000)
+  await clock.advanceUntil(leases.runNow('sync:3'))
+  await clock.advance(31_000)
   const page = await open()
+  await page.getByRole('row', { name: /^sync:3 .* requested .* waits for a permit/ }).waitFor()
   await page.getByRole('row', { name: /^report .* 01:01:00 .* next attempt 00:01:40 / }).waitFor()
   await page.getByRole('row', { name: /^sync:\d .* due since 00:01:00 waits for a permit/ }).waitFor()
   await page.getByRole('heading', { name: 'No problems seen' }).waitFor()
@@ -113,4 +116,28 @@ it('the list and the page of a schedule give the time of its next attempt, and s
   await clock.advanceUntil(leases.pause('report'))
   await clock.advance(15_000)
   await page.locator('dt:text-is("Next attempt") + dd', { hasText: '00:01:40 held back' }).waitFor()
+}, 120_000)
+
+it('the problem of a set leads to a page with its ids and advice, and its record never shows as a lock', async () => {
+  const { clock, leases, ui, open } = world()
+  const bad = Array.from({ length: 20 }, (_, id) => ({ id: `tenant-${id}`, cron: '@daily', timezone: '' }))
+  const rows = [{ id: 'good', cron: '@daily' }, ...bad]
+  scheduleEach(leases, 'sync', { list: () => rows }, () => {})
+  await clock.advance(30_000)
+  const page = await open()
+  const problem = page.getByRole('link', { name: /^List broken sync 20 entries do not run: "tenant-0", / })
+  await problem.waitFor()
+  await look(page, 'set-list')
+  await problem.click()
+  await page.getByText('Set of schedules').waitFor()
+  await page.getByText('Correct these rows').waitFor()
+  await page.locator('dt:text-is("Entries with records") + dd', { hasText: '1' }).waitFor()
+  await expectAccessible(page)
+  await look(page, 'set')
+  rows.length = 1
+  await clock.advance(120_000)
+  expect(await clock.advanceUntil(listOf(ui, { search: 'sync' }))).toMatchObject({
+    problems: [],
+    rows: [{ key: 'sync:good' }],
+  })
 }, 120_000)

@@ -108,7 +108,7 @@ function check(facts: TaskFacts | LockFacts | SetFacts, nowMs: number, threshold
       return { ...found, 'Leader keeps changing': keepsChanging(facts, nowMs) }
     }
     case 'schedule': {
-      if (facts.isRemoved) return { 'Run missed': removedRunHangs(facts, nowMs, thresholds) }
+      if (facts.isRemoved) return { 'Run missed': removedRunHangs(facts, nowMs) }
       const missedMs = Math.max(thresholds.missedMs, facts.mayWaitForPermit ? PERMIT_WAIT_MS : 0)
       const failure = isBeingRetried(facts, nowMs, missedMs) ? undefined : runFailed(facts)
       const failed = { ...found, 'Run failed': failure ?? runCutOff(facts, nowMs) }
@@ -238,12 +238,8 @@ function requestWaits({ requestedMs, runs: [last] }: ScheduleFacts, nowMs: numbe
 }
 
 /** A removed entry keeps its records and its permit until its run ends. Its later times are not worth a command. */
-function removedRunHangs(
-  { nextMs, runs: [last] }: ScheduleFacts,
-  nowMs: number,
-  { missedMs }: Thresholds,
-): string | undefined {
-  if (last?.outcome !== 'running' || nextMs === undefined || nowMs - nextMs < missedMs) return undefined
+function removedRunHangs({ nextMs, runs: [last] }: ScheduleFacts, nowMs: number): string | undefined {
+  if (last?.outcome !== 'running' || nextMs === undefined || nowMs - nextMs < PERMIT_WAIT_MS) return undefined
   return `The schedule was removed, but its run is still in progress on ${last.holder} after ${duration(nowMs - last.startMs)}.`
 }
 

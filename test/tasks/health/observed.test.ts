@@ -1,6 +1,6 @@
 // On a store without a clock, a new process counts every lease as held for a whole ttl. A check must not.
 import { expect, it } from 'vitest'
-import { createLeases } from '../../../src/index.js'
+import { createLeases, scheduleEach } from '../../../src/index.js'
 import { type KubernetesLeases, kubernetesStore } from '../../../src/stores/kubernetes/index.js'
 import { problemsOf } from '../../../src/tasks/health/problems.js'
 import { FactsReader } from '../../../src/tasks/health/reader.js'
@@ -9,7 +9,7 @@ import { virtualApi } from '../../stores/kubernetes/virtual.js'
 import { untilAborted } from '../cluster.js'
 import { contextOf, MINUTE } from './world.js'
 
-it('on Kubernetes, a new process finds that the last leader has died, and can forget the election', async () => {
+function cluster() {
   const { clock, api, objects } = virtualApi()
   const names = new Set<string>()
   const listing: KubernetesLeases = {
@@ -26,7 +26,24 @@ it('on Kubernetes, a new process finds that the last leader has died, and can fo
   const check = async () =>
     problemsOf(await clock.advanceUntil(new FactsReader(contextOf({ leases: newClient() })).read()))
   const network = faultyStore(open(), { clock })
-  createLeases({ store: network, clock, onEvent() {} }).elect('mailer', untilAborted)
+  return { clock, network, leases: createLeases({ store: network, clock, onEvent() {} }), newClient, check }
+}
+
+it('on Kubernetes, a new process sees the problem of a set while its worker lives, and not for long after', async () => {
+  const { clock, network, leases, check } = cluster()
+  scheduleEach(leases, 'sync', { list: () => [{ id: 1, cron: 'at noon' }] }, () => {})
+  for (let count = 0; count < 20; count++) {
+    await clock.advance(15_000)
+    expect(await check()).toMatchObject([{ name: 'List broken', key: 'sync' }])
+  }
+  network.hang()
+  await clock.advance(2 * MINUTE)
+  expect(await check()).toEqual([])
+})
+
+it('on Kubernetes, a new process finds that the last leader has died, and can forget the election', async () => {
+  const { clock, network, leases, newClient, check } = cluster()
+  leases.elect('mailer', untilAborted)
   await clock.advance(2 * MINUTE)
   expect(await check()).toEqual([])
   network.hang()

@@ -37,6 +37,8 @@ interface Entry {
 export class Entries {
   /** A removed entry and its task stay until its run has ended. */
   readonly tasks = new Set<BackgroundTask>()
+  /** For each listed row that does not run, the reason, in the order in which they became invalid. */
+  readonly invalid = new Map<string, string>()
   readonly #shared: Shared
   readonly #entries = new Map<string, Entry>()
   /** The rows that were applied last. An unchanged row is neither parsed nor reported again. */
@@ -58,6 +60,7 @@ export class Entries {
       // The removals are done. A new entry must not wait for the end of a long list.
       if (index === removed.length) list.readMs = readMs
       const row = rows.get(name)
+      this.invalid.delete(name)
       if (row === undefined) this.#remove(name)
       else if ('problem' in row) this.#reject(name, row.problem)
       else this.#apply(name, row.id, row.when)
@@ -109,6 +112,7 @@ export class Entries {
   /** An invalid entry stops like a removed one, but its records stay. */
   #reject(name: string, problem: string): void {
     this.#remove(name)
+    this.invalid.set(name, problem)
     new Reports(this.#shared.host.context, name).invalidEntry(problem)
   }
 

@@ -11,10 +11,12 @@ import { BackgroundTask, type TaskHost } from '../../task.js'
 import { Reports } from '../reports.js'
 import type { Schedules } from '../schedules.js'
 import { SCHEDULE_OPTIONS, type Settings, settingsOf } from '../settings.js'
+import { EmptyList } from './empty-list.js'
 import { Entries } from './entries.js'
 import { MovingStarts } from './moving-starts.js'
 import { type PermitOptions, Permits } from './permits.js'
 import { misspellingsOf, type Row, rowsOf } from './rows.js'
+import { SetHealth } from './set-health.js'
 import { Sweeper } from './sweeper.js'
 import type { EntryRun, ScheduleEachOptions, ScheduleSet } from './types.js'
 
@@ -32,6 +34,8 @@ export class LocalSet implements ScheduleSet {
   readonly #list: () => unknown
   readonly #entries: Entries
   readonly #sweeper: Sweeper
+  readonly #health: SetHealth
+  readonly #emptyList: EmptyList
   readonly #movingStarts = new MovingStarts()
   readonly #reportedMisspellings = new Set<string>()
   /** The calls of `refresh` that wait for the next read. A read in progress may have missed their edits. */
@@ -65,6 +69,8 @@ export class LocalSet implements ScheduleSet {
     const reads = { readMs: Number.NEGATIVE_INFINITY, refresh: this.refresh }
     this.#entries = new Entries({ host, schedules, task, settings, permits, list: reads, work })
     this.#sweeper = new Sweeper(host, task, settings.callTimes)
+    this.#health = new SetHealth(host, task, settings.callTimes)
+    this.#emptyList = new EmptyList(host, task, settings.callTimes)
     task.signal.addEventListener('abort', () => this.#woken.abort(null))
     schedules.addSet(name, task.signal)
   }
@@ -92,12 +98,13 @@ export class LocalSet implements ScheduleSet {
     while (!signal.aborted) {
       this.#woken = new AbortController()
       const refreshes = this.#refreshes.splice(0)
+      const startMs = this.#host.context.timeline.now()
       try {
         const readMs = this.#host.context.timeline.now()
         await this.#follow(await this.#read(), readMs)
         for (const { resolve } of refreshes) resolve()
       } catch (cause) {
-        if (!signal.aborted) this.#reportFailedRead(cause)
+        if (!signal.aborted) this.#reportFailedRead(cause, startMs)
         for (const { reject } of refreshes) reject(cause)
       }
       await sleep(this.#host.context.alarms, READ_EVERY_MS, { signal: this.#woken.signal })
@@ -131,6 +138,8 @@ export class LocalSet implements ScheduleSet {
     if (!this.#hasRead) this.#showInMetrics()
     const removed = await this.#entries.match(rows, readMs)
     signal.throwIfAborted()
+    this.#health.onRead(this.#entries.invalid)
+    this.#emptyList.onRead(rows.size)
     // If no row has an id, the query has probably misnamed that column. The records must survive such a mistake.
     if (rows.size !== 1 || !rows.has(key)) this.#sweeper.sweep(rows, removed)
   }
@@ -143,8 +152,9 @@ export class LocalSet implements ScheduleSet {
     this.#hasRead = true
   }
 
-  #reportFailedRead(cause: unknown): void {
+  #reportFailedRead(cause: unknown, startMs: number): void {
     const { key } = this.#task
+    this.#health.onFailedRead(cause, startMs)
     this.#host.context.events.report(
       { type: 'work-failed', key, cause, retryInMs: READ_EVERY_MS },
       {

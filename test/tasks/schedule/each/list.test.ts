@@ -93,7 +93,10 @@ describe('an entry', () => {
     await world.advanceTo(1.5 * MINUTE)
     world.add('often', 1)
     await world.advanceTo(10 * MINUTE)
-    expect([world.minutesOf(1), await world.problems()]).toEqual([[1], [expect.stringMatching(/^Run missed/)]])
+    expect([world.minutesOf(1), await world.problems()]).toEqual([
+      [1],
+      [expect.stringMatching(/^List broken/), expect.stringMatching(/^Run missed/)],
+    ])
   })
 })
 

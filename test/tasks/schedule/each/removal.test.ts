@@ -1,12 +1,14 @@
 // What happens to an entry of `scheduleEach` that leaves the list, in virtual time.
 import { beforeEach, describe, expect, it } from 'vitest'
 import { fixed, StoreError } from '../../../../src/index.js'
+import { printedWarnings } from '../../../core/printed.js'
 import { MINUTE, SECOND } from '../../health/world.js'
 import { Tenants } from './tenants.js'
 
 const EVERY_MINUTE = '* * * * *'
 let world: Tenants
 beforeEach(() => {
+  printedWarnings() // an empty list warns despite the listener
   world = new Tenants()
   world.add(EVERY_MINUTE, 1)
 })
@@ -137,7 +139,7 @@ it.each([
   world.list = list
   world.worker()
   await world.advanceTo(10 * MINUTE)
-  expect(await world.keys()).toEqual(['sync:1#last'])
+  expect(await world.keys()).toEqual(['sync#health', 'sync:1#last'])
 })
 
 it('records stay while a process with another list has the entry, and its failures still show', async () => {

@@ -63,6 +63,7 @@ it('a failing list is printed once a minute, and an invalid entry once', async (
   await world.advanceTo(5 * MINUTE)
   expect(printed).toEqual([
     expect.stringMatching(/^HOLDFAST_SCHEDULE_MISCONFIGURED: the entry "sync:7" does not run: cron must/),
+    expect.stringMatching(/^HOLDFAST_LIST_BROKEN: the set "sync" has invalid rows\. 1 entry does not run: "7"/),
     ...Array(3).fill(
       expect.stringMatching(/^HOLDFAST_WORK_FAILED: the list of the set "sync" could not be read: no conn/),
     ),
