@@ -5,8 +5,10 @@ import { Cron, CronPattern } from 'croner'
 import { type OffsetChange, offsetChange } from './zones.js'
 
 const DAY_MS = 86_400_000
-/** The rarest dates, such as a Sunday on 29 February, come every 28 or 40 years. Daylight saving may skip one of them. */
-const HORIZON_MS = 69 * 365 * DAY_MS
+/** The rarest dates, such as a Monday on 29 February, are at most 40 years apart. */
+const HORIZON_MS = 41 * 365 * DAY_MS
+/** The earliest valid `Date`. */
+const START_MS = -8.64e15
 /** Croner has no later times. */
 const END_MS = Date.UTC(10_000, 0, 2)
 
@@ -33,7 +35,7 @@ export function nextCronTime(pattern: string, timezone: string, afterMs: number)
   for (let fromMs = afterMs; fromMs < Math.min(afterMs + HORIZON_MS, END_MS); ) {
     // A change of the previous day counts too, because `fromMs` can lie in the hour that it repeats.
     const untilMs = fromMs + 3 * DAY_MS
-    const time = nextAround(offsetChange(timezone, fromMs - DAY_MS, untilMs), local, fromMs)
+    const time = nextAround(offsetChange(timezone, Math.max(fromMs - DAY_MS, START_MS), untilMs), local, fromMs)
     if (time <= untilMs) return time
     // By then the zone may have another offset, so search again from shortly before that time.
     fromMs = Math.max(untilMs, time - 2 * DAY_MS)

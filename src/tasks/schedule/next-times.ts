@@ -10,6 +10,8 @@ import { timingOf } from './settings.js'
 import { type Schedule, timesBetween } from './times.js'
 
 const COUNT_MAX = 1_000
+/** Every pattern ends with the year 9999, which is no reason to reject it. */
+const LATEST_CHECK_MS = Date.UTC(9900, 0)
 
 /** Options of `nextTimes`. */
 export interface NextTimesOptions {
@@ -47,7 +49,7 @@ export function nextTimes(
   checkBoolean('strict', strict)
   const times = timesBetween(next, afterMs, Number.MAX_SAFE_INTEGER, count)
   const schedule = isColumns(when) ? cronOf(when) : when
-  if (schedule !== undefined && times.length === 0) checkMatches(schedule, nowMs)
+  if (schedule !== undefined && times.length === 0) checkMatches(schedule, Math.min(afterMs, LATEST_CHECK_MS))
   if (schedule !== undefined && strict) rejectDoubts(schedule, nowMs)
   return times.map((time) => new Date(time))
 }

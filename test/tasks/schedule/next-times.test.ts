@@ -109,8 +109,12 @@ it('a pattern that never matches in its zone is rejected by nextTimes, and sched
 })
 
 it('nextTimes returns no times after the year 9999, and does not blame the pattern', () => {
-  for (const time of [Date.UTC(9999, 11, 31, 12), 8.64e15])
+  for (const time of [8.64e15, Date.UTC(9999, 11, 31, 12)])
     expect(nextTimes('@daily', { after: new Date(time) })).toEqual([])
+})
+
+it('nextTimes takes the earliest valid Date as `after`', () => {
+  expect(nextTimes('@hourly', { after: new Date(-8.64e15) })).toEqual([new Date(-8.64e15 + 60 * MINUTE)])
 })
 
 /** A job that runs every minute, and whose `nextRun` throws while `state.isBroken`. */
