@@ -1,4 +1,4 @@
-// `npm run bench`: runs one benchmark or all, compares two results, or lists the benchmarks.
+// `npm run bench`: runs one benchmark or several, compares two results, or lists the benchmarks.
 import { readFile, writeFile } from 'node:fs/promises'
 import { fileURLToPath } from 'node:url'
 import { runEach } from './harness/all.js'
@@ -13,6 +13,7 @@ import { runSlices } from './harness/slices.js'
 import { table } from './harness/table.js'
 import { areInstalled, MISSING } from './peers/load.js'
 import { publish } from './publish/files.js'
+import { HEADLINE_BENCHES } from './publish/headlines.js'
 
 const EXIT_USAGE = 64
 /** At its default length, a benchmark that takes longer than this hangs. */
@@ -21,7 +22,7 @@ const LIMIT_MS = 400_000
 async function runOne(bench: string, options: Options): Promise<void> {
   const benchmark = await load(bench)
   const isRates = 'comparisons' in benchmark
-  const defaultRounds = isRates ? ROUNDS_MIN : benchmark.isSingle ? 1 : (benchmark.rounds ?? ROUNDS_MIN)
+  const defaultRounds = !isRates && benchmark.isSingle ? 1 : (benchmark.rounds ?? ROUNDS_MIN)
   const pace = {
     rounds: options.rounds ?? defaultRounds,
     seconds: options.seconds ?? benchmark.seconds,
@@ -36,10 +37,11 @@ async function runOne(bench: string, options: Options): Promise<void> {
   if (options.write) await publish(result)
 }
 
-async function runAll(args: readonly string[], { rounds, seconds }: Options): Promise<boolean> {
+async function runSeveral(benches: readonly string[], args: readonly string[], options: Options): Promise<boolean> {
+  const { name: group, rounds, seconds } = options
   const program = [...process.execArgv, fileURLToPath(import.meta.url)]
-  const argsOf = (name: string) => [...program, ...args.map((arg) => (arg === 'all' ? name : arg))]
-  const failed = runEach(await names(), argsOf, (rounds ?? seconds) === undefined ? LIMIT_MS : undefined)
+  const argsOf = (name: string) => [...program, ...args.map((arg) => (arg === group ? name : arg))]
+  const failed = runEach(benches, argsOf, (rounds ?? seconds) === undefined ? LIMIT_MS : undefined)
   console.log(failed.length === 0 ? 'All benchmarks have run.' : `Failed: ${failed.join(', ')}`)
   return failed.length === 0
 }
@@ -59,7 +61,8 @@ async function main(args: readonly string[]): Promise<boolean> {
   const options = readOptions(args)
   const { name, files } = options
   if (options.peers && !areInstalled()) throw new UsageError(MISSING)
-  if (name === 'all') return runAll(args, options)
+  if (name === 'all') return runSeveral(await names(), args, options)
+  if (name === 'headlines') return runSeveral(HEADLINE_BENCHES, args, options)
   if (name === 'compare') {
     const { text, agree } = compare(await readResult(files[0] ?? ''), await readResult(files[1] ?? ''))
     console.log(text)

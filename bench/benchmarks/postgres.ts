@@ -1,7 +1,17 @@
 // The cost of a free key in Postgres. The baseline is the least that gives a token: an upsert and a conditional update.
 import { randomUUID } from 'node:crypto'
 import { postgresStore } from 'holdfast/postgres'
-import { type Call, type Comparison, type Defer, HOLDFAST, MANY, ONE, PEER, type Rates } from '../harness/benchmark.js'
+import {
+  type Call,
+  type Comparison,
+  type Defer,
+  HOLDFAST,
+  MANY,
+  ONE,
+  PEER,
+  type Rates,
+  ROUNDS_MANY,
+} from '../harness/benchmark.js'
 import { acquiring, keyOf, TTL_MS } from '../measure/locks.js'
 import { postgresPool, postgresServer } from '../measure/postgres.js'
 import { load, requirePeer } from '../peers/load.js'
@@ -85,6 +95,7 @@ export const postgresLocks: Comparison = {
 
 export default {
   title: 'Acquire and release in Postgres',
-  seconds: 0.56,
+  seconds: 0.16,
+  rounds: ROUNDS_MANY,
   comparisons: [postgresLocks],
 } satisfies Rates

@@ -4,12 +4,15 @@
 /** Registers a cleanup. Cleanups run in reverse order, also after a failure. */
 export type Defer = (cleanup: () => unknown) => void
 
+/** The direction in which a figure improves. */
+export type Better = 'higher' | 'lower'
+
 /** One row of a table. */
 export interface Subject {
   readonly name: string
   /** A library from bench/peers. It runs with `--peers` only. */
   readonly isPeer?: boolean
-  /** Holdfast's row. The table marks each figure of this subject that is better than the figure in that row. */
+  /** Holdfast's row. The table marks the winner between this subject and that row. */
   readonly against?: string
 }
 
@@ -22,6 +25,8 @@ interface Common {
   readonly title: string
   /** For how long each subject is measured in one round. */
   readonly seconds: number
+  /** Default 5. */
+  readonly rounds?: number
 }
 
 /** One operation. `worker` is below the number in flight, and `n` counts that worker's calls. */
@@ -92,17 +97,20 @@ export interface RestingSubject extends Omit<SampledSubject, 'run'> {
 export interface Samples extends Common {
   readonly subjects: readonly (SampledSubject | RestingSubject)[]
   /** The direction of each column in which subjects are compared with Holdfast. */
-  readonly better?: Readonly<Record<string, 'higher' | 'lower'>>
+  readonly better?: Readonly<Record<string, Better>>
   /** Takes one sample without a warm-up, for long samples that mostly count. */
   readonly isSingle?: boolean
-  /** Default 5. */
-  readonly rounds?: number
 }
 
 export type Benchmark = Rates | Samples
 
 /** The range of five independent rounds contains the true median in 15 of 16 cases. */
 export const ROUNDS_MIN = 5
+/**
+ * The rounds of the README's figures. The full range widens with each round, so from this count on a range is the
+ * middle half of the rounds. With 21 independent rounds, that contains the true median in 97 of 100 cases.
+ */
+export const ROUNDS_MANY = 21
 
 /** How one run is made. */
 export interface Pace {

@@ -1,7 +1,9 @@
 // Whether two runs of one benchmark agree.
+
+import { digits } from './numbers.js'
 import { UsageError } from './options.js'
 import type { Figure, Result } from './result.js'
-import { digits, markdown } from './table.js'
+import { markdown } from './table.js'
 
 const TOLERANCE_PERCENT = 5
 

@@ -3,7 +3,7 @@ import { parseArgs } from 'node:util'
 import { ROUNDS_MIN } from './benchmark.js'
 
 export interface Options {
-  /** A benchmark, `all` or `compare`. */
+  /** A benchmark, `all`, `headlines` or `compare`. */
   readonly name: string | undefined
   /** The two files of `compare`. */
   readonly files: readonly string[]
@@ -19,9 +19,10 @@ export interface Options {
 /** A command line that cannot be run as it stands. */
 export class UsageError extends Error {}
 
-export const USAGE = `npm run bench -- NAME|all [--peers] [--write] [--json FILE] [--rounds N] [--seconds S]
+export const USAGE = `npm run bench -- NAME|all|headlines [--peers] [--write] [--json FILE] [--rounds N] [--seconds S]
 npm run bench -- compare FIRST.json SECOND.json
 
+  headlines     the benchmarks of the README's table
   --peers       other libraries as well (\`npm ci\` in bench/peers)
   --write       keeps the result in bench/results, and rewrites its figures in the docs; needs --peers
   --json FILE   writes the result of one benchmark, for compare
@@ -34,7 +35,9 @@ export function readOptions(args: readonly string[]): Options {
   const { peers = false, write = false, json } = values
   if (name === 'compare' && files.length !== 2) throw new UsageError('compare takes two files')
   if (name !== 'compare' && files.length > 0) throw new UsageError(`one benchmark at a time: ${positionals.join(', ')}`)
-  if (name === 'all' && json !== undefined) throw new UsageError('--json takes the result of one benchmark, not of all')
+  if ((name === 'all' || name === 'headlines') && json !== undefined) {
+    throw new UsageError(`--json takes the result of one benchmark, not of ${name}`)
+  }
   const rounds = number('--rounds', values.rounds)
   if (rounds !== undefined && (!Number.isInteger(rounds) || rounds < ROUNDS_MIN)) {
     throw new UsageError(`--rounds ${values.rounds}: must be a whole number, ${ROUNDS_MIN} or more`)

@@ -1,8 +1,9 @@
 // The result of a run: the content of a `--json` file, and of each file in bench/results.
+import type { Better } from './benchmark.js'
 import type { Machine } from './machine.js'
 import type { Spread } from './statistics.js'
 
-/** One cell of a table. `min` and `max` are the lowest and the highest round. */
+/** One cell of a table. `min` and `max` are the ends of the range of its rounds. */
 export interface Figure extends Spread {
   /** The title of the table, if the result has several. */
   readonly table?: string
@@ -10,11 +11,13 @@ export interface Figure extends Spread {
   readonly column: string
   /** `×` for a ratio to the baseline, `/s` for the baseline's own rate. Other columns have their unit in the title. */
   readonly unit: '×' | '/s' | ''
-  /** Present for a subject that is compared with Holdfast: whether its median is better than Holdfast's best round. */
-  readonly isAhead?: boolean
+  /** For an alternative to Holdfast: Holdfast's row, and the direction in which the two are compared. */
+  readonly against?: string
+  readonly better?: Better
 }
 
 export interface Measured {
+  readonly rounds: number
   readonly figures: readonly Figure[]
   readonly notes: readonly string[]
 }
@@ -25,14 +28,8 @@ export interface Result extends Measured {
   readonly machine: Machine
 }
 
-/** Sets `isAhead` on the figure of a subject that is compared with the row `against`. */
-export function ranked(
-  figure: Figure,
-  figures: readonly Figure[],
+/** The fields that compare a figure with the row `against`. Empty unless both are known. */
+export const compared = (
   against: string | undefined,
-  better: 'higher' | 'lower' | undefined,
-): Figure {
-  const own = figures.find(({ row, column }) => row === against && column === figure.column)
-  if (own === undefined || better === undefined) return figure
-  return { ...figure, isAhead: better === 'higher' ? figure.median > own.max : figure.median < own.min }
-}
+  better: Better | undefined,
+): Pick<Figure, 'against' | 'better'> => (against === undefined || better === undefined ? {} : { against, better })

@@ -3,8 +3,8 @@ import type { Pace, Sample, Samples } from './benchmark.js'
 import { withCleanups } from './cleanups.js'
 import { collectGarbage } from './heap.js'
 import { orderOf } from './order.js'
-import { type Figure, type Measured, ranked } from './result.js'
-import { spread } from './statistics.js'
+import { compared, type Figure, type Measured } from './result.js'
+import { spreadOfRounds } from './statistics.js'
 
 type Subject = Samples['subjects'][number]
 
@@ -26,13 +26,10 @@ export async function runRounds(benchmark: Samples, pace: Pace): Promise<Measure
     figuresOf(
       subject,
       counted.map((samples) => samples.get(subject) ?? {}),
+      benchmark.better,
     ),
   )
-  const against = new Map(benchmark.subjects.map((subject) => [subject.name, subject.against]))
-  return {
-    figures: figures.map((one) => ranked(one, figures, against.get(one.row), benchmark.better?.[one.column])),
-    notes: [],
-  }
+  return { rounds, figures, notes: [] }
 }
 
 async function runRound(subjects: readonly Subject[], seconds: number): Promise<Map<Subject, Sample>> {
@@ -49,10 +46,22 @@ async function runRound(subjects: readonly Subject[], seconds: number): Promise<
   return samples
 }
 
-function figuresOf({ name: row, table }: Subject, samples: readonly Sample[]): Figure[] {
+function figuresOf(
+  { name: row, table, against }: Subject,
+  samples: readonly Sample[],
+  better: Samples['better'],
+): Figure[] {
   return Object.keys(samples[0] ?? {}).map((column) => {
     const values = samples.map((sample) => sample[column] ?? Number.NaN)
     if (!values.every(Number.isFinite)) throw new Error(`${row} has no number for "${column}": ${values.join(', ')}`)
-    return { ...(table !== undefined && { table }), row, column, unit: '', ...spread(values) }
+    const spread = spreadOfRounds(values.map((value) => [value]))
+    return {
+      ...(table !== undefined && { table }),
+      row,
+      column,
+      unit: '',
+      ...spread,
+      ...compared(against, better?.[column]),
+    }
   })
 }

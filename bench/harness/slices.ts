@@ -4,7 +4,7 @@ import { setImmediate } from 'node:timers/promises'
 import type { Call, Comparison, Defer, Pace, RateColumn, RateSubject, Rates, Slice } from './benchmark.js'
 import { withCleanups } from './cleanups.js'
 import { orderOf } from './order.js'
-import { type Figure, type Measured, ranked } from './result.js'
+import { compared, type Figure, type Measured } from './result.js'
 import { spreadOfRounds } from './statistics.js'
 import { serveSlice } from './web-server.js'
 
@@ -30,7 +30,7 @@ export async function runSlices(benchmark: Rates, pace: Pace, nowMs = () => perf
     figures.push(...measured.figures.map((figure) => (title === undefined ? figure : { table: title, ...figure })))
     notes.push(...measured.notes.map((note) => (title === undefined ? note : `${title}. ${note}`)))
   }
-  return { figures, notes }
+  return { rounds: pace.rounds, figures, notes }
 }
 
 class Turns {
@@ -58,6 +58,7 @@ class Turns {
       for (const { column, turns } of columns) turns.push(await this.#round(column))
     }
     return {
+      rounds,
       figures: columns.flatMap(({ column, turns }) => [
         ...this.#figures(column, turns),
         ...this.#addedMs(column, turns),
@@ -147,16 +148,20 @@ class Turns {
       const inTurn = (turn: Turn) =>
         Number(turn.get(subject)?.rate) / (isBaseline ? 1 : Number(turn.get(baseline)?.rate))
       const spread = spreadOfRounds(rounds.map((turns) => turns.map(inTurn)))
-      return { row: subject.name, column: column.title, unit: isBaseline ? '/s' : '×', ...spread }
+      return {
+        row: subject.name,
+        column: column.title,
+        unit: isBaseline ? '/s' : '×',
+        ...spread,
+        ...compared(subject.against, 'higher'),
+      }
     })
-    const rank = (figures: Figure[], better: 'higher' | 'lower') =>
-      figures.map((figure, i) => ranked(figure, figures, subjects[i]?.against, better))
-    if (!column.isServed) return rank(rates, 'higher')
+    if (!column.isServed) return rates
     const latencies = subjects.map((subject): Figure => {
       const spread = spreadOfRounds(rounds.map((turns) => turns.map((turn) => Number(turn.get(subject)?.p99Ms))))
-      return { row: subject.name, column: 'p99, ms', unit: '', ...spread }
+      return { row: subject.name, column: 'p99, ms', unit: '', ...spread, ...compared(subject.against, 'lower') }
     })
-    return [...rank(rates, 'higher'), ...rank(latencies, 'lower')]
+    return [...rates, ...latencies]
   }
 }
 

@@ -1,6 +1,7 @@
 // Medians with their range, percentiles, and fairness.
+import { ROUNDS_MANY } from './benchmark.js'
 
-/** The middle of some numbers, with the smallest and the biggest. */
+/** The middle of some numbers, and the ends of their range. */
 export interface Spread {
   readonly median: number
   readonly min: number
@@ -20,10 +21,13 @@ export function spread(values: readonly number[]): Spread {
 
 /**
  * The median of all turns, and the range of the medians of the rounds. Neighbouring turns share the state of the
- * machine, so an interval that took them as independent would be too narrow.
+ * machine, so an interval that took them as independent would be too narrow. Of many rounds, the range covers
+ * only the middle half.
  */
 export function spreadOfRounds(rounds: readonly (readonly number[])[]): Spread {
-  const { min, max } = spread(rounds.map((turns) => spread(turns).median))
+  const medians = rounds.map((turns) => spread(turns).median).sort((a, b) => a - b)
+  const dropped = rounds.length >= ROUNDS_MANY ? Math.floor(rounds.length / 4) : 0
+  const { min, max } = spread(medians.slice(dropped, medians.length - dropped))
   return { median: spread(rounds.flat()).median, min, max }
 }
 

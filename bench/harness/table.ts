@@ -1,21 +1,26 @@
 // A result as a Markdown table, for the terminal and the docs.
+import { ROUNDS_MANY } from './benchmark.js'
+import { printed } from './numbers.js'
 import type { Figure, Measured } from './result.js'
+import { isWinner } from './winner.js'
 
-export function table({ figures, notes }: Measured): string {
+export function table(measured: Measured): string {
+  const { figures, notes, rounds } = measured
   const titles = [...new Set(figures.map((figure) => figure.table))]
-  const figuresOf = (title: string | undefined) => figures.filter((figure) => figure.table === title)
-  return [...titles.map((title) => oneTable(title ?? '', figuresOf(title))), ...notes].join('\n\n')
+  const method = rounds >= ROUNDS_MANY ? [rangeNote(rounds)] : []
+  return [...titles.map((title) => oneTable(title, measured)), ...method, ...notes].join('\n\n')
 }
 
-function oneTable(title: string, figures: readonly Figure[]): string {
+function oneTable(title: string | undefined, measured: Measured): string {
+  const figures = measured.figures.filter((figure) => figure.table === title)
   const rows = [...new Set(figures.map(({ row }) => row))]
   const columns = [...new Set(figures.map(({ column }) => column))]
   const cellAt = (row: string, column: string) => {
     const found = figures.find((one) => one.row === row && one.column === column)
-    return found === undefined ? '' : cell(found)
+    return found === undefined ? '' : cell(found, measured)
   }
   const lines = rows.map((row) => [row, ...columns.map((column) => cellAt(row, column))])
-  return markdown([title, ...columns], lines)
+  return markdown([title ?? '', ...columns], lines)
 }
 
 /** A table with aligned columns. */
@@ -25,14 +30,13 @@ export function markdown(headings: readonly string[], lines: readonly (readonly 
   return [headings, widths.map((width) => '-'.repeat(width)), ...lines].map(line).join('\n')
 }
 
-function cell({ median, min, max, unit, isAhead }: Figure): string {
-  const format = unit === '×' ? ratio : digits
-  const hasRange = unit !== '/s' && format(min) !== format(max)
-  const text = `${format(median)}${unit}${hasRange ? ` (${format(min)}–${format(max)})` : ''}`
-  return isAhead ? `**${text} ${unit === '×' ? 'faster' : 'better'}**` : text
+/** A figure with its range, in bold if it wins. */
+export function cell(figure: Figure, measured: Measured, unit: string = figure.unit): string {
+  const { median, min, max } = printed(figure)
+  const text = `${median}${unit}${unit !== '/s' && min !== max ? ` (${min}–${max})` : ''}`
+  return isWinner(figure, measured) ? `**${text} ${unit === '×' ? 'faster' : 'better'}**` : text
 }
 
-export const ratio = (value: number): string => value.toFixed(2)
-
-/** A number in three significant digits. */
-export const digits = (value: number): string => value.toLocaleString('en-US', { maximumSignificantDigits: 3 })
+/** Says what the brackets mean. */
+export const rangeNote = (rounds: number): string =>
+  `Brackets give the ${rounds >= ROUNDS_MANY ? 'middle half' : 'lowest and the highest'} of ${rounds} rounds.`

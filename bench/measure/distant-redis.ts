@@ -2,8 +2,8 @@
 import { bundled } from '../../test/bundled.js'
 import { Remote } from '../../test/cache/remote.js'
 import { withCleanups } from '../harness/cleanups.js'
+import { ratio } from '../harness/numbers.js'
 import { spread } from '../harness/statistics.js'
-import { ratio } from '../harness/table.js'
 import type { DelayingProxy } from '../workers/delaying-proxy.js'
 import { type Connect, localRedis, redisAt, redisPort } from './redis.js'
 

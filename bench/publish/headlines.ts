@@ -1,7 +1,8 @@
-// The README's table: a few figures of Holdfast, each beside its alternative.
+// The README's table: a few cells of the benchmarks page, with Holdfast beside its best alternative.
 import { HOLDFAST, ONE, REQUESTS } from '../harness/benchmark.js'
 import type { Figure, Result } from '../harness/result.js'
-import { digits, markdown, ratio } from '../harness/table.js'
+import { cell, markdown, rangeNote } from '../harness/table.js'
+import { beats, opponentsOf } from '../harness/winner.js'
 
 interface Headline {
   readonly title: string
@@ -11,79 +12,55 @@ interface Headline {
   readonly table?: string
   /** A column of ratios, or of times in ms. */
   readonly column: string
-  /** Holdfast's row, if it has another name. */
-  readonly own?: string
-  /** The rows of the alternatives. Default: the one with the highest throughput. */
-  readonly others?: readonly string[]
+  /** The row of an alternative that is shown even if another is better. */
+  readonly also?: string
 }
 
-const one = { callers: ONE.inFlight, column: ONE.title }
-const served = (table: string, title = table): Headline => ({
+const one = (title: string, bench: string): Headline => ({ title, callers: ONE.inFlight, bench, column: ONE.title })
+const served = (title: string): Headline => ({
   title,
   callers: REQUESTS.inFlight,
   bench: 'server',
-  table,
+  table: title,
   column: REQUESTS.title,
 })
 
 export const HEADLINES: readonly Headline[] = [
+  one('A lock in Redis', 'redis'),
   served('A lock in Redis'),
+  one('A lock in Postgres', 'postgres'),
+  served('A lock in Postgres'),
   served('A cache hit in Redis'),
-  { title: 'A lock in Redis, 1 ms away', bench: 'redis-distant', ...one },
-  served('A lock in Redis, 1 ms away', ''),
-  served('A cache hit in Redis, 1 ms away'),
-  served('A lock in a Redis Cluster'),
-  { title: 'A lock in Postgres', bench: 'postgres', ...one },
-  served('A lock in Postgres', ''),
   {
-    title: 'A fenced Postgres transaction, new token',
-    callers: 1,
-    bench: 'fence',
-    column: 'new token',
-    own: 'Postgres, transaction',
-    others: ['Postgres, by hand'],
-  },
-  {
-    title: 'Longest waits for one Redis key (p99)',
+    title: 'The wait for one Redis key (p99)',
     callers: 16,
     bench: 'redis-contention',
     column: 'p99 wait, ms',
-    others: ['BLPOP', 'redis-semaphore'],
+    also: 'redis-semaphore',
   },
 ]
 
+export const HEADLINE_BENCHES: readonly string[] = [...new Set(HEADLINES.map(({ bench }) => bench))]
+
 /** Leaves out the rows that have no result. */
 export function headlines(results: readonly Result[]): string | undefined {
-  const lines = HEADLINES.flatMap(({ title, callers, bench, table, column, own = HOLDFAST, others }) => {
-    const all = results.find((result) => result.bench === bench)?.figures ?? []
-    const figures = all.filter((at) => at.table === table && at.column === column)
-    const ownFigure = figures.find(({ row }) => row === own)
-    if (ownFigure === undefined) return []
-    const alternatives = others === undefined ? fastest(figures) : figures.filter(({ row }) => others.includes(row))
-    const named = alternatives.map(
-      (figure) => `${shown(figure)} (${figure.row}${overlap(figure, ownFigure) ? '; about equal' : ''})`,
-    )
-    return [[title, String(callers), shown(ownFigure), named.join(', ')]]
+  const rows = HEADLINES.flatMap(({ title, callers, bench, table, column, also }) => {
+    const result = results.find((at) => at.bench === bench)
+    const own = result?.figures.find((at) => at.table === table && at.column === column && at.row === HOLDFAST)
+    if (result === undefined || own === undefined) return []
+    const shown = (figure: Figure) => cell(figure, result, figure.unit || ' ms')
+    const others = alternatives(own, result.figures, also).map((figure) => `${figure.row}: ${shown(figure)}`)
+    return { line: [title, String(callers), shown(own), others.join('; ')], note: rangeNote(result.rounds) }
   })
-  return lines.length === 0 ? undefined : markdown(['', 'callers', HOLDFAST, 'best alternative'], lines)
+  if (rows.length === 0) return undefined
+  const notes = new Set(rows.map(({ note }) => note))
+  const lines = rows.map(({ line }) => line)
+  return `${markdown(['', 'callers', HOLDFAST, 'best alternative'], lines)}\n\n${[...notes].join(' ')}`
 }
 
-const fastest = (figures: readonly Figure[]): Figure[] =>
-  figures
-    .filter(({ isAhead }) => isAhead !== undefined)
-    .sort((a, b) => b.median - a.median)
-    .slice(0, 1)
-
-/** Figures whose ranges overlap cannot be ranked. */
-function overlap(one: Figure, other: Figure): boolean {
-  const [a, b] = [rangeOf(one), rangeOf(other)]
-  return a.min <= b.max && b.min <= a.max
-}
-
-/** The baseline's ratio to itself is 1 in every round. */
-const rangeOf = (figure: Figure): Pick<Figure, 'min' | 'max'> => (figure.unit === '/s' ? { min: 1, max: 1 } : figure)
-
-/** The baseline's own rate is shown as the ratio 1. */
-function shown({ median, unit }: Figure): string {
-  return unit === '' ? `${digits(median)} ms` : `${ratio(unit === '/s' ? 1 : median)}×`
+/** The alternative with the best median, and the one that decides the row's mark if that is another. */
+function alternatives(own: Figure, figures: readonly Figure[], also: string | undefined): Figure[] {
+  const all = opponentsOf(own, figures).sort((a, b) => (a.better === 'higher' ? -1 : 1) * (a.median - b.median))
+  const deciding = all.find((other) => beats(other, own)) ?? all.find((other) => !beats(own, other))
+  return all.filter((other, i) => i === 0 || other === deciding || other.row === also)
 }

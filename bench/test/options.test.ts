@@ -6,6 +6,7 @@ import { check, load, names } from '../harness/catalogue.js'
 import { readOptions, UsageError } from '../harness/options.js'
 import { blockNames } from '../publish/blocks.js'
 import { PAGE } from '../publish/files.js'
+import { HEADLINE_BENCHES, HEADLINES } from '../publish/headlines.js'
 
 describe('the command line', () => {
   it('takes a name and options', () => {
@@ -45,6 +46,7 @@ describe('the command line', () => {
     ['--runs 5'],
     ['compare a.json'],
     ['all --json out.json'],
+    ['headlines --json out.json'],
     ['redis --write'],
     ['redis --peers --write --seconds 0.1'],
   ])('refuses %s', (line) => {
@@ -57,6 +59,11 @@ describe('the benchmarks', () => {
     for (const name of await names()) await expect(load(name)).resolves.toHaveProperty('title')
     const page = await readFile(new URL(`../../${PAGE}`, import.meta.url), 'utf8')
     expect(blockNames(page).sort()).toEqual([...(await names()), 'chart', 'machine'].sort())
+  })
+
+  it("have 21 rounds for the README's table, which has at most six rows", async () => {
+    expect(HEADLINES.length).toBeLessThanOrEqual(6)
+    for (const name of HEADLINE_BENCHES) expect((await load(name)).rounds, name).toBe(21)
   })
 
   it.each([

@@ -75,6 +75,11 @@ describe('a run in rounds', () => {
     expect(figures).toEqual([{ row: 'a', column: 'place', unit: '', median: 7, min: 3, max: 11 }])
   })
 
+  it('gives the middle half of 21 rounds as the range', async () => {
+    const measured = await runRounds(recorded(['a']).benchmark, { ...pace, rounds: 21 })
+    expect(measured).toMatchObject({ rounds: 21, figures: [{ median: 23, min: 13, max: 33 }] })
+  })
+
   it('warms up for two seconds at most, and not for a single sample', async () => {
     const long = recorded(['a'])
     await runRounds(long.benchmark, { ...pace, seconds: 30 })
@@ -99,7 +104,7 @@ describe('a run in rounds', () => {
     expect([await rows(false), await rows(true)]).toEqual([['a'], ['a', 'peer']])
   })
 
-  it('marks a peer in the columns where it is better, and refuses a figure that is no number', async () => {
+  it('compares a peer in the columns that have a direction, and refuses a figure that is no number', async () => {
     const subjects = [
       { name: 'own', run: async () => ({ rate: 5, wait: 5, other: 5 }) },
       { name: 'peer', against: 'own', run: async () => ({ rate: 4, wait: 4, other: 4 }) },
@@ -107,7 +112,9 @@ describe('a run in rounds', () => {
     const benchmark: Samples = { title: 'x', seconds: 1, better: { rate: 'higher', wait: 'lower' }, subjects }
     const once = { ...pace, rounds: 1 }
     const { figures } = await runRounds(benchmark, once)
-    expect(figures.filter(({ isAhead }) => isAhead).map(({ row, column }) => [row, column])).toEqual([['peer', 'wait']])
+    expect(
+      figures.filter(({ against }) => against).map(({ row, column, better }) => `${row} ${column} ${better}`),
+    ).toEqual(['peer rate higher', 'peer wait lower'])
     const empty = { name: 'own', run: async () => ({ rate: Number.NaN }) }
     await expect(runRounds({ ...benchmark, subjects: [empty] }, once)).rejects.toThrow('own has no number for "rate"')
   })

@@ -3,8 +3,9 @@ import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { compare } from '../harness/compare.js'
+import { digits } from '../harness/numbers.js'
 import type { Figure, Result } from '../harness/result.js'
-import { digits, table } from '../harness/table.js'
+import { table } from '../harness/table.js'
 import { COMPARISON_PAGE, comparison } from '../publish/comparison.js'
 import { PAGE, publish, rendered } from '../publish/files.js'
 import { HEADLINES, headlines } from '../publish/headlines.js'
@@ -21,11 +22,14 @@ const figure = (row: string, median: number, more: Partial<Figure> = {}): Figure
   ...more,
 })
 
+const HIGHER = { against: 'Holdfast', better: 'higher' } as const
+
 const result = (bench: string, own: number, rate = 12_345): Result => ({
   bench,
   when: '2030-01-02T03:04:05Z',
   machine,
-  figures: [figure('raw', rate, { unit: '/s' }), figure('Holdfast', own), figure('peer', 0.9, { isAhead: own < 0.9 })],
+  rounds: 5,
+  figures: [figure('raw', rate, { unit: '/s' }), figure('Holdfast', own), figure('peer', 0.9, HIGHER)],
   notes: [],
 })
 
@@ -44,7 +48,7 @@ describe('a table', () => {
 
   it('is split by title, so that rows of the same name stay apart', () => {
     const figures = [figure('Holdfast', 1, { table: 'lock' }), figure('Holdfast', 2, { table: 'hit' })]
-    expect(table({ figures, notes: [] }).split('\n\n')).toEqual([
+    expect(table({ rounds: 5, figures, notes: [] }).split('\n\n')).toEqual([
       expect.stringMatching(/^\| lock .*1\.00×/s),
       expect.stringMatching(/^\| hit .*2\.00×/s),
     ])
@@ -73,6 +77,39 @@ describe('two runs', () => {
   })
 })
 
+describe('the mark of a winner', () => {
+  const own = figure('Holdfast', 1, { min: 0.9, max: 1.1 })
+  const peer = (min: number, max: number, more: Partial<Figure> = {}) =>
+    figure(`peer${min}`, (min + max) / 2, { min, max, ...HIGHER, ...more })
+  const lower = { better: 'lower' } as const
+  const bold = (text = '') => text.match(/\*\*.*?\*\*/g)?.map((mark) => mark.slice(2, 6)) ?? []
+
+  it.each([
+    { when: 'an alternative is higher', peers: [peer(1.11, 1.29)], marked: ['1.20'] },
+    { when: 'Holdfast is higher', peers: [peer(0.5, 0.89)], marked: ['1.00'] },
+    { when: 'an alternative is lower, which is better', peers: [peer(0.5, 0.7, lower)], marked: ['0.60'] },
+    { when: 'Holdfast is lower, which is better', peers: [peer(1.2, 1.4, lower)], marked: ['1.00'] },
+    { when: "only the alternative's median is outside Holdfast's range", peers: [peer(1, 2)], marked: [] },
+    { when: 'the ranges touch from above once rounded', peers: [peer(1.104, 1.3)], marked: [] },
+    { when: 'the ranges touch from below once rounded', peers: [peer(0.5, 0.896)], marked: [] },
+    { when: 'Holdfast beats only one of two', peers: [peer(0.7, 0.8), peer(0.2, 1)], marked: [] },
+    { when: 'only the second best beats Holdfast', peers: [peer(1, 3), peer(1.2, 1.4)], marked: ['1.30'] },
+    { when: 'the other figure is in another table', peers: [peer(2, 3, { table: 'other' })], marked: [] },
+    { when: 'the other figure is in another column', peers: [peer(2, 3, { column: 'other' })], marked: [] },
+    { when: 'the other row is not an alternative', peers: [figure('Holdfast, hold()', 0.5)], marked: [] },
+    { when: 'each figure is a single sample', peers: [peer(2, 2)], rounds: 1, marked: [] },
+  ])('is on $marked in the README and in the table if $when', ({ peers, rounds = 5, marked }) => {
+    const measured = { ...result('redis', 1), rounds, figures: [own, ...peers] }
+    expect(bold(table(measured))).toEqual(marked)
+    expect(bold(headlines([measured]))).toEqual(marked)
+  })
+
+  it('compares figures in the thousands by their value', () => {
+    const figures = [figure('Holdfast', 900, { unit: '' }), figure('peer', 1_200, { unit: '', ...HIGHER })]
+    expect(table({ rounds: 5, figures, notes: [] })).toContain('**1,200 better**')
+  })
+})
+
 describe("the README's table", () => {
   const rowsOf = (text = '') =>
     text
@@ -82,40 +119,37 @@ describe("the README's table", () => {
       .map((line) => line.split(/ *\| */).slice(2, -1))
   const rowsFor = (bench: string, figures: Figure[]) => rowsOf(headlines([{ ...result(bench, 1), figures }]))
 
-  it('shows the fastest alternative, also if it beats Holdfast', () => {
-    const others = [figure('slow', 0.4, { isAhead: false }), figure('fast', 4, { isAhead: true })]
+  it('shows the fastest alternative with its range, even if it beats Holdfast', () => {
+    const others = [figure('slow', 0.4, HIGHER), figure('fast', 4, HIGHER)]
     const figures = [figure('raw', 2_000, { unit: '/s' }), figure('Holdfast', 0.5), ...others]
-    expect(rowsFor('postgres', figures)).toEqual([['1', '0.50×', '4.00× (fast)']])
+    expect(rowsFor('postgres', figures)).toEqual([['1', '0.50× (0.49–0.51)', 'fast: **4.00× (3.99–4.01) faster**']])
   })
 
-  it.each([
-    { min: 1.1, max: 1.3, shown: '1.20× (peer; about equal)' },
-    { min: 0.5, max: 2, shown: '1.20× (peer; about equal)' },
-    { min: 1.11, max: 1.3, shown: '1.20× (peer)' },
-  ])('shows $shown for a range of $min to $max beside one of 0.9 to 1.1', ({ min, max, shown }) => {
-    const figures = [figure('Holdfast', 1, { min: 0.9, max: 1.1 }), figure('peer', 1.2, { min, max, isAhead: true })]
-    expect(rowsFor('postgres', figures)).toEqual([['1', '1.00×', shown]])
+  it('adds the alternative whose range keeps Holdfast from winning', () => {
+    const others = [figure('wide', 0.4, { ...HIGHER, max: 1 }), figure('best', 0.5, HIGHER)]
+    expect(rowsFor('postgres', [figure('Holdfast', 1), ...others])).toEqual([
+      ['1', '1.00× (0.99–1.01)', 'best: 0.50× (0.49–0.51); wide: 0.40× (0.39–1.00)'],
+    ])
   })
 
-  it('says "about equal" if the range of Holdfast includes the baseline', () => {
-    const fences = [
-      figure('Postgres, by hand', 1_100, { column: 'new token', unit: '/s' }),
-      figure('Postgres, transaction', 0.995, { column: 'new token' }),
-    ]
-    expect(rowsFor('fence', fences)[0]?.[2]).toBe('1.00× (Postgres, by hand; about equal)')
+  it('shows waits in ms, for the shortest alternative and for the library', () => {
+    const wait = (row: string, ms: number) =>
+      figure(row, ms, {
+        column: 'p99 wait, ms',
+        unit: '',
+        max: ms + 5,
+        ...(row !== 'Holdfast' && { against: 'Holdfast', better: 'lower' }),
+      })
+    const waits = [wait('Holdfast', 24), wait('redis-semaphore', 180), wait('polling', 90), wait('BLPOP', 20)]
+    expect(rowsFor('redis-contention', waits)).toEqual([
+      ['16', '24 ms (24–29)', 'BLPOP: 20 ms (20–25); redis-semaphore: 180 ms (180–185)'],
+    ])
   })
 
-  it('shows a fence beside its baseline, and waits in ms', () => {
-    const fences = [
-      figure('Postgres, by hand', 1_100, { column: 'new token', unit: '/s' }),
-      figure('Postgres, admit', 0.3, { column: 'new token' }),
-      figure('Postgres, transaction', 0.4, { column: 'new token' }),
-    ]
-    expect(rowsFor('fence', fences)).toEqual([['1', '0.40×', '1.00× (Postgres, by hand)']])
-    const wait = (row: string, ms: number) => figure(row, ms, { column: 'p99 wait, ms', unit: '' })
-    expect(
-      rowsFor('redis-contention', [wait('Holdfast', 24.68), wait('BLPOP', 20), wait('redis-semaphore', 180)]),
-    ).toEqual([['16', '24.7 ms', '20 ms (BLPOP), 180 ms (redis-semaphore)']])
+  it('says which rounds the brackets cover, as the benchmarks page does', () => {
+    const many = { ...result('redis', 1), rounds: 21 }
+    expect(headlines([result('redis', 1)])).toMatch(/Brackets give the lowest and the highest of 5 rounds\.$/)
+    for (const text of [headlines([many]), table(many)]) expect(text).toMatch(/the middle half of 21 rounds\.$/)
   })
 
   it('finds Holdfast and an alternative in bench/results for every row', async () => {
@@ -146,7 +180,9 @@ describe('publishing', () => {
         block('postgres', `\n${table(result('postgres', 0.4))}\n\n`) +
         block('nats', '\nNot measured.\n\n'),
     )
-    expect(await read('README.md')).toMatch(/\| A lock in Postgres \| 1 +\| 0\.40× +\| 0\.90× \(peer\) /)
+    expect(await read('README.md')).toMatch(
+      /\| A lock in Postgres \| 1 +\| 0\.40× \(0\.39–0\.41\) +\| peer: \*\*0\.90× /,
+    )
     const bars = (await read('docs/reference/benchmarks.svg')).matchAll(/<rect class="(own|other)".* width="(\d+)"/g)
     expect([...bars].map(([, kind, width]) => `${kind} ${width}`)).toEqual(['own 189', 'other 243'])
   })

@@ -1,6 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { HOLDFAST, ONE, PEER, type RateColumn, type RateSubject } from '../harness/benchmark.js'
 import { runSlices } from '../harness/slices.js'
+import { isWinner } from '../harness/winner.js'
 
 /** A machine in virtual time, on which each call takes its cost times the slowness of the moment. */
 class Machine {
@@ -56,10 +57,11 @@ describe('a run in slices', () => {
       machine.subject('equal', 2, PEER),
       machine.subject('fast', 1, PEER),
     ]
-    const { figures } = await machine.run([machine.subject(HOLDFAST, 2), ...peers])
-    expect(figures.map(({ median, unit, isAhead }) => [median, unit, isAhead])).toEqual([
-      [1_000, '/s', undefined],
-      [0.5, '×', undefined],
+    const measured = await machine.run([machine.subject(HOLDFAST, 2), ...peers])
+    const { figures } = measured
+    expect(figures.map((figure) => [figure.median, figure.unit, isWinner(figure, measured)])).toEqual([
+      [1_000, '/s', false],
+      [0.5, '×', false],
       [0.25, '×', false],
       [0.5, '×', false],
       [1, '×', true],

@@ -28,6 +28,12 @@ describe('the spread of rounds', () => {
       ]),
     ).toEqual({ median: 4, min: 2, max: 7 })
   })
+
+  it('has the middle half as its range from 21 rounds on', () => {
+    const shuffled = (count: number) => Array.from({ length: count }, (_, i) => [((i * 11) % count) + 1])
+    expect(spreadOfRounds(shuffled(21))).toEqual({ median: 11, min: 6, max: 16 })
+    expect(spreadOfRounds(shuffled(20))).toEqual({ median: 10.5, min: 1, max: 20 })
+  })
 })
 
 describe('percentile', () => {

@@ -1,0 +1,22 @@
+// Requests a second of a web server whose handler calls a distant Redis, a Cluster, or `once`.
+import type { Rates } from '../harness/benchmark.js'
+import { distantRedis, roundTripNote } from '../measure/distant-redis.js'
+import { localRedis } from '../measure/redis.js'
+import { redisLocks } from '../measure/redis-locks.js'
+import { cacheHits, onRedis, served, turnsNote } from '../measure/served.js'
+import { onceInRedis } from './idempotency.js'
+import { clusterLocks, redisCluster } from './redis-cluster.js'
+
+const SLICE_MS = 250
+
+export default {
+  title: 'Requests to a web server, with a distant Redis, a Cluster, or `once`',
+  seconds: (2 * SLICE_MS) / 1_000,
+  comparisons: served(SLICE_MS, {
+    'A lock in Redis, 1 ms away': onRedis(redisLocks, distantRedis),
+    'A cache hit in Redis, 1 ms away': onRedis(cacheHits, distantRedis),
+    '`once` in Redis': onRedis(onceInRedis, localRedis),
+    'A lock in a Redis Cluster': onRedis(clusterLocks, redisCluster),
+  }),
+  note: async () => `${turnsNote(SLICE_MS)} ${await roundTripNote()}`,
+} satisfies Rates
