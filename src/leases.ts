@@ -120,7 +120,7 @@ export interface LeaseClient extends LockClient {
 export interface OperatorClient extends LeaseClient {
   // One signature keeps wrappers of this method compiling. `valueOf` lets the index of `names.map(runNow)` fit too.
   /**
-   * Requests one extra run of a schedule, also during a pause. A process starts it within 30 seconds, or after the run
+   * Requests one extra run of a schedule, even during a pause. A process starts it within 30 seconds, or after the run
    * in progress. It runs for `scheduledFor`, or with `retry` for the latest run that has not succeeded, and the schedule
    * does not move. Returns false if a request is already pending, or if there is nothing to retry.
    *
