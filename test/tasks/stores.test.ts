@@ -259,17 +259,19 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
       key: 'app/broken#health',
       claim: 'older',
       holder: 'older',
-      ttlMs: 70_000,
+      ttlMs: 60_000,
       meta: { listProblem: 'old' },
     }
     await waitUntil('the older record', async () => (await firstStore.acquire(older)).is === 'granted')
     await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, onEvent() {} })
     const list = () => Array.from({ length: 11 }, (_, id) => ({ id: `${id}${'"€\0\ud800'.repeat(99)}`, cron: '' }))
-    for (const name of ['broken', longest]) scheduleEach(leases, name, { list }, () => {})
-    const brokenSets = async () =>
-      (await findProblems(a)).filter(({ detail }) => detail.startsWith('11 entries')).map(({ key }) => key)
-    await waitUntil('both problems', async () => (await brokenSets()).length === 2)
-    expect((await brokenSets()).sort()).toEqual(['broken', longest])
+    for (const set of ['broken', longest]) scheduleEach(leases, set, { list }, () => {})
+    for (const set of ['broken', longest]) {
+      const stored = async () => JSON.stringify((await firstStore.inspect(`app/${set}#health`))?.meta ?? null)
+      await waitUntil('the problem', async () => (await stored()).includes('11 entries'))
+    }
+    const broken = (await findProblems(a)).filter((problem) => problem.name === 'List broken')
+    expect(broken.map(({ key }) => key).sort()).toEqual(['broken', longest])
     for await (const { key } of a.list({ prefix: 'broken' })) expect.unreachable(key)
   })
 
