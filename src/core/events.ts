@@ -64,6 +64,8 @@ export type LeaseEvent =
       readonly scheduledFor: Date
       readonly holder: string
       readonly because: InterruptReason
+      /** Set for an entry of `scheduleEach`: the entry's id, as a string. */
+      readonly id?: string
     }
   /** A run is too old for a restart or was interrupted too often, or another time came before its planned attempt. */
   | {

@@ -88,7 +88,7 @@ export class Reports {
     const nextStep = this.#restartsInterrupted ? remedy : `${remedy}. Repeat the run with ${this.commandFor(time)}`
     const summary = `${this.#run(time)} was interrupted on ${holder}: ${why}`
     this.#events.report(
-      { type: 'run-interrupted', key, scheduledFor: new Date(time), holder, because },
+      { type: 'run-interrupted', key, ...this.fieldsOf(time), holder, because },
       { code: 'HOLDFAST_RUN_INTERRUPTED', key, summary, nextStep },
     )
   }

@@ -65,6 +65,12 @@ it('a run that hangs three times ends with one run-given-up, which names the ent
   expect(failedForGood()).toEqual([{ type: 'run-given-up', key: 'sync:7', id: '7', scheduledFor, starts: 3 }])
 })
 
+it('without restarts, a run that hangs ends with run-interrupted, which names the entry', async () => {
+  worker(untilAborted, { maxHoldMs: MINUTE, restartInterrupted: false })
+  await world.advanceTo(30 * MINUTE)
+  expect([attempts, world.events('run-interrupted')]).toMatchObject([[1], [{ id: '7', scheduledFor }]])
+})
+
 it('failures of the store and of the list name no run', async () => {
   worker(() => {}).network.always('any', { dropBefore: 'error' })
   worker(() => {}, { list: fail })
