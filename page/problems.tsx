@@ -1,5 +1,5 @@
 // The problems: in the list each leads to its key, and there it comes with advice.
-import type { ProblemName } from '../src/tasks/health/problems.js'
+import type { ProblemName } from '../src/tasks/health/problem-names.js'
 import { stuckText } from '../src/tasks/health/words.js'
 import type { Fold, ProblemLine, ProblemView } from '../src/ui/views.js'
 import { linkTo, shown, withCommas } from './format.js'

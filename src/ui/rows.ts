@@ -2,7 +2,7 @@
 import { getOrInsert } from '../core/maps.js'
 import type { ScheduleFacts, TaskFacts } from '../tasks/health/facts.js'
 import { waitingRunOf } from '../tasks/health/permit-waits.js'
-import { PROBLEM_NAMES, type Problem } from '../tasks/health/problems.js'
+import { PROBLEM_NAMES, type Problem } from '../tasks/health/problem-names.js'
 import { nameOf, partitionCount, taskFactsOf } from '../tasks/health/records.js'
 import { type History, type KeyHistory, runOf } from './history.js'
 import type { Kind, Partitions, ProblemView, Row, Schedule, Term } from './views.js'

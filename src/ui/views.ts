@@ -3,7 +3,7 @@
 import type { LeaseKind } from '../core/telemetry.js'
 import type { RunFacts, ScheduleFacts, TaskFacts } from '../tasks/health/facts.js'
 import type { WaitingRun } from '../tasks/health/permit-waits.js'
-import type { Problem } from '../tasks/health/problems.js'
+import type { Problem } from '../tasks/health/problem-names.js'
 
 export type Kind = LeaseKind
 

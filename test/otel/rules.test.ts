@@ -1,7 +1,7 @@
 // `promtool` evaluates the alerts as they are shipped, on series of one sample a minute.
 import { readFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { PROBLEM_NAMES } from '../../src/tasks/health/problems.js'
+import { PROBLEM_NAMES } from '../../src/tasks/health/problem-names.js'
 import { firing, RULES, type Series } from './promtool.js'
 
 const problem = (name: string): string => `task_problem{holdfast_problem="${name}"`

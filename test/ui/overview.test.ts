@@ -1,6 +1,6 @@
 // Which problems and rows the list shows when there are many.
 import { expect, it } from 'vitest'
-import type { ProblemName } from '../../src/tasks/health/problems.js'
+import type { ProblemName } from '../../src/tasks/health/problem-names.js'
 import { firstOfEachKind, foldProblems } from '../../src/ui/overview.js'
 import type { Kind, Row } from '../../src/ui/views.js'
 

@@ -1,7 +1,7 @@
 // Reads and formats problems for `check`, `ls` and `show`.
 import { Context } from '../../client/context.js'
 import type { LeaseStore } from '../../index.js'
-import type { Problem, ProblemName } from '../../tasks/health/problems.js'
+import type { Problem, ProblemName } from '../../tasks/health/problem-names.js'
 import { FactsReader } from '../../tasks/health/reader.js'
 import { printable, shownName, table } from '../text.js'
 

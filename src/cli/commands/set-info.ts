@@ -1,6 +1,7 @@
 // Finds a set of `scheduleEach` for `show`. A healthy set has no record of its own, so its entries show that it exists.
 import type { LeaseStore } from '../../index.js'
-import { type Problem, problemsOf } from '../../tasks/health/problems.js'
+import type { Problem } from '../../tasks/health/problem-names.js'
+import { problemsOf } from '../../tasks/health/problems.js'
 import { type Records, setFactsOf } from '../../tasks/health/records.js'
 import { unlessDenied } from '../../tasks/schedule/control.js'
 import { fitsStore } from './library-keys.js'

@@ -1,5 +1,4 @@
 // Turns facts into problems, as a pure function. The page, the command and the metrics all call it.
-// monitoring/alerts.yaml and docs/guides/operations.md use the same names for the problems.
 
 import { rerunCommand } from '../schedule/rerun-command.js'
 import { MISSED_MS, makesTimesWait, STEP_BACK_MS_MAX } from '../schedule/rules.js'
@@ -14,34 +13,9 @@ import type {
   SetFacts,
   TaskFacts,
 } from './facts.js'
+import { PROBLEM_NAMES, type Problem, type ProblemName } from './problem-names.js'
 import { ENTRIES_MAX } from './stored-text.js'
 import { counted, duration, stuckText } from './words.js'
-
-/** Most urgent first. */
-export const PROBLEM_NAMES = [
-  'Store down',
-  'No leader',
-  'No owner',
-  'Key stuck',
-  'List broken',
-  'Run failed',
-  'Run missed',
-  'Pause ignored',
-  'Leader keeps changing',
-  'Renewals late',
-] as const
-
-export type ProblemName = (typeof PROBLEM_NAMES)[number]
-
-export interface Problem {
-  readonly name: ProblemName
-  /** The key or the task's name. Empty for `Store down`. */
-  readonly key: string
-  /** A few sentences of plain text. They can quote an application's error. */
-  readonly detail: string
-  /** For a failed or skipped run, the shell command that runs its time. */
-  readonly command?: string
-}
 
 export interface Thresholds {
   /** A key is stuck if it has had no new holder for this long, and a caller waits. */
