@@ -1,11 +1,13 @@
 // Opens transactions on the application's pool. The server ends a transaction that sends no statement for 30 s.
 // Otherwise a frozen process would keep its locks.
+import { systemClock } from '../../../core/clock.js'
 import { deferred } from '../../../core/deferred.js'
 import { StoreError } from '../../../core/errors.js'
 import { transactionEnded } from '../../../fence/connection-guard.js'
 import { NoResponseError, type Responses, UNLIMITED } from '../../../fence/responses.js'
 import { executorOf, type PostgresTransaction } from './application.js'
 import type { PostgresClient } from './client.js'
+import { cancelStatement } from './pg-cancel.js'
 import { connected, type PgPool } from './pg-pool.js'
 import type { PostgresJs } from './postgres-js.js'
 import {
@@ -145,7 +147,12 @@ async function withPg<T>(
     }
     return result
   } catch (error) {
-    await responses.limit(() => connection.query('rollback')).catch(destroy)
+    await responses
+      .limit(() => connection.query('rollback'))
+      .catch(async () => {
+        if (responses.silence !== undefined) await cancelStatement(systemClock, connection)
+        destroy()
+      })
     throw error
   } finally {
     signal?.removeEventListener('abort', destroy)

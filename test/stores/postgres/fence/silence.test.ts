@@ -1,8 +1,10 @@
 // `fence.transaction` on connections of pg and postgres.js that stop responding.
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
-import { describe, it } from 'vitest'
+import { describe, expect, it } from 'vitest'
+import { RESPONSE_CLOCK } from '../../../../src/fence/responses.js'
 import { postgresFence } from '../../../../src/stores/postgres/index.js'
+import { VirtualClock } from '../../../../src/testing/clock.js'
 import { expectToWait, type SilentWay, silenceCases } from '../../../fence/silence-cases.js'
 import { pgPool } from '../clients.js'
 import { Bench } from '../harness.js'
@@ -71,4 +73,26 @@ it('a role without PL/pgSQL waits for the row in one piece, which has no limit',
     },
     120_000,
   )
+})
+
+it("attempts that time out behind a lock on the fence's table leave no statement waiting on the server", async () => {
+  const [clock, pool, migration] = [new VirtualClock(), bench.pool(), await bench.session()]
+  const fence = postgresFence({ [RESPONSE_CLOCK]: clock } as object)
+  const grant = { key: 'behind a migration', token: 1, claim: 'claim', holder: 'a test' }
+  await fence.transaction(pool, grant, () => {})
+  await migration.query('begin; lock table holdfast_fence')
+  const waiting = async () =>
+    (await migration.query("select pid from pg_locks where not granted and locktype = 'relation'")).rows.map(
+      ({ pid }) => pid,
+    )
+  const result = fence.transaction(pool, grant, () => 'in')
+  try {
+    await expect.poll(waiting).toHaveLength(1)
+    const [first] = await waiting()
+    await clock.advance(10_500)
+    await expect.poll(async () => (await waiting()).map((pid) => pid === first)).toEqual([false])
+  } finally {
+    await migration.query('commit')
+  }
+  expect(await result).toBe('in')
 })
