@@ -39,17 +39,24 @@ export class Scheduler {
     this.#job = job
     this.#records = new JobRecords(host, task, job)
     this.#runs = new Runs(host, task, job, this.#records)
-    // Aborts the job's leases when the task is stopped. With `finishOnShutdown`, a run that is in progress first gets
-    // time to finish.
-    const shutdown = new AbortController()
-    const parts = { host, task, job, records: this.#records, runs: this.#runs, shutdown: shutdown.signal }
+    // The job's leases abort when the task is stopped. With `finishOnShutdown`, a run in progress first gets time to
+    // finish. Only that needs a signal of its own, which takes memory for each entry of a set.
+    const delayed = job.finishOnShutdown ? new AbortController() : undefined
+    const parts = {
+      host,
+      task,
+      job,
+      records: this.#records,
+      runs: this.#runs,
+      shutdown: delayed?.signal ?? task.signal,
+    }
     this.#checks = job.entry === undefined ? new Checks(parts) : new EntryChecks(parts, job.entry)
     task.signal.addEventListener('abort', () => {
       this.wake()
       const { alarms, timeline } = host.context
       const abort = (): void => {
         task.mayFinish = undefined
-        shutdown.abort(task.signal.reason)
+        delayed?.abort(task.signal.reason)
       }
       if (task.mayFinish !== undefined) alarms.set(timeline.now() + FINISH_SHARE * task.drainMs, abort, false)
       else abort()
