@@ -147,10 +147,11 @@ async function withPg<T>(
     }
     return result
   } catch (error) {
+    // After a statement without a response, `limit` rejects without sending the rollback.
     await responses
       .limit(() => connection.query('rollback'))
-      .catch(async () => {
-        if (responses.silence !== undefined) await cancelStatement(systemClock, connection)
+      .catch(async (failure: unknown) => {
+        if (failure instanceof NoResponseError) await cancelStatement(systemClock, connection)
         destroy()
       })
     throw error
