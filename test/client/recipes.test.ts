@@ -29,21 +29,20 @@ it('the handler of getting-started.md closes the client once and then the pools,
   await vi.waitFor(() => expect(pool.end).toHaveBeenCalledTimes(2))
 })
 
-it('the handler of examples/fastify takes signals within a second for one request, and exits at a later one', () => {
-  const path = 'examples/fastify/src/server.ts'
-  const [source = ''] = /^let stoppingSince[\s\S]*?^process\.on.*/m.exec(read(path)) ?? []
+it('the handler of examples/fastify stops once, however often a signal arrives', async () => {
+  const [source = ''] = /^async function stop[\s\S]*?process\.on.*/m.exec(read('examples/fastify/src/server.ts')) ?? []
   const fake = Object.assign(new EventEmitter(), { exit: vi.fn() })
-  const closing = { close: vi.fn(() => new Promise(() => {})) }
-  let nowMs = 0
-  const install = new Function('process', 'Date', 'app', transformSync(source, { loader: 'ts' }).code)
-  install(fake, { now: () => nowMs }, closing)
-  for (const name of ['SIGTERM', 'SIGTERM', 'SIGINT']) {
+  let finishRequests = () => {}
+  const app = { server: {}, close: vi.fn(() => new Promise<void>((resolve) => (finishRequests = resolve))) }
+  const [closeDatabase, never] = [vi.fn(), () => new Promise(() => {})]
+  const { code } = transformSync(source, { loader: 'ts' })
+  new Function('process', 'app', 'closeDatabase', 'setTimeout', 'sleep', code)(fake, app, closeDatabase, never, never)
+  for (const name of ['SIGTERM', 'SIGTERM', 'SIGINT'])
     expect(fake.emit(name), 'a signal without a listener ends the process').toBe(true)
-    nowMs += 450
-  }
-  expect([closing.close.mock.calls.length, fake.exit.mock.calls.length]).toEqual([1, 0])
-  fake.emit('SIGINT')
-  expect(fake.exit).toHaveBeenCalledWith(1)
+  expect([app.close.mock.calls.length, closeDatabase.mock.calls.length]).toEqual([1, 0])
+  finishRequests()
+  await vi.waitFor(() => expect(fake.exit).toHaveBeenCalledWith())
+  expect(closeDatabase).toHaveBeenCalledOnce()
 })
 
 it('no signal handler of the docs or examples removes itself, which lets a repeated signal end the process', () => {
