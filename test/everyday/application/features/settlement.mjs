@@ -15,8 +15,10 @@ const settlements = pgTable('settlements', { tenant: text(), time: number(), tok
 
 function open({ settings, leases, storeRedis, log }) {
   const { tenant, ttlMs, hangs } = settings
+  // `query_timeout` does not cover a login, which would hang for ever if its connection went silent.
+  const limits = { ...PG_OPTIONS, connectionTimeoutMillis: 10_000 }
   // Drizzle sets no error listener on the connection of a transaction.
-  const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1, ...PG_OPTIONS })
+  const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 1, ...limits })
     .on('error', () => {})
     .on('connect', (client) => client.on('error', () => {}))
   const db = drizzle(pool)
