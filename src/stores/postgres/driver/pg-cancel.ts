@@ -26,7 +26,7 @@ interface Internals {
 export async function cancelStatement(clock: Clock, client: object): Promise<void> {
   const { connection, processID, secretKey, host, port } = client as Internals
   if (typeof connection?.cancel !== 'function') return
-  // The host's name may lead to another server by now.
+  // After a failover, the host's name can lead to another server.
   const { remoteAddress, remotePort = port } = connection.stream
   if (remoteAddress === undefined && !host?.startsWith('/')) return
   const wire = new (connection.constructor as new () => Wire)()
