@@ -13,6 +13,8 @@ export const COLUMNS = ['cron', 'timezone', 'everyMs', 'startsAt'] as const
 /** A smaller number probably means seconds or minutes. */
 const EVERY_MS_MIN = 1_000
 const DATE_MS_MAX = 8.64e15
+/** Bounds the time for parsing a tenant's pattern. One that lists every value of every field has under 1,000 characters. */
+const CRON_LENGTH_MAX = 10_000
 
 /** Returns the row's pattern and zone, or undefined if it has no pattern. */
 export function cronOf({ cron, timezone }: Columns): CronSchedule | undefined {
@@ -28,6 +30,8 @@ export function timeOf(value: unknown): number | undefined {
 /** Throws `InvalidArgumentError` for the first invalid column that the row uses. */
 export function timingOfColumns(columns: Columns): Timing {
   const cron = cronOf(columns)
+  if (typeof cron?.cron === 'string' && cron.cron.length > CRON_LENGTH_MAX)
+    throw new InvalidArgumentError('cron', cron.cron, `is too long: the limit is ${CRON_LENGTH_MAX} characters`)
   if (cron !== undefined) return timingOf(cron)
   const everyMs = everyMsOf(columns)
   const startMs = timeOf(columns.startsAt ?? new Date(0))

@@ -9,8 +9,6 @@ import { type CronSchedule, type NextTime, nextTimeOf, type Schedule, type Timet
 import { isTimezone } from './zones.js'
 
 const ZONE_RULE = 'must be a name such as Europe/Berlin or UTC'
-/** Bounds the time for parsing. A pattern that lists every value of every field has under 1,000 characters. */
-const LENGTH_MAX = 10_000
 const SHARED_MAX = 1_000
 /** Schedules ask for the times after their last run and after the present. Their last runs can differ. */
 const GAPS_MAX = 8
@@ -69,8 +67,6 @@ export function splitCron(when: string | CronSchedule): ParsedCron {
   const given: CronSchedule = typeof when === 'string' ? { cron: when } : when
   checkOptions(given, ['cron', 'timezone'])
   if (typeof given.cron !== 'string') throw new InvalidArgumentError('cron', given.cron, 'must be a string')
-  if (given.cron.length > LENGTH_MAX)
-    throw new InvalidArgumentError('cron', given.cron, `is too long: the limit is ${LENGTH_MAX} characters`)
   const [, prefixed, pattern = ''] = /^(?:(?:CRON_)?TZ=(\S+)\s)?(.*)$/s.exec(given.cron.trim()) ?? []
   // A database row without a time zone has null here.
   const zone = given.timezone ?? prefixed ?? 'UTC'

@@ -28,7 +28,7 @@ export interface NextTimesOptions {
  * It also takes the columns of a row of `scheduleEach`, without the `id`.
  *
  * @throws `InvalidArgumentError` for a pattern or time zone that `schedule` would reject, with the same message.
- * @throws `InvalidArgumentError` for a pattern that never matches in its time zone.
+ * @throws `InvalidArgumentError` for a pattern that never matches in its time zone, or has over 10,000 characters.
  * @example
  * ```ts
  * const [first, second, third] = nextTimes({ cron: '0 3 * * MON', timezone: 'Europe/Berlin' }, { count: 3 })
@@ -38,6 +38,7 @@ export function nextTimes(
   when: Schedule | Omit<ScheduleEntry, 'id'> | Omit<IntervalEntry, 'id'>,
   options: NextTimesOptions = {},
 ): Date[] {
+  if (typeof when === 'string') return nextTimes({ cron: when }, options)
   if (isColumns(when)) checkOptions(when, COLUMNS)
   const { next } = isColumns(when) ? timingOfColumns(when) : timingOf(when)
   checkOptions(options, ['count', 'after', 'strict'])

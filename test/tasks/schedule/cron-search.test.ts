@@ -41,6 +41,10 @@ it('a date that is 40 years away is found', () => {
   expect(times).toEqual([new Date('2112-02-29')])
 })
 
+it('nextTimes rejects a string of over 10,000 characters', () => {
+  expect(() => nextTimes(`${'0,'.repeat(5_000)}0 * * * *`)).toThrow(/too long/)
+})
+
 const NEAREST_WEEKDAYS = Array.from({ length: 31 }, (_, day) => `${day + 1}W`).join()
 
 it.each([

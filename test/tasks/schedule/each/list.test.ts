@@ -11,6 +11,7 @@ beforeEach(() => {
 })
 
 const EVERY_MINUTE = '* * * * *'
+const LONG_AT_10 = `${'10,'.repeat(4_000)}10 * * * *`
 const noWork = () => {}
 const list = () => []
 
@@ -58,6 +59,7 @@ describe('an entry', () => {
 
   it.each([
     [{ id: 'x', cron: 'at noon' }, 'sync:x', /cron must have five or six fields/],
+    [{ id: 'x', cron: LONG_AT_10 }, 'sync:x', /cron is too long: the limit is 10000 characters/],
     [{ id: 'x', cron: null }, 'sync:x', /cron must be a string/],
     [{ id: 'x', cron: AT_10, timezone: 'Mars/Olympus' }, 'sync:x', /timezone must be a name/],
     [{ id: 'x', cron: '* * 2 * 3 0L', timezone: 'Europe/Berlin' }, 'sync:x', /^cron is invalid: no date matches/],
@@ -74,6 +76,13 @@ describe('an entry', () => {
     await world.advanceTo(11 * MINUTE)
     expect(world.troubles).toEqual([{ type: 'schedule-misconfigured', key, problem: expect.stringMatching(problem) }])
     expect(world.runs.map(({ id }) => id)).toEqual(['good'])
+  })
+
+  it('has a limit on the length of its pattern, which a plain schedule does not have', async () => {
+    const minutes: number[] = []
+    world.start().leases.schedule('plain', LONG_AT_10, ({ scheduledFor }) => minutes.push(scheduledFor.getUTCMinutes()))
+    await world.advanceTo(11 * MINUTE)
+    expect([minutes, world.troubles]).toEqual([[10], []])
   })
 
   it('whose id is listed as a number and as a string does not run until one of them is removed', async () => {
