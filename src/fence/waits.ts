@@ -75,6 +75,9 @@ const ADVICE: Readonly<Record<BlockReason, string>> = {
     'Holdfast does not end that transaction. If fence.transaction opened it, the server ends it after 30 idle seconds. Otherwise, if its process is frozen, close its connection manually',
 }
 
+const LOCKED_TABLE_ADVICE =
+  "The fence's whole table is locked, as by a migration or a backup. The call waits until that lock is released"
+
 /** What a waiter last learned about its blockers. */
 interface Findings {
   because: BlockReason
@@ -123,6 +126,10 @@ export class FenceWaits {
     }
   }
 
+  reportLockedTable(key: string, blockedMs: number): void {
+    this.#reportWait(key, blockedMs, { because: 'other-transaction', connections: [] }, LOCKED_TABLE_ADVICE)
+  }
+
   async #acquire<Found extends Blocker>(
     key: string,
     token: number,
@@ -167,8 +174,12 @@ export class FenceWaits {
     }
   }
 
-  #reportWait(key: string, blockedMs: number, { because, connections }: Findings): void {
-    const advice = this.#advice ?? ADVICE[because]
+  #reportWait(
+    key: string,
+    blockedMs: number,
+    { because, connections }: Findings,
+    advice = this.#advice ?? ADVICE[because],
+  ): void {
     const named = [...connections.slice(0, NAMED_MAX), ...(connections.length > NAMED_MAX ? ['another one'] : [])]
     const blocker = named.length > 0 ? `connection ${named.join(' or ')}` : 'another connection'
     this.#events.report(

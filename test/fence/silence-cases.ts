@@ -2,6 +2,7 @@
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { deferred } from '../../src/core/deferred.js'
 import { LimitedResponses, RESPONSE_CLOCK } from '../../src/fence/responses.js'
+import type { FenceEvent } from '../../src/fence/waits.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { printedWarnings } from '../core/printed.js'
@@ -26,15 +27,22 @@ export interface SilentWay {
   readonly closesConnections: boolean
   /** The statement with which a new holder waits for the lock. */
   readonly wait: RegExp
+  /** Locks the fence's table, as a migration does. `waiting` counts the statements that wait for it without a limit. */
+  lockTable(): Promise<{ waiting(): Promise<number>; unlock(): Promise<unknown> }>
 }
 
 const PAST_LIMIT_MS = 10_500
+const POLL_MS = 1_000
 const FIRST_SLICE_MS = 2_000
 let keys = 0
 
 async function stage(way: SilentWay, max = 3) {
   const [clock, address] = [new VirtualClock(), await Address.of({ port: way.port() })]
-  const client = way.open(address.port, max, { [RESPONSE_CLOCK]: clock, onEvent() {} })
+  const events: FenceEvent[] = []
+  const client = way.open(address.port, max, {
+    [RESPONSE_CLOCK]: clock,
+    onEvent: (event: FenceEvent) => events.push(event),
+  })
   const direct = way.open(way.port(), 1, {})
   onTestFinished(async () => {
     await address.stop()
@@ -56,7 +64,7 @@ async function stage(way: SilentWay, max = 3) {
       return open
     }
   }
-  return { clock, address, client, direct, grant, keepOpen }
+  return { clock, address, client, direct, grant, keepOpen, events }
 }
 
 /** A new holder waits for the previous one, while `ms` pass. It must get in with its first connection. */
@@ -144,6 +152,33 @@ export function silenceCases(way: SilentWay): void {
     await clock.advance(120_000)
     await commit()
     expect(await queued).toBe('in')
+  })
+
+  it("calls wait for a lock on the fence's table, and only their first statements stay on the server", async () => {
+    const { clock, client, grant, events } = await stage(way)
+    const table = await way.lockTable()
+    onTestFinished(async () => void (await table.unlock()))
+    // If the fence can replace connections, more calls than connections are waiting for the pool.
+    const keys = way.closesConnections ? [1, 2, 3, 4] : [1, 2]
+    const stuck = Math.min(keys.length, 3)
+    const calls = Promise.all(
+      keys.map((key) => client.transaction({ ...grant, key: `${grant.key} ${key}` }, () => key)),
+    )
+    await waitUntil('the first statements', async () => (await table.waiting()) === stuck)
+    const timers = vi.spyOn(clock, 'setTimer')
+    const polls = () => timers.mock.calls.filter(([ms]) => ms === POLL_MS).length
+    await clock.advance(PAST_LIMIT_MS)
+    // There are more polls than a call has attempts.
+    for (let round = 1; round <= 5; round++) {
+      await waitUntil('the polls', () => polls() === round * keys.length)
+      await clock.advance(POLL_MS)
+    }
+    await waitUntil('the polls', () => polls() === 6 * keys.length)
+    expect(await table.waiting()).toBeLessThanOrEqual(stuck)
+    expect(events).toContainEqual(expect.objectContaining({ advice: expect.stringMatching(/migration or a backup/) }))
+    await table.unlock()
+    await clock.advance(POLL_MS)
+    expect(await calls).toEqual(keys)
   })
 
   it('if no connection responds, the call rejects, and names the possible causes', async () => {

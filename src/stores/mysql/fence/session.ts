@@ -53,6 +53,17 @@ function seenAsleepMs(id: number, since: number, nowMs: number): number {
 export const textsIn = ([rows]: [unknown, ...unknown[]]): string[][] =>
   (rows as object[]).map((row) => cellsOf(row).map(textOf))
 
+/** Whether a write to the table would have to wait for over a second. MariaDB reads the first comment, MySQL the second. */
+export function isTableLocked(tx: Connection, table: string): Promise<boolean> {
+  const select = '/*M! SET STATEMENT lock_wait_timeout=1 FOR */ SELECT /*+ SET_VAR(lock_wait_timeout=1) */'
+  return tx
+    .query(`${select} 1 FROM ${table} WHERE resource = '' AND ${IS_NEW_CALL} LIMIT 0 FOR UPDATE`, withCacheBuster([]))
+    .then(
+      () => false,
+      (error: unknown) => errnoOf(error) === LOCK_WAIT_TIMEOUT || Promise.reject(error),
+    )
+}
+
 /** Runs a query, and returns its cells as text. */
 function textsOf(tx: Connection, columns: readonly string[], rest: string, values: Values = []): Promise<string[][]> {
   const list = columns.map((column, i) => `CAST(${column} AS CHAR) AS c${i}`).join(', ')

@@ -29,7 +29,10 @@ const ADVICE: readonly (readonly [string, string])[] = [
   ['0A000', STANDBY], // the answer of a standby to `begin read write`
   ['28', 'the server rejected the login: check the user, the password and pg_hba.conf'],
   ['3D000', 'the database does not exist: create it, or correct its name'],
-  ['53300', 'the server has too many connections: use a smaller pool or PgBouncer, or raise max_connections'],
+  [
+    '53300',
+    'the server has too many connections: use a smaller pool or PgBouncer, or raise max_connections or the connection limit of the role',
+  ],
   ['53100', "the server's disk is full: free some space"],
   ['57P03', 'the server is starting or stopping: try again'],
   ['57014', 'the statement was cancelled and rolled back: try again, or raise statement_timeout'],

@@ -1,13 +1,11 @@
 // Opens transactions on the application's pool. The server ends a transaction that sends no statement for 30 s.
 // Otherwise a frozen process would keep its locks.
-import { systemClock } from '../../../core/clock.js'
 import { deferred } from '../../../core/deferred.js'
 import { StoreError } from '../../../core/errors.js'
 import { transactionEnded } from '../../../fence/connection-guard.js'
 import { NoResponseError, type Responses, UNLIMITED } from '../../../fence/responses.js'
 import { executorOf, type PostgresTransaction } from './application.js'
 import type { PostgresClient } from './client.js'
-import { cancelStatement } from './pg-cancel.js'
 import { connected, type PgPool } from './pg-pool.js'
 import type { PostgresJs } from './postgres-js.js'
 import {
@@ -148,12 +146,7 @@ async function withPg<T>(
     return result
   } catch (error) {
     // After a statement without a response, `limit` rejects without sending the rollback.
-    await responses
-      .limit(() => connection.query('rollback'))
-      .catch(async (failure: unknown) => {
-        if (failure instanceof NoResponseError) await cancelStatement(systemClock, connection)
-        destroy()
-      })
+    await responses.limit(() => connection.query('rollback')).catch(destroy)
     throw error
   } finally {
     signal?.removeEventListener('abort', destroy)

@@ -5,8 +5,9 @@ import type { Responses } from '../../../fence/responses.js'
 import type { FenceLock } from '../../../fence/transactions.js'
 import type { Blocker, FenceWaits, SlicedLock } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
-import type { Cells } from '../../shared/sql/driver.js'
+import type { Cells, Executor } from '../../shared/sql/driver.js'
 import { type Guarded, TRANSACTION_ID, warnIfUnsafe } from '../driver/application.js'
+import { codeOf } from '../driver/failure.js'
 import { blockersSql, endSql, READ_ENDED } from './blockers-sql.js'
 import {
   attemptSql,
@@ -175,6 +176,14 @@ export class FenceChecks {
       },
     }
   }
+}
+
+/** Whether a write to the table would have to wait. If so, the transaction is aborted. */
+export function isTableLocked(tx: Executor, table: string): Promise<boolean> {
+  return tx.query(`lock table ${table} in row exclusive mode nowait`).then(
+    () => false,
+    (error: unknown) => codeOf(error) === '55P03' || Promise.reject(error),
+  )
 }
 
 interface Backend extends Blocker {

@@ -9,6 +9,7 @@ import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { pruneRequestOf } from '../../../fence/prune.js'
 import { LimitedResponses, type Responses, ResponseTimer, UNLIMITED } from '../../../fence/responses.js'
+import { TableLocks } from '../../../fence/table-locks.js'
 import { FencedTransactions } from '../../../fence/transactions.js'
 import { FenceWaits } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
@@ -42,7 +43,7 @@ import { identifier, literal, NOW, namesOf } from '../driver/names.js'
 import { activity } from '../driver/restore.js'
 import { inTransaction, type PostgresTransactionOf } from '../driver/transaction.js'
 import { updateObjects } from '../driver/update.js'
-import { type Checked, FenceChecks } from './check.js'
+import { type Checked, FenceChecks, isTableLocked } from './check.js'
 import { prune } from './prune.js'
 import { doBlock, FAIL_AS_OUTDATED, statementSql } from './sql.js'
 import type { PostgresFenceOptions, PostgresFenceStatement, PrunablePostgresFence } from './types.js'
@@ -141,6 +142,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
 
   const timer = new ResponseTimer(options)
   const transactions = new FencedTransactions(timer.clock)
+  const tableLocks = new TableLocks(timer.clock, waits)
   const poolOf = memoize((client: PostgresClient) => {
     const driver = new PostgresDriver(client, systemClock)
     const tables = tablesOn(() => driver.script(schema, INSTALL_CALL))
@@ -191,14 +193,16 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       const { driver, database, migrate } = poolOf(client)
       const result = await transactions.run(
         {
-          transact: (grants, use) => {
-            const responses = new LimitedResponses(timer, grants[0]?.key)
-            return inTransaction(client, { setsLimit: true, responses }, async (tx) => {
-              const locks = (await check(tx, grants, responses)).map(({ lock }) => lock)
-              database.noteTablesSeen()
-              return use(tx as PostgresTransactionOf<typeof client>, locks)
-            })
-          },
+          transact: (grants, use) =>
+            tableLocks.outlast(client, grants, () => {
+              const responses = new LimitedResponses(timer, grants[0]?.key)
+              return inTransaction(client, { setsLimit: true, responses }, async (tx) => {
+                await tableLocks.test(client, () => responses.limit(() => isTableLocked(executorOf(tx), name)))
+                const locks = (await check(tx, grants, responses)).map(({ lock }) => lock)
+                database.noteTablesSeen()
+                return use(tx as PostgresTransactionOf<typeof client>, locks)
+              })
+            }),
           // Runs after a failed check has rolled the transaction back. Returns whether to try again.
           async repair(error) {
             refuseKeyless(error)

@@ -10,6 +10,15 @@ const wayOn = (bench: Bench): SilentWay => ({
   reset: /@holdfast_own_timeout = NULL/,
   wait: /ON DUPLICATE KEY/,
   closesConnections: true,
+  async lockTable() {
+    const backup = await bench.server.pool({ connectionLimit: 1 }).getConnection()
+    await backup.query('LOCK TABLES holdfast_fence WRITE')
+    const waiters = "SELECT ID FROM information_schema.PROCESSLIST WHERE STATE = 'Waiting for table metadata lock'"
+    return {
+      waiting: async () => ((await backup.query(waiters))[0] as unknown[]).length,
+      unlock: () => backup.query('UNLOCK TABLES').finally(() => backup.release()),
+    }
+  },
   open(port, connectionLimit, options) {
     const [fence, pool] = [mysqlFence(options), bench.server.pool({ port, connectionLimit })]
     return {

@@ -1,10 +1,8 @@
 // `fence.transaction` on connections of pg and postgres.js that stop responding.
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
-import { describe, expect, it } from 'vitest'
-import { RESPONSE_CLOCK } from '../../../../src/fence/responses.js'
+import { describe, it } from 'vitest'
 import { postgresFence } from '../../../../src/stores/postgres/index.js'
-import { VirtualClock } from '../../../../src/testing/clock.js'
 import { expectToWait, type SilentWay, silenceCases } from '../../../fence/silence-cases.js'
 import { pgPool } from '../clients.js'
 import { Bench } from '../harness.js'
@@ -15,6 +13,15 @@ const shared = {
   port: () => bench.server.port,
   before: [/begin ?\0/, /insert into "public"."holdfast_fence"|with asked/],
   wait: /lock_not_available/,
+  async lockTable() {
+    const migration = await bench.session()
+    await migration.query('begin; lock table holdfast_fence')
+    const waiters = "select from pg_locks where not granted and locktype = 'relation'"
+    return {
+      waiting: async () => (await migration.query(waiters)).rows.length,
+      unlock: () => migration.query('commit'),
+    }
+  },
 }
 
 const onPg = (user = 'postgres'): SilentWay => ({
@@ -73,26 +80,4 @@ it('a role without PL/pgSQL waits for the row in one piece, which has no limit',
     },
     120_000,
   )
-})
-
-it("attempts that time out behind a lock on the fence's table leave no statement waiting on the server", async () => {
-  const [clock, pool, migration] = [new VirtualClock(), bench.pool(), await bench.session()]
-  const fence = postgresFence({ [RESPONSE_CLOCK]: clock } as object)
-  const grant = { key: 'behind a migration', token: 1, claim: 'claim', holder: 'a test' }
-  await fence.transaction(pool, grant, () => {})
-  await migration.query('begin; lock table holdfast_fence')
-  const waiting = async () =>
-    (await migration.query("select pid from pg_locks where not granted and locktype = 'relation'")).rows.map(
-      ({ pid }) => pid,
-    )
-  const result = fence.transaction(pool, grant, () => 'in')
-  try {
-    await expect.poll(waiting).toHaveLength(1)
-    const [first] = await waiting()
-    await clock.advance(10_500)
-    await expect.poll(async () => (await waiting()).map((pid) => pid === first)).toEqual([false])
-  } finally {
-    await migration.query('commit')
-  }
-  expect(await result).toBe('in')
 })
