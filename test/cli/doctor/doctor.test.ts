@@ -1,5 +1,5 @@
 // `holdfast doctor`: findings are provoked by settings of a real server where possible, else by made-up readings.
-import { afterAll, afterEach, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
 import { clockFinding, roundTripFinding } from '../../../src/cli/doctor/times.js'
 import { rightsFinding } from '../../../src/cli/stores/redis/doctor-probe.js'
@@ -141,13 +141,21 @@ describe('doctor on one server', () => {
       expect((await doctor()).get('replicas')).toMatchObject({
         level: 'warning',
         read: '1 connected, min-replicas-to-write 0',
-        advice: expect.stringMatching(/keeps granting leases while a replica is promoted/),
+        advice: expect.stringMatching(/keeps granting leases while a replica is promoted; with replicas=1/),
+      })
+      expect((await doctor('?replicas=1')).get('replicas')).toMatchObject({
+        level: 'note',
+        advice: expect.stringMatching(/after a failover.* every acquire fails/),
       })
       await change('min-replicas-to-write', '1')
       expect((await doctor()).get('replicas')).toMatchObject({
-        level: 'note',
+        level: 'warning',
         read: '1 connected, min-replicas-to-write 1 within 10 s',
+        advice: expect.stringMatching(/after a failover.* your application's writes fail/),
       })
+      const second = await RedisServer.replicaOf(server)
+      onTestFinished(() => second.stop())
+      expect((await doctor()).get('replicas')).toMatchObject({ level: 'note' })
       expect((await doctor('?replicas=1')).get('replicas')).toMatchObject({ level: 'ok' })
 
       const { get, code } = await doctor('', replica.port)

@@ -62,7 +62,7 @@ const eviction: Check = ({ info, setting }) => {
     ? ''
     : '. It may also evict the token of a fence, which then admits stale writes'
   const notYet = setting('maxmemory') === '0' ? ' (nothing is evicted while maxmemory is 0)' : ''
-  const advice = `Redis may evict a held lease, which allows a second holder${fences}${notYet}: set it to noeviction, or use a separate server for leases`
+  const advice = `Redis may evict a held lease, which allows a second holder${fences}${notYet}: use a separate server for leases, or set it to noeviction if this one cannot fill up with a cache`
   return finding(what, evicted > 0 ? `${policy}, ${evicted} keys evicted so far` : policy, touches, problem(advice))
 }
 
@@ -118,7 +118,8 @@ const replicas: Check = ({ info, setting }, context) => {
   const minText = setting('min-replicas-to-write')
   const min = Number(minText ?? 0)
   const lag = Number(setting('min-replicas-max-lag') ?? 0)
-  const confirm = context.replicas > 0 ? '' : '; with replicas=1 in the URL each grant waits for a replica'
+  const confirm = 'with replicas=1 in the URL and in your stores, each grant waits for a replica'
+  const oneFewer = 'after a failover, one replica fewer is left'
   const split = 'a primary that is cut off keeps granting leases while a replica is promoted'
   return finding(
     'replicas',
@@ -131,10 +132,14 @@ const replicas: Check = ({ info, setting }, context) => {
       ),
     connected === 0 && context.failsOver && warning('no server can take over if this primary fails: connect a replica'),
     connected === 0 && note('no lease can be acquired while this server is down'),
-    minText === undefined && note(`if min-replicas-to-write is 0, ${split}${confirm}`),
-    min === 0 &&
-      warning(`${split}: set min-replicas-to-write 1, and min-replicas-max-lag below your shortest TTL${confirm}`),
-    context.replicas === 0 && note(`a failover can lose the latest leases, which allows a second holder${confirm}`),
+    // min-replicas-to-write is never advised, because it also rejects the application's own writes.
+    lag > 0 &&
+      min === connected &&
+      warning(`${oneFewer}, so your application's writes fail too: add a replica, or lower min-replicas-to-write`),
+    context.replicas === connected && note(`${oneFewer}, so every acquire fails until it is replaced: add a replica`),
+    context.replicas === 0 && minText === undefined && note(`if min-replicas-to-write is 0, ${split}; ${confirm}`),
+    context.replicas === 0 && min === 0 && warning(`${split}; ${confirm}`),
+    context.replicas === 0 && note(`a failover can lose the latest leases, which allows a second holder; ${confirm}`),
   )
 }
 
