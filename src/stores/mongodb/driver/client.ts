@@ -63,7 +63,13 @@ export interface Db {
 
 interface Server {
   readonly description?: ServerDescription
-  readonly pool?: { readonly waitQueueSize?: number }
+  readonly pool?: Pool
+}
+
+export interface Pool {
+  readonly waitQueueSize?: number
+  readonly totalConnectionCount?: number
+  readonly options?: { readonly maxPoolSize?: number }
 }
 
 interface ServerDescription {

@@ -3,7 +3,7 @@
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import { noFreeConnection } from '../../shared/full-pool.js'
-import type { Db } from './client.js'
+import type { Db, Pool } from './client.js'
 
 export const DUPLICATE_KEY = 11_000
 export const WRITE_CONFLICT = 112
@@ -30,7 +30,8 @@ export const isNotPrimary = (error: unknown): boolean => [10_107, 13_435, 13_436
 
 const FIND_PRIMARY =
   'if this lasts, remove directConnection=true from the URL, so that the driver finds the new primary after a failover'
-const DROP_SILENT = 'to replace silent connections sooner, set connectTimeoutMS: 5000 and heartbeatFrequencyMS: 2000'
+const DROP_SILENT =
+  "to replace silent connections sooner, give the store its own client, with connectTimeoutMS: 5000 and heartbeatFrequencyMS: 2000. Keep these options off your application's client, where a short stall would interrupt your writes"
 
 /** The driver's errors after `waitQueueTimeoutMS` or `timeoutMS`. A bulk write keeps only their message. */
 const POOL_FULL = /^Timed out (while checking out a connection|during connection checkout)/
@@ -66,12 +67,17 @@ export function failure(error: unknown, what: string, writes: boolean): Holdfast
   })
 }
 
+/** Commands also queue in a pool with room, if a stalled server does not respond to its new connections. */
+const isFull = ({ waitQueueSize = 0, totalConnectionCount = 0, options }: Pool): boolean =>
+  waitQueueSize > 0 && totalConnectionCount >= (options?.maxPoolSize || Number.POSITIVE_INFINITY)
+
 /** Returns the cause and the fix if commands are waiting for a connection to the primary. */
 export function explainFullPool(db: Db | undefined): string | undefined {
   // Private API of mongodb: db.client.topology.s.servers and their pools, only to explain a timeout.
   const servers = [...(db?.client?.topology?.s?.servers?.values() ?? [])]
-  const isFull = servers.some(({ description, pool }) => description?.isWritable && (pool?.waitQueueSize ?? 0) > 0)
-  return isFull ? noFreeConnection('MongoDB') : undefined
+  return servers.some(({ description, pool = {} }) => description?.isWritable && isFull(pool))
+    ? noFreeConnection('MongoDB')
+    : undefined
 }
 
 /** The driver looks for a primary for 30 seconds before it says why it finds none, so the reason is read here. */

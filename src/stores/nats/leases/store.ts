@@ -71,6 +71,7 @@ const METHODS = ['get', 'put', 'delete', 'keys', 'watch', 'status'] as const
  * import { connect } from '@nats-io/transport-node'
  * import { natsStore } from 'holdfast/nats'
  *
+ * // For Holdfast alone.
  * const connection = await connect({ servers: process.env.NATS_URL, maxReconnectAttempts: -1, pingInterval: 3_000 })
  * const bucket = await new Kvm(connection).create('leases', { replicas: 1 })
  * const leases = createLeases({ store: natsStore(bucket) })

@@ -19,9 +19,28 @@ async function errorInSilence(options: object): Promise<string> {
     .then(String, ({ message }) => message)
 }
 
-it('a timeout names the options that replace silent connections, unless the client has them', async () => {
-  expect(await errorInSilence({})).toContain('set connectTimeoutMS: 5000 and heartbeatFrequencyMS: 2000')
+it("a timeout names the options for the store's own client, unless the client has them", async () => {
+  expect(await errorInSilence({})).toMatch(
+    /give the store its own client, with connectTimeoutMS: 5000 and heartbeatFrequencyMS: 2000. Keep these options off/,
+  )
   expect(await errorInSilence(optionsOnPage('mongodb', 'createConnection'))).toMatch(/did not respond.*is running$/)
+})
+
+it.each([
+  [100, 'check that a majority of the members is running'],
+  [0, 'check that a majority of the members is running'],
+  [2, 'no free connection'],
+])('on a frozen server, calls that queue in a pool of %i time out with "%s"', async (maxPoolSize, text) => {
+  const db = h.connect({ maxPoolSize })
+  await db.command({ ping: 1 })
+  const store = mongodbStore(db)
+  await h.server.freeze()
+  // The driver opens two connections at a time, so the other calls queue.
+  const errors = await Promise.all(
+    Array.from({ length: 6 }, () => store.inspect('k', { timeoutMs: 200 }).catch(String)),
+  )
+  h.server.thaw()
+  expect(errors[0]).toContain(text)
 })
 
 it('a write to a former primary names directConnection', async () => {
