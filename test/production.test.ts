@@ -41,7 +41,9 @@ if (process.env.HUNG_JOB) {
   const { close } = leases
   leases.close = () => close.call(leases, { drainMs: 100 })
 }
-await import('./server.mjs')`
+const { workers } = await import('./server.mjs')
+// Like a queue's worker, this one can start another job until it has closed.
+if (process.env.WORKER) workers.add({ close: () => told('last job').then(() => leases.hold('queued', () => process.send('done'))) })`
 
 /** Pauses inside a transaction until its connection has ended and a message has arrived. */
 const TRANSACTIONS = `
@@ -124,6 +126,16 @@ describe('the shutdown', () => {
     await untilNotListening(url)
     child.send('time is up')
     expect([await exitCode, await heldKeys()]).toEqual([0, []])
+  })
+
+  it("lets a queue's worker take locks until it has closed", async () => {
+    const { child, url } = await serve({ WORKER: 'yes' })
+    const exitCode = exitCodeAfterSigterm(child)
+    await untilNotListening(url)
+    const done = once(child, 'message')
+    child.send('last job', () => {})
+    expect(await Promise.race([done.then(([message]) => message), exitCode])).toBe('done')
+    expect(await exitCode).toBe(0)
   })
 
   it('logs a job that outlasts drainMs, and takes the remaining steps', async () => {
