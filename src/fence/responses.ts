@@ -15,7 +15,7 @@ export const RESPONSE_CLOCK = Symbol('clock of the response limits')
 export class NoResponseError extends StoreError {
   constructor(limitMs: number) {
     super(
-      `the database did not respond to a statement of the fence within ${Math.round(limitMs / 1000)} s: check the server, the network, and whether a proxy such as PgBouncer has a free connection`,
+      `the database did not respond to a statement of the fence within ${Math.round(limitMs / 1000)} s: check the server, the network, whether a proxy such as PgBouncer has a free connection, and whether a migration or a backup has locked the fence's table`,
       { outcome: 'none' },
     )
   }

@@ -2,7 +2,8 @@
 //
 // A statement that waits for that lock looks like one on a silent connection, so the fence gives it up. But the server
 // keeps it waiting, and each further attempt would occupy one more connection. So after a silence, each attempt first
-// tests the table's lock. While the table is locked, the call waits without a connection.
+// tests the table's lock. While the table is locked, calls wait without a connection. They share one test a second,
+// because on MySQL a test occupies its connection for that long.
 import type { Clock } from '../core/clock.js'
 import { sleep } from '../core/sleep.js'
 import type { Grant } from '../protocol/contract.js'
@@ -17,8 +18,11 @@ class TableLockedError extends Error {}
 export class TableLocks {
   readonly #clock: Clock
   readonly #waits: FenceWaits
-  /** The pools on which a statement has had no response, and no later attempt has found the table free. */
-  readonly #suspects = new WeakSet<object>()
+  /**
+   * The pools that have had a silence, until an attempt finds the table free. If the latest attempt has found it locked,
+   * the value is the time of the next test.
+   */
+  readonly #suspects = new WeakMap<object, number | undefined>()
 
   constructor(clock: Clock, waits: FenceWaits) {
     this.#clock = clock
@@ -29,10 +33,13 @@ export class TableLocks {
   async outlast<T>(pool: object, grants: readonly Grant[], attempt: () => Promise<T>): Promise<T> {
     for (let polls = 1; ; polls++) {
       try {
-        return await attempt()
+        if (this.#takeTurn(pool)) return await attempt()
       } catch (error) {
-        if (error instanceof NoResponseError) this.#suspects.add(pool)
-        if (!(error instanceof TableLockedError)) throw error
+        if (!(error instanceof TableLockedError)) {
+          if (error instanceof NoResponseError || this.#suspects.has(pool)) this.#suspects.set(pool, undefined)
+          throw error
+        }
+        this.#suspects.set(pool, this.#clock.monoMs() + POLL_MS)
       }
       await sleep(this.#clock, POLL_MS)
       if (polls % POLLS_PER_REPORT === 0) this.#waits.reportLockedTable(grants[0]?.key ?? '', polls * POLL_MS)
@@ -44,5 +51,15 @@ export class TableLocks {
     if (!this.#suspects.has(pool)) return
     if (await isLocked()) throw new TableLockedError()
     this.#suspects.delete(pool)
+  }
+
+  /** Returns whether an attempt may start. */
+  #takeTurn(pool: object): boolean {
+    const dueMs = this.#suspects.get(pool)
+    if (dueMs === undefined) return true
+    const nowMs = this.#clock.monoMs()
+    if (nowMs < dueMs) return false
+    this.#suspects.set(pool, nowMs + POLL_MS)
+    return true
   }
 }

@@ -161,9 +161,7 @@ export function silenceCases(way: SilentWay): void {
     // If the fence can replace connections, more calls than connections are waiting for the pool.
     const keys = way.closesConnections ? [1, 2, 3, 4] : [1, 2]
     const stuck = Math.min(keys.length, 3)
-    const calls = Promise.all(
-      keys.map((key) => client.transaction({ ...grant, key: `${grant.key} ${key}` }, () => key)),
-    )
+    const calls = keys.map((key) => client.transaction({ ...grant, key: `${grant.key} ${key}` }, () => key))
     await waitUntil('the first statements', async () => (await table.waiting()) === stuck)
     const timers = vi.spyOn(clock, 'setTimer')
     const polls = () => timers.mock.calls.filter(([ms]) => ms === POLL_MS).length
@@ -177,8 +175,11 @@ export function silenceCases(way: SilentWay): void {
     expect(await table.waiting()).toBeLessThanOrEqual(stuck)
     expect(events).toContainEqual(expect.objectContaining({ advice: expect.stringMatching(/migration or a backup/) }))
     await table.unlock()
+    // One call finds the table free, and the others follow at their next poll.
     await clock.advance(POLL_MS)
-    expect(await calls).toEqual(keys)
+    await Promise.race(calls)
+    await clock.advance(POLL_MS)
+    expect(await Promise.all(calls)).toEqual(keys)
   })
 
   it('if no connection responds, the call rejects, and names the possible causes', async () => {
