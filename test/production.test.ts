@@ -23,7 +23,7 @@ import { leases } from './database.mjs'
 
 const told = (word) => new Promise((resolve) => process.on('message', (message) => message === word && resolve()))
 const timeIsUp = told('time is up')
-process.getBuiltinModule('timers/promises').setTimeout = () => timeIsUp
+process.getBuiltinModule('timers/promises').setTimeout = (ms) => (ms === 10_000 ? timeIsUp : new Promise(() => {}))
 syncBuiltinESMExports()
 // As behind a load balancer, idle connections stay open for long.
 subscribe('http.server.request.start', ({ server }) => server.listening && (server.keepAliveTimeout = 600_000))
@@ -42,8 +42,12 @@ if (process.env.HUNG_JOB) {
   leases.close = () => close.call(leases, { drainMs: 100 })
 }
 const { workers } = await import('./server.mjs')
-// Like a queue's worker, this one can start another job until it has closed.
-if (process.env.WORKER) workers.add({ close: () => told('last job').then(() => leases.hold('queued', () => process.send('done'))) })`
+const { pool } = await import('./database.mjs')
+const closes = {
+  quick: () => told('last job').then(() => leases.hold('queued', () => process.send('done'))),
+  slow: () => once(job.signal, 'abort').then(() => pool.query('select pg_sleep(0.5)')).then(() => process.send('done')),
+}
+if (process.env.WORKER) workers.add({ close: closes[process.env.WORKER] })`
 
 /** Pauses inside a transaction until its connection has ended and a message has arrived. */
 const TRANSACTIONS = `
@@ -128,12 +132,15 @@ describe('the shutdown', () => {
     expect([await exitCode, await heldKeys()]).toEqual([0, []])
   })
 
-  it("lets a queue's worker take locks until it has closed", async () => {
-    const { child, url } = await serve({ WORKER: 'yes' })
+  it.each([
+    ['take locks until it has closed', 'quick', 'last job'],
+    ['record the job that the client has aborted', 'slow', 'time is up'],
+  ])("lets a queue's worker %s", async (_, WORKER, word) => {
+    const { child, url } = await serve({ WORKER })
     const exitCode = exitCodeAfterSigterm(child)
     await untilNotListening(url)
     const done = once(child, 'message')
-    child.send('last job', () => {})
+    child.send(word, () => {})
     expect(await Promise.race([done.then(([message]) => message), exitCode])).toBe('done')
     expect(await exitCode).toBe(0)
   })
