@@ -62,7 +62,7 @@ const eviction: Check = ({ info, setting }) => {
     ? ''
     : '. It may also evict the token of a fence, which then admits stale writes'
   const notYet = setting('maxmemory') === '0' ? ' (nothing is evicted while maxmemory is 0)' : ''
-  const advice = `Redis may evict a held lease, which allows a second holder${fences}${notYet}: use a separate server for leases, or set it to noeviction if this one cannot fill up with a cache`
+  const advice = `Redis may evict a held lease, which allows a second holder${fences}${notYet}: use a separate server for leases, or, unless a cache can fill this one, set it to noeviction, also on the replicas`
   return finding(what, evicted > 0 ? `${policy}, ${evicted} keys evicted so far` : policy, touches, problem(advice))
 }
 
@@ -118,7 +118,7 @@ const replicas: Check = ({ info, setting }, context) => {
   const minText = setting('min-replicas-to-write')
   const min = Number(minText ?? 0)
   const lag = Number(setting('min-replicas-max-lag') ?? 0)
-  const confirm = 'with replicas=1 in the URL and in your stores, each grant waits for a replica'
+  const confirm = 'with replicas=1 in the URL and in your stores, each grant waits for a replica, so run two replicas'
   const oneFewer = 'after a failover, one replica fewer is left'
   const split = 'a primary that is cut off keeps granting leases while a replica is promoted'
   return finding(

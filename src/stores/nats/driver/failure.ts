@@ -36,7 +36,7 @@ const ADVICE: Record<string, string> = {
   ClosedConnectionError: `${CLOSE_FIRST}; if the client gave up reconnecting, connect with maxReconnectAttempts: -1`,
   DrainingConnectionError: CLOSE_FIRST,
   TimeoutError:
-    "check the server. To replace a silent connection, Holdfast needs its own connection, with pingInterval: 3000. Keep that option off your application's connection, which would lose messages in a short stall",
+    "check the server. To replace a silent connection, Holdfast needs its own connection, with pingInterval: 3000 and maxReconnectAttempts: -1. Keep pingInterval off your application's connection, which would lose messages in a short stall",
 }
 
 const codeOf = (error: unknown): number => Number((error as { code?: unknown } | null)?.code)

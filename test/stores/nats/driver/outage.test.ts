@@ -66,5 +66,7 @@ it('a call on a silent connection fails with the option that replaces such conne
   const proxy = await bench.proxy()
   const store = await bench.store('silent', proxy.port)
   proxy.halfOpen('server')
-  await expect(store.inspect('k')).rejects.toThrow('its own connection, with pingInterval: 3000')
+  await expect(store.inspect('k')).rejects.toThrow(
+    'its own connection, with pingInterval: 3000 and maxReconnectAttempts: -1',
+  )
 })
