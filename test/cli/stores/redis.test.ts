@@ -332,7 +332,7 @@ describe('through Sentinel', () => {
       const { stdout } = await inProcess(at, 'doctor')
       expect(stdout).toMatch(/warning +127\.0\.0\.1:\d+ +sentinel +no answer: connect ECONNREFUSED/)
       expect(stdout).toMatch(/ok +127\.0\.0\.1:\d+ +sentinel +quorum 2 of 3, down after 10 s, failover-timeout 5 s/)
-      expect(stdout).toMatch(/warning +- +replicas +1 connected, min-replicas-to-write 0/)
+      expect(stdout).toMatch(/note +- +replicas +1 connected, min-replicas-to-write 0/)
       const unknown = await inProcess(at, 'ls', '--store', `redis+sentinel://${hosts[0]}/other`)
       expect(unknown.code).toBe(69)
       expect(unknown.stderr).toMatch(/check the addresses of the sentinels and the name of the primary\n$/)
