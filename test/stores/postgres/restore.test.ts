@@ -238,3 +238,27 @@ it('doctor names missing primary keys, and its SQL adds them and keeps the highe
   await useAll()
   expect(await problems()).toEqual([])
 })
+
+it.each([1, 2])('fence.install waits for a restore that begins after its statement %i', async (count) => {
+  const [{ pool }, fence] = [await emptyDatabase(), postgresFence()]
+  await fence.install(pool)
+  const restore = { hasDropped: false, isDone: false }
+  let sent = 0
+  const client = {
+    async query(text: string, values: unknown[]) {
+      if (text.includes('pg_stat_activity') && !restore.isDone) {
+        const { rows } = await pool.query("select to_regclass('holdfast_fence') as found")
+        await pool.query(fence.schema)
+        restore.isDone = rows[0].found === null
+      }
+      const result = await pool.query(text, values)
+      if (++sent === count) {
+        await pool.query('drop table holdfast_fence; drop function holdfast_fence')
+        restore.hasDropped = true
+      }
+      return result
+    },
+  }
+  await fence.install(client)
+  expect(restore).toEqual({ hasDropped: true, isDone: true })
+})

@@ -134,7 +134,9 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       update: () => updateObjects(systemClock, executor, shipped),
     }
     const { missing, wasInstalled } = await tables.inspect(executor)
-    if (missing.length > 0) await awaitRestore(systemClock, () => activity(executor), wasInstalled)
+    if (missing.length === 0 && (await tables.update?.(executor)) === 'usable') return
+    // A restore can begin between any two statements, so whatever is missing, it may be the cause.
+    await awaitRestore(systemClock, () => activity(executor), wasInstalled)
     const before = await tables.inspect(executor)
     await createOrUpdate(tables, executor, before)
     reportRepair(systemClock, tables, before)
