@@ -2,7 +2,7 @@
 import { execFile, spawn } from 'node:child_process'
 import { once as onceEmitted } from 'node:events'
 import { promisify } from 'node:util'
-import type pg from 'pg'
+import pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import type { ChangeDatabase } from '../../../src/cache/follow/types.js'
 import type { JournalBackend } from '../../../src/cache/write/journal.js'
@@ -261,4 +261,25 @@ it.each([1, 2])('fence.install waits for a restore that begins after its stateme
   }
   await fence.install(client)
   expect(restore).toEqual({ hasDropped: true, isDone: true })
+})
+
+it.each([
+  ['fence.install', (pool: pg.Pool) => postgresFence().install(pool)],
+  ['records.install', (pool: pg.Pool) => postgresRecords(pool).install()],
+])('%s does not create the marker function that a restore has just dropped', async (_name, install) => {
+  const { pool } = await emptyDatabase()
+  await install(pool)
+  const markers = async () => (await pool.query("select proname from pg_proc where proname like '%_installed'")).rows
+  const [{ proname }] = await markers()
+  const [{ tablename }] = (await pool.query("select tablename from pg_tables where tablename like 'holdfast%'")).rows
+  // The first lookup of the marker belongs to the inspection, and the second to the update.
+  let lookups = 0
+  const { query } = pg.Client.prototype
+  const spy = vi.spyOn(pg.Client.prototype, 'query').mockImplementation(function (this: pg.Client, ...args) {
+    if (JSON.stringify(args[0]).includes(proname) && ++lookups === 2)
+      Reflect.apply(query, this, [`drop table ${tablename}; drop function ${proname}`])
+    return Reflect.apply(query, this, args)
+  })
+  await install(pool).finally(() => spy.mockRestore())
+  expect(await markers()).toEqual([])
 })

@@ -37,8 +37,10 @@ export async function updateObjects(clock: Clock, executor: Executor, shipped: S
     if (left.length > 0) warnOutdated(clock, shipped, left, summary)
   }
 
-  if (marker !== undefined && (await existing(executor, { tables: [], functions: [marker.name] })).length === 0) {
-    await executor.query(ifAllowedSql(lock, marker.sql))
+  if (marker !== undefined) {
+    const found = await existing(executor, { tables, functions: [marker.name] })
+    // If the tables are gone too, a restore has just dropped them, and would fail on a marker that exists again.
+    if (found.length > 0 && !found.includes(marker.name)) await executor.query(ifAllowedSql(lock, marker.sql))
   }
 
   if ((await openTables(executor, tables)).length > 0) {
