@@ -8,6 +8,11 @@ import type { Connection, Session } from './session.js'
 const SERVERS_MAX = 10_000
 /** A running MySQL server can install the plugin for groups, and so get new variables. */
 const REMEMBER_MS = 60_000
+/**
+ * After a failover, the read-only old primary would still grant a shared lock, and the holder would work on its stale
+ * data. There the check has to write, so that it fails. Depending on the server, the variable reads `0` or `OFF`.
+ */
+const IS_WRITABLE = "CAST(@@GLOBAL.read_only AS CHAR) IN ('0', 'OFF')"
 
 /** Shared by all fences of the process, since an application may create a fence for each call. */
 const byServer = new BoundedMap<{ readonly sharesIf: string | undefined; readonly untilMs: number }>(SERVERS_MAX)
@@ -20,7 +25,8 @@ export async function sharingCondition(tx: Connection, { database }: Session): P
   const known = byServer.get(database)
   if (known !== undefined && systemClock.monoMs() < known.untilMs) return known.sharesIf
   const variables = await readClusterVariables(async (sql) => (await tx.query(sql))[0] as object[])
-  const sharesIf = multiPrimaryClusterOf(variables) === undefined ? isOnlyPrimarySql(variables) : undefined
+  const isOnlyPrimary = multiPrimaryClusterOf(variables) === undefined
+  const sharesIf = isOnlyPrimary ? `${isOnlyPrimarySql(variables)} AND ${IS_WRITABLE}` : undefined
   byServer.set(database, { sharesIf, untilMs: systemClock.monoMs() + REMEMBER_MS })
   return sharesIf
 }

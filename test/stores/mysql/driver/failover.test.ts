@@ -43,6 +43,12 @@ const FENCE_CALLS: Record<string, (pool: Pool, key: string) => Promise<unknown>>
   'a transaction of a new holder': (pool, key) => mysqlFence().transaction(pool, grantAt(`${key} 2`, OLD)),
   'a transaction of the same holder': (pool, key) =>
     mysqlFence().transaction(pool, grantAt(key, OLD), (tx) => tx.query('INSERT INTO orders VALUES (1)')),
+  'a transaction that only reads': (pool, key) =>
+    mysqlFence().transaction(pool, grantAt(key, OLD), (tx) => tx.query('SELECT id FROM orders')),
+  'a transaction whose function replaces its errors': (pool, key) =>
+    mysqlFence().transaction(pool, grantAt(key, OLD), (tx) =>
+      tx.query('INSERT INTO orders VALUES (1)').catch(() => Promise.reject(new Error('saving failed'))),
+    ),
   prune: (pool) => mysqlFence().prune(pool, A_WEEK),
 }
 
