@@ -58,6 +58,8 @@ export interface Evidence extends Scene {
   storeWasUnsafe(at: number): boolean
   /** Whether the machine has stalled a process. Bounds of time, and silence about delays, then do not apply. */
   readonly hasStalled: boolean
+  /** The names of the processes that the scene has killed. */
+  readonly killed: readonly string[]
 }
 
 export interface Feature {

@@ -52,6 +52,7 @@ export class Process {
   stderr = ''
   /** Whether the machine has kept this process from running for half a second. */
   hasStalled = false
+  wasKilled = false
   readonly #proxies = new Map<Server, TcpProxy>()
   #child!: ChildProcess
   #hasEnded = false
@@ -129,6 +130,7 @@ export class Process {
   }
 
   async kill(): Promise<void> {
+    this.wasKilled = true
     this.#child?.kill('SIGKILL')
     await waitUntil(`the death of ${this.settings.name}`, () => this.#hasEnded || this.#child === undefined)
     await Promise.all([...this.#proxies.values()].map((proxy) => proxy.close()))

@@ -221,11 +221,12 @@ export class Stage {
     await Promise.all(running.map((process) => process.stop()))
     const storeWasUnsafe = (at: number) => this.#unsafe.some(({ from, to }) => at >= from && at <= to)
     const { pool, hasStalled } = this
+    const killed = this.processes.filter(({ wasKilled }) => wasKilled).map(({ settings }) => settings.name)
     if (hasStalled) console.log(`${this.scene.event} on ${this.scene.store}: a stall excuses warnings about delays`)
     for (const [name, feature] of this.#features) {
       for (const tenant of tenants) {
         const lines = this.lines.filter((line) => line.feature === name && line.tenant === tenant)
-        await feature.assertSafe({ ...this.scene, lines, tenant, pool, storeWasUnsafe, hasStalled })
+        await feature.assertSafe({ ...this.scene, lines, tenant, pool, storeWasUnsafe, hasStalled, killed })
       }
     }
     for (const process of this.processes) this.#assertQuiet(process)

@@ -50,9 +50,10 @@ export default {
   jobs: ['sync', 'retry'],
 
   assertSafe(evidence) {
-    const { lines, storeWasUnsafe } = evidence
+    const { lines, storeWasUnsafe, killed } = evidence
     assertLimit(lines.filter(({ type, from, to }) => type === 'worked' && ![from, to].some(storeWasUnsafe)))
-    if (!mayCutOff(evidence)) assertAttempts(lines)
+    // A kill can cut a run off in any scene.
+    if (!mayCutOff(evidence)) assertAttempts(lines.filter(({ process }) => !killed.includes(process)))
   },
 
   warnings(scene) {
