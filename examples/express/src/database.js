@@ -5,15 +5,21 @@ import { redisCacheStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 
-const postgres = { connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 5_000 }
 // For Holdfast alone: with these options, ioredis resends commands, so your own commands need another client.
 const storeRedis = new Redis(process.env.REDIS_URL ?? 'redis://localhost', {
   socketTimeout: 5_000, // replaces a connection that has gone silent
   reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message), // finds the new primary after a failover
-}).on('error', console.error)
+}).on('error', (error) => console.error(error.message))
 
-export const pool = new pg.Pool(postgres).on('error', console.error)
-export const storePool = new pg.Pool({ ...postgres, max: 3 }).on('error', console.error)
+export const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
+pool.on('error', (error) => console.error(error.message))
+
+// With its own pool, Holdfast can renew leases while transactions use all of the application's connections.
+export const storePool = new pg.Pool({
+  connectionString: process.env.DATABASE_URL,
+  max: 3,
+  connectionTimeoutMillis: 5_000,
+})
 
 export const leases = createLeases({ store: postgresStore(storePool, { schema: 'holdfast' }) })
 export const records = postgresRecords(storePool, { schema: 'holdfast' })

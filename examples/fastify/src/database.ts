@@ -5,14 +5,18 @@ import { createCache } from 'holdfast/cache'
 import { postgresFence, postgresRecords, postgresStore } from 'holdfast/postgres'
 import pg from 'pg'
 
-const connectionString = process.env.DATABASE_URL
-export const pool = new pg.Pool({ connectionString }).on('error', console.error)
+export const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
+pool.on('error', (error) => console.error(error.message))
 // A new holder closes the connection of a frozen one. Without a listener, that error would end the process.
 pool.on('connect', (client) => client.on('error', () => {}))
 export const db = drizzle(pool)
 
 // With its own pool, Holdfast can renew leases while transactions use all of the application's connections.
-export const storePool = new pg.Pool({ connectionString, max: 3 }).on('error', console.error)
+export const storePool = new pg.Pool({
+  connectionString: process.env.DATABASE_URL,
+  max: 3,
+  connectionTimeoutMillis: 5_000,
+})
 export const leases = createLeases({ store: postgresStore(storePool) })
 export const records = postgresRecords(storePool)
 export const cache = createCache()

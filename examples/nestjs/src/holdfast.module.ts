@@ -8,7 +8,7 @@ import { DataSource } from 'typeorm'
 @Injectable()
 export class Holdfast {
   // Only for Holdfast. Your queries use TypeORM's pool, so slow transactions cannot block renewals.
-  readonly pool = new Pool({ connectionString: process.env.DATABASE_URL }).on('error', console.error)
+  readonly pool = new Pool({ connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 5_000 })
   readonly leases = createLeases({ store: postgresStore(this.pool, { schema: 'holdfast' }) })
   readonly fence = postgresFence({ schema: 'holdfast' })
   readonly records = postgresRecords(this.pool, { schema: 'holdfast' })
