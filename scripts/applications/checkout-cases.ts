@@ -15,9 +15,13 @@ export class Provider {
   readonly keys: Record<Path, unknown[]> = { '/charges': [], '/shipments': [] }
   /** The statuses of the next responses, after which requests succeed. */
   readonly failures: Record<Path, number[]> = { '/charges': [], '/shipments': [] }
-  readonly #server = createServer((request, response) => {
+  /** The response to one of these idempotency keys waits for its promise. */
+  readonly delays = new Map<unknown, Promise<unknown>>()
+  readonly #server = createServer(async (request, response) => {
     const path = request.url as Path
-    this.keys[path].push(request.headers['idempotency-key'] ?? randomUUID())
+    const key = request.headers['idempotency-key'] ?? randomUUID()
+    this.keys[path].push(key)
+    await this.delays.get(key)
     response.writeHead(this.failures[path].shift() ?? 200, { connection: 'close' }).end()
   })
 

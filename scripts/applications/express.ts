@@ -6,7 +6,7 @@ import { RedisServer } from '../../test/servers/redis.js'
 import { waitUntil } from '../../test/servers/waiting.js'
 import { type Application, eventually, type Process } from './application.js'
 import { CHECKOUT_CASES, cachedStock, checkAbandonedOrder, Provider, type Shop } from './checkout-cases.js'
-import { checkShutdown, SHOP_ROUTES } from './shutdown.js'
+import { checkJobAtShutdown, checkShutdown, SHOP_ROUTES } from './shutdown.js'
 
 export async function checkExpress(app: Application): Promise<void> {
   const redis = await RedisServer.start()
@@ -25,6 +25,7 @@ export async function checkExpress(app: Application): Promise<void> {
     await checkFailingJob(shop, both)
     await checkMissedInvalidation(shop)
     await checkShutdown(both[0], SHOP_ROUTES)
+    await checkJobAtShutdown(shop, () => both[1])
   } finally {
     provider.close()
     await leases.close()

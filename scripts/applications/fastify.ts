@@ -4,7 +4,7 @@ import { createLeases } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
 import { type Application, eventually, type Process } from './application.js'
 import { CHECKOUT_CASES, cachedStock, checkAbandonedOrder, Provider, type Shop } from './checkout-cases.js'
-import { checkShutdown, SHOP_ROUTES } from './shutdown.js'
+import { checkJobAtShutdown, checkShutdown, SHOP_ROUTES } from './shutdown.js'
 
 const leads = ({ output }: Process) => output.includes('this process completes abandoned orders')
 
@@ -12,7 +12,8 @@ export async function checkFastify(app: Application): Promise<void> {
   const provider = new Provider()
   const leases = createLeases({ store: postgresStore(app.pool) })
   try {
-    const both = await app.startTwo({ PROVIDER_URL: await provider.listen() })
+    const env = { PROVIDER_URL: await provider.listen() }
+    const both = await app.startTwo(env)
     const leader = await eventually('a leader', () => both.find(leads))
     const other = both[0] === leader ? both[1] : both[0]
 
@@ -26,6 +27,7 @@ export async function checkFastify(app: Application): Promise<void> {
     assert.ok(!leads(other), 'both processes have led')
     await checkAbandonedOrder(shop, () => leader.stop()) // the next leader starts by looking for such orders
     await checkShutdown(other, SHOP_ROUTES)
+    await checkJobAtShutdown(shop, () => app.start(env))
   } finally {
     provider.close()
     await leases.close()

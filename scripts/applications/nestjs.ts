@@ -26,7 +26,8 @@ export async function checkNestjs(app: Application): Promise<void> {
   await checkPage(two)
   await checkIdempotency(one, two)
 
-  // The shutdown begins while the job waits for its fence. Its write after that wait needs TypeORM's connection.
+  // The shutdown begins while the job waits for its fence. Its write after that wait needs TypeORM's connection,
+  // which the example closes in onModuleDestroy.
   const blocker = await app.pool.connect()
   let nightsBefore: number
   let stopping: Promise<void>[]

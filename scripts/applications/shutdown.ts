@@ -1,9 +1,11 @@
 // The shutdown that all applications of examples/ share with docs/guides/production.md.
 import assert from 'node:assert/strict'
+import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { request } from 'node:http'
 import { keepAliveTraffic, untilNotListening } from '../../test/servers/keep-alive.js'
-import type { Process } from './application.js'
+import { eventually, type Process } from './application.js'
+import type { Shop } from './checkout-cases.js'
 
 interface Routes {
   /** A path that responds with 200. */
@@ -41,4 +43,32 @@ export async function checkShutdown(started: Process, { read, write }: Routes): 
   assert.match(await lastResponse, /^HTTP\/1.1 200.*^connection: close/ims)
   assert.deepEqual(await Promise.all([first, second]), [0, 0])
   await cutOff
+}
+
+/**
+ * SIGTERM arrives while the job waits for the provider. The job then marks its order as paid, which needs the
+ * application's pool. `onlyProcess` returns the shop's one running process.
+ */
+export async function checkJobAtShutdown(
+  { pool, provider }: Shop,
+  onlyProcess: () => Process | Promise<Process>,
+): Promise<void> {
+  const id = randomUUID()
+  const shipment = `shipment-${id}`
+  let respond = () => {}
+  provider.delays.set(shipment, new Promise<void>((resolve) => (respond = resolve)))
+  await pool.query(
+    `insert into orders (id, customer, product, cents, created_at)
+    values ($1, 'ada', 'tea', 350, now() - interval '1 hour')`,
+    [id],
+  )
+  const started = await onlyProcess()
+  await eventually('the job ships the order', () => provider.keys['/shipments'].includes(shipment))
+
+  const exitCode = started.terminate()
+  await untilNotListening(started.url)
+  respond()
+  assert.equal(await exitCode, 0)
+  const { rows } = await pool.query('select status from orders where id = $1', [id])
+  assert.deepEqual(rows, [{ status: 'paid' }], 'the shutdown has cut off the job')
 }

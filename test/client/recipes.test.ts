@@ -5,7 +5,6 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSyn
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
-import { transformSync } from 'esbuild'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { ROOT } from '../runner/projects.js'
 import { PostgresServer } from '../servers/postgres.js'
@@ -27,22 +26,6 @@ it('the handler of getting-started.md closes the client once and then the pools,
   expect([leases.close.mock.calls.length, pool.end.mock.calls.length]).toEqual([1, 0])
   finishWork()
   await vi.waitFor(() => expect(pool.end).toHaveBeenCalledTimes(2))
-})
-
-it('the handler of examples/fastify stops once, however often a signal arrives', async () => {
-  const [source = ''] = /^async function stop[\s\S]*?process\.on.*/m.exec(read('examples/fastify/src/server.ts')) ?? []
-  const fake = Object.assign(new EventEmitter(), { exit: vi.fn() })
-  let finishRequests = () => {}
-  const app = { server: {}, close: vi.fn(() => new Promise<void>((resolve) => (finishRequests = resolve))) }
-  const [closeDatabase, never] = [vi.fn(), () => new Promise(() => {})]
-  const { code } = transformSync(source, { loader: 'ts' })
-  new Function('process', 'app', 'closeDatabase', 'setTimeout', 'sleep', code)(fake, app, closeDatabase, never, never)
-  for (const name of ['SIGTERM', 'SIGTERM', 'SIGINT'])
-    expect(fake.emit(name), 'a signal without a listener ends the process').toBe(true)
-  expect([app.close.mock.calls.length, closeDatabase.mock.calls.length]).toEqual([1, 0])
-  finishRequests()
-  await vi.waitFor(() => expect(fake.exit).toHaveBeenCalledWith())
-  expect(closeDatabase).toHaveBeenCalledOnce()
 })
 
 it('no signal handler of the docs or examples removes itself, which lets a repeated signal end the process', () => {

@@ -34,7 +34,8 @@ export async function prepareDatabase() {
   await fence.install(storePool)
 }
 
-export async function closeDatabase() {
+export async function closeHoldfast() {
   await leases.close().catch(console.error) // waits for the job's current step
   await Promise.all([cache.close().catch(console.error), records.close()])
+  await storePool.end()
 }

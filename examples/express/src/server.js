@@ -1,7 +1,7 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { scheduleAbandonedOrders } from './abandoned-orders.js'
 import { app } from './app.js'
-import { closeDatabase, prepareDatabase } from './database.js'
+import { closeHoldfast, pool, prepareDatabase } from './database.js'
 import { followProducts } from './products.js'
 
 await prepareDatabase()
@@ -16,7 +16,8 @@ async function stop() {
   server.prependListener('request', (_req, res) => res.setHeader('Connection', 'close'))
   server.keepAliveTimeout = 1
   await Promise.race([new Promise((resolve) => server.close(resolve)), sleep(10_000)])
-  await closeDatabase()
+  await closeHoldfast()
+  await pool.end() // last, because the job uses it
   process.exit()
 }
 let stopping // one signal can arrive twice, for example through npm

@@ -41,7 +41,8 @@ export async function prepareDatabase() {
   await fence.install(db)
 }
 
-export async function closeDatabase() {
+export async function closeHoldfast() {
   await leases.close().catch(console.error) // waits for the leader's current step
   await Promise.all([cache.close().catch(console.error), records.close()])
+  await storePool.end()
 }

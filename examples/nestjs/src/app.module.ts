@@ -6,6 +6,7 @@ import { CreatePrices1700000000000 } from './create-prices.migration'
 import { Holdfast, HoldfastModule } from './holdfast.module'
 import { LeasesController } from './leases.controller'
 import { Price } from './price.entity'
+import { PriceHistoryJob } from './price-history.job'
 import { PricesController } from './prices.controller'
 import { PricesService } from './prices.service'
 
@@ -22,7 +23,7 @@ initializeTransactionalContext({ storageDriver: StorageDriver.AUTO })
     }),
   ],
   controllers: [PricesController, LeasesController],
-  providers: [PricesService],
+  providers: [PricesService, PriceHistoryJob],
 })
 export class AppModule {
   constructor(
@@ -35,5 +36,10 @@ export class AppModule {
   // Processes that start together migrate one after the other.
   async onModuleInit() {
     await this.holdfast.leases.hold('migrations', { waitMs: 300_000 }, () => this.dataSource.runMigrations())
+  }
+
+  // A provider can disconnect in any hook, as a PrismaService does in this one, because main.ts closes Holdfast first.
+  async onModuleDestroy() {
+    await this.dataSource.destroy()
   }
 }

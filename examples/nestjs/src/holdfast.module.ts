@@ -18,10 +18,14 @@ export class Holdfast {
 
   onModuleInit = () => this.fence.install(this.pool)
 
-  // The last request has finished. Running jobs finish here, while TypeORM is still connected.
-  async onApplicationShutdown() {
+  // Running jobs finish here, so call this before app.close().
+  async close() {
     await this.leases.close().catch(console.error)
     await Promise.all([this.cache.close().catch(console.error), this.records.close()])
+  }
+
+  async onApplicationShutdown() {
+    await this.close() // for tests that only call app.close()
     await this.pool.end()
   }
 }

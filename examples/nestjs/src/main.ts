@@ -3,6 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { INestApplication } from '@nestjs/common'
 import { NestFactory } from '@nestjs/core'
 import { AppModule } from './app.module'
+import { Holdfast } from './holdfast.module'
 
 /** Replaces `enableShutdownHooks`, with which Nest waits for open connections without a time limit. */
 async function stop(app: INestApplication<Server>) {
@@ -13,7 +14,8 @@ async function stop(app: INestApplication<Server>) {
   server.keepAliveTimeout = 1
   await Promise.race([new Promise((resolve) => server.close(resolve)), sleep(10_000)])
   server.closeAllConnections()
-  await app.close() // closes Holdfast, then TypeORM
+  await app.get(Holdfast).close()
+  await app.close() // last, because its hooks disconnect the providers that jobs use
   process.exit()
 }
 

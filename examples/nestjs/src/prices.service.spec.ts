@@ -3,6 +3,7 @@ import { StaleTokenError } from 'holdfast'
 import { runInTransaction } from 'typeorm-transactional'
 import { AppModule } from './app.module'
 import { Holdfast } from './holdfast.module'
+import { PriceHistoryJob } from './price-history.job'
 import { PricesService } from './prices.service'
 
 let app: TestingModule
@@ -35,7 +36,8 @@ it('does not cache a price that is rolled back', async () => {
 
 it('refuses the history of a process that has lost its lease', async () => {
   const { leases } = app.get(Holdfast)
+  const job = app.get(PriceHistoryJob)
   const lost = await leases.hold('price-history-test', ({ grant }) => grant)
-  await leases.hold('price-history-test', ({ grant }) => prices.recordHistory(grant, new Date()))
-  await expect(prices.recordHistory(lost, new Date())).rejects.toThrow(StaleTokenError)
+  await leases.hold('price-history-test', ({ grant }) => job.record(grant, new Date()))
+  await expect(job.record(lost, new Date())).rejects.toThrow(StaleTokenError)
 })

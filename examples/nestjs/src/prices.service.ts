@@ -1,5 +1,4 @@
 import { Injectable, NotFoundException } from '@nestjs/common'
-import { Cron } from 'croner'
 import type { Grant } from 'holdfast'
 import { postgresChanges } from 'holdfast/postgres'
 import { DataSource } from 'typeorm'
@@ -21,15 +20,11 @@ export class PricesService {
   }
 
   async onApplicationBootstrap() {
-    const { cache, leases, pool } = this.holdfast
+    const { cache, pool } = this.holdfast
     // Each process caches in its own memory, and hears of the others' writes from Postgres.
     await cache.follow(postgresChanges(pool, { schema: 'holdfast' }), {
       'public.prices': (row) => this.cached.invalidate(row.product),
     })
-    const nightly = new Cron(process.env.HISTORY_CRON ?? '0 3 * * *', { timezone: 'UTC' })
-    leases.schedule('price-history', nightly, { finishOnShutdown: true }, ({ grant, scheduledFor }) =>
-      this.recordHistory(grant, scheduledFor),
-    )
   }
 
   get(product: string) {
@@ -53,12 +48,5 @@ export class PricesService {
     if (before === undefined) throw new NotFoundException()
     await this.set(product, before + cents)
     return before + cents
-  }
-
-  recordHistory(grant: Grant, night: Date) {
-    return this.dataSource.transaction(async (tx) => {
-      await this.holdfast.fence.admit(tx, grant)
-      await tx.query('insert into price_history select $1, product, cents from prices', [night])
-    })
   }
 }
