@@ -1,4 +1,5 @@
-// The transactions that docs/guides/cache-transactions.md says to wrap in `cache.transaction`, on Postgres.
+// The transactions that docs/guides/cache-transactions.md says to wrap in `cache.transaction`, and the events
+// in which a TypeORM subscriber may invalidate, on Postgres.
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import * as adapters from '../../../src/cache/index.js'
 import type { AmbientTransactions } from '../../../src/cache/types.js'
@@ -11,7 +12,7 @@ const bench = Bench.here()
 beforeAll(() =>
   bench.server.sql(`
     create table counters (id int primary key, n int);
-    insert into counters select id, 0 from generate_series(1, 10) id`),
+    insert into counters select id, 0 from generate_series(1, 100) id`),
 )
 
 let lastId = 0
@@ -37,12 +38,21 @@ async function cachedAfter(change: Change, isWrapped: boolean, ambientTransactio
   return counters.get(id)
 }
 
-describe('outside @Transactional()', () => {
+describe.each(['typeorm-transactional', 'nestjs-cls'] as const)('TypeORM with %s', (name) => {
   let library: Library
   beforeAll(async () => {
-    library = await (await loadLibraries())['typeorm-transactional'](bench.server.url, adapters)
+    library = await (await loadLibraries())[name](bench.server.url, adapters)
   }, 180_000)
   afterAll(() => library?.close())
+
+  /** A subscriber invalidates in `event`, while `save` runs inside `around`. */
+  const saveWithSubscriber =
+    (event: string, around = (save: () => Promise<unknown>) => save()): Change =>
+    async (id, invalidate) => {
+      const { subscribers } = Object(library.tx()).dataSource
+      subscribers.push({ [event]: invalidate })
+      await around(() => Object(library.tx()).save('counters', { id, n: 1 })).finally(() => subscribers.pop())
+    }
 
   const changes: Record<string, Change> = {
     'dataSource.transaction': (id, invalidate) =>
@@ -50,21 +60,28 @@ describe('outside @Transactional()', () => {
         await tx.query(`update counters set n = 1 where id = ${id}`)
         await invalidate()
       }),
-    async 'save with a subscriber'(id, invalidate) {
-      const manager = Object(library.tx())
-      manager.dataSource.subscribers.push({ afterUpdate: invalidate })
-      await manager.save('counters', { id, n: 1 })
-      manager.dataSource.subscribers.pop()
-    },
+    'save with a subscriber': saveWithSubscriber('afterUpdate'),
   }
 
   it.each(Object.entries(changes))(
-    "TypeORM's %s leaves the old row cached, unless it is wrapped",
+    "outside @Transactional(), TypeORM's %s leaves the old row cached, unless it is wrapped",
     async (_, change) => {
       expect(await cachedAfter(change, false, library.ambientTransactions)).toBe(0)
       expect(await cachedAfter(change, true, library.ambientTransactions)).toBe(1)
     },
   )
+
+  it.each([
+    ['beforeTransactionStart', 'old'],
+    ['afterTransactionStart', 'old'],
+    ['beforeUpdate', 'new'],
+    ['afterUpdate', 'new'],
+    ['beforeTransactionCommit', name === 'typeorm-transactional' ? 'old' : 'new'],
+    ['afterTransactionCommit', 'new'],
+  ])('under @Transactional(), an invalidation in %s leaves the %s row cached', async (event, row) => {
+    const change = saveWithSubscriber(event, library.transactional)
+    expect(await cachedAfter(change, false, library.ambientTransactions)).toBe(row === 'old' ? 0 : 1)
+  })
 })
 
 it.each(['nestjs-cls with Prisma', 'nestjs-cls with Drizzle'] as const)(
