@@ -1,6 +1,7 @@
 // Replaces a connection that has gone silent, or that leads to a replica after a failover. Such a connection stays
 // open, so its database client sees no reason to reconnect. Use this only for connections that Holdfast has opened.
 import type { Clock } from '../../core/clock.js'
+import { deferred } from '../../core/deferred.js'
 
 /** A connection counts as silent if a request gets no response for this long. */
 export const SILENCE_MS = 5_000
@@ -10,6 +11,9 @@ export const SILENCE_MS = 5_000
  * seconds for each dead sentinel.
  */
 export const FIRST_RESPONSE_MS = 60_000
+
+/** The pause after a replacement. Without it, each error would open a connection while the address leads to a replica. */
+const PAUSE_MS = 500
 
 /** The origin of an error: the right server, a replica, or the database client, which has got no response. */
 export type ErrorOrigin = 'server' | 'replica' | 'client'
@@ -33,10 +37,11 @@ export class Replaceable<Connection> {
   readonly #retired = new Set<Connection>()
   /** New connections that have not responded yet. The first to respond replaces the current one. */
   readonly #candidates = new Set<Connection>()
-  /** Counts the attempts to replace the connection. A request from before an attempt causes no further attempt. */
-  #attempts = 0
+  /** Counts replacements, also those that were given up. A request from before one of them causes no further one. */
+  #replacements = 0
   #responses = 0
-  #isOpening = false
+  #isReplacing = false
+  #endAttempt: (() => void) | undefined
   #isClosed = false
 
   constructor(first: Connection, options: ReplaceableOptions<Connection>) {
@@ -46,8 +51,8 @@ export class Replaceable<Connection> {
 
   /** Watches a request on the current connection, and returns it. The server may block it for `blockingMs`. */
   watch<Request extends PromiseLike<unknown>>(request: Request, blockingMs = 0): Request {
-    const attempts = this.#attempts
-    const replace = (): void => void (attempts === this.#attempts && this.#replace())
+    const replacements = this.#replacements
+    const replace = (): void => void (replacements === this.#replacements && this.#replace())
     let responsesAtFailure: number | undefined
     const timer = this.#after(blockingMs + SILENCE_MS, () => {
       // After a failure in the client, a later response shows that the client has reconnected by itself.
@@ -74,21 +79,30 @@ export class Replaceable<Connection> {
     this.#dropCandidates()
   }
 
+  /** Tries one new connection after another, until a new one or the current one has responded. */
   async #replace(): Promise<void> {
-    if (this.#isOpening || this.#isClosed) return
-    this.#isOpening = true
+    if (this.#isReplacing) return
+    this.#isReplacing = true
+    const responses = this.#responses
+    while (!this.#isClosed && responses === this.#responses) await this.#attempt()
+    this.#replacements++
+    this.#after(PAUSE_MS, () => {
+      this.#isReplacing = false
+    })
+  }
+
+  /**
+   * Resolves after a switch, or after `SILENCE_MS`. A connection may be slow to open, or may lead to a dead host, so it
+   * keeps trying while further attempts begin.
+   */
+  async #attempt(): Promise<void> {
+    const { promise, resolve } = deferred()
+    this.#endAttempt = resolve
+    const timer = this.#after(SILENCE_MS, resolve)
     const next = await this.#options.open().catch(() => undefined) // the failed requests report the outage
-    if (next !== undefined) {
-      // A connection may be slow to open, or may lead to a dead host. So it keeps trying while further attempts begin.
-      await new Promise<void>((resolve) => {
-        const timer = this.#after(SILENCE_MS, resolve)
-        void this.#try(next)
-          .then(resolve)
-          .finally(() => timer.cancel())
-      })
-    }
-    this.#isOpening = false
-    this.#attempts++
+    if (next !== undefined) void this.#try(next)
+    await promise
+    timer.cancel()
   }
 
   async #try(candidate: Connection): Promise<void> {
@@ -115,7 +129,9 @@ export class Replaceable<Connection> {
 
   #switchTo(next: Connection): void {
     this.#dropCandidates()
-    this.#attempts++
+    this.#replacements++
+    this.#responses++
+    this.#endAttempt?.()
     const old = this.current
     this.current = next
     this.#retired.add(old)

@@ -75,13 +75,28 @@ it.each([
   expect(connections.current).toBe(expected)
 })
 
-it('if no new connection can be opened, the old one stays, and the next silence causes another attempt', async () => {
-  const { clock, seen, connections } = setUp(() => Promise.reject(new Error('refused')))
-  for (const _ of [1, 2]) {
-    connections.watch(never())
-    await clock.advance(3 * SILENCE_MS)
+it('while every connection leads to a replica, two are opened each second', async () => {
+  const { clock, seen, connections } = setUp()
+  for (let ms = 0; ms < 10_000; ms += 10) {
+    await clock.advance(10)
+    connections.watch(failing('replica'))
   }
-  expect([connections.current, seen]).toEqual([0, { opened: 2, closed: [] }])
+  expect(seen.opened).toBe(20)
+})
+
+it.each([
+  ['cannot be opened', () => setUp(() => Promise.reject(new Error('refused')))],
+  ['never respond', () => setUp(undefined, never)],
+])('if new connections %s, one is tried every 5 seconds, until the old one responds', async (_, make) => {
+  const { clock, seen, connections } = make()
+  connections.watch(new Promise<void>((resolve) => clock.setTimer(3.5 * SILENCE_MS, resolve)))
+  await clock.advance(3 * SILENCE_MS)
+  expect(seen.opened).toBe(3)
+  await clock.advance(10 * SILENCE_MS)
+  expect([connections.current, seen.opened]).toEqual([0, 3])
+  connections.watch(never())
+  await clock.advance(SILENCE_MS)
+  expect(seen.opened).toBe(4)
 })
 
 it('close closes the current, the replaced and the opening connection once, and opens no other', async () => {
@@ -92,7 +107,7 @@ it('close closes the current, the replaced and the opening connection once, and 
     await clock.advance(0)
     if (isLast) connections.close()
     opening.shift()?.()
-    await clock.advance(0)
+    await clock.advance(1_000)
   }
   connections.watch(never())
   await clock.advance(10 * SILENCE_MS)
@@ -107,17 +122,17 @@ async function keepAsking({ clock, connections }: ReturnType<typeof setUp>, dura
   }
 }
 
-it('a new connection that needs 20 seconds to respond is used from then on, and later attempts are closed', async () => {
-  const made = setUp(undefined, () => new Promise((resolve) => made.clock.setTimer(20_000, resolve)))
+it('a new connection that needs almost 20 seconds to respond is used from then on, and later attempts are closed', async () => {
+  const made = setUp(undefined, () => new Promise((resolve) => made.clock.setTimer(19_500, resolve)))
   await keepAsking(made, SILENCE_MS + 19_000)
-  expect([made.connections.current, made.seen]).toEqual([0, { opened: 2, closed: [] }])
+  expect([made.connections.current, made.seen]).toEqual([0, { opened: 4, closed: [] }])
   await keepAsking(made, 2 * FIRST_RESPONSE_MS)
-  expect([made.connections.current, made.seen]).toEqual([1, { opened: 2, closed: [2, 0] }])
+  expect([made.connections.current, made.seen]).toEqual([1, { opened: 4, closed: [2, 3, 4, 0] }])
 })
 
 it('a new connection that never responds does not hold up the next attempt', async () => {
   const made = setUp(undefined, async (number) => (number === 1 ? never() : undefined))
-  await keepAsking(made, 3 * SILENCE_MS + 1_000)
+  await keepAsking(made, 2 * SILENCE_MS)
   expect([made.connections.current, made.seen.closed]).toEqual([2, [1]])
 })
 
@@ -125,7 +140,7 @@ it('in a long outage, new connections that never respond do not pile up, and clo
   const made = setUp(undefined, never)
   const { seen, connections } = made
   await keepAsking(made, 10 * FIRST_RESPONSE_MS)
-  expect([connections.current, seen.opened - seen.closed.length]).toEqual([0, 6])
+  expect([connections.current, seen.opened - seen.closed.length]).toEqual([0, FIRST_RESPONSE_MS / SILENCE_MS])
   connections.close()
   await made.clock.advance(FIRST_RESPONSE_MS)
   expect(seen.closed.toSorted((a, b) => a - b)).toEqual([...Array(seen.opened + 1).keys()])
