@@ -9,11 +9,10 @@ import type { PostgresPool } from '../../../src/cli/stores/postgres/pool.js'
 import { replacingPool } from '../../../src/cli/stores/postgres/replacing-pool.js'
 import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { openRedis } from '../../../src/cli/stores/redis/client.js'
-import type { Connector } from '../../../src/cli/stores/redis/connector.js'
 import { readRedisUrl } from '../../../src/cli/stores/redis/open.js'
-import { type OpenClient, ReplacingDriver } from '../../../src/cli/stores/redis/replacing-driver.js'
 import { postgresStore } from '../../../src/stores/postgres/index.js'
 import { driverOf } from '../../../src/stores/redis/driver/client.js'
+import { type OwnedClient, ReplacingDriver } from '../../../src/stores/redis/driver/replacing-driver.js'
 import { redisStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 import { tcpProxy } from '../../../src/testing/proxy.js'
@@ -179,17 +178,14 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
 
   it('after an error of a replica, the driver keeps its client until a new one has responded', async (test) => {
     const address = await startAddress(test)
-    const open = async (): Promise<OpenClient> => {
+    const open = async (): Promise<OwnedClient> => {
       // Without a handshake, the client is ready as soon as the proxy accepts it, as older releases are.
       const client = new Redis(address.url, { enableReadyCheck: false, disableClientInfo: true, protocol: 2 })
       await once(client, 'ready')
-      return {
-        driver: driverOf(client),
-        connector: { client, close: () => client.disconnect() } as unknown as Connector,
-      }
+      return { driver: driverOf(client), close: () => client.disconnect() }
     }
     const first = await open()
-    const opened: OpenClient[] = []
+    const opened: OwnedClient[] = []
     const driver = new ReplacingDriver(first, async () => {
       address.proxy.hang()
       const next = await open()
@@ -200,9 +196,9 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
     await address.failOver()
     await test.expect(driver.send('key', ['set', 'key', '1'])).rejects.toThrow('READONLY')
     await waitUntil('a new client', () => opened.length === 1)
-    test.expect(driver.connector === first.connector).toBe(true)
+    test.expect(driver.current === first).toBe(true)
     address.proxy.heal()
-    await waitUntil('the switch', () => driver.connector === opened[0]?.connector)
+    await waitUntil('the switch', () => driver.current === opened[0])
     test.expect(await driver.send('key', ['set', 'key', '1'])).toBe('OK')
   })
 

@@ -3,6 +3,8 @@
 
 import { driverOf } from '../../../stores/redis/driver/client.js'
 import type { Command } from '../../../stores/redis/driver/driver.js'
+import { isVague } from '../../../stores/redis/driver/failure.js'
+import { type OwnedClient, ReplacingDriver } from '../../../stores/redis/driver/replacing-driver.js'
 import type { RedisClient, RedisStore, RedisStoreOptions } from '../../../stores/redis/index.js'
 import { redisStoreOn } from '../../../stores/redis/leases/store.js'
 import { importClient } from '../../clients.js'
@@ -12,12 +14,11 @@ import type { Host } from '../url.js'
 import type { Connector, RedisTarget } from './connector.js'
 import { ioredisConnector } from './ioredis.js'
 import { nodeRedisConnector } from './node-redis.js'
-import { type OpenClient, ReplacingDriver } from './replacing-driver.js'
 
 /** Sends a command to one server. */
 export type Send = (...command: Command) => Promise<unknown>
 
-export interface RedisConnection {
+export interface CommandConnection {
   /** The current client. It is closed if its connection has to be replaced. */
   readonly client: RedisClient
   /** Creates a store that always uses the current client. */
@@ -31,13 +32,17 @@ export interface RedisConnection {
   close(): void
 }
 
-export async function openRedis(target: RedisTarget): Promise<RedisConnection> {
+interface OpenClient extends OwnedClient {
+  readonly connector: Connector
+}
+
+export async function openRedis(target: RedisTarget): Promise<CommandConnection> {
   const found = await importClient('a redis: URL', ['ioredis', 'redis', 'iovalkey'])
   const create = async (): Promise<OpenClient> => {
     const usable = await avoidingSilent(target)
     const connector =
       found.name === 'redis' ? nodeRedisConnector(found.module, usable) : ioredisConnector(found.module, usable)
-    return { connector, driver: driverOf(connector.client) }
+    return { connector, driver: driverOf(connector.client), close: () => connector.close() }
   }
   const first = await create()
   const driver = new ReplacingDriver(first, async () => {
@@ -52,13 +57,13 @@ export async function openRedis(target: RedisTarget): Promise<RedisConnection> {
   })
   return {
     get client() {
-      return driver.connector.client
+      return driver.current.connector.client
     },
     store: (options) => redisStoreOn(driver, driver, options),
     ready: (shown) => waitForConnection(first.connector, target, shown),
     send: (key, ...command) => driver.send(key, command),
     async servers() {
-      const addresses = driver.connector.masters()
+      const addresses = driver.current.connector.masters()
       return (await driver.masters()).map((send, place) => ({
         where: addresses[place],
         send: (...command) => send(command),
@@ -91,8 +96,7 @@ function waitForConnection(connector: Connector, { at, tls }: RedisTarget, shown
     let last = new Error('ETIMEDOUT')
     let isSettled = false
     const onDetail = (error: Error) => {
-      // A generic error such as "Connection is closed" usually follows the specific error, and must not replace it.
-      if (last.message === 'ETIMEDOUT' || !GENERIC_ERROR.test(error.message)) last = error
+      if (last.message === 'ETIMEDOUT' || !isVague(error)) last = error
     }
     const fail = () => {
       if (isSettled) return
@@ -116,8 +120,6 @@ function waitForConnection(connector: Connector, { at, tls }: RedisTarget, shown
     })
   })
 }
-
-const GENERIC_ERROR = /^(All sentinels|Failed to refresh|Connection is closed|None of startup|All the root nodes)/
 
 /** Errors that a retry cannot fix. */
 const PERMANENT_ERROR = /^(WRONGPASS|NOAUTH|NOPERM|ERR|DENIED) /

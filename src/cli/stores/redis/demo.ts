@@ -2,12 +2,12 @@
 // every write. The keys have unique names, and are deleted when the demo ends.
 import { redisFence } from '../../../stores/redis/index.js'
 import { type Registers, written } from '../../demo/registers.js'
-import type { RedisConnection } from './client.js'
+import type { CommandConnection } from './client.js'
 
 /** The registers expire if the demo is killed before it can delete them. */
 const REGISTER_TTL_MS = 3_600_000
 
-export async function redisRegisters(connection: RedisConnection, name: string): Promise<Registers> {
+export async function redisRegisters(connection: CommandConnection, name: string): Promise<Registers> {
   const prefix = `${name}-fence:`
   const servers = await connection.servers()
   const isCluster = servers.length > 1

@@ -7,7 +7,7 @@ import { type ClockReading, readClock } from '../../doctor/clock.js'
 import type { Finding } from '../../doctor/finding.js'
 import { clockFinding, roundTripFinding } from '../../doctor/times.js'
 import { shownHosts } from '../url.js'
-import { openRedis, type RedisConnection, type Send } from './client.js'
+import { type CommandConnection, openRedis, type Send } from './client.js'
 import type { RedisTarget } from './connector.js'
 import { rightsFinding } from './doctor-probe.js'
 import { ifAllowed, readServer, type ServerReading } from './doctor-read.js'
@@ -20,7 +20,7 @@ const PROBE_RETENTION_MS = 1_000
 const PREFIX_BYTES_WITH_ROOM = 112
 
 export async function doctorOfRedis(
-  connection: RedisConnection,
+  connection: CommandConnection,
   target: RedisTarget,
   options: RedisStoreOptions,
 ): Promise<Finding[]> {
@@ -67,7 +67,7 @@ export async function doctorOfRedis(
 }
 
 /** Reads the server's clock. In a Cluster, reads the first master's. */
-export async function clockOfRedis(connection: RedisConnection): Promise<ClockReading | undefined> {
+export async function clockOfRedis(connection: CommandConnection): Promise<ClockReading | undefined> {
   const [first] = await connection.servers()
   if (first === undefined) throw new Error('the client has found no primary: check the addresses in the URL')
   return clockIfAllowed(first.send)
@@ -87,7 +87,7 @@ const timesOf = (clock: ClockReading | undefined): Finding[] =>
 
 /** Queries each sentinel separately, since they may disagree. */
 async function askSentinels(at: RedisTarget['at'] & { is: 'sentinel' }, tls: RedisTarget['tls']): Promise<Finding[]> {
-  const connections: RedisConnection[] = []
+  const connections: CommandConnection[] = []
   const asked = at.hosts.map(async (host): Promise<Sentinel> => {
     const where = shownHosts([host])
     const { user, password } = at

@@ -1,9 +1,10 @@
 // Follows the events of a client, to count its broken connections and to remember why it cannot connect.
 import { errorMonitor } from 'node:events'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
+import type { ConnectionDriver } from '../driver/connection-driver.js'
 
 export interface ClientLink {
-  breaks: number
+  readonly breaks: number
   error: unknown
 }
 
@@ -19,7 +20,7 @@ const BREAKS = ['close', 'end', '-node', 'reconnecting', 'node-reconnecting', 'c
 
 export const linkOf = (client: object): ClientLink =>
   memoizeOnClient(client, 'redis.cache-link', () => {
-    const link: ClientLink = { breaks: 0, error: undefined }
+    const link: { breaks: number; error: unknown } = { breaks: 0, error: undefined }
     const emitter = client as Emits
     for (const event of BREAKS) emitter.on?.(event, () => link.breaks++)
     // If the application has no listener for 'error', the client throws or logs its errors. Adding such a listener here
@@ -31,4 +32,26 @@ export const linkOf = (client: object): ClientLink =>
       link.error = undefined
     })
     return link
+  })
+
+/** Follows one client after another. A new client may reach another server, so each replacement counts as a break. */
+export const linkOfConnection = (driver: ConnectionDriver): ClientLink =>
+  memoizeOnClient(driver, 'redis.cache-link', () => {
+    let earlierBreaks = 0
+    let current = linkOf(driver.current.client)
+    driver.onReplaced(() => {
+      earlierBreaks += current.breaks + 1
+      current = linkOf(driver.current.client)
+    })
+    return {
+      get breaks() {
+        return earlierBreaks + current.breaks
+      },
+      get error() {
+        return driver.lastError
+      },
+      set error(error) {
+        driver.lastError = error
+      },
+    }
   })

@@ -19,14 +19,15 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 import { checkKey } from '../../../core/keys.js'
 import { chunks, groupBy } from '../../../core/lists.js'
 import { checkOptions } from '../../../core/options.js'
-import { driverOf, type RedisClient } from '../driver/client.js'
+import { connectionDriverOf, type RedisConnection, storeDriverOf } from '../connection.js'
+import type { RedisClient } from '../driver/client.js'
 import type { Command } from '../driver/driver.js'
 import { isCrossSlot } from '../driver/failure.js'
 import { historyIdOf } from '../driver/identity.js'
 import { Server } from '../driver/server.js'
 import { slotOf } from '../driver/slot.js'
 import { cacheFailure, WHAT } from './failure.js'
-import { type ClientLink, linkOf } from './link.js'
+import { type ClientLink, linkOf, linkOfConnection } from './link.js'
 import { FILLED } from './lua/loads.js'
 import { WRITE } from './lua/writes.js'
 import { cacheScripts } from './scripts.js'
@@ -55,7 +56,7 @@ const ITEMS_MAX = 2_000
 
 /**
  * Keeps the entries of a cache in Redis 6.2 or newer, through a client of ioredis or node-redis: a single server,
- * Sentinel or Cluster. Pass a client that only Holdfast uses, as shown for `redisStore`.
+ * Sentinel or Cluster. Pass the result of `redisConnection`.
  *
  * @example
  * ```ts
@@ -64,20 +65,29 @@ const ITEMS_MAX = 2_000
  * const cache = createCache({ store: redisCacheStore(storeRedis) })
  * ```
  */
-export function redisCacheStore(client: RedisClient, options: RedisCacheStoreOptions = {}): CacheStore {
+export function redisCacheStore(client: RedisConnection | RedisClient, options?: RedisCacheStoreOptions): CacheStore
+/** The signature for plain clients comes last, because `Parameters<typeof redisCacheStore>` reads it. */
+export function redisCacheStore(client: RedisClient, options?: RedisCacheStoreOptions): CacheStore
+export function redisCacheStore(
+  client: RedisConnection | RedisClient,
+  options: RedisCacheStoreOptions = {},
+): CacheStore {
   checkOptions(options, ['prefix'])
   const { prefix = 'holdfast:cache:' } = options
   checkKey('prefix', prefix, 128)
   if (prefix.includes('{}')) {
     throw new InvalidArgumentError('prefix', prefix, 'must not contain {}, which turns off the hash tags of a Cluster')
   }
-  const driver = driverOf(client, 'redisCacheStore')
-  const { scaleReads = 'master', role } = (client as { options?: Record<string, unknown> }).options ?? {}
+  const driver = storeDriverOf(client, 'redisCacheStore')
+  const connection = connectionDriverOf(client)
+  const reader: { options?: Record<string, unknown> } = connection?.current.client ?? (client as object)
+  const { scaleReads = 'master', role } = reader.options ?? {}
   if (scaleReads !== 'master' || role === 'slave') {
     const reason = "a replica can still have an invalidated value, so leave scaleReads and role at 'master'"
     throw new InvalidArgumentError('client', client, `must read from the primary: ${reason}`)
   }
-  return new RedisCacheStore(new Server({ client, driver, replicas: 0, replicasTimeoutMs: 0 }), prefix, linkOf(client))
+  const link = connection === undefined ? linkOf(client) : linkOfConnection(connection)
+  return new RedisCacheStore(new Server({ client, driver, replicas: 0, replicasTimeoutMs: 0 }), prefix, link)
 }
 
 /** A step of the script that invalidates. */

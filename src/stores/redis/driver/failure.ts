@@ -122,6 +122,10 @@ export const isNoScript = (error: unknown): boolean => messageOf(error).startsWi
 /** Whether the user lacks a permission, or has not logged in. */
 export const isForbidden = (error: unknown): boolean => ['NOPERM', 'NOAUTH', 'WRONGPASS'].includes(codeOf(error) ?? '')
 
+/** Whether a client's error only sums up its attempts to connect. An earlier error usually names the cause. */
+export const isVague = (error: unknown): boolean =>
+  /^(All sentinels|Failed to refresh|Connection is closed|None of startup|All the root nodes)/.test(messageOf(error))
+
 /**
  * Converts an error for the caller. `what` names the command, such as "an acquire". `mayApplyPartly` says that the
  * command can fail after some of its writes, as a batch or an application's script can.
@@ -137,7 +141,10 @@ export function failure(
   for (const [pattern, advice] of NOT_SENT) {
     const { name = '' } = error as { name?: string }
     if (pattern.test(message) || pattern.test(name) || pattern.test((error as object)?.constructor?.name ?? '')) {
-      return new StoreError(`${what} was not sent: ${advice} (${message})`, { outcome: 'none', cause: error })
+      return new StoreError(`${what} was not sent: ${reconnect.lastError ?? advice} (${message})`, {
+        outcome: 'none',
+        cause: error,
+      })
     }
   }
   const code = codeOf(error)
@@ -164,7 +171,7 @@ export function failure(
   }
   const answered = code !== undefined
   const refused = answered && !mayApplyPartly
-  const ifSilent = /timed out/.test(message) ? reconnect.afterSilence : undefined
+  const ifSilent = /timed out/.test(message) ? reconnect.afterSilence : reconnect.lastError
   const how = answered
     ? `Redis aborted ${what}; whether part of it was applied is unknown (${message}). Check the server log`
     : `Redis did not respond to ${what}; whether it was applied is unknown (${message})${ifSilent ? `: ${ifSilent}` : '. Check the server and the network'}`

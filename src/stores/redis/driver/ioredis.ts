@@ -5,7 +5,7 @@ import { type Breaks, breaksOf } from './breaks.js'
 import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from './driver.js'
 import { redirectionOf } from './failure.js'
 import { probe } from './probe.js'
-import { ioredisAdvice } from './reconnect-advice.js'
+import { plainClientAdvice } from './reconnect-advice.js'
 import { slotOf } from './slot.js'
 
 /** `Redis` of ioredis, connected directly or through Sentinel. */
@@ -69,7 +69,7 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
     // ioredis before 5.6 and iovalkey do not have this option, and send all subscriptions to one node.
     hasShardedPubSub: cluster && 'shardedSubscribers' in client.options,
     breaks,
-    advice: ioredisAdvice((cluster ? redisOptions : client.options) ?? {}, cluster),
+    advice: plainClientAdvice(cluster ? 'new Cluster(...)' : 'new Redis(...)', cluster),
 
     // ioredis sends a command without a key to a random node.
     send: (key, command) =>

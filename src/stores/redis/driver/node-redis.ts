@@ -5,10 +5,11 @@ import type { Command, Confirmer, Driver, Subscriber, SubscriberEvents } from '.
 import { redirectionOf } from './failure.js'
 import { type Closable, destroyAfter } from './node-redis-close.js'
 import { probe } from './probe.js'
-import { nodeRedisAdvice } from './reconnect-advice.js'
+import { plainClientAdvice } from './reconnect-advice.js'
 import { slotOf } from './slot.js'
 
 const NONE: Breaks = { count: 0 }
+const CREATED = { client: 'createClient(...)', cluster: 'createCluster(...)', sentinel: 'createSentinel(...)' }
 
 type OnMessage = (message: string, channel: string) => void
 
@@ -74,6 +75,7 @@ type CommandConnection = CommandSender &
 
 /** The events and internals of the client of `createSentinel`. */
 interface Sentinel {
+  readonly isOpen: boolean
   on(event: 'topology-change', listener: (change: { readonly type: string }) => void): unknown
   off(event: 'topology-change', listener: (change: { readonly type: string }) => void): unknown
   /** Calls `work` with the client for the primary, and repeats the call after a failover. */
@@ -125,7 +127,7 @@ export function nodeRedisDriver(tagged: TaggedClient, store: string): Driver {
     hasShardedPubSub: kind === 'cluster',
     // Breaks matter only if the client may resend a command that was already applied. Only the Sentinel client does so.
     breaks: kind === 'sentinel' ? breaksOf(client, 'client-error') : NONE,
-    advice: nodeRedisAdvice(kind !== 'client'),
+    advice: plainClientAdvice(CREATED[kind], kind !== 'client'),
 
     send(key, command) {
       if (tagged.kind === 'client') return tagged.client.sendCommand(command)
@@ -217,7 +219,7 @@ function confirmAtPrimary(client: Sentinel): Confirmer {
   return {
     send: async (...command) => (await current()).send(...command),
     probe: async () => (await current()).probe(),
-    ended: () => false,
+    ended: () => !client.isOpen,
     close() {
       isClosed = true
       own?.close()

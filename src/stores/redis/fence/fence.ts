@@ -15,6 +15,7 @@ import { type AdmitOptions, checkGrant, resourceOf } from '../../../fence/fence.
 import { CLOCK_TOKEN_MIN, type FencePruneOptions, pruneRequestOf } from '../../../fence/prune.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { foreignValueError } from '../../shared/common.js'
+import { connectionDriverOf } from '../connection.js'
 import { driverOf, type RedisClient } from '../driver/client.js'
 import { failure, isCrossSlot } from '../driver/failure.js'
 import { APPLICATION_CLIENT } from '../driver/reconnect-advice.js'
@@ -157,6 +158,14 @@ export function redisFence(client: RedisClient, options: RedisFenceOptions = {})
   checkKey('prefix', prefix, 128)
   if (/[{}]/.test(prefix)) throw new InvalidArgumentError('prefix', prefix, 'must not contain braces')
   checkBoolean('birthMark', birthMark)
+  if (connectionDriverOf(client) !== undefined) {
+    const reason = 'a fence on the result of redisConnection can lose updates after a failover'
+    throw new InvalidArgumentError(
+      'client',
+      client,
+      `must be the client through which your application reads: ${reason}`,
+    )
+  }
   const driver = { ...driverOf(client), advice: APPLICATION_CLIENT }
   const server = new Server({ client, driver, replicas: 0, replicasTimeoutMs: 0 })
   const scripts = new Map<string, Script>()

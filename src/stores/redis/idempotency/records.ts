@@ -11,7 +11,8 @@ import { explainTimeout } from '../../../core/store-call.js'
 import type { Begun, Records, RecordsCapabilities, RecordView, StoredEnd } from '../../../idempotency/contract.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { recordsClosedError } from '../../shared/common.js'
-import { driverOf, type RedisClient } from '../driver/client.js'
+import { type RedisConnection, storeDriverOf } from '../connection.js'
+import type { RedisClient } from '../driver/client.js'
 import { Server } from '../driver/server.js'
 import { ScriptBatcher, type ScriptCall } from '../leases/batches.js'
 import { isForeign } from '../leases/reply.js'
@@ -58,10 +59,10 @@ const VIEW_STATES: Readonly<Record<number, RecordView['state']>> = {
 }
 
 /**
- * Records of `once` in Redis 6.2 or newer. Pass a client that only Holdfast uses, as shown for `redisStore`. Redis must
- * not evict the records (`maxmemory-policy noeviction`). A failover may lose the latest, unless `replicas` confirm them.
+ * Records of `once` in Redis 6.2 or newer. Pass the result of `redisConnection`. Redis must not evict the records
+ * (`maxmemory-policy noeviction`). A failover may lose the latest, unless `replicas` confirm them.
  *
- * Throws InvalidArgumentError when `client` is not a client of ioredis or node-redis.
+ * Throws InvalidArgumentError when `client` is neither such a connection nor a client of ioredis or node-redis.
  *
  * @example
  * ```ts
@@ -70,9 +71,12 @@ const VIEW_STATES: Readonly<Record<number, RecordView['state']>> = {
  * const receipt = await once(records, options, () => charge(100))
  * ```
  */
-export function redisRecords(client: RedisClient, options: RedisRecordsOptions = {}): Records {
+export function redisRecords(client: RedisConnection | RedisClient, options?: RedisRecordsOptions): Records
+/** The signature for plain clients comes last, because `Parameters<typeof redisRecords>` reads it. */
+export function redisRecords(client: RedisClient, options?: RedisRecordsOptions): Records
+export function redisRecords(client: RedisConnection | RedisClient, options: RedisRecordsOptions = {}): Records {
   checkOptions(options, ['prefix', 'replicas', 'replicasTimeoutMs'])
-  const driver = driverOf(client)
+  const driver = storeDriverOf(client)
   const { prefix = 'holdfast-record:', replicas = 0, replicasTimeoutMs = 1_000 } = options
   checkKey('prefix', prefix, 128)
   checkInteger('replicas', replicas, { min: 0 })

@@ -10,7 +10,8 @@ import { type CallOptions, explainTimeout } from '../../../core/store-call.js'
 import type { LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import { checkingOptions } from '../../shared/call-options.js'
 import { closedError, renewEach } from '../../shared/common.js'
-import { driverOf, type RedisClient } from '../driver/client.js'
+import { type RedisConnection, storeDriverOf } from '../connection.js'
+import type { RedisClient } from '../driver/client.js'
 import type { Driver } from '../driver/driver.js'
 import { serverIdOf, uptimeMs } from '../driver/identity.js'
 import { Server } from '../driver/server.js'
@@ -88,23 +89,21 @@ export const redisCapabilities: StoreCapabilities = {
  * A store that keeps leases in Redis 6.2 or newer: standalone, Sentinel or Cluster. While callers wait, one more
  * connection is open for wake-ups, shared by all stores on this client.
  *
- * Pass a client that only Holdfast uses. With the options below, ioredis resends commands after a timeout, which is
- * safe only for Holdfast's commands.
+ * Pass the result of `redisConnection`. A plain client works too, but Holdfast cannot replace it after a failover behind
+ * one address, or when its connection goes silent.
  *
- * Throws InvalidArgumentError when `client` is not a client of ioredis or node-redis, and for invalid options.
+ * Throws InvalidArgumentError when `client` is neither of these, and for invalid options.
  *
  * @example
  * ```ts
- * import { Redis } from 'ioredis'
- * const storeRedis = new Redis(process.env.REDIS_URL ?? 'redis://localhost', {
- *   socketTimeout: 5_000,
- *   reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message),
- * }).on('error', console.error)
  * const leases = createLeases({ store: redisStore(storeRedis) })
  * await leases.hold('report', ({ signal }) => writeReport(signal))
  * ```
  */
-export function redisStore(client: RedisClient, options: RedisStoreOptions = {}): RedisStore {
+export function redisStore(client: RedisConnection | RedisClient, options?: RedisStoreOptions): RedisStore
+/** The signature for plain clients comes last, because `Parameters<typeof redisStore>` reads it. */
+export function redisStore(client: RedisClient, options?: RedisStoreOptions): RedisStore
+export function redisStore(client: RedisConnection | RedisClient, options: RedisStoreOptions = {}): RedisStore {
   checkOptions(options, [
     'prefix',
     'retentionMs',
@@ -114,7 +113,7 @@ export function redisStore(client: RedisClient, options: RedisStoreOptions = {})
     'clock',
     'random',
   ])
-  return redisStoreOn(client, driverOf(client), options)
+  return redisStoreOn(client, storeDriverOf(client), options)
 }
 
 /** The store on any driver. Stores with the same `client` share their extra connections. */

@@ -1,0 +1,58 @@
+// `redisConnection`: a connection that Holdfast opens, replaces and closes.
+import { InvalidArgumentError } from '../../core/errors.js'
+import { driverOf, type RedisClient } from './driver/client.js'
+import { ConnectionDriver } from './driver/connection-driver.js'
+import type { Driver } from './driver/driver.js'
+
+/**
+ * The property in which a connection keeps its driver. Other copies of this library read it too, so change the name
+ * whenever the driver's interface changes.
+ */
+const DRIVER = Symbol.for('holdfast.redis.connection.1')
+
+/** The result of `redisConnection`. Only stores, records and caches can send commands through it. */
+export interface RedisConnection {
+  readonly kind: 'redis-connection'
+  /** Closes the connection immediately. Close leases, records and caches first. */
+  close(): void
+}
+
+/**
+ * A connection for `redisStore`, `redisRecords` and `redisCacheStore`, which can share it. It replaces its client after
+ * a failover behind one address, and after 5 seconds without a response.
+ *
+ * `create` is called immediately, and again for each replacement. It must return a new client of ioredis or node-redis.
+ * Holdfast connects that client, listens to its errors, and closes it.
+ *
+ * Throws InvalidArgumentError when `create` is not a function, or returns a client that is already in use.
+ *
+ * @example
+ * ```ts
+ * import { Redis } from 'ioredis'
+ * const storeRedis = redisConnection(() => new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
+ * const leases = createLeases({ store: redisStore(storeRedis) })
+ * await leases.hold('report', ({ signal }) => writeReport(signal))
+ * await leases.close()
+ * storeRedis.close()
+ * ```
+ */
+export function redisConnection(create: () => RedisClient): RedisConnection {
+  if (typeof create !== 'function') {
+    const expected = 'must be a function that returns a new client: () => new Redis(url) or () => createClient({ url })'
+    throw new InvalidArgumentError('create', create, expected)
+  }
+  const driver = new ConnectionDriver(create)
+  const connection: RedisConnection = { kind: 'redis-connection', close: () => driver.close() }
+  return Object.defineProperty(connection, DRIVER, { value: driver })
+}
+
+/** The driver of a result of `redisConnection`. Undefined for any other value. */
+export const connectionDriverOf = (value: unknown): ConnectionDriver | undefined => Object(value)[DRIVER]
+
+/** The driver for the first argument of the public function `store`. */
+export function storeDriverOf(client: unknown, store?: string): Driver {
+  if (typeof client === 'function' || typeof client === 'string') {
+    throw new InvalidArgumentError('client', client, 'must be a client, or redisConnection(() => new Redis(url))')
+  }
+  return connectionDriverOf(client) ?? driverOf(client, store)
+}

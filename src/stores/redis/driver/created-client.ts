@@ -1,0 +1,97 @@
+// Connects and closes a client that the function of `redisConnection` has returned. Its options stay as they are.
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { driverOf } from './client.js'
+import { type Closable, destroyAfter } from './node-redis-close.js'
+import type { OwnedClient } from './replacing-driver.js'
+
+export interface CreatedClient extends OwnedClient {
+  readonly client: object
+  connect(): Promise<unknown>
+}
+
+interface Emits {
+  on(event: string, listener: (value: never) => void): unknown
+}
+
+interface Ioredis extends Emits {
+  readonly status: string
+  connect(): Promise<unknown>
+  disconnect(): void
+  flushQueue?(error: Error): void
+}
+
+type NodeRedis = Emits & Closable & { readonly isOpen: boolean; connect(): Promise<unknown> }
+
+type Lifecycle = Pick<CreatedClient, 'connect' | 'close'>
+
+const returnedBefore = new WeakSet<object>()
+
+/** Takes over a new client. `onError` receives its errors until it is closed, and undefined when it has connected. */
+export function takeOver(created: unknown, onError: (error: unknown) => void): CreatedClient {
+  if (created instanceof Promise) {
+    throw new InvalidArgumentError('create', created, 'must return the client, not a promise: do not call connect()')
+  }
+  const driver = driverOf(created)
+  const client = created as Ioredis | NodeRedis
+  // Unless it has the option `lazyConnect`, a client of ioredis begins to connect in its constructor.
+  const isNew = 'status' in client ? client.status === 'wait' || client.status === 'connecting' : !client.isOpen
+  if (!isNew || returnedBefore.has(client)) {
+    const expected = 'must return a new client at each call, as () => new Redis(url) or () => createClient({ url }) do'
+    throw new InvalidArgumentError('create', client, `${expected}, but this client is already in use`)
+  }
+  returnedBefore.add(client)
+
+  let isClosed = false
+  const report = (error: unknown): void => void (isClosed || onError(error))
+  // With Sentinel or a Cluster, only the events of single servers name the cause.
+  for (const event of ['error', 'node error', 'sentinelError', 'node-error']) client.on(event, report)
+  client.on('client-error', ({ error }: { error: unknown }) => report(error))
+  client.on('ready', () => report(undefined))
+  const { connect, close } = 'status' in client ? ioredisLifecycle(client) : nodeRedisLifecycle(client, report)
+  return {
+    client,
+    driver,
+    connect,
+    close() {
+      isClosed = true
+      close()
+    },
+  }
+}
+
+function ioredisLifecycle(client: Ioredis): Lifecycle {
+  const closed = (): Error => new Error('Connection is closed.')
+  const connected = new Promise((resolve, reject) => {
+    client.on('ready', resolve)
+    client.on('end', () => reject(closed()))
+  })
+  connected.catch(() => {})
+  return {
+    connect() {
+      if (client.status === 'wait') client.connect().catch(() => {}) // The client retries, and emits its errors.
+      return connected
+    },
+    close() {
+      const wasReconnecting = client.status === 'reconnecting'
+      client.disconnect()
+      // Private API of ioredis: flushQueue, because older releases leave these commands pending forever.
+      if (wasReconnecting) client.flushQueue?.(closed())
+    },
+  }
+}
+
+function nodeRedisLifecycle(client: NodeRedis, onError: (error: unknown) => void): Lifecycle {
+  let connected: Promise<unknown> | undefined
+  return {
+    connect() {
+      if (connected === undefined) {
+        connected = client.connect()
+        connected.then(() => onError(undefined), onError)
+      }
+      return connected
+    },
+    close() {
+      if (connected !== undefined) destroyAfter([connected], client)
+    },
+  }
+}
