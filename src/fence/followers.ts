@@ -1,63 +1,85 @@
 // Lets one transaction check its grants against the fence, while other transactions with the same grants wait for it.
 import type { Clock, Timer } from '../core/clock.js'
 
-/**
- * A check can hang on a silent connection. So after this time, the next transaction starts its own check, and the others
- * follow that one. If all started, a long wait for the previous holder would use up the application's pool.
- */
+/** A check can hang on a silent connection. So after this time, a follower starts a second check. */
 const FOLLOW_MS = 3_000
+/** Each check has a connection. With more, a long wait for the previous holder would use up the application's pool. */
+const CHECKS_MAX = 2
 
 export interface Turn {
   /** Whether other transactions with the same grants wait for this one, or have been checking beside it. */
-  readonly hasCompany: boolean
+  hasCompany(): boolean
   /** Starts the transactions that wait for this one. */
-  readonly startFollowers: () => void
+  startFollowers(): void
+  /** If the followers have not been started, the check has failed. The next follower then replaces it. */
+  end(): void
 }
 
-interface Check extends Turn {
+/** The transactions with the same grants, until one of their checks succeeds. */
+interface Group {
+  checks: number
   hasCompany: boolean
-  /** Each is called with false if the check has taken too long. */
-  readonly followers: ((mayStart: boolean) => void)[]
-  timer?: Timer
+  readonly followers: ((turn: Turn) => void)[]
+  timer?: Timer | undefined
 }
 
-const STARTED: Turn = { hasCompany: false, startFollowers() {} }
+const STARTED: Turn = { hasCompany: () => false, startFollowers() {}, end() {} }
 
 export class Followers {
   readonly #clock: Clock
-  /** The check that new transactions follow, for each set of grants. */
-  readonly #checks = new Map<string, Check>()
+  readonly #groups = new Map<string, Group>()
 
   constructor(clock: Clock) {
     this.#clock = clock
   }
 
   /** Returns undefined if another transaction is checking these grants. Then call `follow`. */
-  lead(id: string, hasCompany = false): Turn | undefined {
-    if (this.#checks.has(id)) return undefined
-    const startFollowers = (): void => {
-      check.hasCompany = false
-      this.#dismiss(id, check, true)
-    }
-    const check: Check = { hasCompany, startFollowers, followers: [] }
-    this.#checks.set(id, check)
-    return check
+  lead(id: string): Turn | undefined {
+    if (this.#groups.has(id)) return undefined
+    const group: Group = { checks: 0, hasCompany: false, followers: [] }
+    this.#groups.set(id, group)
+    return this.#addCheck(id, group)
   }
 
-  async follow(id: string): Promise<Turn> {
-    const check = this.#checks.get(id) as Check
-    check.hasCompany = true
-    if (check.timer === undefined) {
-      check.timer = this.#clock.setTimer(FOLLOW_MS, () => this.#dismiss(id, check, false))
-      check.timer.keepAlive(false)
+  follow(id: string): Promise<Turn> {
+    const group = this.#groups.get(id) as Group
+    group.hasCompany = true
+    if (group.checks < CHECKS_MAX && group.timer === undefined) {
+      group.timer = this.#clock.setTimer(FOLLOW_MS, () => {
+        group.timer = undefined
+        this.#letNextCheck(id, group)
+      })
+      group.timer.keepAlive(false)
     }
-    const mayStart = await new Promise<boolean>((resolve) => check.followers.push(resolve))
-    return mayStart ? STARTED : (this.lead(id, true) ?? this.follow(id))
+    return new Promise((resolve) => group.followers.push(resolve))
   }
 
-  #dismiss(id: string, check: Check, mayStart: boolean): void {
-    if (this.#checks.get(id) === check) this.#checks.delete(id)
-    check.timer?.cancel()
-    for (const resume of check.followers.splice(0)) resume(mayStart)
+  #addCheck(id: string, group: Group): Turn {
+    let isChecking = true
+    group.checks++
+    return {
+      hasCompany: () => isChecking && group.hasCompany,
+      startFollowers: () => {
+        isChecking = false
+        this.#dissolve(id, group)
+      },
+      end: () => {
+        if (!isChecking) return
+        group.checks--
+        this.#letNextCheck(id, group)
+        if (group.checks === 0) this.#dissolve(id, group)
+      },
+    }
+  }
+
+  #letNextCheck(id: string, group: Group): void {
+    const resume = group.followers.shift()
+    if (resume !== undefined) resume(this.#addCheck(id, group))
+  }
+
+  #dissolve(id: string, group: Group): void {
+    if (this.#groups.get(id) === group) this.#groups.delete(id)
+    group.timer?.cancel()
+    for (const resume of group.followers.splice(0)) resume(STARTED)
   }
 }

@@ -2,10 +2,10 @@
 // open and never respond. Without a limit, a leader would keep its lease while it waits for such a connection.
 import { type Clock, systemClock } from '../core/clock.js'
 import { StoreError } from '../core/errors.js'
-import { warn } from '../core/warnings.js'
+import { type Trouble, warn } from '../core/warnings.js'
 
 const RESPONSE_LIMIT_MS = 10_000
-const COMMIT_WARNING_MS = 20_000
+const OVERDUE_MS = 20_000
 const TICK_MS = 250
 
 /** Tests pass the clock of these limits under this key of a fence's options. No entry of the package exports it. */
@@ -78,6 +78,8 @@ export interface Responses {
   limit<T>(send: () => PromiseLike<T>, isPaused?: () => boolean): Promise<T>
   /** Adds `waitMs` to the limit of each statement that `wait` sends, because it may wait that long for a lock. */
   allowing<T>(waitMs: number, wait: () => Promise<T>): Promise<T>
+  /** Waits without a limit for a `begin` that is probably queued in a proxy. Prints a warning if it takes long. */
+  queuedBegin<T>(response: Promise<T>): Promise<T>
   /** Waits without a limit, because an abandoned commit can still succeed. Prints a warning if it takes long. */
   commit<T>(response: Promise<T>): Promise<T>
 }
@@ -86,6 +88,7 @@ export interface Responses {
 export const UNLIMITED: Responses = {
   limit: async (send) => send(),
   allowing: (_, wait) => wait(),
+  queuedBegin: (response) => response,
   commit: (response) => response,
 }
 
@@ -123,17 +126,31 @@ export class LimitedResponses implements Responses {
     }
   }
 
+  queuedBegin<T>(response: Promise<T>): Promise<T> {
+    return this.#warnIfOverdue(response, 'begin', {
+      code: 'HOLDFAST_FENCE_OVERDUE',
+      nextStep:
+        'The call keeps waiting. Check whether a proxy such as PgBouncer is paused or has no free connection, and check the server and the network. Set maxHoldMs, so that another process can take over',
+    })
+  }
+
   commit<T>(response: Promise<T>): Promise<T> {
+    return this.#warnIfOverdue(response, 'commit', {
+      code: 'HOLDFAST_COMMIT_OVERDUE',
+      nextStep:
+        'It can still succeed, so the call keeps waiting. Check the server, its standbys and the network. Set maxHoldMs, so that another process can take over',
+    })
+  }
+
+  #warnIfOverdue<T>(response: Promise<T>, statement: string, trouble: Pick<Trouble, 'code' | 'nextStep'>): Promise<T> {
     const expire = (): void =>
       warn(this.#timer.clock, {
-        code: 'HOLDFAST_COMMIT_OVERDUE',
+        ...trouble,
         key: this.#key,
-        summary: `the commit of a fenced transaction for ${JSON.stringify(this.#key)} has had no response for ${COMMIT_WARNING_MS / 1000} s`,
-        nextStep:
-          'It can still succeed, so the call keeps waiting. Check the server, its standbys and the network. Set maxHoldMs, so that another process can take over',
+        summary: `the ${statement} of a fenced transaction for ${JSON.stringify(this.#key)} has had no response for ${OVERDUE_MS / 1000} s`,
       })
     return new Promise((resolve, reject) => {
-      this.#count(response, { leftMs: COMMIT_WARNING_MS, expire }, resolve, reject)
+      this.#count(response, { leftMs: OVERDUE_MS, expire }, resolve, reject)
     })
   }
 

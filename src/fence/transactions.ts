@@ -1,12 +1,36 @@
-// The steps of `fence.transaction` that Postgres and MySQL share. A holder's first transaction locks the fence's row
-// exclusively and raises the token. The holder's later transactions take a shared lock, so they run concurrently. The
-// next holder needs the exclusive lock, so it waits until all those transactions have ended.
-import { type Clock, systemClock } from '../core/clock.js'
+// The steps of `fence.transaction`. MongoDB shares the first step and the repetitions, and has none of these time limits.
+//
+// | step                                        | waits                                            | file                    |
+// | ------------------------------------------- | ------------------------------------------------ | ----------------------- |
+// | 1. Follow another check of the same grants  | no limit; a second check starts after 3 s        | followers.ts            |
+// | 2. After a silence, outlast a locked table  | no limit; one test a second                      | table-locks.ts          |
+// | 3. Take a connection                        | no limit                                         | driver/transaction.ts   |
+// | 4. Begin                                    | 10 s. With pg, unless the connection was idle:   | driver/transaction.ts,  |
+// |                                             | no limit; warns after 20 s                       | responses.ts            |
+// | 5. Check each grant                         | 10 s a statement                                 | fence/check.ts          |
+// | 6. Wait for the previous holder             | slices of up to 20 s; ends it after 30 idle s    | waits.ts, idle-limit.ts |
+// | 7. Start the followers, and run `work`      | no limit                                         | connection-guard.ts     |
+// | 8. Commit                                   | no limit; warns after 20 s                       | responses.ts            |
+// | 9. Roll back, or reset the session of MySQL | 10 s a statement                                 | driver/transaction.ts   |
+//
+// A file with a folder is the engine's, in `stores/`.
+//
+// | before `work`                                                       | what happens                                  |
+// | ------------------------------------------------------------------- | --------------------------------------------- |
+// | the token was raised, and the snapshot is outdated or others follow | commit, and start again at step 2             |
+// | silence, a conflict, a failover, or a missing table                 | repair, and start again at step 2             |
+// | another error, or any error in the fifth or a later pass            | reject; the next follower starts its check    |
+//
+// A holder's first transaction locks the fence's row exclusively and raises the token. The holder's later transactions
+// take a shared lock, so they run concurrently. The next holder needs the exclusive lock, so it waits until all those
+// transactions have ended.
 import type { Grant } from '../protocol/contract.js'
 import { withGuardedConnection } from './connection-guard.js'
 import { inKeyOrder } from './fence.js'
 import { Followers } from './followers.js'
-import { NoResponseError } from './responses.js'
+import { LimitedResponses, NoResponseError, type Responses, ResponseTimer } from './responses.js'
+import { TableLocks } from './table-locks.js'
+import { FenceWaits } from './waits.js'
 
 /**
  * How a transaction has locked the fence. `outdated` means that the lock is exclusive, but the transaction took its
@@ -14,31 +38,42 @@ import { NoResponseError } from './responses.js'
  */
 export type FenceLock = 'shared' | 'exclusive' | 'outdated'
 
-export interface FencedDatabase<Tx> {
+/** One transaction of a call, on one connection. */
+export interface Attempt {
+  readonly grants: readonly Grant[]
+  readonly responses: Responses
+  /** Call this once the attempt has its connection. After a silence, it rejects if the fence's table is locked. */
+  testTable(isLocked: () => Promise<boolean>): Promise<void>
   /**
-   * Begins a transaction, checks the grants against the fence in order, runs `use` with their locks, and commits.
-   *
-   * If the server never shares a lock, call `startFollowers` before the check. The transactions that wait for this one
-   * then start by themselves. Otherwise this one would restart for ever, to get a shared lock for all of them.
+   * If the server never shares a lock, call this before the check. The transactions that wait for this one then start by
+   * themselves. Otherwise this one would restart for ever, to get a shared lock for all of them.
    */
-  transact<T>(
-    grants: readonly Grant[],
-    use: (tx: Tx, locks: readonly FenceLock[]) => Promise<T>,
-    startFollowers: () => void,
-  ): Promise<T>
+  startFollowers(): void
+}
+
+export interface FencedDatabase<Tx> {
+  /** The application's pool or client. */
+  readonly pool: object
+  /** Begins a transaction, checks the grants against the fence in order, runs `use` with their locks, and commits. */
+  transact<T>(attempt: Attempt, use: (tx: Tx, locks: readonly FenceLock[]) => Promise<T>): Promise<T>
   /**
    * Handles an error from checking the grants, such as a missing table. Returns whether another attempt may succeed.
    */
-  repair(error: unknown): Promise<boolean>
+  repair(error: unknown, responses: Responses): Promise<boolean>
 }
 
 const ATTEMPTS_MAX = 5
 
 export class FencedTransactions {
+  readonly #timer: ResponseTimer
   readonly #followers: Followers
+  readonly #tableLocks: TableLocks
 
-  constructor(clock: Clock = systemClock) {
-    this.#followers = new Followers(clock)
+  /** `options` are those of the fence. `waits` reports a locked table. */
+  constructor(options: object, waits: FenceWaits = new FenceWaits()) {
+    this.#timer = new ResponseTimer(options)
+    this.#followers = new Followers(this.#timer.clock)
+    this.#tableLocks = new TableLocks(this.#timer.clock, waits)
   }
 
   async run<Tx, Result>(
@@ -52,25 +87,28 @@ export class FencedTransactions {
     // others wait. If others are waiting, the first transaction raises the token and commits without running `work`. It
     // then starts again, and all the transactions run their `work` under the shared lock.
     const id = JSON.stringify(grants.map(({ key, token }) => [key, token]))
-    const turn = this.#followers.lead(id) ?? (await this.#followers.follow(id))
+    const { hasCompany, startFollowers, end } = this.#followers.lead(id) ?? (await this.#followers.follow(id))
 
     let hasBegunWork = false
     const use = async (tx: Tx, locks: readonly FenceLock[]) => {
-      if (locks.includes('outdated') || (locks.includes('exclusive') && turn.hasCompany)) return undefined
-      turn.startFollowers()
+      if (locks.includes('outdated') || (locks.includes('exclusive') && hasCompany())) return undefined
+      startFollowers()
       hasBegunWork = true
       return work && withGuardedConnection(tx, work)
     }
+    const newResponses = () => new LimitedResponses(this.#timer, grants[0]?.key)
+    const testTable: Attempt['testTable'] = (isLocked) => this.#tableLocks.test(database.pool, isLocked)
+    const transact = () => database.transact({ grants, responses: newResponses(), testTable, startFollowers }, use)
     try {
-      for (let attempt = 1; ; attempt++) {
-        const result = await database.transact(grants, use, turn.startFollowers).catch(async (error: unknown) => {
-          if (hasBegunWork || attempt >= ATTEMPTS_MAX) throw error
-          if (!(error instanceof NoResponseError || (await database.repair(error)))) throw error
+      for (let pass = 1; ; pass++) {
+        const result = await this.#tableLocks.outlast(database.pool, grants, transact).catch(async (error: unknown) => {
+          if (hasBegunWork || pass >= ATTEMPTS_MAX) throw error
+          if (!(error instanceof NoResponseError || (await database.repair(error, newResponses())))) throw error
         })
         if (hasBegunWork) return result as Result
       }
     } finally {
-      turn.startFollowers()
+      end()
     }
   }
 }

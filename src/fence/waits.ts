@@ -3,6 +3,7 @@
 import { checkFunction } from '../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { Events } from '../core/events.js'
+import { IDLE_LIMIT_SECONDS } from './idle-limit.js'
 
 /** Why a call waits at a fence. */
 export type BlockReason = 'earlier-holder' | 'own-transaction' | 'not-permitted' | 'other-transaction'
@@ -66,13 +67,12 @@ const LONG_SLICE_MS = 20_000
 const NAMED_MAX = 5
 
 const ADVICE: Readonly<Record<BlockReason, string>> = {
-  'earlier-holder': 'An earlier holder has a transaction open. Holdfast ends it once it has been idle for 30 seconds',
+  'earlier-holder': `An earlier holder has a transaction open. Holdfast ends it once it has been idle for ${IDLE_LIMIT_SECONDS} seconds`,
   'own-transaction':
     "The holder is waiting for its own transaction. To let a holder's transactions overlap, create the fence with { concurrent: true }, and commit an empty fenced transaction before you start them. On Galera or a MySQL group with several primaries, they cannot overlap",
   'not-permitted':
     'This database user is not permitted to end that transaction. End it manually, or connect all holders as the same user',
-  'other-transaction':
-    'Holdfast does not end that transaction. If fence.transaction opened it, the server ends it after 30 idle seconds. Otherwise, if its process is frozen, close its connection manually',
+  'other-transaction': `Holdfast does not end that transaction. If fence.transaction opened it, the server ends it after ${IDLE_LIMIT_SECONDS} idle seconds. Otherwise, if its process is frozen, close its connection manually`,
 }
 
 const LOCKED_TABLE_ADVICE =
@@ -94,7 +94,7 @@ export class FenceWaits {
   /** `advice` replaces that for SQL databases in all reports. */
   constructor(options: FenceEventOptions & { [IDLE_LIMIT]?: number } = {}, clock = systemClock, advice?: string) {
     const { onEvent, keepWarnings } = options
-    this.idleLimitMs = options[IDLE_LIMIT] ?? 30_000
+    this.idleLimitMs = options[IDLE_LIMIT] ?? IDLE_LIMIT_SECONDS * 1000
     if (onEvent !== undefined) checkFunction('onEvent', onEvent)
     this.#events = new Events(onEvent, clock, keepWarnings)
     this.#clock = clock

@@ -1,6 +1,7 @@
 // The time limits of `fence.transaction`, and the transactions that wait for a check, in virtual time.
 import { expect, it, vi } from 'vitest'
 import { deferred } from '../../src/core/deferred.js'
+import { sleep } from '../../src/core/sleep.js'
 import { LimitedResponses, NoResponseError, RESPONSE_CLOCK, ResponseTimer } from '../../src/fence/responses.js'
 import { type FencedDatabase, FencedTransactions } from '../../src/fence/transactions.js'
 import { VirtualClock } from '../../src/testing/clock.js'
@@ -59,7 +60,7 @@ it('all statements share one timer, which stops when they have their responses',
 it('a call tries five silent connections, and then rejects without having run its function', async () => {
   const transact = vi.fn(() => Promise.reject(new NoResponseError(10_000)))
   const work = vi.fn()
-  const call = new FencedTransactions().run({ transact, repair: async () => false }, GRANT, work)
+  const call = new FencedTransactions({}).run({ pool: {}, transact, repair: async () => false }, GRANT, work)
   await expect(call).rejects.toThrow(NoResponseError)
   expect([transact.mock.calls.length, work.mock.calls.length]).toEqual([5, 0])
 })
@@ -68,6 +69,7 @@ it('a call tries five silent connections, and then rejects without having run it
 function databaseOf(respond: (check: number) => Promise<unknown>) {
   const state = { checks: 0, isRaised: false }
   const database: FencedDatabase<string> = {
+    pool: {},
     async transact(_, use) {
       const lock = state.isRaised ? 'shared' : 'exclusive'
       await respond(++state.checks)
@@ -76,7 +78,7 @@ function databaseOf(respond: (check: number) => Promise<unknown>) {
     repair: async () => false,
   }
   const clock = new VirtualClock()
-  const transactions = new FencedTransactions(clock)
+  const transactions = new FencedTransactions({ [RESPONSE_CLOCK]: clock })
   return { clock, state, run: (work = (lock: string) => lock) => transactions.run(database, GRANT, work) }
 }
 
@@ -97,18 +99,40 @@ it("a hung check delays the holder's other transactions by 3 seconds, and they s
   expect(await run()).toBe('shared')
 })
 
-it.each([
-  [2, 2],
-  [50, 4],
-])(
-  'during 10 seconds of waiting for a lock, %i transactions use %i connections, and then share the lock',
-  async (count, checks) => {
-    const lock = deferred()
-    const { clock, state, run } = databaseOf(() => lock.promise)
-    const all = Promise.all(Array.from({ length: count }, () => run()))
-    await clock.advance(10_000)
-    expect(state.checks).toBe(checks)
-    lock.resolve()
-    expect(new Set(await all)).toEqual(new Set(['shared']))
-  },
-)
+it('while a lock is held, 50 transactions use two connections, and then share the lock', async () => {
+  const lock = deferred()
+  const { clock, state, run } = databaseOf(() => lock.promise)
+  const calls = Array.from({ length: 25 }, () => run())
+  await clock.advance(2_999)
+  expect(state.checks).toBe(1)
+  await clock.advance(60_000)
+  calls.push(...Array.from({ length: 25 }, () => run()))
+  await clock.advance(60_000)
+  expect(state.checks).toBe(2)
+  lock.resolve()
+  expect(new Set(await Promise.all(calls))).toEqual(new Set(['shared']))
+})
+
+it('if the second check hangs, the first one starts the waiting transactions', async () => {
+  const lock = deferred()
+  const { clock, run } = databaseOf((check) => (check === 2 ? never() : lock.promise))
+  const [first, , third] = [run(), run(), run()]
+  await clock.advance(3_000)
+  lock.resolve()
+  expect(await Promise.all([first, third, run()])).toEqual(['shared', 'shared', 'shared'])
+})
+
+it.each([1_000, 5_000])('checks that fail after %i ms are replaced one by one, up to two at a time', async (ms) => {
+  const checks = { open: 0, most: 0 }
+  const { clock, run } = databaseOf(async () => {
+    checks.most = Math.max(checks.most, ++checks.open)
+    await sleep(clock, ms)
+    checks.open--
+    throw new Error('lock timeout')
+  })
+  const callAll = (length: number) => Promise.all(Array.from({ length }, () => run().catch(String)))
+  expect(new Set(await clock.advanceUntil(callAll(20), 20 * ms))).toEqual(new Set(['Error: lock timeout']))
+  expect([checks.most, clock.pending]).toEqual([2, 0])
+  // A later call does not wait for checks that have ended.
+  await clock.advanceUntil(callAll(1), ms + 1)
+})

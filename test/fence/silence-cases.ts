@@ -31,12 +31,12 @@ export interface SilentWay {
   lockTable(): Promise<{ waiting(): Promise<number>; unlock(): Promise<unknown> }>
 }
 
-const PAST_LIMIT_MS = 10_500
+export const PAST_LIMIT_MS = 10_500
 const POLL_MS = 1_000
 const FIRST_SLICE_MS = 2_000
 let keys = 0
 
-async function stage(way: SilentWay, max = 3) {
+export async function stage(way: SilentWay, max = 3) {
   const [clock, address] = [new VirtualClock(), await Address.of({ port: way.port() })]
   const events: FenceEvent[] = []
   const client = way.open(address.port, max, {
@@ -144,6 +144,16 @@ export function silenceCases(way: SilentWay): void {
   })
 
   it('a statement that waits for the lock has more than 10 seconds', () => expectToWait(way, 11_000))
+
+  it("a new holder's waiting transactions leave the third connection of the pool to other work", async () => {
+    const { clock, client, direct, grant, keepOpen } = await stage(way)
+    const commit = await keepOpen(direct)
+    const waiting = Array.from({ length: 10 }, () => client.transaction({ ...grant, token: 2 }, () => 'in'))
+    await clock.advance(9_500)
+    expect(await client.transaction({ ...grant, key: `${grant.key} other` }, () => 'served')).toBe('served')
+    await commit()
+    expect(new Set(await Promise.all(waiting))).toEqual(new Set(['in']))
+  })
 
   it('the wait for a connection of a busy pool has no limit', async () => {
     const { clock, client, grant, keepOpen } = await stage(way, 1)

@@ -8,7 +8,7 @@ import { singleFlight } from '../../../core/single-flight.js'
 import { sleep } from '../../../core/sleep.js'
 import { type AdmitOptions, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { type FencePruneOptions, pruneRequestOf } from '../../../fence/prune.js'
-import { FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
+import { type Attempt, FencedTransactions, type FenceLock } from '../../../fence/transactions.js'
 import type { FenceEventOptions } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
 import {
@@ -162,7 +162,7 @@ export function mongodbFence<ClientSession = MongodbSession>(
   const driver = new MongodbDriver(db, collection, systemClock)
   checkNotDbOfMongoose(driver.source)
   const admissions = new Admissions(driver, options)
-  const transactions = new FencedTransactions()
+  const transactions = new FencedTransactions(options)
   let isInstalled = false
 
   /** Transactions that create the collection themselves would conflict only at their commit, after `work` has run. */
@@ -187,7 +187,7 @@ export function mongodbFence<ClientSession = MongodbSession>(
   })
 
   /** Repeats the check while other transactions hold the fence. Each of them ends within the server's own limit. */
-  async function transact<T>(grants: readonly Grant[], use: (get: () => Session, locks: FenceLock[]) => Promise<T>) {
+  async function transact<T>({ grants }: Attempt, use: (get: () => Session, locks: FenceLock[]) => Promise<T>) {
     let hasInstalled = false
     for (let attempt = 1; ; attempt++) {
       if (!isInstalled) {
@@ -228,7 +228,7 @@ export function mongodbFence<ClientSession = MongodbSession>(
 
     async transaction(grant, work) {
       if (work !== undefined) checkFunction('work', work)
-      return transactions.run({ transact, repair }, grant, work && ((get) => work(get() as ClientSession)))
+      return transactions.run({ pool: db, transact, repair }, grant, work && ((get) => work(get() as ClientSession)))
     },
 
     async admit(given, grant, admitOptions) {

@@ -2,6 +2,7 @@
 // transaction, its row locks block the next holder. So the server is told to close the connection after 30 s without a
 // statement.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
+import { IDLE_LIMIT_SECONDS } from '../../../fence/idle-limit.js'
 import type { Responses } from '../../../fence/responses.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
 import { type MysqlCallbackPool, promised } from './client.js'
@@ -25,12 +26,11 @@ type Sender = Pick<MysqlFencePoolConnection, 'query'>
 export const COMMIT = 'COMMIT AND NO CHAIN NO RELEASE'
 export const ROLLBACK = 'ROLLBACK AND NO CHAIN NO RELEASE'
 
-const IDLE_SECONDS_MAX = 30
 /** An SQL condition that is true inside `withIdleLimit`. */
 export const HAS_IDLE_LIMIT = '@holdfast_own_timeout IS NOT NULL'
 
 /**
- * Runs `use` on a connection that the server closes after IDLE_SECONDS_MAX without a statement. Rolls back if `use`
+ * Runs `use` on a connection that the server closes after IDLE_LIMIT_SECONDS without a statement. Rolls back if `use`
  * rejects. `use` also gets the connection as `limited`, whose statements have the time limits of `responses`.
  *
  * This function also turns autocommit off. After a deadlock, the server rolls back the transaction, including the fence
@@ -48,7 +48,7 @@ export async function withIdleLimit<Connection extends MysqlFencePoolConnection,
     // The CAST is for MySQL, where this LEAST returns a decimal. `wait_timeout` accepts only an integer.
     await limited.query(
       `SET @holdfast_own_timeout = @@SESSION.wait_timeout, @holdfast_autocommit = @@SESSION.autocommit,
-      SESSION autocommit = 0, SESSION wait_timeout = CAST(LEAST(@@SESSION.wait_timeout, ${IDLE_SECONDS_MAX}) AS UNSIGNED)`,
+      SESSION autocommit = 0, SESSION wait_timeout = CAST(LEAST(@@SESSION.wait_timeout, ${IDLE_LIMIT_SECONDS}) AS UNSIGNED)`,
     )
     return await use(connection, limited)
   } catch (error) {

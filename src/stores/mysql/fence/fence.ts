@@ -6,8 +6,7 @@ import { InvalidArgumentError, LeaseLostError, StoreError } from '../../../core/
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { pruneRequestOf } from '../../../fence/prune.js'
-import { LimitedResponses, ResponseTimer, UNLIMITED } from '../../../fence/responses.js'
-import { TableLocks } from '../../../fence/table-locks.js'
+import { UNLIMITED } from '../../../fence/responses.js'
 import { FencedTransactions } from '../../../fence/transactions.js'
 import { FenceWaits } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
@@ -98,9 +97,7 @@ export function mysqlFence(options: MysqlFenceOptions = {}): PrunableMysqlFence 
 
   const waits = new FenceWaits(options)
   const checks = new FenceChecks(name, waits)
-  const timer = new ResponseTimer(options)
-  const transactions = new FencedTransactions(timer.clock)
-  const tableLocks = new TableLocks(timer.clock, waits)
+  const transactions = new FencedTransactions(options, waits)
   let hasSeenTable = false
 
   const install = (connection: MysqlFenceConnection): Promise<void> =>
@@ -150,28 +147,25 @@ export function mysqlFence(options: MysqlFenceOptions = {}): PrunableMysqlFence 
     transaction: (pool, grant, work) =>
       transactions.run(
         {
-          transact: (grants, use, startFollowers) =>
-            tableLocks.outlast(pool, grants, () => {
-              const responses = new LimitedResponses(timer, grants[0]?.key)
-              return withIdleLimit(pool, responses, async (tx, limited) => {
-                await tableLocks.test(pool, () => isTableLocked(limited, name))
-                // A transaction takes its snapshot at its first non-locking read, so the tokens are read before it starts.
-                // Otherwise the previous holder could commit after the snapshot, and `work` would not see those writes.
-                const session = await Session.of(limited, name, grants)
-                const sharesIf = await sharingCondition(limited, session)
-                if (sharesIf === undefined) startFollowers()
-                const list = grants.map((one, i) => checkOf(one, session.locks[i] ?? 'exclusive', sharesIf))
-                hasSeenTable = true
-                return inTransaction(tx, responses, async () => {
-                  await checks.run(limited, session, list, responses)
-                  const locks = list.map(({ lock }) => (lock === 'shared' ? lock : 'exclusive'))
-                  return sharesIf === undefined ? runAsOuter(session, list, () => use(tx, locks)) : use(tx, locks)
-                })
+          pool,
+          transact: ({ grants, responses, testTable, startFollowers }, use) =>
+            withIdleLimit(pool, responses, async (tx, limited) => {
+              await testTable(() => isTableLocked(limited, name))
+              // A transaction takes its snapshot at its first non-locking read, so the tokens are read before it starts.
+              // Otherwise the previous holder could commit after the snapshot, and `work` would not see those writes.
+              const session = await Session.of(limited, name, grants)
+              const sharesIf = await sharingCondition(limited, session)
+              if (sharesIf === undefined) startFollowers()
+              const list = grants.map((one, i) => checkOf(one, session.locks[i] ?? 'exclusive', sharesIf))
+              hasSeenTable = true
+              return inTransaction(tx, responses, async () => {
+                await checks.run(limited, session, list, responses)
+                const locks = list.map(({ lock }) => (lock === 'shared' ? lock : 'exclusive'))
+                return sharesIf === undefined ? runAsOuter(session, list, () => use(tx, locks)) : use(tx, locks)
               })
             }),
-          async repair(error) {
+          async repair(error, responses) {
             if (!isMissingTable(error)) return errnoOf(error) === DEADLOCK
-            const responses = new LimitedResponses(timer)
             // An installation can wait for a restore first.
             await withIdleLimit(pool, responses, (tx) =>
               responses.allowing(2 * INSTALL_TIMEOUT_MS, () => responses.limit(() => install(tx))),

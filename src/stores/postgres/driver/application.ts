@@ -8,6 +8,7 @@ import type { Executor, Statement } from '../../shared/sql/driver.js'
 import { ONE_TRANSACTION, ormOfTransaction, outsideOrmTransaction } from '../../shared/sql/orm-checks.js'
 import { ormOf } from '../../shared/sql/orms.js'
 import { cellsOf } from './adapter.js'
+import { ignoreErrorsOf } from './pg-pool.js'
 import { guardInPlace, type PostgresJsTransaction } from './postgres-js-guard.js'
 import { isQuery, viaPrimary } from './proxies.js'
 import { outlastingQueryTimeout } from './query-timeout.js'
@@ -46,9 +47,6 @@ export interface Guarded extends Executor {
   readonly isPool?: boolean
 }
 
-const listenedClients = new WeakSet<object>()
-const ignoreError = (): void => {}
-
 /**
  * Returns an executor for `tx`, and guards `tx` against the loss of its connection. `tx` may be outside a
  * transaction, so the caller must ask `isOpen`, or compare the `TRANSACTION_ID` of two statements.
@@ -63,13 +61,7 @@ export async function guard(tx: unknown): Promise<Guarded> {
   }
   if (!hasMethods(client, 'query') && hasMethods(client, 'unsafe')) return { ...executor, isSafe: 'false' }
   const isPg = hasMethods(client, 'on', 'escapeLiteral')
-  // A client of pg emits `error` when its connection closes. Without a listener, that would end the process.
-  if (isPg && !listenedClients.has(client)) {
-    listenedClients.add(client)
-    // Each fenced transaction wraps its client in a new proxy, which the set does not recognize.
-    client.off?.('error', ignoreError)
-    client.on('error', ignoreError)
-  }
+  if (isPg) ignoreErrorsOf(client)
   return {
     ...executor,
     isOpen: () => reportsOpenTransaction(client),

@@ -33,8 +33,27 @@ export interface PgPoolExtras {
   listenerCount?(event: 'error'): number
 }
 
+/** Whether the next `connect` gets a connection that is idle in the pool. True for a wrapper that does not tell. */
+export function hasIdleConnection(pool: PgPool): boolean {
+  // The pool hands out its idle connections in the next tick, so earlier calls of this tick count as waiting.
+  const { idleCount, waitingCount = 0 } = pool as PgPool & PgPoolExtras
+  return idleCount === undefined || idleCount > waitingCount
+}
+
+type ErrorEmitter = Pick<PgConnection, 'on'> & { off?(event: 'error', listener: () => void): unknown }
+
 /** Connections that have an error listener already. All stores on a pool share this set. */
 const withErrorListener = new WeakSet<object>()
+const ignoreError = (): void => {}
+
+/** A connection emits `error` when it closes, which would end the process. The error also rejects the running query. */
+export function ignoreErrorsOf(connection: ErrorEmitter): void {
+  if (withErrorListener.has(connection)) return
+  withErrorListener.add(connection)
+  // A tracer or a fenced transaction can wrap a connection in a new Proxy each time, which the set does not recognize.
+  connection.off?.('error', ignoreError)
+  connection.on('error', ignoreError)
+}
 
 export type PooledConnection = Awaited<ReturnType<PgPool['connect']>>
 type ConnectCallback = (error: unknown, connection: PooledConnection | undefined) => void
@@ -47,10 +66,7 @@ type ConnectCallback = (error: unknown, connection: PooledConnection | undefined
 export function connected(pool: PgPool): Promise<PooledConnection> {
   return new Promise((resolve, reject) => {
     const take = (connection: PooledConnection) => {
-      if (!withErrorListener.has(connection)) {
-        withErrorListener.add(connection)
-        connection.on('error', () => {}) // the error also rejects the running query, and is handled there
-      }
+      ignoreErrorsOf(connection)
       resolve(connection)
     }
     const connect = pool.connect as (callback: ConnectCallback) => Promise<PooledConnection> | undefined

@@ -21,23 +21,28 @@ export function beginOn(
   sql: PostgresJs,
   use: Parameters<PostgresJs['begin']>[1],
 ): { readonly finished: Promise<unknown>; waitsForPool(): boolean } {
-  const { unsafe, options } = sql as PostgresJs & { options?: { max?: number } }
+  const { options } = sql as PostgresJs & { options?: { max?: number } }
   let isInQueue = () => false
   const waitsForPool = () => isInQueue() && (abandoned.get(sql) ?? 0) < (options?.max ?? 1)
   const onStart = (transaction: unknown): void => {
     isInQueue = () => (transaction as { connection?: unknown }).connection === null
   }
   starts.subscribe(onStart)
-  // Private API of postgres: sql.unsafe (written), to get the statement that `begin` of version 3 sends before it returns.
-  Reflect.set(sql, 'unsafe', (...values: Parameters<typeof unsafe>) => {
+  // Behind a tracer's Proxy, each read of `sql.unsafe` returns a new wrapper. The descriptor has the function itself.
+  const found = Object.getOwnPropertyDescriptor(sql, 'unsafe')
+  const unsafe: PostgresJs['unsafe'] = found?.value ?? sql.unsafe
+  const value: typeof unsafe = (...values) => {
     const query = unsafe.apply(sql, values)
     isInQueue = () => isQueued(query as object)
     return query
-  })
+  }
+  // Private API of postgres: sql.unsafe (written), to get the statement that `begin` of version 3 sends before it returns.
+  Reflect.defineProperty(sql, 'unsafe', { value, configurable: found?.configurable ?? true })
   try {
     return { finished: sql.begin('', use), waitsForPool }
   } finally {
-    Reflect.set(sql, 'unsafe', unsafe)
+    if (found === undefined) Reflect.deleteProperty(sql, 'unsafe')
+    else Reflect.defineProperty(sql, 'unsafe', found)
     starts.unsubscribe(onStart)
   }
 }

@@ -23,7 +23,7 @@ export interface PostgresJs extends PostgresJsQueries {
 }
 
 const IF_SILENT =
-  'postgres.js has no option that replaces a connection that has gone silent, so prefer a Pool of pg for Holdfast'
+  'postgres.js 3 has no option that replaces a connection that has gone silent, so prefer a Pool of pg for Holdfast'
 
 /** Silent connections also fill the pool. */
 const adviceOnTimeout = (query: object | undefined): string =>

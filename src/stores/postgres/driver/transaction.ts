@@ -3,10 +3,11 @@
 import { deferred } from '../../../core/deferred.js'
 import { StoreError } from '../../../core/errors.js'
 import { transactionEnded } from '../../../fence/connection-guard.js'
+import { IDLE_LIMIT_SECONDS } from '../../../fence/idle-limit.js'
 import { NoResponseError, type Responses, UNLIMITED } from '../../../fence/responses.js'
 import { executorOf, type PostgresTransaction } from './application.js'
 import type { PostgresClient } from './client.js'
-import { connected, type PgPool } from './pg-pool.js'
+import { connected, hasIdleConnection, type PgPool } from './pg-pool.js'
 import type { PostgresJs } from './postgres-js.js'
 import {
   guarded,
@@ -18,9 +19,9 @@ import {
 } from './postgres-js-guard.js'
 import { beginOn, noteAbandoned } from './postgres-js-queue.js'
 
-const IDLE_LIMIT = "set local idle_in_transaction_session_timeout = '30s'"
+const IDLE_LIMIT = `set local idle_in_transaction_session_timeout = '${IDLE_LIMIT_SECONDS}s'`
 /** The same as an SQL expression. Sending `begin; set local …` as one string would break savepoints in Pgpool-II. */
-export const SET_IDLE_LIMIT = "set_config('idle_in_transaction_session_timeout', '30s', true)"
+export const SET_IDLE_LIMIT = `set_config('idle_in_transaction_session_timeout', '${IDLE_LIMIT_SECONDS}s', true)`
 
 /** The argument of the callback of `fence.transaction`: a client of pg, or the `tx` of postgres.js. */
 export type PostgresTransactionOf<Client> = Client extends {
@@ -38,7 +39,7 @@ interface TransactionOptions {
   readonly signal?: AbortSignal | undefined
   /** Whether the first statement of `use` evaluates `SET_IDLE_LIMIT`, which saves a round trip. */
   readonly setsLimit?: boolean
-  /** Limits the wait for `begin` and `rollback`, and reports a slow `commit`. */
+  /** Limits the wait for `begin` and `rollback`, and reports a slow `commit`. Only `fence.transaction` passes it. */
   readonly responses?: Responses
 }
 
@@ -82,7 +83,7 @@ async function withPostgresJs<T>(
   const refusing = new AbortController()
   const begun = deferred()
   let working: Promise<T> | undefined
-  const { finished, waitsForPool } = beginOn(sql, (tx) => {
+  const run: Parameters<PostgresJs['begin']>[1] = (tx) => {
     begun.resolve()
     const start = () => use(guarded(tx, refusing.signal))
     working = (
@@ -96,7 +97,8 @@ async function withPostgresJs<T>(
       })
       .finally(() => refusing.abort(transactionEnded()))
     return pendingIfAborted(working, ended.signal).then(() => [])
-  })
+  }
+  const { finished, waitsForPool } = responses === UNLIMITED ? { finished: sql.begin('', run) } : beginOn(sql, run)
   finished.catch((error: unknown) => {
     refusing.abort(error)
     ended.abort(error)
@@ -121,6 +123,7 @@ async function withPg<T>(
   responses: Responses,
   signal?: AbortSignal,
 ): Promise<T> {
+  const wasIdle = hasIdleConnection(pool)
   const connection = await connected(pool)
   let isReleased = false
   const release = (destroy: boolean): void => {
@@ -132,7 +135,11 @@ async function withPg<T>(
   const destroy = (): void => release(true)
   signal?.addEventListener('abort', destroy)
   try {
-    await responses.limit(() => connection.query('begin'))
+    // An idle connection may have gone silent unnoticed. Any other has just logged in or been in use, so its `begin` is
+    // probably queued in PgBouncer. PgBouncer keeps a queued client that has closed, so each retry would add a client.
+    await (wasIdle
+      ? responses.limit(() => connection.query('begin'))
+      : responses.queuedBegin(connection.query('begin')))
     const result = await use(connection as PostgresTransaction)
     const { command } = (await responses.commit(connection.query('commit'))) as { command?: string }
     if (command === 'ROLLBACK') {

@@ -8,8 +8,7 @@ import { memoize } from '../../../core/maps.js'
 import { checkOptions } from '../../../core/options.js'
 import { type AdmitOptions, checkGrant, inKeyOrder, resourceOf } from '../../../fence/fence.js'
 import { pruneRequestOf } from '../../../fence/prune.js'
-import { LimitedResponses, type Responses, ResponseTimer, UNLIMITED } from '../../../fence/responses.js'
-import { TableLocks } from '../../../fence/table-locks.js'
+import { type Responses, UNLIMITED } from '../../../fence/responses.js'
 import { FencedTransactions } from '../../../fence/transactions.js'
 import { FenceWaits } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
@@ -142,9 +141,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     reportRepair(systemClock, tables, before)
   }
 
-  const timer = new ResponseTimer(options)
-  const transactions = new FencedTransactions(timer.clock)
-  const tableLocks = new TableLocks(timer.clock, waits)
+  const transactions = new FencedTransactions(options, waits)
   const poolOf = memoize((client: PostgresClient) => {
     const driver = new PostgresDriver(client, systemClock)
     const tables = tablesOn(() => driver.script(schema, INSTALL_CALL))
@@ -195,15 +192,13 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       const { driver, database, migrate } = poolOf(client)
       const result = await transactions.run(
         {
-          transact: (grants, use) =>
-            tableLocks.outlast(client, grants, () => {
-              const responses = new LimitedResponses(timer, grants[0]?.key)
-              return inTransaction(client, { setsLimit: true, responses }, async (tx) => {
-                await tableLocks.test(client, () => responses.limit(() => isTableLocked(executorOf(tx), name)))
-                const locks = (await check(tx, grants, responses)).map(({ lock }) => lock)
-                database.noteTablesSeen()
-                return use(tx as PostgresTransactionOf<typeof client>, locks)
-              })
+          pool: client,
+          transact: ({ grants, responses, testTable }, use) =>
+            inTransaction(client, { setsLimit: true, responses }, async (tx) => {
+              await testTable(() => responses.limit(() => isTableLocked(executorOf(tx), name)))
+              const locks = (await check(tx, grants, responses)).map(({ lock }) => lock)
+              database.noteTablesSeen()
+              return use(tx as PostgresTransactionOf<typeof client>, locks)
             }),
           // Runs after a failed check has rolled the transaction back. Returns whether to try again.
           async repair(error) {

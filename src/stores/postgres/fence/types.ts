@@ -79,7 +79,7 @@ export interface PostgresFence {
    * transactions run concurrently. The server aborts a transaction that is idle for 30 seconds.
    *
    * Before `work` runs, a connection that does not respond for 10 seconds is replaced. The statements of `work` and the
-   * commit have no time limit.
+   * commit have no time limit. With pg, `begin` has one only on a connection that was idle in the pool.
    *
    * @throws `StaleTokenError` if a later holder has written. The transaction is rolled back.
    * @throws `StoreError` if five connections in a row do not respond.

@@ -2,10 +2,12 @@
 import type { ClientSession } from 'mongodb'
 import { Schema } from 'mongoose'
 import { describe, expect, it } from 'vitest'
+import { RESPONSE_CLOCK } from '../../../../src/fence/responses.js'
 import { StaleTokenError, systemClock } from '../../../../src/index.js'
 import { MongodbDriver } from '../../../../src/stores/mongodb/driver/driver.js'
 import { inOneTransaction } from '../../../../src/stores/mongodb/fence/transaction.js'
 import { type FenceEvent, mongodbFence } from '../../../../src/stores/mongodb/index.js'
+import { VirtualClock } from '../../../../src/testing/clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { failCommand, fresh, grantOf, named, useMongodb } from '../harness.js'
 import { fenceCases } from './cases.js'
@@ -41,6 +43,24 @@ it('a frozen holder is reported to both kinds of waiter, until the server ends i
   await expect(frozen).rejects.toMatchObject({ outcome: 'none' })
   const advice = expect.stringContaining('transactionLifetimeLimitSeconds')
   for (const event of events) expect(event).toMatchObject({ type: 'fence-blocked', key, advice })
+})
+
+it("a new holder's waiting transactions use at most two connections", async () => {
+  const [key, clock, db] = [fresh(), new VirtualClock(), h.connect({ monitorCommands: true })]
+  const fence = mongodbFence(db, { [RESPONSE_CLOCK]: clock, onEvent() {} } as object)
+  await fence.transaction(grantOf(key, 1))
+  const seen = { inUse: 0, most: 0, checks: 0 }
+  db.client.on('connectionCheckedOut', () => (seen.most = Math.max(seen.most, ++seen.inUse)))
+  db.client.on('connectionCheckedIn', () => seen.inUse--)
+  db.client.on('commandStarted', ({ commandName }) => commandName === 'findAndModify' && seen.checks++)
+  let waiting: Promise<unknown>[] = []
+  await mongodbFence(h.db).transaction(grantOf(key, 1), async () => {
+    waiting = Array.from({ length: 10 }, () => fence.transaction(grantOf(key, 2)))
+    await clock.advance(30_000)
+    await waitUntil('repeated checks', () => seen.checks >= 4, 60_000)
+    expect(seen.most).toBeLessThanOrEqual(2)
+  })
+  await Promise.all(waiting)
 })
 
 it.each([

@@ -1,17 +1,22 @@
 // `fence.transaction` on connections of pg and postgres.js that stop responding.
+import type pg from 'pg'
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
-import { describe, it } from 'vitest'
-import { postgresFence } from '../../../../src/stores/postgres/index.js'
-import { expectToWait, type SilentWay, silenceCases } from '../../../fence/silence-cases.js'
+import { describe, expect, it, onTestFinished, vi } from 'vitest'
+import { type PostgresClient, postgresFence } from '../../../../src/stores/postgres/index.js'
+import { printedWarnings } from '../../../core/printed.js'
+import { expectToWait, PAST_LIMIT_MS, type SilentWay, silenceCases, stage } from '../../../fence/silence-cases.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { pgPool } from '../clients.js'
 import { Bench } from '../harness.js'
 
 const bench = Bench.here()
 
+const BEGIN = /begin ?\0/
+const CHECK = /insert into "public"."holdfast_fence"|with asked/
+
 const shared = {
   port: () => bench.server.port,
-  before: [/begin ?\0/, /insert into "public"."holdfast_fence"|with asked/],
   wait: /lock_not_available/,
   async lockTable() {
     const migration = await bench.session()
@@ -24,13 +29,15 @@ const shared = {
   },
 }
 
-const onPg = (user = 'postgres'): SilentWay => ({
+const onPg = (user = 'postgres', wrap = (pool: pg.Pool): PostgresClient => pool): SilentWay => ({
   ...shared,
+  before: [CHECK],
   closesConnections: true,
   open(port, max, options) {
     const [fence, pool] = [postgresFence(options), pgPool(bench.by({ port }).replace('postgres@', `${user}@`), { max })]
+    const client = wrap(pool) as pg.Pool
     return {
-      transaction: (grant, work) => fence.transaction(pool, grant, (tx) => work?.((sql) => tx.query(sql))),
+      transaction: (grant, work) => fence.transaction(client, grant, (tx) => work?.((sql) => tx.query(sql))),
       end: () => pool.end(),
     }
   },
@@ -38,12 +45,67 @@ const onPg = (user = 'postgres'): SilentWay => ({
 
 describe('with pg', () => silenceCases(onPg()))
 
+describe('a begin of pg without a response', () => {
+  /** The pool has `idle` idle connections, and room for `max` in all. */
+  async function stageWith(idle: number, max: number, wrap = (pool: pg.Pool): PostgresClient => pool) {
+    const pools: pg.Pool[] = []
+    const staged = await stage(
+      onPg('postgres', (pool) => {
+        pools.push(pool)
+        return wrap(pool)
+      }),
+      max,
+    )
+    const pool = pools[0] as pg.Pool
+    for (const connection of await Promise.all(Array.from({ length: idle }, () => pool.connect()))) connection.release()
+    return { ...staged, pool }
+  }
+
+  const withoutCounts = (pool: pg.Pool) => ({ connect: () => pool.connect(), query: pool.query.bind(pool) })
+
+  it.each([
+    ['an idle connection', 1, undefined],
+    ['a new connection of a wrapper without idleCount', 0, withoutCounts],
+  ])('on %s is given up, and the function runs once, on another connection', async (_, idle, wrap) => {
+    const { clock, address, client, grant } = await stageWith(idle, 3, wrap)
+    const [work, stalling] = [vi.fn(), address.stallAt(BEGIN)]
+    const call = client.transaction(grant, work)
+    const stalled = await stalling
+    await clock.advance(PAST_LIMIT_MS)
+    await call
+    await waitUntil('the closed connection', () => stalled.isClosed)
+    expect(work).toHaveBeenCalledOnce()
+  })
+
+  it.each([
+    ['a new connection', 0, 3],
+    ['a new connection, because an earlier call of the same tick gets the idle one', 1, 3],
+    ['a connection that has just been released', 1, 1],
+  ])('on %s keeps waiting, and warns after 20 seconds', async (_, idle, max) => {
+    const [{ clock, address, client, grant, pool }, printed] = [await stageWith(idle, max), printedWarnings()]
+    const stalling = address.stallAt(BEGIN)
+    const earlier = idle > 0 ? pool.connect() : undefined
+    const call = client.transaction(grant, () => 'in')
+    const taken = await earlier
+    if (max === 1) taken?.release()
+    else onTestFinished(() => taken?.release())
+    const stalled = await stalling
+    await clock.advance(20_000)
+    expect(printed).toEqual([])
+    await clock.advance(120_000)
+    expect(printed).toEqual([expect.stringMatching(`^HOLDFAST_FENCE_OVERDUE: .*"${grant.key}".*PgBouncer.*maxHoldMs`)])
+    stalled.resume()
+    expect([await call, stalled.isClosed]).toEqual(['in', false])
+  })
+})
+
 describe.each([
   [3, postgres],
   [4, postgres4 as unknown as typeof postgres],
 ])('with postgres.js %i', (_, connect) =>
   silenceCases({
     ...shared,
+    before: [BEGIN, CHECK],
     closesConnections: false,
     open(port, max, options) {
       const [fence, sql] = [postgresFence(options), connect(bench.by({ port }), { max, onnotice() {} })]
