@@ -4,7 +4,8 @@ import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { onTestFailed, onTestFinished } from 'vitest'
-import { ofPages, root } from '../scripts/examples/found.js'
+import { root } from '../scripts/examples/found.js'
+import { type Database, modulesOf } from '../scripts/examples/set-up.js'
 import { fastStart } from './runner/fast-start.js'
 import { freePort, type PostgresServer, waitUntil } from './servers/postgres.js'
 
@@ -12,14 +13,13 @@ export class PagePrograms {
   readonly #folder: string
   readonly #env: NodeJS.ProcessEnv
 
-  /** The programs of `page` can also import the modules of `otherPages`. */
-  constructor(postgres: PostgresServer, page: string, ...otherPages: string[]) {
+  /** The programs of `page` can also import the modules of getting started, in the form for `database`. */
+  constructor(postgres: PostgresServer, page: string, database?: Database) {
     // Inside the repository, where `holdfast` and the other packages are found.
     mkdirSync(join(root, '.cache'), { recursive: true })
     this.#folder = mkdtempSync(join(root, '.cache/programs-'))
-    this.#env = { ...fastStart(), PGHOST: '127.0.0.1', PGPORT: String(postgres.port), PGUSER: 'postgres' }
-    for (const each of [...otherPages, page])
-      for (const { name, code } of ofPages.filter(({ from }) => from === each)) this.write(name, code)
+    this.#env = { ...fastStart(), DATABASE_URL: postgres.url }
+    for (const [name, code] of Object.entries(modulesOf(page, database))) this.write(name, code)
   }
 
   read(name: string): string {

@@ -1,4 +1,4 @@
-// Runs the set-up and the shutdown of docs/guides/production.md unchanged, on Postgres and Redis.
+// Runs the set-up and the shutdown of docs/guides/production.md unchanged, on Postgres.
 import { once } from 'node:events'
 import { Agent, request } from 'node:http'
 import { buffer } from 'node:stream/consumers'
@@ -9,7 +9,6 @@ import { postgresStore } from '../src/stores/postgres/index.js'
 import { exitCodeAfterSigterm, PagePrograms } from './page-programs.js'
 import { keepAliveTraffic, untilNotListening } from './servers/keep-alive.js'
 import { PostgresServer } from './servers/postgres.js'
-import { RedisServer } from './servers/redis.js'
 
 /** Larger than the buffers of a connection. */
 const REPORT_BYTES = 30_000_000
@@ -19,7 +18,7 @@ const APPLICATION = `
 import { subscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { syncBuiltinESMExports } from 'node:module'
-import { leases } from './database.mjs'
+import { leases } from './leases.mjs'
 
 const told = (word) => new Promise((resolve) => process.on('message', (message) => message === word && resolve()))
 const timeIsUp = told('time is up')
@@ -42,17 +41,33 @@ if (process.env.HUNG_JOB) {
   leases.close = () => close.call(leases, { drainMs: 100 })
 }
 const { workers } = await import('./server.mjs')
-const { pool } = await import('./database.mjs')
+const { pool } = await import('./leases.mjs')
 const closes = {
   quick: () => told('last job').then(() => leases.hold('queued', () => process.send('done'))),
   slow: () => once(job.signal, 'abort').then(() => pool.query('select pg_sleep(0.5)')).then(() => process.send('done')),
 }
 if (process.env.WORKER) workers.add({ close: closes[process.env.WORKER] })`
 
+/** Adds the page's worker for pg-boss. Like pg-boss 12, the queue closes its pool in `stop`, unless `close` is false. */
+const withQueue = (worker: string) => `
+import './application.mjs'
+import { leases, pool } from './leases.mjs'
+import { workers } from './server.mjs'
+
+let isOpen = true
+const boss = { stop: async ({ close = true } = {}) => (isOpen = !close) }
+workers.add(${worker})
+const lease = await leases.acquire('sender')
+lease.signal.addEventListener('abort', async () => {
+  await pool.query('select pg_sleep(0.2)')
+  process.send(isOpen ? 'sent' : 'the queue is closed', () => lease.release())
+})
+process.send('ready')`
+
 /** Pauses inside a transaction until its connection has ended and a message has arrived. */
 const TRANSACTIONS = `
 import { once } from 'node:events'
-import { pool } from './database.mjs'
+import { pool } from './leases.mjs'
 
 const client = await pool.connect()
 await client.query("begin; insert into notes values ('interrupted')")
@@ -65,29 +80,27 @@ await pool.query("insert into notes values ('later')")
 process.send(outcome)`
 
 let postgres: PostgresServer
-let redis: RedisServer
 let programs: PagePrograms
 
 beforeAll(async () => {
-  ;[postgres, redis] = await Promise.all([PostgresServer.start(), RedisServer.start()])
-  programs = new PagePrograms(postgres, 'docs/guides/production.md', 'docs/stores/redis.md')
+  postgres = await PostgresServer.start()
+  programs = new PagePrograms(postgres, 'docs/guides/production.md')
   programs.write('application', APPLICATION)
   programs.write('transactions', TRANSACTIONS)
+  programs.write('queue', withQueue(/\{ close: .*boss.* \}/.exec(programs.read('server'))?.[0] ?? ''))
 })
 
 afterAll(async () => {
-  await Promise.all([postgres.stop(), redis.stop()])
+  await postgres.stop()
   programs.remove()
 })
-
-const redisUrl = () => ({ REDIS_URL: `redis://127.0.0.1:${redis.port}` })
 
 describe('the shutdown', () => {
   let jobs = 0
 
   async function serve(variables: NodeJS.ProcessEnv = {}) {
     const job = `job-${++jobs}`
-    const { child, url } = await programs.serve('application', { ...redisUrl(), JOB: job, ...variables })
+    const { child, url } = await programs.serve('application', { JOB: job, ...variables })
     const pool = new pg.Pool({ connectionString: postgres.url })
     onTestFinished(() => pool.end())
     const leases = createLeases({ store: postgresStore(pool) })
@@ -145,6 +158,14 @@ describe('the shutdown', () => {
     expect(await exitCode).toBe(0)
   })
 
+  it("keeps the application's pool and pg-boss open until the last job has finished", async () => {
+    const child = programs.start('queue', { JOB: 'beside-queue', PORT: '0' })
+    await once(child, 'message')
+    const [sent, exitCode] = [once(child, 'message'), exitCodeAfterSigterm(child)]
+    expect(await Promise.race([sent.then(([message]) => message), exitCode])).toBe('sent')
+    expect(await exitCode).toBe(0)
+  })
+
   it('logs a job that outlasts drainMs, and takes the remaining steps', async () => {
     const { child } = await serve({ HUNG_JOB: 'hung' })
     const log = buffer(child.stderr as NodeJS.ReadableStream)
@@ -155,7 +176,7 @@ describe('the shutdown', () => {
 
 it("the application's pool survives a restart of the database, and the open transaction rejects", async () => {
   await postgres.sql('create table notes (body text)')
-  const child = programs.start('transactions', redisUrl())
+  const child = programs.start('transactions', {})
   expect((await once(child, 'message'))[0]).toEqual({ idle_in_transaction_session_timeout: '30s' })
   await postgres.restart()
   child.send('go on')

@@ -34,7 +34,7 @@ let programs: PagePrograms
 beforeAll(async () => {
   postgres = await PostgresServer.start()
   await postgres.sql(sqlOf(PAGE))
-  programs = new PagePrograms(postgres, PAGE, 'docs/getting-started.md')
+  programs = new PagePrograms(postgres, PAGE)
   programs.write('worker', WORKER)
 })
 
@@ -116,7 +116,7 @@ describe('the webhook', () => {
 
   it('closes a connection whose rollback has timed out, and processes the next delivery', async () => {
     // The pool also keeps idle connections, so that only the recipe can end the transaction.
-    const program = `import { pool } from './database.mjs'
+    const program = `import { pool } from './leases.mjs'
       import './webhook.mjs'
       Object.assign(pool.options, { query_timeout: 500, idleTimeoutMillis: 0 })`
     programs.write('impatient-webhook', program)

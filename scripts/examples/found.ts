@@ -9,10 +9,10 @@
 //
 //   <!-- clean-up: await leases.close() -->
 //
-// A diff block changes the example before it, and the result runs too.
+// A diff block changes the example before it, and the result runs too. If it starts with ` // leases.mjs`, it changes
+// that module of docs/getting-started.md instead.
 // If a block starts with a comment such as `// leases.mjs`, the other blocks of its page can import it by that name.
-// A page without its own `leases.mjs` gets that of docs/getting-started.md, and `redis.mjs` comes from
-// docs/stores/redis.md in the same way. Addresses come from servers.ts.
+// Every page can also import the modules of docs/getting-started.md: see set-up.ts. Addresses come from servers.ts.
 // The sql blocks of a page run first, in a Postgres database of that page.
 // test/cli/examples.test.ts runs the `holdfast` lines of sh blocks.
 import { execFileSync } from 'node:child_process'
@@ -22,6 +22,7 @@ import { fileURLToPath } from 'node:url'
 
 export const root = resolve(dirname(fileURLToPath(import.meta.url)), '../..')
 export const out = join(root, '.cache/examples')
+export const SET_UP_PAGE = 'docs/getting-started.md'
 
 /** The types of modules that are not installed at the root of this project. */
 export const TYPES = {
@@ -71,6 +72,11 @@ export function examplesIn(text: string, from: string): Example[] {
     if (cleanUp !== undefined) {
       if (last === undefined) throw new Error(`${from}: a clean-up comment needs an example before it`)
       examples.splice(-1, 1, { ...last, cleanUp: `${last.cleanUp}${cleanUp}\n` })
+      continue
+    }
+    if (language === 'diff' && code.startsWith(' // leases.mjs\n')) {
+      const [setUp] = examplesIn(read(SET_UP_PAGE), from)
+      if (setUp !== undefined) examples.push({ ...setUp, code: patched(setUp.code, code, from) })
       continue
     }
     if (language === 'diff' && last !== undefined) {

@@ -4,65 +4,85 @@ import { execFileSync } from 'node:child_process'
 import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { freePort } from '../../test/servers/ports.js'
-import { type Example, ofPages, out, root, slugOf, TYPES } from './found.js'
+import { type Example, ofPages, out, root, SET_UP_PAGE, slugOf, TYPES } from './found.js'
 import { Program } from './program.js'
 import type { Servers } from './servers.js'
+import { type Database, modulesOf } from './set-up.js'
 
 const AT_ONCE = 4
 const folder = join(out, 'pages')
-/** The modules that any page can import, and the pages that show them. */
-const SHARED_MODULES = { leases: 'docs/getting-started.md', redis: 'docs/stores/redis.md' }
+
+/** The examples of a page, with one set-up. */
+interface Run {
+  readonly page: string
+  readonly database: Database
+}
+
+const folderOf = ({ page, database }: Run): string => slugOf(`${page}-${database}`)
+const examplesOf = ({ page }: Run): Example[] => ofPages.filter(({ from }) => from === page)
+
+/** The examples of getting started are parts of a longer program, which closes Holdfast at its end. */
+const cleanUpOf = ({ from, cleanUp }: Example): string =>
+  from === SET_UP_PAGE ? `${cleanUp}await (await import('./leases.mjs')).closeHoldfast()\n` : cleanUp
 
 /** An example with a clean-up runs from a second file, because other examples import it without the clean-up. */
-const entryOf = ({ name, cleanUp }: Example): string => (cleanUp === '' ? name : `${name}-with-clean-up`)
+const entryOf = (example: Example): string =>
+  cleanUpOf(example) === '' ? example.name : `${example.name}-with-clean-up`
 
 /** Checks the pages whose path contains `filter`. Returns the failures. */
 export async function checkPages(servers: Servers, filter: string): Promise<string[]> {
   const examples = ofPages.filter(({ from }) => from.includes(filter))
-  compile(examples)
+  const runs = [...new Set(examples.map(({ from }) => from))].flatMap((page): Run[] =>
+    (page === SET_UP_PAGE ? (['postgres', 'redis'] as const) : (['postgres'] as const)).map((database) => ({
+      page,
+      database,
+    })),
+  )
+  compile(runs)
 
   const failures: string[] = []
-  const checkPage = async (page: string) => {
-    const env = { ...(await servers.environmentOf(page)), PORT: String(await freePort()) }
+  const checkPage = async (run: Run) => {
+    const { page, database } = run
+    const env = { ...(await servers.environmentOf(page, folderOf(run))), PORT: String(await freePort()) }
     let server: Program | undefined
-    for (const example of examples.filter(({ from }) => from === page)) {
+    for (const example of examplesOf(run)) {
       const { name, isServer, untilSignal } = example
       if (isServer) await server?.kill()
       const args = [
         '--import',
         join(folder, 'js/reader.mjs'),
-        join(folder, 'js', slugOf(page), `${entryOf(example)}.mjs`),
+        join(folder, 'js', folderOf(run), `${entryOf(example)}.mjs`),
       ]
       const program = new Program(args, env, servers.files)
       if (isServer) server = program
       if (untilSignal) program.stopAfterOutput()
       const passed = isServer ? program.listens(Number(env.PORT)) : program.succeeds()
-      await passed.catch((error) => failures.push(`${page} (${name}): ${error.message}`))
+      await passed.catch((error) => failures.push(`${page} (${name}, on ${database}): ${error.message}`))
     }
     await server?.kill()
   }
-  const pages = new Set(examples.map(({ from }) => from)).values()
+  const waiting = runs.values()
   const worker = async () => {
-    for (const page of pages) await checkPage(page).catch((error) => failures.push(`${page}: ${error}`))
+    for (const run of waiting) await checkPage(run).catch((error) => failures.push(`${run.page}: ${error}`))
   }
   await Promise.all(Array.from({ length: AT_ONCE }, worker))
   console.log(`${examples.length} examples of the docs ran, with ${failures.length} failures`)
   return failures
 }
 
-function compile(examples: readonly Example[]): void {
+function compile(runs: readonly Run[]): void {
   copyFileSync(join(root, 'scripts/examples/reader.mts'), join(folder, 'reader.mts'))
-  const codeOf = (page: string, module: string) =>
-    ofPages.find(({ from, name }) => from === page && name === module)?.code
-  for (const example of examples) {
-    const { from, name, code, cleanUp, language } = example
-    const page = join(folder, slugOf(from))
-    mkdirSync(page, { recursive: true })
-    writeFileSync(join(page, `${name}.m${language}`), `${code}\nexport {}\n`)
-    writeFileSync(join(page, `${entryOf(example)}.m${language}`), `${code}\n${cleanUp}export {}\n`)
-    for (const [module, home] of Object.entries(SHARED_MODULES)) {
-      if (codeOf(from, module) === undefined) writeFileSync(join(page, `${module}.mjs`), codeOf(home, module) ?? '')
+  for (const run of runs) {
+    mkdirSync(join(folder, folderOf(run)))
+    const write = (file: string, code: string) =>
+      writeFileSync(join(folder, folderOf(run), file), `${code}\nexport {}\n`)
+    for (const example of examplesOf(run)) {
+      const { name, code, language } = example
+      write(`${name}.m${language}`, code)
+      write(`${entryOf(example)}.m${language}`, `${code}\n${cleanUpOf(example)}`)
     }
+    const modules = modulesOf(run.page, run.database)
+    for (const name of ['leases', 'redis', 'shutdown']) write(`${name}.mjs`, modules[name] ?? '')
   }
   const compilerOptions = {
     target: 'es2022',

@@ -7,12 +7,18 @@ declare global {
   ) => Promise<{ id: string; amount: number }>
   /** Asks the provider what became of an earlier charge. */
   var findCharge: (idempotencyKey: string) => Promise<{ id: string; amount: number } | undefined>
+  var findUser: (id: number) => Promise<{ id: number; name: string }>
+  var saveUser: (id: number, name: string) => Promise<void>
+  var importRows: (signal: AbortSignal) => Promise<void>
   var paySalaries: () => Promise<number>
-  var writeReport: (signal?: AbortSignal) => Promise<string>
+  var writeReport: (signalOrTime?: AbortSignal | Date) => Promise<string>
 }
 
 globalThis.charge = async (amount) => ({ id: 'charge-1', amount })
 globalThis.findCharge = async () => undefined
+globalThis.findUser = async (id) => ({ id, name: 'Ada' })
+globalThis.saveUser = async () => {}
+globalThis.importRows = async () => {}
 globalThis.paySalaries = async () => 7
 globalThis.writeReport = async () => 'a report'
 

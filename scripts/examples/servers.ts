@@ -18,8 +18,8 @@ const PRICES = 'create table if not exists prices (id int, price int, checked_at
 export interface Servers {
   /** The client certificate for etcd, which an example finds in its folder. */
   readonly files: readonly string[]
-  /** Creates the Postgres database of a page, and returns the addresses of all servers. */
-  environmentOf(page: string): Promise<NodeJS.ProcessEnv>
+  /** Creates a Postgres database with the tables of a page, and returns the addresses of all servers. */
+  environmentOf(page: string, database?: string): Promise<NodeJS.ProcessEnv>
   stop(): Promise<void>
 }
 
@@ -53,7 +53,7 @@ export async function startServers(): Promise<Servers> {
   }
   return {
     files: ['ca.pem', 'client.pem', 'client.key'].map((name) => authority.file(name)),
-    environmentOf: async (page) => ({ ...env, ...(await createDatabase(postgres, page)) }),
+    environmentOf: async (page, database) => ({ ...env, ...(await createDatabase(postgres, page, database)) }),
     async stop() {
       await Promise.all(servers.map((server) => server.stop()))
       authority.remove()

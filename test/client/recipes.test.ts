@@ -1,11 +1,11 @@
-// Runs the signal handlers of the docs and examples, and the coordinator for node-cron, as they are written there.
+// Checks the signal handlers of the docs and examples, and runs the coordinator for node-cron as it is written there.
 import { execFileSync, spawn } from 'node:child_process'
-import { EventEmitter, once } from 'node:events'
+import { once } from 'node:events'
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { createInterface } from 'node:readline'
-import { expect, it, onTestFinished, vi } from 'vitest'
+import { expect, it, onTestFinished } from 'vitest'
 import { ROOT } from '../runner/projects.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
@@ -13,20 +13,6 @@ import { waitUntil } from '../servers/waiting.js'
 const read = (path: string) => readFileSync(join(ROOT, path), 'utf8')
 const blockOf = (page: string, name: string) =>
   new RegExp(`^// ${name}[^]*?(?=^\`\`\`)`, 'm').exec(read(page))?.[0] ?? ''
-
-it('the handler of getting-started.md closes the client once and then the pools, however often a signal arrives', async () => {
-  const [source = ''] = /^async function stop[\s\S]*?process\.on.*/m.exec(read('docs/getting-started.md')) ?? []
-  const fake = new EventEmitter()
-  let finishWork = () => {}
-  const leases = { close: vi.fn(() => new Promise<void>((resolve) => (finishWork = resolve))) }
-  const pool = { end: vi.fn() }
-  new Function('process', 'leases', 'pool', 'storePool', source)(fake, leases, pool, pool)
-  for (const name of ['SIGTERM', 'SIGTERM', 'SIGINT'])
-    expect(fake.emit(name), 'a signal without a listener ends the process').toBe(true)
-  expect([leases.close.mock.calls.length, pool.end.mock.calls.length]).toEqual([1, 0])
-  finishWork()
-  await vi.waitFor(() => expect(pool.end).toHaveBeenCalledTimes(2))
-})
 
 it('no signal handler of the docs or examples removes itself, which lets a repeated signal end the process', () => {
   const paths = ['ls-files', 'README.md', 'docs/*.md', 'examples/*.ts', 'examples/*.js', 'src/*.ts', ':!src/cli']

@@ -4,8 +4,9 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { afterAll, beforeAll, describe, expect, it, type TestContext, vi } from 'vitest'
-import { ofPages, root } from '../../scripts/examples/found.js'
+import { root } from '../../scripts/examples/found.js'
 import { createDatabase } from '../../scripts/examples/servers.js'
+import { modulesOf } from '../../scripts/examples/set-up.js'
 import { fastStart } from '../runner/fast-start.js'
 import { freePort, PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
@@ -31,9 +32,7 @@ describe.concurrent.each(['SIGKILL', 'SIGSTOP'] as const)('after %s', (signal) =
     const page = `docs/guides/${guide}.md`
     const cwd = join(root, '.cache/guides', `${example}-${signal}`)
     mkdirSync(cwd, { recursive: true })
-    for (const { name, code } of ofPages.filter(({ from }) => from === page || from === 'docs/getting-started.md')) {
-      writeFileSync(join(cwd, `${name}.mjs`), code)
-    }
+    for (const [name, code] of Object.entries(modulesOf(page))) writeFileSync(join(cwd, `${name}.mjs`), code)
     const database = await createDatabase(postgres, page, `${example}-${signal}`)
     return async (): Promise<Running> => {
       const env = { ...process.env, ...fastStart(), ...database, PORT: String(await freePort()) }

@@ -1,0 +1,82 @@
+// Runs the payment and the shutdown of docs/getting-started.md unchanged, with each of its set-ups.
+import { once } from 'node:events'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { SET_UP_PAGE } from '../scripts/examples/found.js'
+import { modulesOf } from '../scripts/examples/set-up.js'
+import { PagePrograms } from './page-programs.js'
+import { PostgresServer } from './servers/postgres.js'
+import { RedisServer } from './servers/redis.js'
+
+/** A run that waits for a message, and then uses all that the set-up exports. */
+const JOB = `
+import { once as next } from 'node:events'
+import { once } from 'holdfast/idempotency'
+import * as setUp from './leases.mjs'
+import './shutdown.mjs'
+
+const { leases, records, cache, pool } = setUp
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.send(signal))
+leases.schedule('report', 1_000, { finishOnShutdown: true }, async () => {
+  process.send('started')
+  await next(process, 'message')
+  await pool?.query('select')
+  await cache.namespace('reports').invalidate(1)
+  console.log(await once(records, { key: 'report', fingerprint: 'any' }, () => 'finished'))
+})`
+
+/** The provider's first response is lost. */
+const PAYMENTS = `
+import { closeHoldfast } from './leases.mjs'
+import { pay } from './pay.mjs'
+
+const keys = []
+globalThis.charge = async (amount, { idempotencyKey }) => {
+  if (keys.push(idempotencyKey) === 1) throw new Error('timeout')
+  return amount
+}
+const results = []
+for (let call = 0; call < 3; call++) results.push(await pay({ id: 7, cents: 100 }).catch(({ message }) => message))
+await closeHoldfast()
+process.send({ keys, results })`
+
+let postgres: PostgresServer
+let redis: RedisServer
+
+beforeAll(async () => {
+  ;[postgres, redis] = await Promise.all([PostgresServer.start(), RedisServer.start()])
+})
+
+afterAll(() => Promise.all([postgres.stop(), redis.stop()]))
+
+describe.each(['postgres', 'redis'] as const)('with the set-up for %s', (database) => {
+  let programs: PagePrograms
+  const start = (name: string) => programs.start(name, { REDIS_URL: `redis://127.0.0.1:${redis.port}` })
+
+  beforeAll(() => {
+    programs = new PagePrograms(postgres, SET_UP_PAGE, database)
+    programs.write('job', JOB)
+    programs.write('pay', Object.values(modulesOf(SET_UP_PAGE)).find((code) => code.includes('function pay(')) ?? '')
+    programs.write('payments', PAYMENTS)
+  })
+
+  afterAll(() => programs.remove())
+
+  it('a run finishes through repeated signals, and can use its connections until then', async () => {
+    const child = start('job')
+    let output = ''
+    for (const stream of [child.stdout, child.stderr]) stream?.on('data', (text) => (output += text))
+    const closed = once(child, 'close')
+    await once(child, 'message')
+    for (const signal of ['SIGTERM', 'SIGTERM', 'SIGINT'] as const) {
+      child.kill(signal)
+      await Promise.race([once(child, 'message'), closed])
+    }
+    child.send('finish', () => {})
+    expect([(await closed)[0], output]).toEqual([0, 'finished\n'])
+  })
+
+  it('a payment whose response was lost is sent again with the same key, and then no more', async () => {
+    const [outcome] = await once(start('payments'), 'message')
+    expect(outcome).toEqual({ keys: ['payment:7', 'payment:7'], results: ['timeout', 100, 100] })
+  })
+})
