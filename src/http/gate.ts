@@ -154,7 +154,7 @@ export class Gate<Request> {
   readonly #options: IdempotentOptions<Request>
   readonly #header: string
   readonly #methods: ReadonlySet<string>
-  /** The writing methods that are skipped by default, until a warning has said so. */
+  /** PUT and DELETE, until each has had its warning about an ignored key. */
   readonly #methodsToWarnOf: Set<string>
 
   constructor(records: Records, options: IdempotentOptions<Request>) {

@@ -14,6 +14,8 @@ const BUFFERED_BYTES = 16 * 2 ** 10
  * Returns a response that closes the connection. Its whole content is sent immediately, but its stream ends only when the
  * rest of the upload has been discarded. The upload is never cancelled: React Router and SvelteKit would destroy the
  * socket, and the request listener of `@react-router/node` would throw an uncaught error.
+ *
+ * The response has no `content-length`, because a middleware that replaces the body would inherit that header.
  */
 export function rejectUnread(request: Request, answer: Answer, clock: Clock): Response {
   const { headers } = request
@@ -24,7 +26,7 @@ export function rejectUnread(request: Request, answer: Answer, clock: Clock): Re
     discard(request, clock).then(() => controller.close())
   return responseOf({
     ...answer,
-    headers: [...answer.headers, ['connection', 'close'], ['content-length', String(answer.body.length)]],
+    headers: [...answer.headers, ['connection', 'close']],
     rest: new ReadableStream({ pull }, { highWaterMark: 0 }),
   })
 }

@@ -104,6 +104,31 @@ describe.each<[string, number, object, () => RequestListener | Promise<RequestLi
   })
 })
 
+describe.each<[string, string, object, (app: Hono) => Hono]>([
+  ['honoIdempotent', 'KEY_MISSING', {}, (app) => app.post('/', honoIdempotent(memoryRecords(), options), ok)],
+  ['honoIdempotent', 'BODY_TOO_LARGE', KEY, (app) => app.post('/', honoIdempotent(memoryRecords(), options), ok)],
+  ['idempotent', 'KEY_MISSING', {}, (app) => app.mount('/', idempotent(memoryRecords(), options)(ok))],
+  ['idempotent', 'BODY_TOO_LARGE', KEY, (app) => app.mount('/', idempotent(memoryRecords(), options)(ok))],
+  ['fenced', 'GRANT_MISSING', {}, (app) => app.mount('/', fenced({ key: () => 'order', admit() {} })(ok))],
+])('a middleware wraps the rejection of %s with %s in an envelope', (_, code, key, addRoute) => {
+  it.each([
+    ['an announced', { 'content-length': MIB }],
+    ['a chunked', CHUNKED],
+  ])('and the client of %s upload can read all of it', async (_, length) => {
+    const app = new Hono().use(async (c, next) => {
+      await next()
+      c.res = new Response(JSON.stringify({ requestId: 'r-1', error: await c.res.json() }), c.res)
+    })
+    const server = createServer(listenerOf(addRoute(app).fetch))
+    onTestFinished((await listen(server)).close)
+    const { port } = server.address() as AddressInfo
+    const asked = request({ host: '127.0.0.1', port, method: 'POST', headers: { ...key, ...length } })
+    const [response] = await once(asked.end(Buffer.alloc(MIB)), 'response')
+    const text = Buffer.concat(await (response as IncomingMessage).toArray()).toString()
+    expect(JSON.parse(text)).toMatchObject({ requestId: 'r-1', error: { code } })
+  })
+})
+
 describe('a web-standard handler', () => {
   const post = (body: RequestInit['body'], headers: object) =>
     new Request('http://shop.test/', { method: 'POST', headers, body, duplex: 'half' } as RequestInit)
@@ -133,7 +158,7 @@ describe('a web-standard handler', () => {
     const startMs = clock.monoMs()
     const text = await clock.advanceUntil(response.text())
     expect(clock.monoMs() - startMs).toBe(10_000)
-    expect(response.headers.get('content-length')).toBe(String(text.length))
+    expect(JSON.parse(text)).toMatchObject({ code: 'BODY_TOO_LARGE' })
   })
 
   it('leaves the body of a rejected request to a middleware that reads it before the response is sent', async () => {
