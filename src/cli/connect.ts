@@ -1,6 +1,6 @@
 // Chooses the store and connects to it. The URL comes from `--store`, HOLDFAST_STORE or a configuration file, in this
 // order. The default is a SQLite file in the user's state directory.
-import { mkdirSync } from 'node:fs'
+import { existsSync, mkdirSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { systemClock } from '../core/clock.js'
 import { warn } from '../core/warnings.js'
@@ -66,16 +66,19 @@ export async function connect(
   }
 }
 
-/** Opens the chosen store. If that is the default file, its path is printed on stderr. */
+/**
+ * Opens the chosen store. If that is the default file, which other machines do not see, its path is printed on stderr.
+ * Cron mails every line, so `--quiet` hides the path of an existing file, unless the command keeps running.
+ */
 export async function connectAs(
   flags: { store?: string; quiet?: boolean },
-  options?: OpenOptions,
+  { keepsRunning = false, ...options }: OpenOptions & { keepsRunning?: boolean } = {},
 ): Promise<Connection> {
   if (flags.quiet) silenceUrlAdvice()
   const choice = chooseStore(flags.store)
+  const namesStore = choice.isDefault && (!flags.quiet || keepsRunning || !existsSync(sqlitePath(choice.url)))
   const connection = await connect(choice, options)
-  if (choice.isDefault && !flags.quiet)
-    log(`using ${connection.shown} (choose another store with --store or HOLDFAST_STORE)`)
+  if (namesStore) log(`using ${connection.shown} (choose another store with --store or HOLDFAST_STORE)`)
   return connection
 }
 

@@ -7,10 +7,10 @@ import { inProcess } from './in-process.js'
 
 const root = new URL('../../', import.meta.url)
 const guides = readdirSync(new URL('docs', root), { recursive: true, encoding: 'utf8' }).map((path) => `docs/${path}`)
-const lines = ['README.md', 'packages/cli/README.md', ...guides.filter((path) => path.endsWith('.md'))]
+const commentedLines = ['README.md', 'packages/cli/README.md', ...guides.filter((path) => path.endsWith('.md'))]
   .flatMap((page) => readFileSync(new URL(page, root), 'utf8').match(/^```sh\n[\s\S]*?^```/gm) ?? [])
   .flatMap((block) => block.match(/(?<=^(npx )?holdfast ).+/gm) ?? [])
-  .map((line) => line.replace(/ +[#|] .*/, ''))
+const lines = commentedLines.map((line) => line.replace(/ +[#|] .*/, ''))
 
 /** How to tell that a command which keeps running has started. */
 const HAS_STARTED: Record<string, (at: Place, running: Running) => unknown> = {
@@ -35,6 +35,10 @@ it('the docs have examples of the commands that start a program', () => {
 
 it('each example with a cron pattern names a time zone', () => {
   expect(lines.filter((line) => line.includes('* *') && !line.includes('--timezone'))).toEqual([])
+})
+
+it("each example for a crontab names its store, because cron does not have the shell's variables", () => {
+  expect(commentedLines.filter((line) => /#.*crontab/.test(line) && !line.includes('--store'))).toEqual([])
 })
 
 it.each([...new Set(lines)])('holdfast %s exits with 0', { timeout: 120_000 }, async (line) => {

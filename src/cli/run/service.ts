@@ -36,7 +36,7 @@ export async function serve(
   startTask: (leases: LeaseClient, run: RunCommand) => Task,
 ): Promise<void> {
   checkExecutable(job)
-  const { store } = await connectAs(options)
+  const { store } = await connectAs(options, { keepsRunning: true })
   const runner = new Runner(job)
   const waitingLine = new WaitingLine(store, Number.POSITIVE_INFINITY)
   runner.signals.letsCommandFinish = options.finishOnShutdown === true

@@ -196,6 +196,25 @@ describe('the store', () => {
     expect(stdout).not.toMatch(/\nk /)
   })
 
+  it('is named by run --quiet only when that creates the default file', async () => {
+    const at = place()
+    const run = async () => (await at.holdfast('run', 'k', '--quiet', '--', 'true')).stderr
+    expect(await run()).toBe('')
+    at.env.HOLDFAST_STORE = undefined
+    expect([await run(), await run()]).toEqual([expect.stringMatching(/^holdfast: using sqlite:.*\n$/), ''])
+  })
+
+  it.each(['elect k', 'schedule k @yearly'])(
+    'is named by %s --quiet although the default file exists',
+    async (words) => {
+      const at = place()
+      at.env.HOLDFAST_STORE = undefined
+      await at.holdfast('run', 'other', '--', 'true')
+      const job = at.start(...words.split(' '), '--quiet', '--', 'sleep', '600')
+      await waitUntil('it names the file', () => job.stderr().startsWith('holdfast: using sqlite:'))
+    },
+  )
+
   it('is the one of --store rather than that of HOLDFAST_STORE', async () => {
     const at = place()
     expect((await at.holdfast('run', 'k', '--store', 'sqlite:here.db', '--', 'true')).code).toBe(0)
