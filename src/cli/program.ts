@@ -21,6 +21,7 @@ import { addWatch } from './commands/watch.js'
 import { EXIT, usageError } from './exit.js'
 import { cliFile } from './files.js'
 import { SCHEMES } from './stores/index.js'
+import { leavePipesBlocking } from './streams.js'
 import { log } from './text.js'
 
 const HELP = `
@@ -28,6 +29,9 @@ The store is taken from --store URL, then HOLDFAST_STORE, then { "store": "URL" 
 /etc/holdfast.json. The default is a SQLite file in this user's state directory. Store URLs:
   ${SCHEMES.flatMap(({ forms }) => forms).join('\n  ')}
 A failure prints one line; HOLDFAST_DEBUG=1 adds the stack trace. See also: holdfast COMMAND --help`
+
+/** The commands that share their streams with a program of the user. */
+const JOB_COMMANDS: ReadonlySet<string | undefined> = new Set(['run', 'elect', 'schedule'])
 
 function program(): Command {
   const { version } = JSON.parse(readFileSync(cliFile('../../package.json'), 'utf8')) as {
@@ -78,13 +82,10 @@ function program(): Command {
  * `clientsBeside`. The wrapper's dependencies are then searched last.
  */
 export async function holdfast({ clientsBeside }: { readonly clientsBeside?: string } = {}): Promise<never> {
+  if (JOB_COMMANDS.has(process.argv[2])) leavePipesBlocking()
   if (clientsBeside !== undefined) lookBeside(clientsBeside)
   if (!process.env.HOLDFAST_DEBUG) process.removeAllListeners('warning').on('warning', logOwnWarning)
-  // A closed pipe, as in `holdfast ls | head`, is not a failure.
-  process.stdout.on('error', (error: NodeJS.ErrnoException) => {
-    if (error.code === 'EPIPE') process.exit(EXIT.ok)
-    process.exit(report(new Error(`the output cannot be written: ${error.message}; check where stdout is redirected`)))
-  })
+  process.stdout.on('error', exitWithoutOutput)
   process.stderr.on('error', () => {})
   try {
     await program().parseAsync()
@@ -94,6 +95,13 @@ export async function holdfast({ clientsBeside }: { readonly clientsBeside?: str
   // Flush and exit explicitly: after a refused login, some clients keep their socket open for a minute.
   await new Promise((resolve) => process.stdout.write('', () => process.stderr.write('', resolve)))
   process.exit()
+}
+
+/** A closed pipe, as in `holdfast ls | head`, is not a failure. A command that has already failed keeps its exit code. */
+function exitWithoutOutput({ code, message }: NodeJS.ErrnoException): void {
+  if (code === 'EPIPE') process.exit()
+  const exitCode = report(new Error(`the output cannot be written: ${message}; check where stdout is redirected`))
+  process.exit(process.exitCode || exitCode)
 }
 
 /** Prints only Holdfast's warnings. Users cannot act on others, such as deprecation warnings of database clients. */

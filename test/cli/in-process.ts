@@ -1,5 +1,6 @@
 // Runs the command inside the test's process. Starting Node and loading a database client take most of a short command.
-import { createRequire } from 'node:module'
+import fs from 'node:fs'
+import { createRequire, syncBuiltinESMExports } from 'node:module'
 import { Writable } from 'node:stream'
 import { vi } from 'vitest'
 import { MAIN, type Place, type Result } from './harness.js'
@@ -24,7 +25,18 @@ export async function inProcess(at: Place, ...args: string[]): Promise<Result> {
     })
     return vi.spyOn(process, name, 'get').mockReturnValue(stream as never)
   }
-  const spies = [capture('stdout'), capture('stderr'), vi.spyOn(process, 'exit').mockReturnValue(undefined as never)]
+  // `run`, `elect` and `schedule` replace the streams, and write to the descriptors.
+  const write = (fd: number, bytes: Buffer, done: (error: null, count: number) => void) => {
+    output[fd === 1 ? 'stdout' : 'stderr'] += bytes
+    done(null, bytes.length)
+  }
+  const spies = [
+    capture('stdout'),
+    capture('stderr'),
+    vi.spyOn(fs, 'write').mockImplementation(write as never),
+    vi.spyOn(process, 'exit').mockReturnValue(undefined as never),
+  ]
+  syncBuiltinESMExports()
   const before = { argv: process.argv, env: { ...process.env }, folder: process.cwd() }
   const warningListeners = process.listeners('warning')
   try {
@@ -36,6 +48,7 @@ export async function inProcess(at: Place, ...args: string[]): Promise<Result> {
     process.removeAllListeners('warning')
     for (const listener of warningListeners) process.on('warning', listener)
     for (const spy of spies) spy.mockRestore()
+    syncBuiltinESMExports()
   }
 }
 

@@ -20,19 +20,21 @@ const HELP = `
 Examples:
   holdfast run nightly-report -- ./report.sh
   holdfast run deploy --wait 5m -- sh -c 'make deploy && make check'
-  holdfast run cron/cleanup --wait 0s --min-hold 1m --quiet -- ./cleanup
+  holdfast run cron/cleanup --store redis://redis.internal --wait 0s --min-hold 1m --quiet -- ./cleanup
   holdfast run pdf-export --limit 5 --wait forever -- ./export.sh
 
 COMMAND gets HOLDFAST_KEY, HOLDFAST_TOKEN and HOLDFAST_HOLDER in its environment. Signals are forwarded to it.
 The lease is held until its whole process group has exited. Durations are written 500ms, 30s, 1h30m or 1d.
 
-If the lease is revoked or cannot be renewed, a watchdog process sends the group SIGTERM, then SIGKILL after --grace,
-before the lease expires. This also works if holdfast is killed or stopped: the watchdog is not stopped with it.
+If the lease is revoked or cannot be renewed, a watchdog process sends COMMAND's session SIGTERM, then SIGKILL after
+--grace, before the lease expires. This also works if holdfast is killed or stopped: the watchdog is not stopped with it.
 
 Limits:
   - If the whole machine is suspended past the TTL, COMMAND is killed within a second after it resumes. Until then only
     a fence that checks HOLDFAST_TOKEN protects your data.
-  - Processes that leave the group of COMMAND (setsid, daemons) or change their user escape the watchdog.
+  - Processes that leave the session of COMMAND (setsid, daemons) or change their user escape the watchdog. Outside
+    Linux, so do those that leave its process group (timeout).
+  - Cron does not have your shell's HOLDFAST_STORE, so name the store in a crontab.
   - COMMAND runs without a controlling terminal, so the password prompts of ssh and sudo do not work.
 
 holdfast exits with COMMAND's exit code (128 + n if signal n killed it), or with:

@@ -8,7 +8,7 @@ import { sleep } from '../../core/sleep.js'
 import { CliError, EXIT } from '../exit.js'
 import { cliFile } from '../files.js'
 import { stdioWith } from './files.js'
-import { isGroupGone, signalGroup, terminateGroup } from './group.js'
+import { isSessionGone, killSession, terminateSession } from './group.js'
 import { type Instant, later, now, untilMs } from './instants.js'
 import type { CommandLine, EndedBy, Exit, FromWatchdog, NotStarted, ToWatchdog } from './messages.js'
 
@@ -27,14 +27,14 @@ export interface GuardOptions {
   readonly graceMs: number
   /** Descriptors for the command, which inherits them through the watchdog. */
   readonly files: readonly number[]
-  /** Called when the command has exited but other processes of its group still run. */
+  /** Called when the command has exited but its background processes still run. */
   readonly onExited: () => void
 }
 
 /** How long the watchdog may take to start. */
 const START_MS = 10_000
 
-/** How often this process polls the group after the watchdog has died. */
+/** How often this process polls the session after the watchdog has died. */
 const POLL_MS = 50
 
 /** A command under a deadline. */
@@ -117,13 +117,21 @@ export class Guard {
   }
 
   /**
+   * Forwards a signal to the command's whole session. The watchdog sends it, because it must know of the signal before
+   * the command exits. Otherwise it would wait only for the command's own group.
+   */
+  stop(signal: NodeJS.Signals): void {
+    this.#send({ is: 'stop', signal })
+  }
+
+  /**
    * Asks the watchdog to stop the command. A frozen watchdog would not react. So if the command is still running at the
    * deadline plus `graceMs`, this process sends SIGKILL itself.
    */
   end(pgid: number): void {
     this.#send({ is: 'end' })
     const killAt = later(this.#deadline ?? now(), this.#options.graceMs)
-    this.#lastResort = setTimeout(() => signalGroup(pgid, 'SIGKILL'), Math.max(0, untilMs(killAt, now())))
+    this.#lastResort = setTimeout(() => killSession(pgid), Math.max(0, untilMs(killAt, now())))
   }
 
   /** Disconnects from the watchdog, which then exits. For use when no command was started. */
@@ -139,9 +147,9 @@ export class Guard {
       from,
       Math.min(this.#options.graceMs, untilMs(this.#deadline ?? from, from) + this.#options.graceMs),
     )
-    terminateGroup(pgid)
-    while (!isGroupGone(pgid)) {
-      if (untilMs(killAt, now()) <= 0) signalGroup(pgid, 'SIGKILL')
+    terminateSession(pgid)
+    while (!isSessionGone(pgid)) {
+      if (untilMs(killAt, now()) <= 0) killSession(pgid)
       await sleep(systemClock, POLL_MS)
     }
     return { code: null, signal: null, endedBy: 'watchdog' }

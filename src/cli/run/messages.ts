@@ -23,6 +23,8 @@ export type ToWatchdog =
     }
   /** The lease was renewed. */
   | { readonly is: 'deadline'; readonly deadline: Instant }
+  /** Send this signal to the command's whole session, and from then on wait for all of its processes. */
+  | { readonly is: 'stop'; readonly signal: NodeJS.Signals }
   /** End the command now, because the lease's signal has aborted or `--timeout` has passed. */
   | { readonly is: 'end' }
 
@@ -44,10 +46,10 @@ export interface Exit {
 export type FromWatchdog =
   /** The watchdog has started. `at` is its reading of the clocks. */
   | { readonly is: 'ready'; readonly at: Instant }
-  /** The command has started. Its pid is also the id of its group. */
+  /** The command has started. Its pid is also the id of its group and its session. */
   | { readonly is: 'started'; readonly pgid: number }
   | NotStarted
-  /** The command itself has ended, but other processes of its group still run. */
+  /** The command itself has ended, but the watchdog still waits for other processes. */
   | { readonly is: 'exited' }
-  /** No process of the group is left. */
+  /** No process is left of the group or, if the command was stopped, of the session. */
   | (Exit & { readonly is: 'gone'; readonly endedBy: EndedBy | null })

@@ -41,8 +41,8 @@ export class Runner {
   }
 
   /**
-   * Returns the command's exit code once its whole process group has ended. Throws `CliError` if the command could not
-   * start, or had to be stopped.
+   * Returns the command's exit code once its process group has ended, or its whole session if it was stopped. Throws
+   * `CliError` if the command could not start, or had to be terminated.
    */
   async run(lease: Lease, variables: Readonly<Record<string, string>> = {}): Promise<number> {
     const { key, file, args, graceMs, holder, timeoutMs } = this.#job
@@ -57,7 +57,11 @@ export class Runner {
     const env = { ...variables, HOLDFAST_KEY: key, HOLDFAST_TOKEN: String(lease.token), HOLDFAST_HOLDER: holder }
     const started = await guard.run({ file, args, env, files: FILES }, deadlineOf(lease))
     if (started.is === 'not started') throw startError(started, this.#job)
-    this.signals.forwardTo(started.pgid, () => lease.held)
+    this.signals.forwardTo(
+      started.pgid,
+      (signal) => guard.stop(signal),
+      () => lease.held,
+    )
     let isEnding = false
     const end = (): void => {
       if (!isEnding) guard.end(started.pgid)

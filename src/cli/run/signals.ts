@@ -10,6 +10,9 @@ const FORWARDED = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2
 /** The signals that ask holdfast to exit. */
 const ENDING: ReadonlySet<NodeJS.Signals> = new Set(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'])
 
+/** The signals that go to the command's whole session. SIGHUP is not among them, because it often means a reload. */
+const STOPPING: ReadonlySet<NodeJS.Signals> = new Set(['SIGINT', 'SIGTERM', 'SIGQUIT'])
+
 /** The time that the command has to handle SIGTSTP before it gets SIGSTOP. */
 const STOP_AFTER_MS = 100
 
@@ -25,6 +28,7 @@ export class Signals {
   #early: NodeJS.Signals[] = []
   #stopTimer: NodeJS.Timeout | undefined
   #mayResume = () => true
+  #signalSession: (signal: NodeJS.Signals) => void = () => {}
   readonly #installed: [NodeJS.Signals, () => void][] = []
 
   constructor() {
@@ -54,9 +58,10 @@ export class Signals {
     this.#early = []
   }
 
-  /** Forwards signals to this group. `mayResume` says whether the group may continue after Ctrl-Z. */
-  forwardTo(pgid: number, mayResume: () => boolean): void {
+  /** Forwards signals to this group or its session. `mayResume` says whether the group may continue after Ctrl-Z. */
+  forwardTo(pgid: number, signalSession: (signal: NodeJS.Signals) => void, mayResume: () => boolean): void {
     this.#pgid = pgid
+    this.#signalSession = signalSession
     this.#mayResume = mayResume
     for (const signal of this.#early.splice(0)) this.#pass(signal)
   }
@@ -101,7 +106,8 @@ export class Signals {
   #pass(signal: NodeJS.Signals): void {
     if (this.#pgid === undefined) return void this.#early.push(signal)
     this.#hasPassedRequest ||= ENDING.has(signal)
-    signalGroup(this.#pgid, signal)
+    if (STOPPING.has(signal)) this.#signalSession(signal)
+    else signalGroup(this.#pgid, signal)
   }
 
   /**

@@ -1,11 +1,11 @@
 // The watchdog is a child of the holder, the `holdfast run` process that has the lease. The watchdog starts the user's
-// command in a new process group. It ends that group in three cases:
+// command in a new session. It ends that session in three cases:
 // - The lease's deadline passes, because the holder is frozen or cannot renew.
 // - The IPC channel closes, because the holder was killed.
 // - The holder asks for it.
 //
-// The group gets SIGTERM, then SIGKILL after `graceMs`. SIGKILL is due at most `graceMs` after the deadline. `graceMs`
-// is shorter than the margin, so SIGKILL is due before the lease expires.
+// The session gets SIGTERM, then SIGKILL after `graceMs`. SIGKILL is due at most `graceMs` after the deadline.
+// `graceMs` is shorter than the margin, so SIGKILL is due before the lease expires.
 //
 // The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it.
 //
@@ -14,9 +14,10 @@
 
 import { type ChildProcess, spawn } from 'node:child_process'
 import { messageOf } from '../../core/causes.js'
+import { writeInBackground } from '../streams.js'
 import { log } from '../text.js'
 import { stdioWith } from './files.js'
-import { isGroupGone, signalGroup, terminateGroup } from './group.js'
+import { isGroupGone, isSessionGone, killSession, signalSession, terminateSession } from './group.js'
 import { earlier, type Instant, later, now, untilMs } from './instants.js'
 import type { EndedBy, Exit, FromWatchdog, NotStarted, ToWatchdog } from './messages.js'
 
@@ -31,7 +32,9 @@ interface Watched {
   readonly pgid: number
   readonly graceMs: number
   deadline: Instant
-  /** Null until the watchdog begins to end the group. */
+  /** Whether the session was signalled. If the command exits by itself, only its own group is awaited. */
+  awaitsSession: boolean
+  /** Null until the watchdog begins to end the session. */
   ending: { readonly by: EndedBy; readonly killAt: Instant; killed: boolean } | null
   exit: Exit | null
 }
@@ -43,22 +46,22 @@ let holderLives = true
 // Signals are ignored here, and handled by the holder. The watchdog must live as long as the command.
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2'] as const)
   process.on(signal, () => {})
-// A closed terminal must not crash the watchdog.
-process.stderr.on('error', () => {})
-process.stdout.on('error', () => {})
+// A full pipe or a paused terminal must not delay SIGKILL.
+writeInBackground('stderr')
 
 process.on('message', (message: ToWatchdog) => {
   if (message.is === 'start') start(message)
   else if (watched === null) return
   else if (message.is === 'deadline') watched.deadline = message.deadline
+  else if (message.is === 'stop') stop(watched, message.signal)
   else end(watched, 'request')
   check()
 })
 
 process.on('disconnect', () => {
   holderLives = false
-  if (watched === null) process.exit()
-  end(watched, 'holder')
+  if (watched === null) exitAfterLog()
+  else end(watched, 'holder')
   check()
 })
 
@@ -83,7 +86,7 @@ function start({ command, key, deadline, graceMs }: Extract<ToWatchdog, { is: 's
     refuse(error.code === 'ENOENT' ? 'not found' : 'not executable', error.code ?? error.message)
   })
   if (child.pid === undefined) return
-  const job: Watched = { key, pgid: child.pid, graceMs, deadline, ending: null, exit: null }
+  const job: Watched = { key, pgid: child.pid, graceMs, deadline, awaitsSession: false, ending: null, exit: null }
   watched = job
   child.on('exit', (code, signal) => {
     job.exit = { code, signal }
@@ -97,19 +100,25 @@ function start({ command, key, deadline, graceMs }: Extract<ToWatchdog, { is: 's
 function check(): void {
   clearTimeout(timer)
   if (watched === null) return
-  if (watched.exit !== null && isGroupGone(watched.pgid)) {
+  const isGone = watched.awaitsSession ? isSessionGone : isGroupGone
+  if (watched.exit !== null && isGone(watched.pgid)) {
     gone(watched, watched.exit)
     return
   }
   if (untilMs(watched.deadline, now()) <= 0) end(watched, 'deadline')
   const { ending, exit } = watched
-  if (ending !== null && !ending.killed && untilMs(ending.killAt, now()) <= 0) {
+  if (ending !== null && (ending.killed || untilMs(ending.killAt, now()) <= 0)) {
     ending.killed = true
-    signalGroup(watched.pgid, 'SIGKILL')
+    killSession(watched.pgid)
   }
   const due = ending === null ? watched.deadline : ending.killAt
   const every = exit === null ? CHECK_MS : GROUP_POLL_MS
   timer = setTimeout(check, ending?.killed ? GROUP_POLL_MS : Math.max(0, Math.min(every, untilMs(due, now()))))
+}
+
+function stop(job: Watched, signal: NodeJS.Signals): void {
+  job.awaitsSession = true
+  signalSession(job.pgid, signal)
 }
 
 function end(job: Watched, by: EndedBy): void {
@@ -117,18 +126,23 @@ function end(job: Watched, by: EndedBy): void {
   const at = now()
   const killAt = later(earlier(job.deadline, at), job.graceMs)
   // If the watchdog itself was frozen, `killAt` may already have passed. The lease may then have expired too, so the
-  // group gets SIGKILL at once, without SIGTERM.
+  // session gets SIGKILL at once, without SIGTERM.
   const killed = untilMs(killAt, at) <= 0
   job.ending = { by, killAt, killed }
-  if (killed) signalGroup(job.pgid, 'SIGKILL')
-  else terminateGroup(job.pgid)
+  job.awaitsSession = true
+  if (killed) killSession(job.pgid)
+  else terminateSession(job.pgid)
   if (by === 'holder') log(`the process that held ${JSON.stringify(job.key)} is gone: stopping its command`)
   if (by === 'deadline') log(`the lease on ${JSON.stringify(job.key)} was not renewed in time: stopping its command`)
 }
 
 function gone(job: Watched, exit: Exit): void {
   watched = null
-  send({ is: 'gone', ...exit, endedBy: job.ending?.by ?? null }, () => process.exit())
+  send({ is: 'gone', ...exit, endedBy: job.ending?.by ?? null }, exitAfterLog)
+}
+
+function exitAfterLog(): void {
+  process.stderr.write('', () => process.exit())
 }
 
 function send(message: FromWatchdog, then: () => void = () => {}): void {

@@ -1,0 +1,105 @@
+// `timeout` of coreutils moves a step of a script into another process group of COMMAND's session.
+import { describe, it } from 'vitest'
+import { requires } from '../../servers/programs.js'
+import { letGo, lives, type OnTestFinished, type Place, place, SHORT_TTL, waitUntil } from '../harness.js'
+import { freezeHolder } from '../store-lock.js'
+
+const UNTIL_GO = 'while [ ! -e go ]; do sleep 0.05; done'
+
+/** Starts holdfast with a script that has one step under `timeout`. The step records signals, and exits only at `letGo`. */
+function start(onTestFinished: OnTestFinished, words: string, script = 'timeout 600 sh step; echo finished') {
+  const at = place(onTestFinished)
+  const traps = ['INT', 'TERM', 'QUIT', 'HUP'].map((name) => `trap 'echo SIG${name} >> got' ${name}`)
+  at.script('step', `${traps.join('; ')}; echo $$ >> pids; ${UNTIL_GO}`)
+  return { at, job: at.start(...words.split(' '), '--', 'sh', '-c', script) }
+}
+
+const stepOf = (at: Place): Promise<number> => waitUntil('the step runs', () => Number(at.lines('pids')[0]) || false)
+
+const watchdogOf = (at: Place): number =>
+  at.processes().find(({ command }) => command.includes('watchdog'))?.pid ?? Number.NaN
+
+describe.concurrent('a step under timeout', () => {
+  requires('linux')
+
+  it.for<[string, NodeJS.Signals]>([
+    ['run k', 'SIGINT'],
+    ['run k', 'SIGTERM'],
+    ['run k', 'SIGQUIT'],
+    ['elect k', 'SIGTERM'],
+    ['schedule k --every 200ms', 'SIGINT'],
+  ])('of %s gets %s, and the key is held until it exits', async ([words, signal], { expect, onTestFinished }) => {
+    const { at, job } = start(onTestFinished, words)
+    const step = await stepOf(at)
+    job.kill(signal)
+    await waitUntil('the step has the signal', () => at.lines('got').includes(signal))
+    expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
+    letGo(at)
+    await job.ended
+    expect(lives(step)).toBe(false)
+  })
+
+  it.for(['run k', 'elect k', 'schedule k --every 200ms'])(
+    'of %s is killed before a revoked lease is reported',
+    async (words, { expect, onTestFinished }) => {
+      const { at, job } = start(onTestFinished, `${words} ${SHORT_TTL.join(' ')}`)
+      const step = await stepOf(at)
+      await at.holdfast('revoke', 'k')
+      await waitUntil(
+        'the loss is reported',
+        () => /was terminated|was interrupted/.test(job.stderr()) || at.lines('pids').length > 1,
+      )
+      expect(lives(step)).toBe(false)
+    },
+  )
+
+  it('is killed before run exits after --timeout', async ({ expect, onTestFinished }) => {
+    const { at, job } = start(onTestFinished, 'run k --timeout 1s --grace 100ms')
+    expect((await job.ended).code).toBe(124)
+    expect(at.lines('pids').map(Number).filter(lives)).toEqual([])
+  })
+
+  it('gets SIGTERM if holdfast is killed', async ({ onTestFinished }) => {
+    const { at, job } = start(onTestFinished, 'run k --ttl 1h --grace 10m')
+    await stepOf(at)
+    job.kill('SIGKILL')
+    await waitUntil('the step has the signal', () => at.lines('got').includes('SIGTERM'))
+  })
+
+  it('is killed if holdfast is frozen', async ({ onTestFinished }) => {
+    const { at, job } = start(onTestFinished, `run k ${SHORT_TTL.join(' ')}`)
+    const step = await stepOf(at)
+    await freezeHolder(at, job.pid)
+    await waitUntil('the step is killed', () => !lives(step))
+  })
+
+  it('is killed before run exits if the watchdog is killed', async ({ expect, onTestFinished }) => {
+    // The line about background processes shows that holdfast knows the session.
+    const { at, job } = start(onTestFinished, 'run k --grace 100ms', 'timeout 600 sh step & sleep 600 &')
+    const step = await stepOf(at)
+    await waitUntil('COMMAND has exited', () => job.stderr().includes('background processes'))
+    process.kill(watchdogOf(at), 'SIGKILL')
+    expect([(await job.ended).code, lives(step)]).toEqual([70, false])
+  })
+
+  it('is killed after a revoke if the watchdog is frozen', async ({ onTestFinished }) => {
+    const { at, job } = start(onTestFinished, `run k ${SHORT_TTL.join(' ')}`, 'timeout 600 sh step & sleep 600 &')
+    const step = await stepOf(at)
+    await waitUntil('COMMAND has exited', () => job.stderr().includes('background processes'))
+    process.kill(watchdogOf(at), 'SIGSTOP')
+    await at.holdfast('revoke', 'k')
+    await waitUntil('the step is killed', () => !lives(step))
+  })
+
+  it('is neither signalled nor awaited at SIGHUP', async ({ expect, onTestFinished }) => {
+    const { at, job } = start(onTestFinished, 'run k')
+    const step = await stepOf(at)
+    job.kill('SIGHUP')
+    expect([(await job.ended).code, lives(step), at.lines('got')]).toEqual([129, true, []])
+  })
+
+  it('is neither signalled nor awaited if COMMAND exits by itself', async ({ expect, onTestFinished }) => {
+    const { at, job } = start(onTestFinished, 'run k', 'timeout 600 sh step & while [ ! -s pids ]; do sleep 0.05; done')
+    expect([(await job.ended).code, lives(await stepOf(at)), at.lines('got')]).toEqual([0, true, []])
+  })
+})
