@@ -1,15 +1,12 @@
 import { createLeases } from 'holdfast'
 import { createCache } from 'holdfast/cache'
 import { postgresFence, postgresRecords, postgresStore } from 'holdfast/postgres'
-import { redisCacheStore } from 'holdfast/redis'
+import { redisCacheStore, redisConnection } from 'holdfast/redis'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 
-// For Holdfast alone: with these options, ioredis resends commands, so your own commands need another client.
-const storeRedis = new Redis(process.env.REDIS_URL ?? 'redis://localhost', {
-  socketTimeout: 5_000, // replaces a connection that has gone silent
-  reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message), // finds the new primary after a failover
-}).on('error', (error) => console.error(error.message))
+// For Holdfast alone, which replaces the client after a failover or a silence.
+const storeRedis = redisConnection(() => new Redis(process.env.REDIS_URL ?? 'redis://localhost'))
 
 export const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
 pool.on('error', (error) => console.error(error.message))
@@ -37,5 +34,6 @@ export async function prepareDatabase() {
 export async function closeHoldfast() {
   await leases.close().catch(console.error) // waits for the job's current step
   await Promise.all([cache.close().catch(console.error), records.close()])
+  storeRedis.close()
   await storePool.end()
 }
