@@ -247,9 +247,9 @@ export class RedisCluster {
     throw new Error(`the node on port ${port} has no replica`)
   }
 
-  /** Lets the nodes notice that the master of this replica was killed, and waits until the replica serves its slots. */
-  async failOverTo(replica: RedisServer): Promise<void> {
-    const all = [...this.nodes, ...this.replicas]
+  /** Lets the nodes notice that the master of this replica is gone, and waits until the replica serves its slots. */
+  async failOverTo(replica: RedisServer, frozen?: RedisServer): Promise<void> {
+    const all = [...this.nodes, ...this.replicas].filter((server) => server !== frozen)
     await setNodeTimeout(all, 2_000)
     await promotionOf(replica)
     await setNodeTimeout(all, SILENCE_MS)

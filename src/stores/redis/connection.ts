@@ -43,7 +43,8 @@ export function redisConnection(create: () => RedisClient): RedisConnection {
   }
   const driver = new ConnectionDriver(create)
   const connection: RedisConnection = { kind: 'redis-connection', close: () => driver.close() }
-  return Object.defineProperty(connection, DRIVER, { value: driver })
+  // Loggers do not call getters, so they never reach the client's password.
+  return Object.defineProperty(connection, DRIVER, { get: () => driver })
 }
 
 /** The driver of a result of `redisConnection`. Undefined for any other value. */

@@ -20,7 +20,11 @@ const compiled = new Map<string, string>()
 /** Modules that all copies of the library share. Each further AsyncLocalStorage would slow down every promise. */
 const shared = new Map<string, object>()
 
-export function loadLibrary(patch?: Patch): Library {
+export const loadLibrary = (patch?: Patch): Library =>
+  loadModules(['create-cache.ts', 'local/memory-budget.ts', 'backend/memory-store.ts'], patch)
+
+/** Returns the exports of new copies of these files. Paths are relative to src/cache. */
+export function loadModules<Exports>(files: readonly string[], patch?: Patch): Exports {
   const own = new Map<string, object>()
 
   function load(path: string): object {
@@ -39,7 +43,6 @@ export function loadLibrary(patch?: Patch): Library {
     return exports
   }
 
-  const files = ['create-cache.ts', 'local/memory-budget.ts', 'backend/memory-store.ts']
   return Object.assign({}, ...files.map((file) => load(join(FOLDER, file))))
 }
 

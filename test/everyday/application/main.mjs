@@ -2,10 +2,11 @@
 // It has no listener, so its stderr shows the warnings that a user would see.
 import { setMaxListeners } from 'node:events'
 import { createLeases } from 'holdfast'
+import { redisConnection } from 'holdfast/redis'
 import { Redis } from 'ioredis'
 import pg from 'pg'
 import { watchStalls } from './stalls.mjs'
-import { IOREDIS_OPTIONS, openStore, PG_OPTIONS } from './store.mjs'
+import { openStore, PG_OPTIONS } from './store.mjs'
 
 const settings = JSON.parse(process.argv[2])
 const { name, tenant, ttlMs, clockOffsetMs, shortLife } = settings
@@ -22,11 +23,14 @@ watchStalls(now, (ms) => console.log(JSON.stringify({ type: 'stalled', at: now()
 const stopping = new AbortController()
 setMaxListeners(0, stopping.signal)
 const pool = new pg.Pool({ connectionString: settings.postgresUrl, max: 5, ...PG_OPTIONS }).on('error', () => {})
-const openRedis = () => new Redis(settings.redisUrl, { lazyConnect: true, ...IOREDIS_OPTIONS }).on('error', () => {})
 /** For stores, records and caches. */
-const storeRedis = openRedis()
-/** The application's own client, which its fence uses. It may reconnect too, because its writes are safe to resend. */
-const redis = openRedis()
+const storeRedis = redisConnection(() => new Redis(settings.redisUrl, { lazyConnect: true }))
+/** The application's own client, which its fence uses. It may reconnect, because its writes are safe to resend. */
+const redis = new Redis(settings.redisUrl, {
+  lazyConnect: true,
+  socketTimeout: 5_000,
+  reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message),
+}).on('error', () => {})
 const { store, mysql, mongodb, end } = await openStore(settings, storeRedis)
 const leases = createLeases({ store, holder: name, prefix: `${tenant}/`, ttlMs })
 
@@ -69,4 +73,4 @@ process.send('started')
 
 await Promise.all(settings.features.map(runFeature))
 await close()
-await Promise.all([end(), pool.end(), storeRedis.disconnect(), redis.disconnect()])
+await Promise.all([end(), pool.end(), storeRedis.close(), redis.disconnect()])

@@ -2,10 +2,6 @@
 
 const ignore = () => {}
 
-export const IOREDIS_OPTIONS = {
-  socketTimeout: 5_000,
-  reconnectOnError: (error) => /\b(READONLY|MOVED)\b/.test(error.message),
-}
 /**
  * The application limits its own queries, which the docs do not advise. It must then close a connection whose query has
  * timed out. `pool.query` and `fence.transaction` do that themselves.
@@ -22,10 +18,10 @@ const OPENERS = {
   },
   async quorum(urls) {
     const { Redis } = await import('ioredis')
-    const { redisStore } = await import('holdfast/redis')
-    const clients = urls.map((url) => new Redis(url, IOREDIS_OPTIONS).on('error', ignore))
-    const store = (await import('holdfast/quorum')).quorumStore(clients.map((client) => redisStore(client)))
-    return { store, end: () => clients.map((client) => client.disconnect()) }
+    const { redisConnection, redisStore } = await import('holdfast/redis')
+    const connections = urls.map((url) => redisConnection(() => new Redis(url)))
+    const store = (await import('holdfast/quorum')).quorumStore(connections.map((one) => redisStore(one)))
+    return { store, end: () => connections.map((one) => one.close()) }
   },
   async mysql([url]) {
     const { createPool } = await import('mysql2/promise')

@@ -14,6 +14,12 @@ export interface Connected {
 
 export interface ClientKind {
   readonly name: string
+  /** New clients, without listeners and not awaited. */
+  readonly create: {
+    standalone(port: number, options?: object): RedisClient
+    cluster(cluster: Pick<RedisCluster, 'ports'>): RedisClient
+    sentinel(replication: { readonly name: string; readonly sentinelPorts: readonly number[] }): RedisClient
+  }
   standalone(port: number, user?: { username: string; password: string }): Promise<Connected>
   cluster(cluster: RedisCluster): Promise<Connected>
   sentinel(replication: RedisReplication): Promise<Connected>
@@ -53,6 +59,12 @@ type Subscribe = (channel: string, listener: (...message: string[]) => void) => 
 
 const ioredis = (name: string, Redis: typeof Redis6, Cluster: typeof Cluster6): ClientKind => ({
   name,
+  create: {
+    standalone: (port, options) => new Redis({ host, port, ...options }),
+    cluster: ({ ports }) => new Cluster(ports.map((port) => ({ host, port }))),
+    sentinel: ({ name, sentinelPorts }) =>
+      new Redis({ name, sentinels: sentinelPorts.map((port) => ({ host, port })) }),
+  },
   async standalone(port, user) {
     const client = new Redis({ host, port, ...user })
     client.on('error', quiet)
@@ -83,6 +95,12 @@ const ioredis = (name: string, Redis: typeof Redis6, Cluster: typeof Cluster6): 
 
 const nodeRedis = (name: string, driver: typeof nodeRedis6): ClientKind => ({
   name,
+  create: {
+    standalone: (port, options) => driver.createClient({ url: `redis://${host}:${port}`, ...options }),
+    cluster: ({ ports }) => driver.createCluster({ rootNodes: ports.map((port) => ({ socket: { host, port } })) }),
+    sentinel: ({ name, sentinelPorts }) =>
+      driver.createSentinel({ name, sentinelRootNodes: sentinelPorts.map((port) => ({ host, port })) }),
+  },
   async standalone(port, user) {
     const client = driver.createClient({ ...user, socket: { host, port } })
     client.on('error', quiet)

@@ -45,7 +45,6 @@ export function takeOver(created: unknown, onError: (error: unknown) => void): C
   const report = (error: unknown): void => void (isClosed || onError(error))
   // With Sentinel or a Cluster, only the events of single servers name the cause.
   for (const event of ['error', 'node error', 'sentinelError', 'node-error']) client.on(event, report)
-  client.on('client-error', ({ error }: { error: unknown }) => report(error))
   client.on('ready', () => report(undefined))
   const { connect, close } = 'status' in client ? ioredisLifecycle(client) : nodeRedisLifecycle(client, report)
   return {

@@ -1,13 +1,13 @@
 // A cache of counters in Redis. Release 2 has another shape, tags and a shorter ttl.
 import { createCache } from 'holdfast/cache'
-import { redisCacheStore } from 'holdfast/redis'
+import { redisCacheStore, redisConnection } from 'holdfast/redis'
 import { Cluster } from 'ioredis'
 import { hang, pause, repeat } from '../repeat.mjs'
 
 function open({ settings, pool, storeRedis, log, now }) {
   const { tenant, release, hangs, scale, ttlMs, clusterPorts } = settings
-  const cluster = clusterPorts && new Cluster(clusterPorts.map((port) => ({ host: '127.0.0.1', port })))
-  cluster?.on('error', () => {})
+  const seeds = clusterPorts?.map((port) => ({ host: '127.0.0.1', port }))
+  const cluster = seeds && redisConnection(() => new Cluster(seeds))
   // A busy machine must not count as an outage.
   const store = redisCacheStore(cluster ?? storeRedis, { prefix: `${tenant}:cache:` })
   const cache = createCache({ store, storeTimeoutMs: 5_000 })
@@ -46,7 +46,7 @@ function open({ settings, pool, storeRedis, log, now }) {
 
   async function close() {
     await cache.close().catch((error) => log('failed', { message: error.message }))
-    cluster?.disconnect()
+    cluster?.close()
   }
   return { work, close }
 }

@@ -1,74 +1,34 @@
-// A failover behind one address and a silent connection, with a client that Holdfast was given: the clients of the docs
-// recover, others get an error that names the remedy, and the store replaces the connections that it has opened.
-import { readFileSync } from 'node:fs'
-import { join } from 'node:path'
+// A failover behind one address and a silent connection, with a plain client: its errors name the remedy, and the store
+// replaces the connections that it has opened.
 import { Redis, type RedisOptions } from 'ioredis'
-import { Redis as Redis5 } from 'ioredis5'
 import { createClient } from 'redis'
-import { createClient as createClient5 } from 'redis5'
 import { describe, it, type TestContext, vi } from 'vitest'
 import type { Backend } from '../../../../src/cache/backend/contract.js'
-import { createCache } from '../../../../src/cache/index.js'
-import { messageOf } from '../../../../src/core/causes.js'
 import { createLeases } from '../../../../src/index.js'
-import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
-import { ioredisAdvice } from '../../../../src/stores/redis/driver/reconnect-advice.js'
 import { type RedisClient, redisCacheStore, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
-import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { ROOT } from '../../../runner/projects.js'
 import { cli, type RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { RedisAddress } from '../../../servers/redis-address.js'
 import { clientKind } from '../clients.js'
 import { fresh } from '../harness.js'
+import {
+  expectRecovery,
+  lockerOn,
+  messageOfFailure,
+  quiet,
+  RESUME_MS,
+  startAddress,
+  startProxy,
+  succeeds,
+} from './recovery.js'
 
 vi.setConfig({ maxConcurrency: 32 })
 
-const RESUME_MS = 60_000
-const quiet = () => {}
 /** With these options, ioredis is ready before the server has responded, as older releases can be. */
 const NO_HANDSHAKE = { enableReadyCheck: false, disableClientInfo: true }
 
-const read = (page: string) => readFileSync(join(ROOT, 'docs', page), 'utf8')
-
-/** The options of the first ioredis client on a page. */
-const optionsOf = (page: string): RedisOptions =>
-  new Function(`return ${/new Redis\([^,\n]*, (\{\n.*?\n\})\)/s.exec(read(page))?.[1]}`)()
-
-/** Runs the Redis page's example for node-redis as printed, and returns its client. */
-async function checkedClient(create: typeof createClient, url: string, { onTestFinished }: TestContext) {
-  const code = /```js\n([^`]*createClient\([^`]*)```/.exec(read('stores/redis.md'))?.[1]?.replaceAll(/^import .*/gm, '')
-  const sleep = (ms: number, value: unknown) => new Promise((resolve) => setTimeout(resolve, ms, value))
-  const scope = { createClient: create, sleep, process: { env: { REDIS_URL: url } }, console: { error: quiet } }
-  const run = new Function(...Object.keys(scope), `return (async () => {${code}; return { redis, checks }})()`)
-  const { redis, checks } = await run(...Object.values(scope))
-  onTestFinished(() => {
-    clearInterval(checks)
-    redis.destroy()
-  })
-  return redis as ReturnType<typeof createClient>
-}
-
-async function startAddress({ onTestFinished }: TestContext, starting = RedisAddress.start()): Promise<RedisAddress> {
-  const address = await starting
-  onTestFinished(() => address.stop())
-  return address
-}
-
-async function startServer({ onTestFinished }: TestContext): Promise<RedisServer> {
-  const server = await RedisServer.start()
-  onTestFinished(() => server.stop())
-  return server
-}
-
-async function startProxy(target: { readonly port: number }, { onTestFinished }: TestContext): Promise<TcpProxy> {
-  const proxy = await tcpProxy(target)
-  onTestFinished(() => proxy.close())
-  return proxy
-}
-
-function connect(url: string, options: RedisOptions, { onTestFinished }: TestContext, Client = Redis): Redis {
-  const client = new Client(url, options as object).on('error', quiet)
+function connect(url: string, options: RedisOptions, { onTestFinished }: TestContext): Redis {
+  const client = new Redis(url, options as object).on('error', quiet)
   onTestFinished(() => client.disconnect())
   return client
 }
@@ -79,48 +39,11 @@ async function connectNodeRedis(options: object, { onTestFinished }: TestContext
   return client
 }
 
-/** Returns a function that takes a new lock. */
-function lockerOn(store: LeaseStore, { onTestFinished }: TestContext, callTimeoutMs = 1_000): () => Promise<unknown> {
-  const leases = createLeases({ store, callTimeoutMs, onEvent: quiet })
-  onTestFinished(() => leases.close().catch(quiet))
-  return () => leases.tryAcquire(fresh()).then((lease) => lease?.release())
-}
-
-const succeeds = (work: () => Promise<unknown>, when: string) =>
-  waitUntil(
-    `work succeeds ${when}`,
-    () =>
-      work().then(
-        (result) => result !== false,
-        () => false,
-      ),
-    RESUME_MS,
-  )
-
-async function expectRecovery(addresses: readonly RedisAddress[], work: () => Promise<unknown>): Promise<void> {
-  const works = (when: string) => succeeds(work, when)
-  await works('at first')
-  await Promise.all(addresses.map((address) => address.failOver()))
-  await works('after the failover')
-  for (const address of addresses) address.silence()
-  await works('after the silence')
-}
-
-const messageOfFailure = (work: () => Promise<unknown>) => work().then(() => 'no error', messageOf)
-
 describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
-  it.for([
-    ['ioredis 6', Redis],
-    ['ioredis 5', Redis5 as unknown as typeof Redis],
-  ] as const)('with the options of the Redis page, locks on %s recover from both events', async ([, Client], test) => {
+  it('with the options that version 1.3.0 advised, locks on ioredis recover from both events', async (test) => {
     const address = await startAddress(test)
-    const client = connect(address.url, optionsOf('stores/redis.md'), test, Client)
-    await expectRecovery([address], lockerOn(redisStore(client), test))
-  })
-
-  it('with the options of the Redis page, locks recover from both events in a Cluster of one shard', async (test) => {
-    const address = await startAddress(test, RedisAddress.clustered())
-    const client = connect(address.url, optionsOf('stores/redis.md'), test)
+    const reconnectOnError = (error: Error) => /\b(READONLY|MOVED)\b/.test(error.message)
+    const client = connect(address.url, { socketTimeout: 5_000, reconnectOnError }, test)
     await expectRecovery([address], lockerOn(redisStore(client), test))
   })
 
@@ -130,7 +53,7 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     const store = redisStore(client)
     await store.inspect('connected')
     await address.failOver()
-    const remedy = /its own client.*reconnectOnError.*MOVED/
+    const remedy = /pass redisConnection.*MOVED/
     test.expect(await messageOfFailure(lockerOn(store, test, 10_000))).toMatch(remedy)
     const cacheStore = redisCacheStore(client) as Backend
     test.expect(await messageOfFailure(() => cacheStore.read(['name']))).toMatch(remedy)
@@ -140,82 +63,56 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     ['ioredis 6', 'READONLY', () => RedisAddress.start()],
     ['node-redis 6', 'READONLY', () => RedisAddress.start()],
     ['ioredis 6', 'MOVED', () => RedisAddress.clustered()],
-  ] as const)("on %s, the fence advises no option for the application's client after %s", async (row, test) => {
-    const [name, code, start] = row
-    const address = await startAddress(test, start())
-    const { client, close } = await clientKind(name).standalone(address.proxy.port)
-    test.onTestFinished(close)
-    const fence = redisFence(client, { birthMark: false })
-    const write = () => fence.set({ key: 'key', token: 1, claim: 'a', holder: 'a' }, '{key}:state', 'paid')
-    await write()
-    await address.failOver()
-    const message = await messageOfFailure(write)
-    test.expect(message).toMatch(new RegExp(`repeat the work from its first read.*${code}`))
-    test.expect(message).not.toMatch(/reconnectOnError|socketTimeout|its own client/)
-  })
+  ] as const)(
+    "on %s, the fence does not advise redisConnection for the application's client after %s",
+    async (row, test) => {
+      const [name, code, start] = row
+      const address = await startAddress(test, start())
+      const { client, close } = await clientKind(name).standalone(address.proxy.port)
+      test.onTestFinished(close)
+      const fence = redisFence(client, { birthMark: false })
+      const write = () => fence.set({ key: 'key', token: 1, claim: 'a', holder: 'a' }, '{key}:state', 'paid')
+      await write()
+      await address.failOver()
+      const message = await messageOfFailure(write)
+      test.expect(message).toMatch(new RegExp(`repeat the work from its first read.*${code}`))
+      test.expect(message).not.toMatch(/redisConnection/)
+    },
+  )
 
-  it("after a timeout, the fence advises no option for the application's client", async (test) => {
+  it("after a timeout, the fence does not advise redisConnection for the application's client", async (test) => {
     const address = await startAddress(test)
     address.proxy.hang()
     const message = await messageOfFailure(redisFence(connect(address.url, { commandTimeout: 100 }, test)).install)
     test.expect(message).toMatch(/gone silent, create a new client and fence/)
-    test.expect(message).not.toMatch(/socketTimeout|its own client/)
-  })
-
-  it.for(['stores/redis.md', 'stores/quorum.md'])(
-    'the client of %s reconnects only for the whole words',
-    (page, test) => {
-      const { reconnectOnError } = optionsOf(page)
-      const messages = ['READONLY You cannot write', 'ERR script: -MOVED 1 a:1', 'ITEM_REMOVED', 'READONLY_ACCOUNT']
-      test.expect(messages.map((message) => reconnectOnError?.(new Error(message)))).toEqual([true, true, false, false])
-      test.expect(ioredisAdvice({}, false).afterFailover).toContain(String(reconnectOnError))
-    },
-  )
-
-  it('with the options of the quorum page, locks recover from both events on all nodes', async (test) => {
-    const addresses = await Promise.all([1, 2, 3].map(() => startAddress(test)))
-    const nodes = addresses.map(({ url }) => redisStore(connect(url, optionsOf('stores/quorum.md'), test)))
-    await expectRecovery(addresses, lockerOn(quorumStore(nodes), test))
-  })
-
-  it('with the options of the Redis page, values are cached again after both events', async (test) => {
-    const address = await startAddress(test)
-    const store = redisCacheStore(connect(address.url, optionsOf('stores/redis.md'), test))
-    const cache = createCache({ store, onEvent: quiet })
-    test.onTestFinished(() => cache.close())
-    let loads = 0
-    const rows = cache.namespace('rows', { load: (_: string) => ++loads })
-    await expectRecovery([address], async () => {
-      const key = fresh()
-      const first = await rows.get(key)
-      return first === (await rows.get(key))
-    })
+    test.expect(message).not.toMatch(/redisConnection/)
   })
 
   it.for([
-    ['ioredis 6', /its own client.*reconnectOnError/, /its own client of ioredis 5\.4\.2.*socketTimeout: 5000/],
-    ['node-redis 6', /its own client.*connect it again/, /its own client.*connect it again.*5\.4\.2/],
-  ] as const)('a default client of %s is left alone, and errors name the remedy', async (row, test) => {
-    const [name, afterFailover, afterSilence] = row
+    ['ioredis 6', 'pass redisConnection(() => new Redis(...))'],
+    ['node-redis 6', 'pass redisConnection(() => createClient(...))'],
+  ] as const)('a default client of %s is left alone, and errors name the remedy', async ([name, remedy], test) => {
     const address = await startAddress(test)
     const { client, close } = await clientKind(name).standalone(address.proxy.port)
     test.onTestFinished(close)
     await redisStore(client).inspect('connected')
     await address.failOver()
-    test.expect(await messageOfFailure(lockerOn(redisStore(client), test, 10_000))).toMatch(afterFailover)
+    test
+      .expect(await messageOfFailure(lockerOn(redisStore(client), test, 10_000)))
+      .toContain(`to find the new primary, ${remedy}`)
     address.silence()
-    test.expect(await messageOfFailure(lockerOn(redisStore(client), test))).toMatch(afterSilence)
+    test.expect(await messageOfFailure(lockerOn(redisStore(client), test))).toContain(`gone silent, ${remedy}`)
     test.expect(address.proxy.counts.accepted).toBe(1)
   })
 
-  it('the error after the commandTimeout of ioredis names socketTimeout', async (test) => {
+  it('the error after the commandTimeout of ioredis names redisConnection', async (test) => {
     const address = await startAddress(test)
     address.proxy.hang()
     const store = redisStore(connect(address.url, { commandTimeout: 100 }, test))
-    test.expect(await messageOfFailure(() => store.inspect('key'))).toMatch(/socketTimeout/)
+    test.expect(await messageOfFailure(() => store.inspect('key'))).toMatch(/redisConnection/)
   })
 
-  it('the error of a quorum whose connections are silent names socketTimeout', async (test) => {
+  it('the error of a quorum whose connections are silent names redisConnection', async (test) => {
     const addresses = await Promise.all([1, 2, 3].map(() => startAddress(test)))
     const store = quorumStore(
       addresses.map(({ url }) => redisStore(connect(url, {}, test))),
@@ -224,7 +121,7 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     await waitUntil('the connections', () => addresses.every(({ proxy }) => proxy.counts.accepted === 1))
     for (const { proxy } of addresses) proxy.hang()
     for (const message of await Promise.all([1, 2].map(() => messageOfFailure(() => store.inspect('key')))))
-      test.expect(message).toMatch(/socketTimeout/)
+      test.expect(message).toMatch(/redisConnection/)
   })
 
   it.for(['ioredis 6', 'node-redis 6'])(
@@ -314,64 +211,5 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     test.onTestFinished(() => store.close())
     const acquire = () => store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 })
     test.expect(await messageOfFailure(acquire)).toMatch(/2 replicas had to confirm it within 2000 ms \(\d did\)/)
-  })
-})
-
-describe.concurrent('the check of the Redis page', { timeout: 4 * RESUME_MS }, () => {
-  const clients = [
-    ['node-redis 6', createClient],
-    ['node-redis 5', createClient5 as unknown as typeof createClient],
-  ] as const
-
-  it.for(clients)('%s: recovers from a failover and from a silent connection', async ([, create], test) => {
-    const address = await startAddress(test)
-    await expectRecovery([address], lockerOn(redisStore(await checkedClient(create, address.url, test)), test))
-  })
-
-  it.for(clients)(
-    '%s: recovers if the address moves only after several new connections have got no response',
-    async ([, create], test) => {
-      const [old, next] = await Promise.all([startServer(test), startServer(test)])
-      const target = { port: old.port }
-      const proxy = await startProxy(target, test)
-      const lock = lockerOn(redisStore(await checkedClient(create, `redis://127.0.0.1:${proxy.port}`, test)), test)
-      await succeeds(lock, 'at first')
-      await old.freeze()
-      await waitUntil('two new connections', () => proxy.counts.accepted >= 3, RESUME_MS)
-      target.port = next.port
-      await succeeds(lock, 'after the address has moved')
-      // A forgotten connection would pass its late replies to the client's current commands.
-      old.thaw()
-      await waitUntil('only one connection is open', () => proxy.counts.open === 1)
-    },
-  )
-
-  it.for(clients)(
-    '%s: leaves the client open while the server is down, and recovers with one connection',
-    async ([, create], test) => {
-      const server = await startServer(test)
-      const client = await checkedClient(create, `redis://127.0.0.1:${server.port}`, test)
-      const lock = lockerOn(redisStore(client), test)
-      await succeeds(lock, 'at first')
-      const seen = { reconnecting: 0, end: 0 }
-      client.on('reconnecting', () => seen.reconnecting++).on('end', () => seen.end++)
-      await server.kill()
-      // The client retries twice a second, so these attempts take longer than one check.
-      await waitUntil('18 attempts', () => seen.reconnecting >= 18, RESUME_MS)
-      test.expect([client.isOpen, seen.end]).toEqual([true, 0])
-      await server.start()
-      await succeeds(lock, 'after the restart')
-      await waitUntil('only one other connection', async () =>
-        /clients:2\b/.test(await cli(server.port, 'info', 'clients')),
-      )
-    },
-  )
-
-  it.for(clients)('%s: a wait for replicas may take longer than the socketTimeout', async ([, create], test) => {
-    const client = await checkedClient(create, (await startAddress(test)).url, test)
-    const store = redisStore(client, { replicas: 2, replicasTimeoutMs: 6_000 })
-    test.onTestFinished(() => store.close())
-    const acquire = () => store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 })
-    test.expect(await messageOfFailure(acquire)).toMatch(/2 replicas had to confirm it within 6000 ms \(\d did\)/)
   })
 })

@@ -1,4 +1,4 @@
-// On a connection that has gone silent, the timeouts of records and of the cache name the client's option that helps.
+// On a connection that has gone silent, the timeouts of records and of the cache advise redisConnection.
 import { Redis } from 'ioredis'
 import { expect, it, onTestFinished } from 'vitest'
 import { messageOf } from '../../../../src/core/causes.js'
@@ -19,15 +19,15 @@ async function silentClient(): Promise<Redis> {
   return client
 }
 
-it('the timeout of once names socketTimeout', async () => {
+it('the timeout of once names redisConnection', async () => {
   const records = redisRecords(await silentClient())
   const calling = once(records, { key: 'order', fingerprint: 'one', callTimeoutMs: 50 }, () => 1)
-  await expect(calling).rejects.toThrow('socketTimeout: 5000')
+  await expect(calling).rejects.toThrow('redisConnection')
 })
 
-it("the cache's store-down event names socketTimeout", async () => {
+it("the cache's store-down event names redisConnection", async () => {
   const cache = openCache({ store: redisCacheStore(await silentClient()), storeTimeoutMs: 50 })
   expect(await cache.namespace('rows', { load: () => 1 }).get(1)).toBe(1)
   const causes = cache.events.flatMap((event) => (event.type === 'store-down' ? [messageOf(event.cause)] : []))
-  expect(causes[0]).toMatch(/did not respond within 50 ms \(storeTimeoutMs\): .*socketTimeout: 5000/)
+  expect(causes[0]).toMatch(/did not respond within 50 ms \(storeTimeoutMs\): .*redisConnection/)
 })

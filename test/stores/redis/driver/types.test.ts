@@ -4,7 +4,13 @@ import type * as ioredis5 from 'ioredis5'
 import type * as nodeRedis6 from 'redis'
 import type * as nodeRedis5 from 'redis5'
 import { describe, expectTypeOf, it } from 'vitest'
-import type { RedisClient } from '../../../../src/stores/redis/index.js'
+import type {
+  RedisClient,
+  RedisConnection,
+  redisCacheStore,
+  redisRecords,
+  redisStore,
+} from '../../../../src/stores/redis/index.js'
 
 describe('the types of the real clients are assignable', () => {
   it('clients of ioredis 6 and 5 are assignable', () => {
@@ -29,6 +35,13 @@ describe('the types of the real clients are assignable', () => {
     expectTypeOf<ReturnType<typeof resp2>>().toExtend<RedisClient>()
     expectTypeOf<ReturnType<typeof resp3>>().toExtend<RedisClient>()
     expectTypeOf<ioredis6.Redis<'resp3'>>().toExtend<RedisClient>()
+  })
+
+  it('the first parameter of a store is still a client, which a wrapper can pass to the fence', () => {
+    expectTypeOf<Parameters<typeof redisStore>[0]>().toEqualTypeOf<RedisClient>()
+    expectTypeOf<Parameters<typeof redisRecords>[0]>().toEqualTypeOf<RedisClient>()
+    expectTypeOf<Parameters<typeof redisCacheStore>[0]>().toEqualTypeOf<RedisClient>()
+    expectTypeOf<RedisConnection>().not.toExtend<RedisClient>()
   })
 
   it('a Map and a pipeline are not assignable', () => {

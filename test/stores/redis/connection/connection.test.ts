@@ -1,0 +1,187 @@
+// What `redisConnection` accepts, when it connects and closes, and what its errors say.
+import { inspect } from 'node:util'
+import { Cluster, Redis } from 'ioredis'
+import { createClient, createCluster } from 'redis'
+import { describe, it, type TestContext, vi } from 'vitest'
+import { type CacheEvent, createCache } from '../../../../src/cache/index.js'
+import { once } from '../../../../src/idempotency/index.js'
+import { createLeases } from '../../../../src/index.js'
+import {
+  type RedisClient,
+  redisCacheStore,
+  redisConnection,
+  redisFence,
+  redisRecords,
+  redisStore,
+} from '../../../../src/stores/redis/index.js'
+import { freePort } from '../../../servers/ports.js'
+import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { clientKind, clientKinds } from '../clients.js'
+import {
+  connectionOf,
+  lockerOn,
+  messageOfFailure,
+  quiet,
+  RESUME_MS,
+  startAddress,
+  started,
+  startProxy,
+  startServer,
+  succeeds,
+} from '../driver/recovery.js'
+import { granted, HOUR_MS } from '../harness.js'
+
+vi.setConfig({ maxConcurrency: 16 })
+
+const PASSWORD = 'hunter2'
+const printed = (value: unknown) => inspect(value, { depth: 9, showHidden: true })
+
+/** The first error of a lock, of `once` and of the cache, each on its own connection. */
+async function firstErrors(create: () => RedisClient, test: TestContext): Promise<string[]> {
+  const [forLock, forOnce, forCache] = [1, 2, 3].map(() => connectionOf(create, test))
+  const events: CacheEvent[] = []
+  const store = redisCacheStore(forCache as never)
+  const cache = createCache({ store, storeTimeoutMs: 3_000, onEvent: (event) => events.push(event) })
+  test.onTestFinished(() => cache.close().catch(quiet))
+  const errors = await Promise.all([
+    lockerOn(redisStore(forLock as never), test, 3_000)().catch((error) => error),
+    once(redisRecords(forOnce as never), { key: 'key', fingerprint: 'same', callTimeoutMs: 3_000 }, quiet).catch(
+      (error) => error,
+    ),
+    cache
+      .namespace('rows', { load: () => 1 })
+      .get(1)
+      .then(() => events.find((event) => event.type === 'store-down')?.cause),
+  ])
+  test.expect(printed([errors, forLock])).not.toContain(PASSWORD)
+  return errors.map((error) => String(error?.message))
+}
+
+describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
+  it.for(clientKinds)('$name: a connected client is refused, and stays open', async (kind, test) => {
+    const { client, close } = await kind.standalone((await startServer(test)).port)
+    test.onTestFinished(close)
+    await granted(redisStore(client), 'before', 'a')
+    test.expect(() => redisConnection(client as never)).toThrow('create must be a function that returns a new client')
+    test.expect(() => redisConnection(() => client)).toThrow('already in use')
+    await granted(redisStore(client), 'after', 'a')
+  })
+
+  it('a client that was returned before, a promise and a URL are refused', (test) => {
+    const client = createClient()
+    connectionOf(() => client, test)
+    test.expect(() => redisConnection(() => client)).toThrow('already in use')
+    test.expect(() => redisConnection((async () => createClient()) as never)).toThrow('do not call connect()')
+    const url = `redis://:${PASSWORD}@localhost` as never
+    test.expect(() => redisConnection(url)).toThrow(/must be a function.*:\*\*\*@/)
+    test.expect(() => redisStore(url)).toThrow(/redisConnection.*:\*\*\*@/)
+    test.expect(() => redisStore((() => createClient()) as never)).toThrow('redisConnection')
+  })
+
+  it('the error of an invalid URL shows no password', async (test) => {
+    const creating = async () => redisConnection(() => createClient({ url: `redis://:${PASSWORD}@host:port` }))
+    const error = await creating().catch((error) => error)
+    test.expect(printed(error)).toMatch(/Invalid URL/)
+    test.expect(printed(error)).not.toContain(PASSWORD)
+  })
+
+  it('the fence refuses a connection, and the cache refuses one that reads from replicas', (test) => {
+    test.expect(() => redisFence(connectionOf(() => createClient(), test) as never)).toThrow('can lose updates')
+    const storeRedis = connectionOf(() => new Cluster([], { lazyConnect: true, scaleReads: 'slave' }), test)
+    test.expect(() => redisCacheStore(storeRedis)).toThrow('must read from the primary')
+  })
+
+  it.for<[string, object]>([
+    ['ioredis 6', { lazyConnect: true, enableOfflineQueue: false }],
+    ['node-redis 6', { disableOfflineQueue: true }],
+  ])('%s: the first command connects the client, and waits for it without an offline queue', async (row, test) => {
+    const { port } = await startServer(test)
+    const client = clientKind(row[0]).create.standalone(port, row[1])
+    const connect = vi.spyOn(client as { connect(): unknown }, 'connect')
+    const records = redisRecords(connectionOf(() => client, test))
+    await cli(port, 'ping')
+    test.expect(connect).not.toHaveBeenCalled()
+    test
+      .expect(
+        await once(records, { key: 'key', fingerprint: 'same', ttlMs: HOUR_MS, callTimeoutMs: RESUME_MS }, () => 1),
+      )
+      .toBe(1)
+  })
+
+  it.for(clientKinds)('$name: close ends all connections, and later calls say so', async (kind, test) => {
+    const server = await startServer(test)
+    const proxy = await startProxy(server, test)
+    const storeRedis = redisConnection(() => kind.create.standalone(proxy.port))
+    const store = redisStore(storeRedis)
+    await granted(store, 'key', 'a')
+    const leases = createLeases({ store, onEvent: quiet })
+    test.onTestFinished(() => leases.close().catch(quiet))
+    leases.acquire('key', { waitMs: HOUR_MS }).catch(quiet)
+    await waitUntil('the subscription', async () => (await cli(server.port, 'pubsub', 'channels')) !== '')
+    storeRedis.close()
+    storeRedis.close()
+    await waitUntil('no open connection', () => proxy.counts.open === 0)
+    await test.expect(store.inspect('key')).rejects.toThrow('close it after leases, records and caches')
+  })
+
+  it('close rejects the commands that wait for the first connection', async (test) => {
+    const port = await freePort()
+    const storeRedis = redisConnection(() => new Redis(port, '127.0.0.1'))
+    const inspecting = redisStore(storeRedis).keptForMs()
+    storeRedis.close()
+    await test.expect(inspecting).rejects.toMatchObject({ outcome: 'none', message: /has been closed/ })
+  })
+
+  it.for(clientKinds)('$name: after a wrong port, the first errors say so', async (kind, test) => {
+    const port = await freePort()
+    const messages = await firstErrors(() => kind.create.standalone(port, { password: PASSWORD }), test)
+    for (const message of messages) test.expect(message).toContain(`ECONNREFUSED 127.0.0.1:${port}`)
+  })
+
+  it.for(clientKinds)('$name: after a wrong password, the first errors say so', async (kind, test) => {
+    const { port } = await startServer(test, '--requirepass', 'right')
+    const messages = await firstErrors(() => kind.create.standalone(port, { password: PASSWORD }), test)
+    for (const message of messages) test.expect(message).toMatch(/password is wrong.*WRONGPASS/)
+  })
+
+  it.for<[string, (port: number) => RedisClient]>([
+    ['ioredis', (port) => new Cluster([{ host: '127.0.0.1', port }], { redisOptions: { password: PASSWORD } })],
+    [
+      'node-redis',
+      (port) => createCluster({ rootNodes: [{ url: `redis://127.0.0.1:${port}` }], defaults: { password: PASSWORD } }),
+    ],
+  ])('%s: after a wrong password for a Cluster, the first errors say so', async ([, create], test) => {
+    const { port } = await started(RedisServer.clustered('--requirepass', 'right'), test)
+    for (const message of await firstErrors(() => create(port), test)) test.expect(message).toContain('WRONGPASS')
+  })
+
+  it.for(['ioredis 6', 'node-redis 6'])(
+    '%s: after a wrong port of Sentinel, the first errors say so',
+    async (name, test) => {
+      const group = { name: 'holdfast', sentinelPorts: [await freePort()] }
+      const messages = await firstErrors(() => clientKind(name).create.sentinel(group), test)
+      for (const message of messages) test.expect(message).toContain(`127.0.0.1:${group.sentinelPorts[0]}`)
+    },
+  )
+
+  it.for(['ioredis 6', 'node-redis 6'])('%s: while the server is down, errors name the cause', async (name, test) => {
+    const server = await startServer(test)
+    const options = { maxRetriesPerRequest: 1, disableOfflineQueue: true }
+    const store = redisStore(connectionOf(() => clientKind(name).create.standalone(server.port, options), test))
+    await store.inspect('connected')
+    await server.kill()
+    await waitUntil('the cause', async () => /ECONNREFUSED/.test(await messageOfFailure(() => store.inspect('key'))))
+    await server.start()
+    await succeeds(() => store.inspect('key'), 'after the restart')
+  })
+
+  it('if the function returns its first client again, the errors after a failover say so', async (test) => {
+    const address = await startAddress(test)
+    const client = new Redis(address.url)
+    const lock = lockerOn(redisStore(connectionOf(() => client, test)), test, RESUME_MS)
+    await lock()
+    await address.failOver()
+    const reason = /the function passed to redisConnection failed: create must return a new client/
+    await waitUntil('the reason', async () => reason.test(await messageOfFailure(lock)))
+  })
+})

@@ -1,0 +1,211 @@
+// With `redisConnection` and clients without options, work resumes after each kind of failover and after silence.
+import { connect, createServer } from 'node:net'
+import { describe, it, type TestContext, vi } from 'vitest'
+import { createCache } from '../../../../src/cache/index.js'
+import { systemClock } from '../../../../src/core/clock.js'
+import { once } from '../../../../src/idempotency/index.js'
+import { createLeases } from '../../../../src/index.js'
+import { quorumStore } from '../../../../src/stores/quorum/index.js'
+import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { type RedisConnection, redisCacheStore, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
+import { SILENCE_MS } from '../../../../src/stores/shared/replaceable.js'
+import { VirtualClock } from '../../../../src/testing/index.js'
+import { freePort } from '../../../servers/ports.js'
+import { cli, RedisCluster, RedisReplication, type RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisAddress } from '../../../servers/redis-address.js'
+import { clientKind, clientKinds } from '../clients.js'
+import {
+  connectionOf,
+  expectRecovery,
+  lockerOn,
+  quiet,
+  RESUME_MS,
+  startAddress,
+  started,
+  startProxy,
+  startServer,
+  succeeds,
+} from '../driver/recovery.js'
+import { fresh, HOUR_MS, request } from '../harness.js'
+
+vi.setConfig({ maxConcurrency: 32 })
+
+const LIBRARIES = ['ioredis 6', 'node-redis 6']
+
+const connectionTo = (name: string, port: number, test: TestContext) =>
+  connectionOf(() => clientKind(name).create.standalone(port), test)
+
+/** Returns a function that takes a lock, calls `once` and caches a value. It returns false after a miss. */
+function allFeaturesOn(storeRedis: RedisConnection, test: TestContext, tag = ''): () => Promise<boolean> {
+  const lock = lockerOn(redisStore(storeRedis, { prefix: `${tag}lock:` }), test)
+  const records = redisRecords(storeRedis, { prefix: `${tag}record:` })
+  const cache = createCache({ store: redisCacheStore(storeRedis), onEvent: quiet })
+  test.onTestFinished(() => cache.close().catch(quiet))
+  let loads = 0
+  const rows = cache.namespace('rows', { load: (_: string) => ++loads })
+  return async () => {
+    const key = fresh()
+    await lock()
+    await once(records, { key, fingerprint: 'same', callTimeoutMs: 1_000 }, () => true)
+    const first = await rows.get(key)
+    return first === (await rows.get(key))
+  }
+}
+
+/** A proxy on which each connection uploads `bytesPerSecond`. */
+async function slowUplink(port: number, bytesPerSecond: number, test: TestContext) {
+  const uplink = { port: await freePort(), bytes: 0 }
+  const server = createServer((near) => {
+    const far = connect(port, '127.0.0.1')
+    far.pipe(near)
+    near.on('data', (chunk) => {
+      uplink.bytes += chunk.length
+      near.pause()
+      systemClock.setTimer((chunk.length / bytesPerSecond) * 1_000, () => {
+        far.write(chunk)
+        near.resume()
+      })
+    })
+    near.on('error', quiet).on('close', () => far.destroy())
+    far.on('error', quiet)
+  }).listen(uplink.port, '127.0.0.1')
+  test.onTestFinished(() => void server.close())
+  return uplink
+}
+
+describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
+  it.for(clientKinds)(
+    '$name: all features resume after a failover at one address and after silence',
+    async (kind, test) => {
+      const address = await startAddress(test)
+      await expectRecovery([address], allFeaturesOn(connectionTo(kind.name, address.proxy.port, test), test))
+    },
+  )
+
+  it.for(LIBRARIES)(
+    '%s: locks resume after both events in a Cluster of one shard at one address',
+    async (name, test) => {
+      const address = await startAddress(test, RedisAddress.clustered())
+      await expectRecovery([address], lockerOn(redisStore(connectionTo(name, address.proxy.port, test)), test))
+    },
+  )
+
+  it('a quorum resumes after both events on all its nodes', async (test) => {
+    const addresses = await Promise.all([1, 2, 3].map(() => startAddress(test)))
+    const nodes = addresses.map(({ proxy }) => redisStore(connectionTo('ioredis 6', proxy.port, test)))
+    await expectRecovery(addresses, lockerOn(quorumStore(nodes), test))
+  })
+
+  it.for(LIBRARIES)('%s: after a failover, a release wakes a waiter that had subscribed before', async (name, test) => {
+    const address = await startAddress(test)
+    const storeRedis = connectionTo(name, address.proxy.port, test)
+    // This clock never moves, so the waiter does not poll.
+    const open = () => createLeases({ store: redisStore(storeRedis), clock: new VirtualClock(), ttlMs: HOUR_MS })
+    const lease = await open().acquire('key')
+    const waiting = open().acquire('key')
+    const isSubscribed = async () => (await cli(address.primary.port, 'pubsub', 'channels')) !== ''
+    await waitUntil('the subscription', isSubscribed)
+    await address.failOver()
+    await succeeds(lockerOn(redisStore(storeRedis), test), 'after the failover')
+    await waitUntil('the subscription on the new primary', isSubscribed)
+    await lease.release()
+    test.expect((await waiting).token).toBeGreaterThan(lease.token)
+  })
+
+  it.for(LIBRARIES)('%s: a command that waits for a silent first connection runs on the next', async (name, test) => {
+    const [hung, healthy] = await Promise.all([startServer(test), startServer(test)])
+    await hung.freeze()
+    const target = { port: hung.port }
+    const proxy = await startProxy(target, test)
+    const acquiring = redisStore(connectionTo(name, proxy.port, test)).acquire(request('key', 'a'))
+    await waitUntil('the first connection', () => proxy.counts.accepted === 1)
+    target.port = healthy.port
+    test.expect(await acquiring).toMatchObject({ is: 'granted' })
+  })
+
+  it.for(LIBRARIES)('%s: a command on a silent connection is rejected, and is not resent', async (name, test) => {
+    const server = await startServer(test)
+    const proxy = await startProxy(server, test)
+    const store = redisStore(connectionTo(name, proxy.port, test))
+    await store.inspect('connected')
+    proxy.halfOpen('server')
+    await test.expect(store.acquire(request('key', 'a'))).rejects.toMatchObject({ outcome: 'unknown' })
+    test.expect(await store.inspect('key')).toBeNull()
+  })
+
+  it('ioredis 5: a command that waits for a client to reconnect is rejected when that client is replaced', async (test) => {
+    const [first, second] = await Promise.all([startServer(test), startServer(test)])
+    const ports = [first.port]
+    const create = () =>
+      clientKind('ioredis 5').create.standalone(ports.pop() ?? second.port, { maxRetriesPerRequest: null })
+    const store = redisStore(connectionOf(create, test))
+    await store.inspect('connected')
+    await first.kill()
+    await test.expect(store.inspect('key')).rejects.toThrow('Connection is closed')
+  })
+
+  it.for<[string, object]>([
+    ['ioredis 6', { retryStrategy: null }],
+    ['node-redis 6', { socket: { reconnectStrategy: false } }],
+  ])('%s: a client that has given up is replaced', async ([name, options], test) => {
+    const server = await startServer(test)
+    const lock = lockerOn(
+      redisStore(connectionOf(() => clientKind(name).create.standalone(server.port, options), test)),
+      test,
+    )
+    await succeeds(lock, 'at first')
+    await server.kill()
+    await server.start()
+    await succeeds(lock, 'after the restart')
+  })
+
+  it.for(LIBRARIES)('%s: a large result whose upload takes over 5 seconds is sent once', async (name, test) => {
+    const result = 'x'.repeat(900_000)
+    const uplink = await slowUplink((await startServer(test)).port, result.length / (SILENCE_MS / 1_000 + 1), test)
+    const storeRedis = connectionTo(name, uplink.port, test)
+    const records = redisRecords(storeRedis)
+    const options = { fingerprint: 'same', callTimeoutMs: RESUME_MS, ttlMs: HOUR_MS }
+    await once(records, { ...options, key: 'small' }, () => 'loads the scripts')
+    await once(records, { ...options, key: 'large' }, () => result)
+    test.expect(await once(records, { ...options, key: 'large' }, () => 'ran again')).toBe(result)
+    test.expect(uplink.bytes).toBeLessThan(2 * result.length)
+    await lockerOn(redisStore(storeRedis), test, RESUME_MS)()
+  })
+
+  it.for(LIBRARIES)(
+    '%s: with Sentinel, all features resume after the host of the primary is lost',
+    async (name, test) => {
+      const replication = await started(RedisReplication.start(), test)
+      const [primary, replica] = replication.servers as [RedisServer, RedisServer]
+      const work = allFeaturesOn(
+        connectionOf(() => clientKind(name).create.sentinel(replication), test),
+        test,
+      )
+      await succeeds(work, 'at first')
+      await primary.freeze()
+      await Promise.all([replication.failOverTo(replica), succeeds(work, 'after the failover')])
+    },
+  )
+
+  it.for(LIBRARIES)('%s: in a Cluster, all features resume after the host of a primary is lost', async (name, test) => {
+    const cluster = await started(RedisCluster.start({ replicas: true }), test)
+    const { node, replica } = await cluster.shardOf(slotOf('{lost}'))
+    const work = allFeaturesOn(
+      connectionOf(() => clientKind(name).create.cluster(cluster), test),
+      test,
+      '{lost}',
+    )
+    await succeeds(work, 'at first')
+    await node.freeze()
+    await Promise.all([cluster.failOverTo(replica, node), succeeds(work, 'after the failover')])
+  })
+
+  it('node-redis: a Cluster client whose nodes were all down at the start is replaced', async (test) => {
+    const cluster = await started(RedisCluster.start(), test)
+    const seeds = [{ ports: [await freePort()] }]
+    const create = () => clientKind('node-redis 6').create.cluster(seeds.pop() ?? cluster)
+    test
+      .expect(await redisStore(connectionOf(create, test)).acquire(request('key', 'a')))
+      .toMatchObject({ is: 'granted' })
+  })
+})

@@ -1,0 +1,68 @@
+// What the tests of failovers and silent connections share. They run concurrently, so each passes its context.
+import type { TestContext } from 'vitest'
+import { messageOf } from '../../../../src/core/causes.js'
+import { createLeases } from '../../../../src/index.js'
+import type { LeaseStore } from '../../../../src/protocol/contract.js'
+import { type RedisClient, type RedisConnection, redisConnection } from '../../../../src/stores/redis/index.js'
+import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
+import { RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisAddress } from '../../../servers/redis-address.js'
+import { fresh, HOUR_MS } from '../harness.js'
+
+export const RESUME_MS = 60_000
+export const quiet = () => {}
+
+/** Stops the servers when the test has finished. */
+export async function started<Servers extends { stop(): Promise<void> }>(
+  starting: Promise<Servers>,
+  { onTestFinished }: TestContext,
+): Promise<Servers> {
+  const servers = await starting
+  onTestFinished(() => servers.stop())
+  return servers
+}
+
+export const startAddress = (test: TestContext, starting = RedisAddress.start()) => started(starting, test)
+
+export const startServer = (test: TestContext, ...args: string[]) => started(RedisServer.start(...args), test)
+
+export async function startProxy(target: { readonly port: number }, test: TestContext): Promise<TcpProxy> {
+  const proxy = await tcpProxy(target)
+  test.onTestFinished(() => proxy.close())
+  return proxy
+}
+
+export function connectionOf(create: () => RedisClient, { onTestFinished }: TestContext): RedisConnection {
+  const connection = redisConnection(create)
+  onTestFinished(() => connection.close())
+  return connection
+}
+
+/** Returns a function that takes a new lock. */
+export function lockerOn(store: LeaseStore, test: TestContext, callTimeoutMs = 1_000): () => Promise<unknown> {
+  const leases = createLeases({ store, callTimeoutMs, ttlMs: HOUR_MS, onEvent: quiet })
+  test.onTestFinished(() => leases.close().catch(quiet))
+  return () => leases.tryAcquire(fresh()).then((lease) => lease?.release())
+}
+
+export const succeeds = (work: () => Promise<unknown>, when: string) =>
+  waitUntil(
+    `work succeeds ${when}`,
+    () =>
+      work().then(
+        (result) => result !== false,
+        () => false,
+      ),
+    RESUME_MS,
+  )
+
+export async function expectRecovery(addresses: readonly RedisAddress[], work: () => Promise<unknown>): Promise<void> {
+  const works = (when: string) => succeeds(work, when)
+  await works('at first')
+  await Promise.all(addresses.map((address) => address.failOver()))
+  await works('after the failover')
+  for (const address of addresses) address.silence()
+  await works('after the silence')
+}
+
+export const messageOfFailure = (work: () => Promise<unknown>) => work().then(() => 'no error', messageOf)
