@@ -11,7 +11,7 @@ const SETTLE_MS = 50
 const KEYS = Array.from({ length: 100 }, (_, i) => `key${i}`)
 
 /** A row whose JSON has about 1 kB. */
-const rowOf = (id: string) => ({
+export const rowOf = (id: string) => ({
   id,
   name: 'Ada Lovelace',
   email: 'ada@example.com',
