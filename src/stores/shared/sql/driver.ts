@@ -1,5 +1,5 @@
-// What the SQL layer needs of a database engine. Only an engine's driver handles timeouts, failover, proxies and
-// autocommit, so every feature treats them alike.
+// What the SQL layer needs of a database engine. Its driver handles timeouts, failover, proxies and autocommit, so every
+// feature treats them alike. Only `fence.transaction` limits its own statements.
 import type { Activity } from './restore.js'
 
 export type Value = string | number | boolean | null | Uint8Array
