@@ -1,4 +1,5 @@
 // What differs in older releases of the Redis clients. ../../oldest-clients.test.ts runs the main jobs with them.
+import type { Redis } from 'ioredis'
 import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { driverOf } from '../../../../src/stores/redis/driver/client.js'
@@ -6,6 +7,7 @@ import { redisCacheStore, redisFence, redisRecords, redisStore } from '../../../
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { cli, RedisCluster, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { applicationWith, older, runCommand } from '../../older-clients.js'
+import { connectionOf, expectRecovery, lockerOn, RESUME_MS, startAddress } from './recovery.js'
 
 type NodeRedis = typeof import('redis')
 
@@ -67,6 +69,18 @@ it('with node-redis 4.0, a subscriber that is closed while its server is down st
   subscriber.close()
   await expect.poll(() => duplicate.mock.results[0]?.value.isOpen).toBe(false)
 })
+
+it.concurrent.for(['ioredis', 'iovalkey', 'redis'])(
+  'with the oldest %s, redisConnection recovers from a failover and from silence',
+  { timeout: 4 * RESUME_MS },
+  async (name, test) => {
+    const address = await startAddress(test)
+    const { url } = address
+    const create = () =>
+      name === 'redis' ? older<NodeRedis>(name).createClient({ url }) : new (older<typeof Redis>(name))(url)
+    await expectRecovery([address], lockerOn(redisStore(connectionOf(create, test)), test))
+  },
+)
 
 const ENTRANCES = Object.entries({ redisStore, redisFence, redisRecords, redisCacheStore })
 
