@@ -81,6 +81,9 @@ export class Context {
       if (event.type === 'store-up' || event.type === 'store-full') this.loadLimit.warmUp()
       report(this.events, event)
     })
+    // No other store can take the place of the one in memory. The timer of the checks would only keep it from being
+    // garbage collected.
+    if (!this.isShared) this.connection.stopStatusChecks()
     addReadable(this)
   }
 

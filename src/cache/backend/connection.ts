@@ -77,6 +77,10 @@ export class Connection {
     return this.call(() => this.#history.status(epochNames))
   }
 
+  stopStatusChecks(): void {
+    this.#history.close()
+  }
+
   /**
    * Combines concurrent reads into one command. A read never joins a command that was already sent. The store may
    * have run that command, and an invalidation may have completed since then. A read that joined would then get the
@@ -125,7 +129,7 @@ export class Connection {
     this.#closed = true
     this.#readSchedule.flush()
     this.#retry?.cancel()
-    this.#history.close()
+    this.stopStatusChecks()
     const { clock } = this.#time
     const endMs = this.#time.now() + CLOSE_MS
     while (this.#delayed.size > 0) {

@@ -5,22 +5,26 @@
 // So each process remembers the store's position (the identity of its data and its last message number), and sends that
 // position with its next status request. If the position came from another primary, the store clears the cache. This
 // works only if the process makes such a request. After an invalidation, the process therefore keeps requesting the
-// status for a while, even if the application reads nothing.
+// status for a while, even if the application reads nothing. A network split can last longer, so from then on the
+// process also requests the status after each broken connection.
 import { isPermanent } from '../../core/errors.js'
 import { warn } from '../../core/warnings.js'
 import { Loop } from '../loop.js'
 import { REFRESH_MS, type Time } from '../time.js'
+import { isClientClosed } from '../trouble.js'
 import type { Backend, Position, StoreStatus } from './contract.js'
 import { Watchdog } from './watchdog.js'
 
 /**
  * How many times the status is requested after an invalidation. Together, these requests span 30 seconds. Redis
- * Sentinel demotes an old primary after about 10 seconds, so 30 seconds are enough.
+ * Sentinel demotes a reachable old primary after about 10 seconds, so 30 seconds are enough.
  */
 const CHECKS = 30_000 / REFRESH_MS
-/** One failover makes a process clear the cache a few times. `CLEARS_MAX` clears within `CLEARS_MS` are reported. */
+/** `CLEARS_MAX` clears within `CLEARS_MS` are reported. */
 const CLEARS_MAX = 10
 const CLEARS_MS = 60_000
+/** After a failover, each busy namespace sends the old position and clears the cache. Clears this close count once. */
+const SAME_CLEAR_MS = 1_000
 
 export class History {
   readonly #store: Backend
@@ -30,6 +34,8 @@ export class History {
   #seen: Position | undefined
   #loop: Loop | undefined
   #checksLeft = 0
+  /** The client's count of broken connections when the last finished check began. */
+  #checkedBreaks = 0
   #closed = false
   #wasAnonymous = false
   #clearedAtMs: number[] = []
@@ -59,7 +65,7 @@ export class History {
 
   close(): void {
     this.#closed = true
-    this.#stop()
+    void this.#loop?.stop()
   }
 
   #warnOfAnonymity(): void {
@@ -74,6 +80,7 @@ export class History {
 
   #countClear(): void {
     const nowMs = this.#time.now()
+    if (this.#clearedAtMs.some((atMs) => nowMs - atMs < SAME_CLEAR_MS)) return
     this.#clearedAtMs = [...this.#clearedAtMs.filter((atMs) => nowMs - atMs < CLEARS_MS), nowMs]
     if (this.#clearedAtMs.length < CLEARS_MAX) return
     this.#clearedAtMs = []
@@ -85,17 +92,17 @@ export class History {
   }
 
   async #check(): Promise<number> {
+    const { breaks } = this.#store.link
+    if (this.#checksLeft === 0 && breaks === this.#checkedBreaks) return REFRESH_MS
     try {
       await this.#watchdog.watch(this.status([]))
-      if (--this.#checksLeft === 0) this.#stop()
+      this.#checksLeft = Math.max(0, this.#checksLeft - 1)
     } catch (error) {
-      if (isPermanent(error)) this.#stop()
+      // A closed client sends nothing, and the application may connect it again without a further break.
+      if (!isPermanent(error) || isClientClosed(error)) return REFRESH_MS
+      this.#checksLeft = 0
     }
+    this.#checkedBreaks = breaks
     return REFRESH_MS
-  }
-
-  #stop(): void {
-    void this.#loop?.stop()
-    this.#loop = undefined
   }
 }
