@@ -8,6 +8,7 @@ import { systemClock } from '../../../core/clock.js'
 import { checkKey } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { withTimeLimit } from '../../../core/time-limit.js'
+import { IDLE_LIMIT_SECONDS } from '../../../fence/idle-limit.js'
 import { Database } from '../../shared/sql/database.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import type { Schema } from '../../shared/sql/schema.js'
@@ -41,6 +42,12 @@ import {
  * aborts the application's transaction.
  */
 const LOCK_TIMEOUT_MS = 50
+/**
+ * Applies the idle limit to a client that accepts none of the server's data. A session that is blocked while it sends a
+ * batch is not idle, and `statement_timeout` does not interrupt it. So a frozen saver would keep the journal's lock.
+ * Postgres ignores the setting on a Unix socket, and on a system without `TCP_USER_TIMEOUT`.
+ */
+const SET_SEND_LIMIT = `set_config('tcp_user_timeout', '${IDLE_LIMIT_SECONDS}s', true)`
 /** The SQLSTATE codes of a lock timeout and of a deadlock. */
 const LOCK_CONFLICTS: readonly unknown[] = ['55P03', '40P01']
 
@@ -144,7 +151,7 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
     const work = async (tx: never): Promise<T | undefined> => {
       const executor = executorOf(tx)
       // The server needs its own timeout, because it goes on with a statement after the client has gone.
-      await executor.query(`set local statement_timeout = ${saveTimeoutMs}`)
+      await executor.query(`select set_config('statement_timeout', '${saveTimeoutMs}', true), ${SET_SEND_LIMIT}`)
       if ((await textRows(executor, lock)).length === 0) return undefined
       await executor.query(`set local lock_timeout = ${LOCK_TIMEOUT_MS}`)
       return use(tx, executor)

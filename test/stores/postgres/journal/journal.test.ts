@@ -78,3 +78,24 @@ it('behind Pgpool-II with a cache and a standby for SELECTs, the journal reads f
     { name: 'cached', text: expect.stringContaining('"new"') },
   ])
 })
+
+it('behind Pgpool-II, each transaction of a saver sets its limits on the primary', async () => {
+  const pgpool = await PgpoolII.start(primary, standby)
+  onTestFinished(() => pgpool.stop())
+  const journal = journalOn(poolAt(pgpool.url))
+  const request = {
+    ...SCOPE,
+    namespace: 'limits',
+    limit: 1,
+    except: [],
+    wait: true,
+    signal: new AbortController().signal,
+  }
+  // The DELETE makes Pgpool-II send the query to the primary.
+  const query = "with w as (delete from items where false) select current_setting('statement_timeout') as timeout"
+  for (const _ of [1, 2]) {
+    await journal.take(request, async (tx: ReturnType<typeof pgPool>) => {
+      expect((await tx.query(query)).rows).toEqual([{ timeout: '10s' }])
+    })
+  }
+})
