@@ -14,7 +14,9 @@ const RETRY_MS = 25
 /** Call this before anything uses the streams. Terminals and files keep Node's streams. */
 export function leavePipesBlocking(): void {
   for (const name of ['stdout', 'stderr'] as const) {
-    const stats = fstatSync(DESCRIPTORS[name])
+    // Without `bigint`, the result stays in a buffer that Node's `realpathSync` reads too. If it describes a pipe, Node
+    // stops resolving symbolic links, and a linked database client cannot find its dependencies.
+    const stats = fstatSync(DESCRIPTORS[name], { bigint: true })
     if (stats.isFIFO() || stats.isSocket()) writeInBackground(name)
   }
 }
