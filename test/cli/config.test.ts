@@ -70,6 +70,7 @@ it('an empty HOLDFAST_STORE prints a warning that names the fallback, also with 
   const run = () => at.holdfast('run', 'k', '--quiet', '--wait', '0', '--', 'true')
   const warning = (fallback: string) =>
     expect.stringMatching(`^holdfast: warning: HOLDFAST_STORE is empty, so this command uses ${fallback}.*\n$`)
+  await run() // creates the default file, and names it in a second line
   expect(await run()).toMatchObject({ code: 0, stderr: warning('a local SQLite file') })
   mkdirSync(at.file('.config'))
   writeFileSync(at.file('.config/holdfast.json'), '{ "store": "sqlite:~/configured.db" }')

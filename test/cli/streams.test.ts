@@ -74,11 +74,11 @@ describe.concurrent('with a full stderr', () => {
   const STUBBORN = `sh -c 'trap "" TERM; echo $$ > pid; exec sleep 600'`
 
   /** `prefix` is shell code before the command, which has the same stderr. */
-  async function start(onTestFinished: OnTestFinished, options: string, prefix = '') {
+  async function start(onTestFinished: OnTestFinished, options: string, { prefix = '', command = STUBBORN } = {}) {
     const at = place(onTestFinished)
     const fd = openPipe(at, onTestFinished)
     untilItWouldBlock(() => writeSync(fd, Buffer.alloc(4096)))
-    const run = at.spawn('sh', ['-c', `exec 2>pipe; ${prefix} exec ${NODE} "${MAIN}" run k ${options} -- ${STUBBORN}`])
+    const run = at.spawn('sh', ['-c', `exec 2>pipe; ${prefix} exec ${NODE} "${MAIN}" run k ${options} -- ${command}`])
     const pid = await waitUntil('the command runs', () => Number(at.read('pid')) || false)
     const buffer = Buffer.alloc(4096)
     let text = ''
@@ -92,12 +92,22 @@ describe.concurrent('with a full stderr', () => {
     return { at, run, pid, readUntil }
   }
 
-  it('the watchdog kills COMMAND if holdfast is killed, and its line arrives later', async ({ onTestFinished }) => {
-    const { run, pid, readUntil } = await start(onTestFinished, '--ttl 1h --grace 100ms')
-    run.kill('SIGKILL')
-    await waitUntil('the command is killed', () => !lives(pid))
-    await readUntil('is gone: stopping its command')
-  })
+  /** Node makes the pipe non-blocking. */
+  const STUBBORN_NODE = `${NODE} -e 'process.stderr; process.on("SIGTERM", () => {})
+    setInterval(() => {}, 1e6); fs.writeFileSync("pid", String(process.pid))'`
+
+  it.for([
+    ['blocking', STUBBORN],
+    ['non-blocking', STUBBORN_NODE],
+  ])(
+    'that is %s, the watchdog kills COMMAND after holdfast was killed, and no line is lost',
+    async ([, command], { onTestFinished }) => {
+      const { run, pid, readUntil } = await start(onTestFinished, '--ttl 1h --grace 100ms', { command })
+      run.kill('SIGKILL')
+      await waitUntil('the command is killed', () => !lives(pid))
+      await readUntil('is gone: stopping its command')
+    },
+  )
 
   it('the watchdog kills COMMAND if holdfast is frozen', async ({ onTestFinished }) => {
     const { at, run, pid } = await start(onTestFinished, SHORT_TTL.join(' '))
@@ -115,7 +125,7 @@ describe.concurrent('with a full stderr', () => {
   ])(
     'that is %s, a revoke still stops COMMAND, and no line is lost',
     async ([, prefix], { expect, onTestFinished }) => {
-      const { at, run, pid, readUntil } = await start(onTestFinished, SHORT_TTL.join(' '), prefix)
+      const { at, run, pid, readUntil } = await start(onTestFinished, SHORT_TTL.join(' '), { prefix })
       at.env.HOLDFAST_STORE = undefined
       await at.holdfast('revoke', 'k')
       await waitUntil('the command is killed', () => !lives(pid))
