@@ -1,5 +1,6 @@
-// Runs the payment and the shutdown of docs/getting-started.md unchanged, with each of its set-ups.
+// Runs the tasks and the shutdown of docs/getting-started.md unchanged, with each of its set-ups.
 import { once } from 'node:events'
+import { text } from 'node:stream/consumers'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { SET_UP_PAGE } from '../scripts/examples/found.js'
 import { modulesOf } from '../scripts/examples/set-up.js'
@@ -16,7 +17,7 @@ import './shutdown.mjs'
 
 const { leases, records, cache, pool } = setUp
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.send(signal))
-leases.schedule('report', 1_000, { finishOnShutdown: true }, async () => {
+leases.schedule('export', 1_000, { finishOnShutdown: true }, async () => {
   process.send('started')
   await next(process, 'message')
   await pool?.query('select')
@@ -39,6 +40,29 @@ for (let call = 0; call < 3; call++) results.push(await pay({ id: 7, cents: 100 
 await closeHoldfast()
 process.send({ keys, results })`
 
+const USERS = `
+import { closeHoldfast } from './leases.mjs'
+
+let row = 'Ada'
+globalThis.findUser = async () => row
+globalThis.saveUser = async (id, name) => (row = name)
+const { getUser, renameUser } = await import('./users.mjs')
+const names = [await getUser(process.pid)]
+await renameUser(process.pid, 'Grace')
+names.push(await getUser(process.pid))
+await closeHoldfast()
+console.log(...names)`
+
+const CRON = `
+import { leases } from './leases.mjs'
+import './report.mjs'
+
+globalThis.writeReport = (time) => process.send(time.toISOString())
+const scheduledFor = new Date('2020-01-01T02:00Z')
+while (!(await leases.runNow('report', { scheduledFor }).catch(() => false)));`
+
+const taskWith = (call: string) => Object.values(modulesOf(SET_UP_PAGE)).find((code) => code.includes(call)) ?? ''
+
 let postgres: PostgresServer
 let redis: RedisServer
 
@@ -55,8 +79,12 @@ describe.each(['postgres', 'redis'] as const)('with the set-up for %s', (databas
   beforeAll(() => {
     programs = new PagePrograms(postgres, SET_UP_PAGE, database)
     programs.write('job', JOB)
-    programs.write('pay', Object.values(modulesOf(SET_UP_PAGE)).find((code) => code.includes('function pay(')) ?? '')
+    programs.write('pay', taskWith('function pay('))
     programs.write('payments', PAYMENTS)
+    programs.write('users', taskWith('cache.namespace('))
+    programs.write('rename', USERS)
+    programs.write('report', taskWith('leases.schedule('))
+    programs.write('cron', CRON)
   })
 
   afterAll(() => programs.remove())
@@ -64,7 +92,7 @@ describe.each(['postgres', 'redis'] as const)('with the set-up for %s', (databas
   it('a run finishes through repeated signals, and can use its connections until then', async () => {
     const child = start('job')
     let output = ''
-    for (const stream of [child.stdout, child.stderr]) stream?.on('data', (text) => (output += text))
+    for (const stream of [child.stdout, child.stderr]) stream?.on('data', (data) => (output += data))
     const closed = once(child, 'close')
     await once(child, 'message')
     for (const signal of ['SIGTERM', 'SIGTERM', 'SIGINT'] as const) {
@@ -73,6 +101,16 @@ describe.each(['postgres', 'redis'] as const)('with the set-up for %s', (databas
     }
     child.send('finish', () => {})
     expect([(await closed)[0], output]).toEqual([0, 'finished\n'])
+  })
+
+  it('the cron job passes its scheduled time to the report', async () => {
+    expect((await once(start('cron'), 'message'))[0]).toBe('2020-01-01T02:00:00.000Z')
+  })
+
+  it('a renamed user is read with the new name, and the script ends after closeHoldfast', async () => {
+    const child = start('rename')
+    const [output, [code]] = await Promise.all([text(child.stdout as NodeJS.ReadableStream), once(child, 'exit')])
+    expect([output, code]).toEqual(['Ada Grace\n', 0])
   })
 
   it('a payment whose response was lost is sent again with the same key, and then no more', async () => {

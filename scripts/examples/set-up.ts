@@ -5,11 +5,7 @@ import { type Example, ofPages, SET_UP_PAGE } from './found.js'
 export type Database = 'postgres' | 'redis'
 
 const printed = (file: string): string[] =>
-  ofPages
-    .filter(
-      ({ from, code }) => (from === SET_UP_PAGE || from === 'docs/stores/redis.md') && code.startsWith(`// ${file}\n`),
-    )
-    .map(({ code }) => code)
+  ofPages.filter(({ from, code }) => from === SET_UP_PAGE && code.startsWith(`// ${file}\n`)).map(({ code }) => code)
 
 const [POSTGRES = '', REDIS = ''] = printed('leases.mjs')
 

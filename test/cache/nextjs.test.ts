@@ -57,6 +57,8 @@ const IN_NEXT = {
     }`,
   'app/orders/[id]/route.ts': exampleOf('http', 'app/orders/[id]/route.ts'),
   'app/orders/[id]/login.mjs': exampleOf('http', 'login.mjs'),
+  'app/orders/[id]/leases.mjs': `import { memoryRecords } from 'holdfast/memory'
+    export const records = memoryRecords()`,
   'app/own/[id]/route.ts': `import { idempotent } from 'holdfast/http'
     import { memoryRecords } from 'holdfast/memory'
     import type { NextRequest } from 'next/server'

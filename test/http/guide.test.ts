@@ -17,6 +17,12 @@ mkdirSync(join(root, '.cache'), { recursive: true })
 const folders = mkdtempSync(join(root, '.cache/guide-'))
 afterAll(() => rmSync(folders, { recursive: true }))
 
+/** Stands in for the set-up, as docs/guides/testing.md advises. scripts/examples.ts runs the pages with the real one. */
+const IN_MEMORY = `
+import { createLeases } from 'holdfast'
+import { memoryRecords, memoryStore } from 'holdfast/memory'
+export const [leases, records] = [createLeases({ store: memoryStore() }), memoryRecords()]`
+
 const running: ChildProcess[] = []
 afterEach(async () => {
   for (const child of running.splice(0)) {
@@ -32,6 +38,7 @@ function run(part: string, port: number, express = 'express'): ChildProcess & { 
   mkdirSync(join(folder, 'node_modules'))
   symlinkSync(join(root, 'node_modules', express), join(folder, 'node_modules/express'))
   writeFileSync(join(folder, 'login.mjs'), examples.find(({ name }) => name === 'login')?.code ?? '')
+  writeFileSync(join(folder, 'leases.mjs'), IN_MEMORY)
   const file = join(folder, 'example.ts')
   writeFileSync(file, found[0]?.code ?? '')
   const child = spawn(process.execPath, ['--import', 'tsx', file], {

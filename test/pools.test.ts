@@ -1,0 +1,53 @@
+// The Postgres pools that users copy from the README, the docs and the examples.
+import { execFileSync } from 'node:child_process'
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { expect, it } from 'vitest'
+import { ofPages, root } from '../scripts/examples/found.js'
+
+const read = (path: string) => readFileSync(join(root, path), 'utf8')
+
+const ofApplications = execFileSync('git', ['ls-files', 'examples/*.ts', 'examples/*.js'], {
+  cwd: root,
+  encoding: 'utf8',
+})
+  .trim()
+  .split('\n')
+  .map((from) => ({ from, code: read(from) }))
+
+/** Returns `options`, and the lines of `text` that define the constants in it, as for `{ ...database }`. */
+function expanded(options: string, text: string): string {
+  const names = options.match(/(?<![.\w])\w+|(?<=\.{3})\w+/g) ?? []
+  return [options, ...names.map((name) => new RegExp(`const ${name} = .*`).exec(text)?.[0])].join()
+}
+
+// The lines of an excerpt are in its application.
+const pools = [...ofPages, ...ofApplications].flatMap(({ from, code }) =>
+  [...code.matchAll(/(?:(\w+) = |(\w+)\()?new (?:pg\.)?Pool\(([^)]*)\)/g)].map(([, name, callee, options = '']) => ({
+    place: `${from}: ${name ?? callee}`,
+    options: expanded(options, code + read(from)),
+    isForHoldfast: new RegExp(`postgres(Store|Records|Changes)\\(((this\\.)?${name}\\b|new )`).test(code),
+  })),
+)
+
+const placesWhere = (isWrong: (pool: (typeof pools)[number]) => boolean) =>
+  pools.filter(isWrong).map(({ place }) => place)
+
+it('the pools of stores and of applications are found', () => {
+  for (const isForHoldfast of [true, false]) {
+    const places = placesWhere((pool) => pool.isForHoldfast === isForHoldfast).join()
+    expect(places).toMatch(/docs\/getting-started\.md.*examples\//)
+  }
+})
+
+it('each pool of a store or of records limits its logins, which would otherwise fill it after a hung server', () => {
+  expect(placesWhere((pool) => pool.isForHoldfast && !pool.options.includes('connectionTimeoutMillis'))).toEqual([])
+})
+
+it('no other pool has that limit, which also ends the wait for a busy pool', () => {
+  expect(placesWhere((pool) => !pool.isForHoldfast && pool.options.includes('connectionTimeoutMillis'))).toEqual([])
+})
+
+it('each pool reads DATABASE_URL', () => {
+  expect(placesWhere((pool) => !pool.options.includes('process.env.DATABASE_URL'))).toEqual([])
+})
