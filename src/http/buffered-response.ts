@@ -167,14 +167,16 @@ export class BufferedResponse {
     if (!socket) return
     // If a handler responds and then throws, Express destroys the socket. A response that is still in the buffer would
     // never reach the client. So a call of `destroy` takes effect only after the response has been sent.
-    const { destroy } = socket
+    // The socket outlives the request, and behind a tracer's Proxy each read of `destroy` returns a new wrapper.
+    const found = Object.getOwnPropertyDescriptor(socket, 'destroy')
     let ends = false
     socket.destroy = () => {
       ends = true
       return socket
     }
     this.#freeSocket = () => {
-      socket.destroy = destroy
+      if (found === undefined) Reflect.deleteProperty(socket, 'destroy')
+      else Object.defineProperty(socket, 'destroy', found)
       if (ends) this.#res.once('finish', () => socket.destroySoon())
     }
   }

@@ -56,6 +56,21 @@ describe.each([
     )
   })
 
+  it('the socket, which later requests reuse, is left as it was found', () => {
+    let socket: object = {}
+    return withApp(
+      (app, middleware) =>
+        app.post('/', middleware, (req, res) => {
+          socket = req.socket
+          res.end()
+        }),
+      async (send) => {
+        await send()
+        expect(Object.hasOwn(socket, 'destroy')).toBe(false)
+      },
+    )
+  })
+
   it.each(['post', 'all'] as const)(
     'a throw in route.%s leaves the outcome unknown, and the route grows only once',
     (method) => {

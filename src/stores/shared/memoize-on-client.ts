@@ -9,7 +9,8 @@
  */
 export function memoizeOnClient<Value extends object>(client: object, name: string, make: () => Value): Value {
   const key = Symbol.for(`holdfast.${name}`)
-  const known = (client as Record<symbol, Value | undefined>)[key]
+  // A Proxy that forwards only its reads to the real client keeps the property itself, and throws if it is read.
+  const known: Value | undefined = Object.getOwnPropertyDescriptor(client, key)?.value ?? Reflect.get(client, key)
   if (known !== undefined) return known
   const made = make()
   Object.defineProperty(client, key, { value: made })
