@@ -17,8 +17,17 @@ const files = Object.entries(features).flatMap(([feature, scripts]) =>
   Object.entries(scripts).map(([name, script]): [string, Script] => [`rendered/${feature}/${name}.lua`, script]),
 )
 
+const sectionsOf = (text: string): string[] => text.split(/^(?=-- =+\n-- \w)/m)
+const ofAcquire = new Set(sectionsOf(features.leases.acquire.text))
+
+/** The scripts of leases share most of their sections. Only acquire.lua shows those, and the others name them. */
+const withoutShared = (text: string): string =>
+  sectionsOf(text)
+    .map((section) => (ofAcquire.has(section) ? `${section.split('\n')[1]}: as in acquire.lua\n` : section))
+    .join('')
+
 it.each(files)('%s is the script that Redis runs', async (path, { text }) => {
-  await expect(text).toMatchFileSnapshot(path)
+  await expect(path.endsWith('/acquire.lua') ? text : withoutShared(text)).toMatchFileSnapshot(path)
 })
 
 // Lua would report a misspelt constant only when its line runs.

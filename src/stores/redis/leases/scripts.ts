@@ -1,7 +1,8 @@
 // The Lua scripts of leases, one per operation. Each script decides atomically, by the server's clock.
 //
 // To review them, read lua/layout.ts for the stored fields, lua/rules.ts for the shared rules, and then the file of an
-// operation, such as lua/release.ts. test/stores/redis/rendered/leases has each script as the server receives it.
+// operation, such as lua/release.ts. test/stores/redis/rendered/leases has acquire.lua as the server receives it. The
+// other files there only name the sections that they share with it, so their line numbers differ from those in errors.
 import { type Script, scriptOf } from '../driver/script.js'
 import { ACQUIRE } from './lua/acquire.js'
 import { INSPECT } from './lua/inspect.js'
