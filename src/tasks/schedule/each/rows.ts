@@ -1,18 +1,11 @@
 // Checks what the `list` of `scheduleEach` has returned, and gives each row the name of its schedule.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { COLUMNS, type Columns, cronOf, timeOf } from '../columns.js'
+import { describeMisspelling, misspellingsOf } from './misspellings.js'
 import type { EntryId, IntervalEntry } from './types.js'
 
 /** Each entry costs memory and polls in every process. docs/reference/benchmarks.md has the figures. */
 export const ROWS_MAX = 20_000
-
-/** Postgres turns an unquoted alias into lower case. */
-const MISSPELLINGS = [
-  { wrong: 'timeZone', right: 'timezone', hasCron: true },
-  { wrong: 'time_zone', right: 'timezone', hasCron: true },
-  { wrong: 'startsat', right: 'startsAt', hasCron: false },
-  { wrong: 'starts_at', right: 'startsAt', hasCron: false },
-] as const
 
 export type Row = { readonly id: EntryId; readonly when: Columns } | { readonly problem: string }
 
@@ -27,7 +20,8 @@ export function rowsOf(set: string, listed: unknown): Map<string, Row> {
     const { id } = Object(entry) as IntervalEntry
     const name = ['string', 'number', 'bigint'].includes(typeof id) ? `${set}:${id}` : set
     // The order of the list can differ between processes, so none of the duplicates is preferred.
-    const problem = problemOfId(id) ?? (rows.has(name) ? 'the list has its id more than once' : undefined)
+    const problem =
+      problemOfId(id) ?? (rows.has(name) ? 'the list has its id more than once' : problemOfMisspelledTimes(entry))
     rows.set(name, problem === undefined ? { id, when: usedColumnsOf(entry) } : { problem })
   }
   return rows
@@ -55,16 +49,11 @@ function isEqual(a: unknown, b: unknown): boolean {
   return Object.is(a ?? null, b ?? null)
 }
 
-/** Describes each column that has a value, and is ignored only because of its spelling. */
-export function misspellingsOf(listed: readonly unknown[]): string[] {
-  const isSet = (value: unknown): boolean => value !== undefined && value !== null
-  const entries: Record<string, unknown>[] = listed.map(Object)
-  const found = MISSPELLINGS.filter(({ wrong, right, hasCron }) =>
-    entries.some((entry) => isSet(entry[wrong]) && !isSet(entry[right]) && isSet(entry.cron) === hasCron),
-  )
-  return found.map(
-    ({ wrong, right }) => `its list has the column ${wrong}, which is ignored because the name must be ${right}`,
-  )
+/** Without this, the error for a row with `every_ms` would say that `cron` is missing. */
+function problemOfMisspelledTimes(entry: Columns): string | undefined {
+  if ((entry.cron ?? entry.everyMs ?? null) !== null) return undefined
+  const found = misspellingsOf([entry]).find(({ right }) => right === 'cron' || right === 'everyMs')
+  return found && describeMisspelling(found)
 }
 
 /** A `#` would let an id name the records of another schedule. */

@@ -13,9 +13,10 @@ import type { Schedules } from '../schedules.js'
 import { SCHEDULE_OPTIONS, type Settings, settingsOf } from '../settings.js'
 import { EmptyList } from './empty-list.js'
 import { Entries } from './entries.js'
+import { describeMisspelling, misspellingsOf } from './misspellings.js'
 import { MovingStarts } from './moving-starts.js'
 import { type PermitOptions, Permits } from './permits.js'
-import { misspellingsOf, type Row, rowsOf } from './rows.js'
+import { type Row, rowsOf } from './rows.js'
 import { SetHealth } from './set-health.js'
 import { Sweeper } from './sweeper.js'
 import type { EntryRun, ScheduleEachOptions, ScheduleSet } from './types.js'
@@ -125,7 +126,7 @@ export class LocalSet implements ScheduleSet {
   }
 
   #reportMisspellings(listed: readonly unknown[]): void {
-    for (const problem of misspellingsOf(listed)) {
+    for (const problem of misspellingsOf(listed).map(describeMisspelling)) {
       if (this.#reportedMisspellings.has(problem)) continue
       this.#reportedMisspellings.add(problem)
       const nextStep = 'Rename the column in the query, with the alias in quotes. This moves the times of those entries'

@@ -76,11 +76,13 @@ describe('a row with an interval', () => {
     world.list = () => [
       { id: 1, everyMs: 45 * MINUTE, timezone: 'Asia/Tokyo' },
       { id: 2, everyMs: 14 * DAY, startsAt: at(60) },
+      { id: 3, everyMs: 90 * MINUTE },
     ]
     world.worker()
     await world.advanceTo(SECOND)
     expect(await world.details(1)).toMatchObject({ pattern: 'every 45 min', timezone: undefined })
     expect(await world.details(2)).toMatchObject({ pattern: 'every 14 d from 2026-01-01T01:00:00.000Z' })
+    expect(await world.details(3)).toMatchObject({ pattern: 'every 90 min' })
   })
 
   it('has no times after the last valid Date', () => {
@@ -158,6 +160,13 @@ describe('a misspelled column', () => {
   it.each([
     ['timeZone', { cron: '4 * * * *', timeZone: 'Asia/Kolkata' }, 'timezone'],
     ['time_zone', { cron: '4 * * * *', time_zone: 'Asia/Kolkata', timezone: null }, 'timezone'],
+    ['Timezone', { cron: '4 * * * *', Timezone: 'Asia/Kolkata' }, 'timezone'],
+    ['TimeZone', { cron: '4 * * * *', TimeZone: 'Asia/Kolkata' }, 'timezone'],
+    ['tz', { cron: '4 * * * *', tz: 'Asia/Kolkata' }, 'timezone'],
+    ['startAt', { everyMs, startAt: at(1) }, 'startsAt'],
+    ['startDate', { everyMs, startDate: at(1) }, 'startsAt'],
+    ['start_date', { everyMs, start_date: at(1) }, 'startsAt'],
+    ['CRON', { everyMs, CRON: AT_10 }, 'cron'],
     ['startsat', { everyMs, startsat: at(1) }, 'startsAt'],
     ['starts_at', { everyMs, starts_at: at(1) }, 'startsAt'],
   ])('%s is reported once for the set, and its rows run without it', async (wrong, columns, right) => {
@@ -168,12 +177,58 @@ describe('a misspelled column', () => {
     expect([1, 2, 3].map((id) => world.minutesOf(id))).toEqual([[4], [4], [4]])
   })
 
+  it.each([
+    ['everyms', { cron: null, everyms: everyMs }, 'everyMs'],
+    ['every_ms', { every_ms: everyMs }, 'everyMs'],
+    ['Cron', { Cron: AT_10 }, 'cron'],
+  ])('%s is given as the reason why its row does not run', async (wrong, columns, right) => {
+    world.list = () => [{ id: 1, ...columns }]
+    world.worker()
+    await world.advanceTo(4.5 * MINUTE)
+    const problem = new RegExp(`^its list has the column ${wrong}, .* must be ${right}$`)
+    expect([world.runs, world.troubles]).toEqual([
+      [],
+      [misconfigured('sync', problem), misconfigured('sync:1', problem)],
+    ])
+    expect(await world.problems()).toEqual([expect.stringContaining(`column ${wrong},`)])
+  })
+
+  it('ID is named beside the warning about a row without an id', async () => {
+    world.list = () => [{ ID: 1, cron: AT_10 }]
+    world.worker()
+    await world.advanceTo(SECOND)
+    expect(world.troubles).toEqual([
+      misconfigured('sync', /column ID, .* must be id$/),
+      misconfigured('sync', /^id must/),
+    ])
+  })
+
+  it("is found among the getters of a row's class, and a getter that throws does not stop the row", async () => {
+    class Model {
+      readonly id = 1
+      readonly cron = '4 * * * *'
+      get tz(): string {
+        throw new Error('the relation is not loaded')
+      }
+      get timeZone(): string {
+        return 'Asia/Kolkata'
+      }
+    }
+    world.list = () => [new Model()]
+    world.worker()
+    await world.advanceTo(4.5 * MINUTE)
+    expect([world.minutesOf(1), world.troubles]).toEqual([[4], [misconfigured('sync', /column timeZone,/)]])
+  })
+
   it('is not reported if it is null, has the right name beside it, or would be ignored anyway', async () => {
     world.list = () => [
       { id: 1, cron: AT_10, time_zone: null },
       { id: 2, cron: AT_10, time_zone: 'Asia/Tokyo', timezone: 'Asia/Tokyo' },
       { id: 3, cron: AT_10, starts_at: at(1) },
       { id: 4, everyMs, timeZone: 'Asia/Tokyo' },
+      { id: 5, _id: 'a', cron: AT_10, every_ms: everyMs, tz: 'Asia/Tokyo', timezone: null },
+      { id: 6, everyMs, every_ms: everyMs, startDate: at(1), startsAt: null },
+      Object.assign(Object.create(null), { id: 7, cron: AT_10 }),
     ]
     world.worker()
     await world.advanceTo(MINUTE)
