@@ -3,6 +3,7 @@ import { describe, expect, it } from 'vitest'
 import { StoreError } from '../../../../src/index.js'
 import { problemsOf } from '../../../../src/tasks/health/problems.js'
 import { FactsReader } from '../../../../src/tasks/health/reader.js'
+import { isRegister } from '../../../../src/tasks/health/records.js'
 import type { FaultyStoreOptions } from '../../../../src/testing/index.js'
 import type { Node } from '../../cluster.js'
 import { contextOf, MINUTE, SECOND } from '../../health/world.js'
@@ -181,6 +182,12 @@ describe('the health record of a set', () => {
       { name: 'List broken', key: 'sync' },
       { name: 'Run failed', key: 'sync' },
     ])
+  })
+
+  it("leaves an application's lock a lock, even if its meta has the field listProblem", async () => {
+    const world = new Tenants()
+    await world.finish(world.operator.acquire('import', { meta: { listProblem: 'row 7 is empty' } }))
+    expect(isRegister('import', await world.store.inspect('import'))).toBe(false)
   })
 
   it("does not replace an application's lock of the same key", async () => {

@@ -293,3 +293,17 @@ describe('a further attempt or a restart that waits for a permit', () => {
     expect(await world.watch(10 * MINUTE, 30 * SECOND)).toEqual([''])
   })
 })
+
+it('a time that is missed in an outage is not blamed on the limit, although its entry waited for a permit', async () => {
+  world.remove(...IDS)
+  world.add('*/10 * * * *', 1, 2)
+  const { network } = world.worker({ limit: 1 })
+  await world.advanceTo(11 * MINUTE)
+  const waiter = world.minutesOf(1).includes(10) ? 2 : 1
+  network.always('inspect', { dropBefore: 'error' })
+  await world.advanceTo(21 * MINUTE)
+  network.heal()
+  await world.advanceTo(29 * MINUTE)
+  const skipped = world.troubles.filter((event) => event.type === 'run-skipped' && event.key === `sync:${waiter}`)
+  expect([world.minutesOf(waiter), skipped]).toMatchObject([[20], [{ because: 'store-failed' }]])
+})
