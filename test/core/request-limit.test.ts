@@ -4,6 +4,10 @@ import { type LimitedRequest, RequestLimit } from '../../src/core/request-limit.
 import { Timeline } from '../../src/core/timeline.js'
 import { VirtualClock } from '../../src/testing/index.js'
 
+/** The minimum limit, and the only one for a store that does not batch. */
+const LIMIT_MIN = 64
+const ANSWERS = 300
+
 it('50,000 queued requests that each fail at once are all sent, without a stack overflow', () => {
   const timeline = new Timeline(new VirtualClock())
   const limit = new RequestLimit(timeline)
@@ -16,7 +20,7 @@ it('50,000 queued requests that each fail at once are all sent, without a stack 
       limit.failed(failing)
     },
   }
-  for (let i = 0; i < 64; i++) limit.start(pending, timeline.now())
+  for (let i = 0; i < LIMIT_MIN; i++) limit.start(pending, timeline.now())
   for (let i = 0; i < 50_000; i++) limit.start(failing, timeline.now())
   expect(sent).toBe(0)
   limit.answered(0)
@@ -24,13 +28,14 @@ it('50,000 queued requests that each fail at once are all sent, without a stack 
 })
 
 it.each([
-  ['in time', 300],
-  ['late', 64],
-])('after 300 answers that came %s, the limit of the next period is %i', (when, expected) => {
-  const limit = new RequestLimit(new Timeline(new VirtualClock()), true)
+  ['in time', ANSWERS],
+  ['late', LIMIT_MIN],
+])(`after ${ANSWERS} answers that came %s, the limit of the next period is %i`, (when, expected) => {
+  const storeBatches = true
+  const limit = new RequestLimit(new Timeline(new VirtualClock()), storeBatches)
   let sent = 0
   const request: LimitedRequest = { timeoutMs: 2_000, isWanted: true, send: () => void sent++, reject() {} }
-  for (let i = 0; i < 300; i++) {
+  for (let i = 0; i < ANSWERS; i++) {
     limit.start(request, 0)
     if (when === 'in time') limit.answered(0)
     else {

@@ -26,7 +26,7 @@ export const MUTATIONS: [guard: string, scenario: Scenario, violation: string, f
   ['checking the lease after the write', 'schedule', 'work starts without the lease',
     'tasks/schedule/runs.js', 'if (!lease.held || permit?.isLost) {', 'if (false) {'],
   ['treating an aborted run as unfinished', 'restarts', DROPPED,
-    'tasks/schedule/runs.js', 'aborted && !isDone', 'false'],
+    'tasks/schedule/run-progress.js', 'aborted && !isDone', 'false'],
   ['recording that a run is unfinished', 'restarts', DROPPED,
     'tasks/schedule/run-progress.js', 'toRestart: start.run', 'toRestart: undefined'],
   ['recording the end of a run', 'restarts', NOT_ONCE,

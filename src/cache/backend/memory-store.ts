@@ -171,6 +171,7 @@ export class MemoryCacheStore implements Backend {
     return names
   }
 
+  /** Keeps a newer entry, overwrites an older one with the same tags, and otherwise leaves a miss. */
   #replace({ name, shape, version, tags, ttlMs, payload }: Replacement): void {
     const stored = this.#get(name)
     const old = parseEntry(stored?.text)

@@ -3,7 +3,7 @@
 import type { Json, LeaseRecord } from '../../protocol/contract.js'
 import { shortened, textOrNone } from './stored-text.js'
 
-/** No longer than `#permits`, so that it fits every name of a set. */
+/** A set's name leaves room for `#permits`, so this suffix must not be longer. */
 export const HEALTH_SUFFIX = '#health'
 /** Leaves room for the field's name in the 4 KiB of a `meta`. */
 const DETAIL_BYTES_MAX = 3_500

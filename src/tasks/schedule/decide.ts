@@ -142,6 +142,7 @@ function decideAttempt(situation: Situation): Decision | undefined {
 
 /** The step for the latest scheduled time that has passed: `start`, `too-late`, or `wait` if there is none. */
 function decideByTime({ progress, rules, nowMs }: Situation): Decision {
+  // Of several missed times, only the latest runs. The others are reported as skipped.
   const time = latestTime(rules.next, dueAfter(progress, rules), nowMs)
   if (time === undefined) return { is: 'wait' }
   const allowedMs = time >= rules.upSinceMs ? Math.max(rules.maxLateMs, ON_TIME_MS) : rules.maxLateMs

@@ -1,4 +1,4 @@
-// The progress that a run stores at its start, at `markDone` and at its end, as pure functions.
+// A run's outcome, and the progress that it stores at its start, at `markDone` and at its end, as pure functions.
 import type { RunOutcome } from '../../client/inspect.js'
 import { pastWith } from './history.js'
 import { dueAfter, type Progress, type Run, type RunRecord, withNext } from './progress.js'
@@ -23,6 +23,31 @@ export interface Ending {
   readonly isShutdown: boolean
   /** The latest scheduled time that was skipped because it passed during the run. */
   readonly passed: number | undefined
+}
+
+/** What is known when the job's function has ended. */
+interface WorkEnd {
+  readonly hasThrown: boolean
+  /** The function has called `markDone`. */
+  readonly isDone: boolean
+  /** The run's signal has aborted. */
+  readonly aborted: boolean
+  /** The signal has aborted because the function released its own lease. */
+  readonly hasReleased: boolean
+}
+
+export interface Outcome {
+  readonly outcome: RunOutcome
+  /** The function threw before `markDone`, and its signal had not aborted, except by its own release. */
+  readonly mayBeRetried: boolean
+}
+
+/** A run whose signal aborted before `markDone` is interrupted. Without `restartInterrupted`, an error or a release wins. */
+export function outcomeOf({ hasThrown, isDone, aborted, hasReleased }: WorkEnd, restartInterrupted: boolean): Outcome {
+  const isCutOff = aborted && !isDone && (restartInterrupted || (!hasThrown && !hasReleased))
+  if (isCutOff) return { outcome: 'interrupted', mayBeRetried: false }
+  if (!hasThrown) return { outcome: 'ok', mayBeRetried: false }
+  return { outcome: 'failed', mayBeRetried: !isDone && (!aborted || hasReleased) }
 }
 
 /** The run is stored as unfinished, so that it is restarted if its process dies. */

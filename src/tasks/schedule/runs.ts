@@ -15,6 +15,8 @@ import {
   type Ending,
   endedProgress,
   markedProgress,
+  type Outcome,
+  outcomeOf,
   type Start,
   startedProgress,
   withNextAttempt,
@@ -22,10 +24,8 @@ import {
 import { latestTime } from './times.js'
 
 /** What a call of the job's function has led to. */
-interface WorkResult extends Pick<Ending, 'outcome' | 'durationMs' | 'passed'> {
+interface WorkResult extends Pick<Ending, 'durationMs' | 'passed'>, Outcome {
   readonly failure: Failure | undefined
-  /** The function threw before `markDone`, and its signal had not aborted. */
-  readonly mayBeRetried: boolean
 }
 
 /** The leases under which a run starts. `permit` is set for an entry of a set with a limit. */
@@ -155,7 +155,7 @@ export class Runs {
   }
 
   #reportEnd({ run, holder }: Start, { outcome, isShutdown }: Ending, failure?: Failure, plan?: PlannedAttempt): void {
-    const { reports, restartInterrupted } = this.#job
+    const { reports } = this.#job
     if (failure !== undefined) {
       const report = (retryInMs: number | undefined, nextStep?: string): void =>
         this.#task.reportFailure(failure.cause, retryInMs, nextStep, reports.fieldsOf(run.time))
@@ -163,7 +163,7 @@ export class Runs {
         // A repeated warning is printed up to a minute later, so it gives a time and no delay.
         const planned = `Attempt ${(run.attempt ?? 1) + 1} is planned for ${new Date(plan.atMs).toJSON()}`
         report(plan.delayMs, `${planned}. Fix the cause if it lasts`)
-      } else if (restartInterrupted && outcome === 'interrupted') report(0)
+      } else if (outcome === 'interrupted') report(0)
       else report(undefined, `Fix the cause and repeat the run with ${reports.commandFor(run.time)}`)
     }
     if (outcome === 'interrupted') reports.interrupted(run.time, holder, isShutdown ? 'shutdown' : 'lease-ended')
@@ -227,13 +227,12 @@ export class Runs {
     }
     const { aborted, reason } = lease.signal
     const hasReleased = reason instanceof LeaseLostError && reason.reason === 'released'
-    const isCutOff = aborted && !isDone && (restartInterrupted || (failure === undefined && !hasReleased))
-    const hasFailed = failure !== undefined || (isCutOff && !lease.held)
+    const hasThrown = failure !== undefined
+    const { outcome, mayBeRetried } = outcomeOf({ hasThrown, isDone, aborted, hasReleased }, restartInterrupted)
+    const hasFailed = hasThrown || (outcome === 'interrupted' && !lease.held)
     const isCounted = run.attempt !== undefined && this.failuresInARow > 0
     this.failuresInARow = hasFailed ? this.failuresInARow + Number(!isCounted) : 0
     this.endedMs = timeline.now()
-    const outcome = isCutOff ? 'interrupted' : failure === undefined ? 'ok' : 'failed'
-    const mayBeRetried = outcome === 'failed' && !isDone && (!aborted || hasReleased)
     return { outcome, failure, mayBeRetried, durationMs: Math.round(this.endedMs - startedMs), passed }
   }
 

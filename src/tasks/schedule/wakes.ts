@@ -7,7 +7,7 @@ const WAKES_PER_TURN = 10
 
 export class Wakes {
   readonly #alarms: Alarms
-  /** Wakes are counted for each time, so that a lone schedule never needs a second timer. */
+  /** The scheduled time whose wake-ups are being counted. The first ten pass without a timer. */
   #time: number | undefined
   #count = 0
   /** Resolves in the latest turn that was given out. */
