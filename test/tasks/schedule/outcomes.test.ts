@@ -36,24 +36,6 @@ function worker(
   return { ...node, task }
 }
 
-it('a run that becomes too late while its lease is acquired is reported as skipped, and does not start', async () => {
-  const first = worker(lasting(0))
-  await advanceTo(0.5)
-  first.process.crash()
-  await advanceTo(1.3)
-  const slow = cluster.start()
-  slow.network.next('acquire', { delayAfterMs: 3_000 })
-  worker(lasting(0), { maxLateMs: 20_000 }, slow)
-  await advanceTo(1.32)
-  expect(cluster.events('run-skipped')).toEqual([])
-  await advanceTo(1.36)
-  expect(cluster.events('run-skipped')).toMatchObject([
-    { scheduledFor: new Date(MIDNIGHT + MINUTE), because: 'too-late' },
-  ])
-  await advanceTo(2.5)
-  expect([minutes(), cluster.events('run-skipped').length]).toEqual([[2], 1])
-})
-
 it('inspect shows the next run of a new job, then the run that is going, then its outcome', async () => {
   const { name } = worker(lasting(5_000))
   await advanceTo(0.5)
@@ -267,6 +249,21 @@ it('a run that becomes too late while a slow store grants its lease is reported 
   worker(() => {}, { maxLateMs: 0 }, cluster.start({ faults: () => ({ delayAfterMs: 3_000 }) }))
   await advanceTo(2.5)
   expect([minutes(), cluster.events('run-skipped').length]).toEqual([[], 2])
+})
+
+it('a run that becomes too late while its lease is acquired is reported even if the store then fails', async () => {
+  const first = worker(() => {})
+  await advanceTo(0.5)
+  first.process.crash()
+  await advanceTo(1.3)
+  const slow = cluster.start()
+  slow.network.next('acquire', { delayAfterMs: 3_000 })
+  worker(() => {}, { maxLateMs: 20_000 }, slow)
+  await advanceTo(1.32)
+  expect(cluster.events('run-skipped')).toEqual([])
+  slow.network.always('any', { dropBefore: 'error' })
+  await advanceTo(1.5)
+  expect([minutes(), cluster.events('run-skipped')]).toMatchObject([[], [{ because: 'too-late' }]])
 })
 
 it('with finishOnShutdown, a lost lease aborts the run at once', async () => {
