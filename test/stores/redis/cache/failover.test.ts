@@ -1,15 +1,22 @@
 // The status checks of the cache after a failover or a reconnect, on real servers. Time is virtual.
+import { Redis } from 'ioredis'
+import { createClient } from 'redis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { Backend } from '../../../../src/cache/backend/contract.js'
 import { REFRESH_MS, TRUST_MS } from '../../../../src/cache/time.js'
-import { redisCacheStore } from '../../../../src/stores/redis/index.js'
+import {
+  type RedisClient,
+  type RedisConnection,
+  redisCacheStore,
+  redisConnection,
+} from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { openCache, range, Table, versionOf } from '../../../cache/helpers.js'
 import { printedWarnings } from '../../../core/printed.js'
 import { cli, FAILOVER_TEST_MS, RedisCluster, RedisReplication, RedisServer } from '../../../servers/redis.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { type Connected, clientKind, clientKinds } from '../clients.js'
+import { clientKind, clientKinds } from '../clients.js'
 
 let old: RedisServer
 let promoted: RedisServer
@@ -21,7 +28,7 @@ beforeAll(async () => {
 afterAll(() => Promise.all([old, promoted, cluster].map((servers) => servers?.stop())))
 
 /** Opens a cache with the test's own prefix. */
-function open({ client, close }: Connected) {
+function open({ client, close }: { client: RedisClient | RedisConnection; close(): Promise<void> | void }) {
   onTestFinished(close)
   const clock = new VirtualClock()
   const store = redisCacheStore(client, { prefix: expect.getState().currentTestName?.slice(0, 100) ?? '' }) as Backend
@@ -51,8 +58,20 @@ async function movingAddress() {
   return { port: proxy.port, failOver }
 }
 
-describe.each(clientKinds)('with $name', (kind) => {
-  it('an idle process that invalidated on the old primary clears the cache after a long split', async () => {
+const connections = Object.entries({
+  ioredis: (port: number) => new Redis(port, '127.0.0.1'),
+  'node-redis': (port: number) => createClient({ socket: { host: '127.0.0.1', port } }),
+}).map(([name, create]) => ({
+  name: `redisConnection and ${name}`,
+  async standalone(port: number) {
+    const client = redisConnection(() => create(port))
+    return { client, close: () => client.close() }
+  },
+}))
+
+it.each([...clientKinds, ...connections])(
+  'with $name, an idle process that invalidated on the old primary clears the cache after a long split',
+  async (kind) => {
     const [table, address] = [new Table(), await movingAddress()]
     const [writer, reader] = [open(await kind.standalone(address.port)), open(await kind.standalone(promoted.port))]
     const rows = reader.cache.namespace('rows', { load: table.load, tags: () => ['all'] })
@@ -69,8 +88,10 @@ describe.each(clientKinds)('with $name', (kind) => {
       return (await versionOf(rows.get(1))) === 2
     })
     expect(writer.clock.keepsAlive).toBe(false)
-  })
+  },
+)
 
+describe.each(clientKinds)('with $name', (kind) => {
   it('an idle process checks the status after its client of a Cluster has lost a connection', async () => {
     const writer = open(await kind.cluster(cluster))
     await writer.cache.invalidateTag('all')
