@@ -1,0 +1,130 @@
+// Parses the arguments, runs a command, and turns every failure into one line on stderr and an exit code.
+import { readFileSync } from 'node:fs'
+import { Command, CommanderError } from 'commander'
+import { hidePasswords } from '../core/passwords.js'
+import { lookBeside } from './clients.js'
+import { addActions } from './commands/actions.js'
+import { addCheck } from './commands/check.js'
+import { addDemo } from './commands/demo.js'
+import { addDoctor } from './commands/doctor.js'
+import { addElect } from './commands/elect.js'
+import { addLs } from './commands/ls.js'
+import { asCliError } from './commands/options.js'
+import { addRevoke } from './commands/revoke.js'
+import { addRun } from './commands/run.js'
+import { addSchedule } from './commands/schedule.js'
+import { addSchema } from './commands/schema.js'
+import { addShow } from './commands/show.js'
+import { addUi } from './commands/ui.js'
+import { addWatch } from './commands/watch.js'
+import { EXIT, usageError } from './exit.js'
+import { cliFile } from './files.js'
+import { SCHEMES } from './stores/index.js'
+import { log } from './text.js'
+
+const HELP = `
+The store is taken from --store URL, then HOLDFAST_STORE, then { "store": "URL" } in ~/.config/holdfast.json or
+/etc/holdfast.json. The default is a SQLite file in this user's state directory. Store URLs:
+  ${SCHEMES.flatMap(({ forms }) => forms).join('\n  ')}
+A failure prints one line; HOLDFAST_DEBUG=1 adds the stack trace. See also: holdfast COMMAND --help`
+
+function program(): Command {
+  const { version } = JSON.parse(readFileSync(cliFile('../../package.json'), 'utf8')) as {
+    version: string
+  }
+  const root = new Command('holdfast')
+    .description('distributed locks, leader election and scheduled jobs on the database that you already run')
+    .version(version, '-v, --version')
+    .enablePositionalOptions()
+    .exitOverride()
+    .configureHelp({
+      subcommandTerm: (command) => `${command.name()} ${command.usage().replace(/^\[options\] ?/, '')}`,
+    })
+    .configureOutput({
+      // Commander puts "Did you mean …?" on a second line. Join the lines, so that every failure prints one line.
+      outputError: (text) =>
+        log(
+          text
+            .replace(/^error: /, '')
+            .trim()
+            .replaceAll('\n', ' '),
+        ),
+    })
+    .addHelpText('after', HELP)
+    .hook('preAction', (_, command) => checkOptionValues(command))
+  for (const add of [
+    addDemo,
+    addRun,
+    addElect,
+    addSchedule,
+    addCheck,
+    addLs,
+    addShow,
+    addWatch,
+    addUi,
+    addRevoke,
+    addActions,
+    addDoctor,
+    addSchema,
+  ])
+    add(root)
+  return root
+}
+
+export async function runAndExit(clientsBeside: string | undefined): Promise<never> {
+  if (clientsBeside !== undefined) lookBeside(clientsBeside)
+  if (!process.env.HOLDFAST_DEBUG) process.removeAllListeners('warning').on('warning', logOwnWarning)
+  process.stdout.on('error', exitWithoutOutput)
+  process.stderr.on('error', () => {})
+  try {
+    await program().parseAsync()
+  } catch (error) {
+    process.exitCode = error instanceof CommanderError ? (error.exitCode === 0 ? EXIT.ok : EXIT.usage) : report(error)
+  }
+  // Flush and exit explicitly: after a refused login, some clients keep their socket open for a minute.
+  await new Promise((resolve) => process.stdout.write('', () => process.stderr.write('', resolve)))
+  process.exit()
+}
+
+/** A closed pipe, as in `holdfast ls | head`, is not a failure. A command that has already failed keeps its exit code. */
+function exitWithoutOutput({ code, message }: NodeJS.ErrnoException): void {
+  if (code === 'EPIPE') process.exit()
+  const exitCode = report(new Error(`the output cannot be written: ${message}; check where stdout is redirected`))
+  process.exit(process.exitCode || exitCode)
+}
+
+/** Prints only Holdfast's warnings. Users cannot act on others, such as deprecation warnings of database clients. */
+function logOwnWarning({ name, message, code }: Error & { code?: string }): void {
+  if (name === 'HoldfastWarning') log(`warning: ${message} [${code}]`)
+}
+
+/**
+ * Detects a forgotten value, as in `run KEY --holder -- COMMAND`. Otherwise Commander would take `--` or the next
+ * option as the value.
+ */
+function checkOptionValues(command: Command): void {
+  const args = process.argv.slice(2)
+  const names = command.options.map(({ long }) => long)
+  const withValue = command.options.filter(({ required }) => required).map(({ long }) => long)
+  for (let place = 0; place < args.length && args[place] !== '--'; place++) {
+    const option = args[place] ?? ''
+    if (!withValue.includes(option)) continue
+    const value = args[++place] ?? ''
+    if (value === '--' || names.includes(value))
+      throw usageError(`${option} needs a value, but is followed by ${value}`)
+  }
+}
+
+function report(error: unknown): number {
+  const { exitCode, message, cause } = asCliError(error)
+  log(message)
+  if (process.env.HOLDFAST_DEBUG) process.stderr.write(hidePasswords(tracesOf(cause ?? error)))
+  return exitCode
+}
+
+/** Returns the stacks of an error and its causes. Other properties are left out, since they can contain passwords. */
+function tracesOf(error: unknown): string {
+  const stack = error instanceof Error ? (error.stack ?? error.message) : String(error)
+  const cause = error instanceof Error && error.cause !== undefined ? `caused by: ${tracesOf(error.cause)}` : ''
+  return `${stack}\n${cause}`
+}
