@@ -11,7 +11,7 @@ export interface Turn {
   hasCompany(): boolean
   /** Starts the transactions that wait for this one. */
   startFollowers(): void
-  /** If the followers have not been started, the check has failed. The next follower then replaces it. */
+  /** Call this when the transaction has ended. If followers are left, the check has failed, and the next replaces it. */
   end(): void
 }
 
@@ -64,7 +64,6 @@ export class Followers {
         this.#dissolve(id, group)
       },
       end: () => {
-        if (!isChecking) return
         group.checks--
         this.#letNextCheck(id, group)
         if (group.checks === 0) this.#dissolve(id, group)
