@@ -24,7 +24,7 @@ export default {
       ...(scene.event === 'slow-server' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
       // The server keeps the open transaction of a silent connection, until the next holder or a time limit ends it.
       ...(scene.event === 'silent-connection' ? ['HOLDFAST_FENCE_BLOCKED', 'HOLDFAST_TRANSACTION_ENDED'] : []),
-      ...(scene.event === 'silent-connection' ? ['HOLDFAST_COMMIT_OVERDUE'] : []),
+      ...(scene.event === 'silent-connection' ? ['HOLDFAST_COMMIT_OVERDUE', 'HOLDFAST_FENCE_OVERDUE'] : []),
       // MongoDB keeps the open transaction of a killed process for a minute or more.
       ...(scene.event === 'crash-loop' && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
     ],
