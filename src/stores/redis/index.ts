@@ -2,8 +2,8 @@
 export type { AdmitOptions } from '../../fence/fence.js'
 export type { FencePruneOptions } from '../../fence/prune.js'
 export { type RedisCacheStoreOptions, redisCacheStore } from './cache/store.js'
-export { type RedisConnection, redisConnection } from './connection.js'
 export type { RedisClient } from './driver/client.js'
+export { type RedisConnection, redisConnection } from './driver/connection.js'
 export {
   type FencedScript,
   type PrunableRedisFence,

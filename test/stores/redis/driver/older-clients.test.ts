@@ -3,7 +3,13 @@ import type { Redis } from 'ioredis'
 import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { driverOf } from '../../../../src/stores/redis/driver/client.js'
-import { redisCacheStore, redisFence, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
+import {
+  type RedisClient,
+  redisCacheStore,
+  redisFence,
+  redisRecords,
+  redisStore,
+} from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { cli, RedisCluster, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { applicationWith, older, runCommand } from '../../older-clients.js'
@@ -82,7 +88,12 @@ it.concurrent.for(['ioredis', 'iovalkey', 'redis'])(
   },
 )
 
-const ENTRANCES = Object.entries({ redisStore, redisFence, redisRecords, redisCacheStore })
+const ENTRANCES = Object.entries<(client: RedisClient) => unknown>({
+  redisStore,
+  redisFence,
+  redisRecords,
+  redisCacheStore,
+})
 
 it.each(ENTRANCES)('%s says what node-redis 4 needs instead of legacyMode, or for a Cluster', (_, create) => {
   const withLegacyMode = (name: string) => older<NodeRedis>(name).createClient({ legacyMode: true } as object)

@@ -7,16 +7,7 @@ import { loadModules } from '../../../cache/simulation/library.js'
 import { freePort } from '../../../servers/ports.js'
 import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { clientKind } from '../clients.js'
-import {
-  connectionOf,
-  lockerOn,
-  quiet,
-  RESUME_MS,
-  started,
-  startProxy,
-  startServer,
-  succeeds,
-} from '../driver/recovery.js'
+import { connectionOf, lockerOn, quiet, RESUME_MS, started, startProxy, startServer, succeeds } from './recovery.js'
 
 /** Returns the first value that is read through the new client. */
 async function readAfterFailover(name: string, cacheStoreOn: typeof redisCacheStore, test: TestContext) {

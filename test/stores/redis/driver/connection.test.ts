@@ -17,6 +17,7 @@ import {
 import { freePort } from '../../../servers/ports.js'
 import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { clientKind, clientKinds } from '../clients.js'
+import { granted, HOUR_MS } from '../harness.js'
 import {
   connectionOf,
   lockerOn,
@@ -28,8 +29,7 @@ import {
   startProxy,
   startServer,
   succeeds,
-} from '../driver/recovery.js'
-import { granted, HOUR_MS } from '../harness.js'
+} from './recovery.js'
 
 vi.setConfig({ maxConcurrency: 16 })
 

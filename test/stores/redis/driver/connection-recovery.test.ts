@@ -14,6 +14,7 @@ import { freePort } from '../../../servers/ports.js'
 import { cli, RedisCluster, RedisReplication, type RedisServer, waitUntil } from '../../../servers/redis.js'
 import { RedisAddress } from '../../../servers/redis-address.js'
 import { clientKind, clientKinds } from '../clients.js'
+import { fresh, HOUR_MS, request } from '../harness.js'
 import {
   connectionOf,
   expectRecovery,
@@ -25,8 +26,7 @@ import {
   startProxy,
   startServer,
   succeeds,
-} from '../driver/recovery.js'
-import { fresh, HOUR_MS, request } from '../harness.js'
+} from './recovery.js'
 
 vi.setConfig({ maxConcurrency: 32 })
 

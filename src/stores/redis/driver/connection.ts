@@ -1,8 +1,8 @@
 // `redisConnection`: a connection that Holdfast opens, replaces and closes.
-import { InvalidArgumentError } from '../../core/errors.js'
-import { driverOf, type RedisClient } from './driver/client.js'
-import { ConnectionDriver } from './driver/connection-driver.js'
-import type { Driver } from './driver/driver.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { driverOf, type RedisClient } from './client.js'
+import { ConnectionDriver } from './connection-driver.js'
+import type { Driver } from './driver.js'
 
 /**
  * The property in which a connection keeps its driver. Other copies of this library read it too, so change the name

@@ -3,8 +3,8 @@ import { expect, it } from 'vitest'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { SILENCE_MS } from '../../../../src/stores/shared/replaceable.js'
 import { clientKind } from '../clients.js'
-import { connectionOf, startServer } from '../driver/recovery.js'
 import { granted, grantOf, HOUR_MS } from '../harness.js'
+import { connectionOf, startServer } from './recovery.js'
 
 const block = (ms: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
 const nextTurn = () => new Promise((resolve) => setImmediate(resolve))
