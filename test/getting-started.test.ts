@@ -16,7 +16,7 @@ import * as setUp from './leases.mjs'
 import './shutdown.mjs'
 
 const { leases, records, cache, pool } = setUp
-for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.send(signal))
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.send(process.listenerCount(signal)))
 leases.schedule('export', 1_000, { finishOnShutdown: true }, async () => {
   process.send('started')
   await next(process, 'message')
@@ -97,7 +97,8 @@ describe.each(['postgres', 'redis'] as const)('with the set-up for %s', (databas
     await once(child, 'message')
     for (const signal of ['SIGTERM', 'SIGTERM', 'SIGINT'] as const) {
       child.kill(signal)
-      await Promise.race([once(child, 'message'), closed])
+      const [listeners] = await Promise.race([once(child, 'message'), closed])
+      expect(listeners, "the job's listener and the page's, without which a signal would end the process").toBe(2)
     }
     child.send('finish', () => {})
     expect([(await closed)[0], output]).toEqual([0, 'finished\n'])

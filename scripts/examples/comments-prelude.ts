@@ -38,6 +38,7 @@ declare global {
   var StaleTokenError: typeof core.StaleTokenError
   var memoryStore: typeof memory.memoryStore
   var redisStore: typeof onRedis.redisStore
+  var redisConnection: typeof onRedis.redisConnection
   var redisFence: typeof onRedis.redisFence
   var sqliteStore: typeof sqlite.sqliteStore
   var sqliteFence: typeof sqlite.sqliteFence
@@ -124,7 +125,7 @@ declare global {
   var path: string
   var pay: (...about: unknown[]) => Promise<void>
   var payBack: (...about: unknown[]) => Promise<void>
-  var writeReport: (signal?: AbortSignal) => Promise<string>
+  var writeReport: (signalOrTime?: AbortSignal | Date) => Promise<string>
   var refreshPrices: () => Promise<number>
   var compensate: (error: unknown) => Promise<void>
   var log: (...about: unknown[]) => void

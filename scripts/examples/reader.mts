@@ -7,7 +7,7 @@ declare global {
   ) => Promise<{ id: string; amount: number }>
   /** Asks the provider what became of an earlier charge. */
   var findCharge: (idempotencyKey: string) => Promise<{ id: string; amount: number } | undefined>
-  var findUser: (id: number) => Promise<{ id: number; name: string }>
+  var findUser: (id: number) => Promise<{ id: number; orgId: number }>
   var saveUser: (id: number, name: string) => Promise<void>
   var importRows: (signal: AbortSignal) => Promise<void>
   var paySalaries: () => Promise<number>
@@ -16,7 +16,7 @@ declare global {
 
 globalThis.charge = async (amount) => ({ id: 'charge-1', amount })
 globalThis.findCharge = async () => undefined
-globalThis.findUser = async (id) => ({ id, name: 'Ada' })
+globalThis.findUser = async (id) => ({ id, orgId: 7 })
 globalThis.saveUser = async () => {}
 globalThis.importRows = async () => {}
 globalThis.paySalaries = async () => 7
