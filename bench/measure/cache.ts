@@ -11,7 +11,7 @@ const SETTLE_MS = 50
 const KEYS = Array.from({ length: 100 }, (_, i) => `key${i}`)
 
 /** A row whose JSON has about 1 kB. */
-export const rowOf = (id: string) => ({
+const rowOf = (id: string) => ({
   id,
   name: 'Ada Lovelace',
   email: 'ada@example.com',
@@ -43,6 +43,8 @@ export interface Hits extends Pick<Setup, 'level'> {
   readonly columns: readonly RateColumn[]
   readonly baseline: CacheLibrary
   readonly connect: Connect
+  /** Further rows of Holdfast. */
+  readonly variants?: readonly CacheLibrary[]
   callOf(cache: OpenCache, keys: string[]): Call
 }
 
@@ -51,7 +53,7 @@ export const getOne: Hits['callOf'] = (cache, keys) => (worker) => cache.get(key
 
 let opened = 0
 
-export function hits({ columns, baseline, connect, level, callOf }: Hits): Comparison {
+export function hits({ columns, baseline, connect, level, variants = [], callOf }: Hits): Comparison {
   const openerOf =
     (library: CacheLibrary): RateSubject['open'] =>
     async (defer) => {
@@ -78,6 +80,7 @@ export function hits({ columns, baseline, connect, level, callOf }: Hits): Compa
     baseline: { name: baseline.name, open: openerOf(baseline) },
     subjects: [
       { name: HOLDFAST, open: openerOf(holdfast) },
+      ...variants.map((variant) => ({ name: variant.name, open: openerOf(variant) })),
       ...cachePeers.map((peer) => ({ name: peer.name, ...PEER, open: openerOf(peer) })),
     ],
   }

@@ -1,5 +1,6 @@
 // What the benchmarks behind a web server share. One reply wakes many callers in loops together, but each request
 // starts in its own callback, so batching is harder here.
+import type { CacheLibrary } from '../cache-races/library.js'
 import { type Comparison, HOLDFAST, REQUESTS } from '../harness/benchmark.js'
 import { getOne, hits, plainRedis } from './cache.js'
 import type { Connect } from './redis.js'
@@ -18,5 +19,5 @@ export function onRedis(compare: (connect: Connect) => Comparison, connect: Conn
   return { ...comparison, subjects: [...subjects, pipelined] }
 }
 
-export const cacheHits = (connect: Connect): Comparison =>
-  hits({ level: 'redis', baseline: plainRedis, connect, columns: [REQUESTS], callOf: getOne })
+export const cacheHits = (connect: Connect, variants: readonly CacheLibrary[] = []): Comparison =>
+  hits({ level: 'redis', baseline: plainRedis, connect, variants, columns: [REQUESTS], callOf: getOne })

@@ -1,4 +1,5 @@
 // The generated parts of a page. Each stands between `<!--bench:NAME-->` and `<!--/bench-->`.
+import { groupBy } from '../../src/core/lists.js'
 import type { Result } from '../harness/result.js'
 import { table } from '../harness/table.js'
 import { CHART_TITLE, chart } from './chart.js'
@@ -24,15 +25,17 @@ function block(name: string, results: readonly Result[]): string | undefined {
   return result && table(result)
 }
 
-/** The date and hardware of most results, and of each exception. */
+/** The hardware and dates of most results, and of each exception. */
 function machines(results: readonly Result[]): string | undefined {
-  const benchesAt = new Map<string, string[]>()
-  for (const { bench, when, machine } of results) {
-    const { cores, cpu, memory, os, node } = machine
-    const place = `${when.slice(0, 10)}, with ${cores} cores (${cpu}), ${Math.round(memory / 2 ** 30)} GiB, ${os} and Node ${node}`
-    benchesAt.set(place, [...(benchesAt.get(place) ?? []), `\`${bench}\``])
-  }
-  const [most, ...others] = [...benchesAt].sort(([, a], [, b]) => b.length - a.length)
-  const exceptions = others.map(([place, benches]) => ` ${benches.join(', ')}: on ${place}.`)
-  return most && `Measured on ${most[0]}.${exceptions.join('')}`
+  const groups = [...groupBy(results, hardwareOf)].sort(([, a], [, b]) => b.length - a.length)
+  const [most, ...others] = groups.map(([hardware, group]) => {
+    const days = group.map(({ when }) => when.slice(0, 10)).sort()
+    const dates = days[0] === days.at(-1) ? `on ${days[0]}` : `from ${days[0]} to ${days.at(-1)}`
+    return { benches: group.map(({ bench }) => `\`${bench}\``).join(', '), place: `${dates}, with ${hardware}` }
+  })
+  const exceptions = others.map(({ benches, place }) => ` ${benches}: ${place}.`)
+  return most && `Measured ${most.place}.${exceptions.join('')}`
 }
+
+const hardwareOf = ({ machine: { cores, cpu, memory, os, node } }: Result): string =>
+  `${cores} cores (${cpu}), ${Math.round(memory / 2 ** 30)} GiB, ${os} and Node ${node}`

@@ -175,7 +175,7 @@ describe('publishing', () => {
 
     const place = 'with 2 cores (Z80), 8 GiB, Linux and Node v20'
     expect(await read(PAGE)).toBe(
-      block('machine', `\nMeasured on 2030-01-02, ${place}. \`redis\`: on 2031-05-06, ${place}.\n\n`) +
+      block('machine', `\nMeasured from 2030-01-02 to 2031-05-06, ${place}.\n\n`) +
         block('redis', `\n${table(result('redis', 0.7))}\n\n`) +
         block('postgres', `\n${table(result('postgres', 0.4))}\n\n`) +
         block('nats', '\nNot measured.\n\n'),
