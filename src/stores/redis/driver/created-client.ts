@@ -65,6 +65,8 @@ function ioredisLifecycle(client: Ioredis): Lifecycle {
     client.on('end', () => reject(closed()))
   })
   connected.catch(() => {})
+  // If the server rejects SELECT, ioredis only emits the error, and carries on in database 0.
+  client.on('error', ({ command }: { command?: { name: string } }) => command?.name === 'select' && client.disconnect())
   return {
     connect() {
       if (client.status === 'wait') client.connect().catch(() => {}) // The client retries, and emits its errors.

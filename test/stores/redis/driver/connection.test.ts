@@ -175,6 +175,13 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
     await succeeds(() => store.inspect('key'), 'after the restart')
   })
 
+  it.for(clientKinds)('$name: a missing database is named, and no other is used in its place', async (kind, test) => {
+    const { port } = await startServer(test, '--databases', '1')
+    const messages = await firstErrors(() => kind.create.standalone(port, { db: 3, database: 3 }), test)
+    for (const message of messages) test.expect(message).toContain('DB index is out of range')
+    test.expect(await cli(port, 'dbsize')).toBe('0')
+  })
+
   it('if the function returns its first client again, the errors after a failover say so', async (test) => {
     const address = await startAddress(test)
     const client = new Redis(address.url)
