@@ -25,6 +25,16 @@ leases.schedule('export', 1_000, { finishOnShutdown: true }, async () => {
   console.log(await once(records, { key: 'report', fingerprint: 'any' }, () => 'finished'))
 })`
 
+/** A query that belongs to no job. */
+const QUERY = `
+import { pool } from './leases.mjs'
+import './shutdown.mjs'
+
+const querying = pool.query('select pg_sleep(1)')
+process.kill(process.pid, 'SIGTERM')
+await querying
+console.log('finished')`
+
 /** The provider's first response is lost. */
 const PAYMENTS = `
 import { closeHoldfast } from './leases.mjs'
@@ -79,6 +89,7 @@ describe.each(['postgres', 'redis'] as const)('with the set-up for %s', (databas
   beforeAll(() => {
     programs = new PagePrograms(postgres, SET_UP_PAGE, database)
     programs.write('job', JOB)
+    programs.write('query', QUERY)
     programs.write('pay', taskWith('function pay('))
     programs.write('payments', PAYMENTS)
     programs.write('users', taskWith('cache.namespace('))
@@ -103,6 +114,11 @@ describe.each(['postgres', 'redis'] as const)('with the set-up for %s', (databas
     child.send('finish', () => {})
     expect([(await closed)[0], output]).toEqual([0, 'finished\n'])
   })
+
+  if (database === 'postgres')
+    it("the shutdown does not cut off the application's own query", async () => {
+      expect(await text(start('query').stdout as NodeJS.ReadableStream)).toBe('finished\n')
+    })
 
   it('the cron job passes its scheduled time to the report', async () => {
     expect((await once(start('cron'), 'message'))[0]).toBe('2020-01-01T02:00:00.000Z')
