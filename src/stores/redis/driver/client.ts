@@ -13,7 +13,7 @@ import { type NodeRedisClient, type NodeRedisCluster, type NodeRedisSentinel, no
  */
 export type RedisClient = IoredisClient | IoredisCluster | NodeRedisClient | NodeRedisCluster | NodeRedisSentinel
 
-const EXPECTED =
+export const EXPECTED =
   'must be a client of ioredis 5 or 6 or iovalkey (new Redis, new Cluster), or of node-redis 4 to 6 (createClient, createCluster, createSentinel)'
 
 /**

@@ -1,6 +1,6 @@
 // `redisConnection`: a connection that Holdfast opens, replaces and closes.
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { driverOf, type RedisClient } from './client.js'
+import { driverOf, EXPECTED, type RedisClient } from './client.js'
 import { ConnectionDriver } from './connection-driver.js'
 import type { Driver } from './driver.js'
 
@@ -53,7 +53,7 @@ export const connectionDriverOf = (value: unknown): ConnectionDriver | undefined
 /** The driver for the first argument of the public function `store`. */
 export function storeDriverOf(client: unknown, store?: string): Driver {
   if (typeof client === 'function' || typeof client === 'string') {
-    throw new InvalidArgumentError('client', client, 'must be a client, or redisConnection(() => new Redis(url))')
+    throw new InvalidArgumentError('client', client, `${EXPECTED}, or redisConnection(() => new Redis(url))`)
   }
   return connectionDriverOf(client) ?? driverOf(client, store)
 }
