@@ -14,3 +14,6 @@ export const counted = (count: number, noun: string, plural = `${noun}s`): strin
 /** The detail of "Key stuck". */
 export const stuckText = (holder: string, heldMs: number, waiters: number): string =>
   `${holder} has held it for ${duration(heldMs)}, with ${counted(waiters, 'caller')} waiting.`
+
+/** A wrong store looks healthy, because it has no tasks. The command and the page each end this sentence. */
+export const NO_TASKS_HINT = 'If you use schedules, elections or partitions, check the store URL'
