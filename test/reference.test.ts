@@ -1,4 +1,4 @@
-// The tables and the descriptions of methods in the client's reference come from doc comments, and nothing public may be
+// The tables and the descriptions of methods in the client's reference come from doc comments, and no public value may be
 // missing. `npx vitest run test/reference.test.ts -u` rewrites them.
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -24,9 +24,12 @@ const parse = (path: string) => ts.createSourceFile(path, read(path), ts.ScriptT
 const interfaces = readdirSync(join(root, 'src'), { recursive: true, encoding: 'utf8' })
   .filter((path) => /^(leases|(client|tasks)\/.*)\.ts$/.test(path))
   .flatMap((path) => parse(`src/${path}`).filter(ts.isInterfaceDeclaration))
+/** Types are left to their doc comments, which tidy.test.ts requires. */
 const exported = parse('src/index.ts')
   .filter(ts.isExportDeclaration)
-  .flatMap(({ exportClause }) => (exportClause as ts.NamedExports).elements.map(({ name }) => name.text))
+  .flatMap(({ exportClause }) => (exportClause as ts.NamedExports).elements)
+  .filter((element) => !ts.isTypeOnlyExportDeclaration(element))
+  .map(({ name }) => name.text)
 const clientMethods = ['Leases', 'LockClient', 'LeaseClient', 'OperatorClient'].flatMap(membersOf)
 
 interface Member {
@@ -126,9 +129,9 @@ it('every method of the client is described', () => {
   expect(new Set(described)).toEqual(new Set(clientMethods.map(({ name }) => name)))
 })
 
-it('everything that holdfast exports is described', () => {
+it('every value that holdfast exports is described', () => {
   const pages = [page, 'docs/reference/errors.md', 'docs/reference/events.md', 'docs/internals/store-contract.md']
   const text = pages.map(read).join('\n')
-  expect(exported.length).toBeGreaterThan(30)
+  expect(exported).toContain('createLeases')
   expect(exported.filter((name) => !new RegExp(`\\b${name}\\b`).test(text))).toEqual([])
 })
