@@ -56,6 +56,8 @@ export type {
   WatchOptions,
 } from './protocol/contract.js'
 export type { Held, Hints, Turn } from './protocol/deprecated.js'
+export type { ShutdownOptions } from './shutdown/options.js'
+export { shutdownOnSignals } from './shutdown/shutdown-on-signals.js'
 export type { LeaderWork } from './tasks/election/elect.js'
 export { NotOwnerError, type PartitionLease, type PartitionOptions, type Partitions } from './tasks/partitions/types.js'
 export { scheduleEach } from './tasks/schedule/each/schedule-each.js'

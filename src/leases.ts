@@ -5,6 +5,7 @@ import { awaitRecord, infoOf, type LeaseInfo, type ListLeasesOptions, listRecord
 import type { ClientOptions, LeaseOptions } from './client/options.js'
 import { checkBoolean, optionsAndWork } from './core/checks.js'
 import { ClosedError } from './core/errors.js'
+import { DRAIN_MS } from './shutdown/options.js'
 import { elect, type LeaderWork } from './tasks/election/elect.js'
 import { OwnFacts } from './tasks/health/own-facts.js'
 import { inspectWithSchedule, withoutRegisters } from './tasks/inspect.js'
@@ -214,6 +215,10 @@ class ClientWithTasks extends Client implements OperatorClient {
     this.#operator = new Operator(this.#host, this.#schedules.active, this.#host.outcomeWrites)
     const ownFacts = new OwnFacts(this.#host)
     this.#host.context.taskHealth = () => ownFacts.readings()
+  }
+
+  get [DRAIN_MS](): number {
+    return this.#host.drainMs
   }
 
   elect(name: string, ...rest: OptionsAndWork<LeaseOptions, LeaderWork>): Task {

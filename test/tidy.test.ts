@@ -81,6 +81,7 @@ describe('layers', () => {
     { of: 'cache', may: ['cache', 'tasks/partitions/types', 'core'] },
     { of: 'idempotency', may: ['idempotency', 'client', 'protocol/contract', 'core'] },
     { of: 'ui', may: ['ui', 'tasks', 'client', 'protocol/contract', 'core'] },
+    { of: 'shutdown', may: ['shutdown', 'client', 'core'] },
     { of: 'otel', may: ['otel', 'core'] },
     { of: 'http', may: ['http', 'idempotency', 'fence', 'client', 'protocol/contract', 'core'] },
   ]
@@ -101,7 +102,7 @@ describe('layers', () => {
 
   it('the core and the memory store import nothing from Node, so that they run anywhere', () => {
     const portable = inLibrary.filter((path) =>
-      /src\/(index\.|leases\.|core\/|client\/|tasks\/|protocol\/|stores\/shared\/|fence\/|idempotency\/|http\/|stores\/memory\/|testing\/(?!proxy))/.test(
+      /src\/(index\.|leases\.|core\/|client\/|tasks\/|shutdown\/|protocol\/|stores\/shared\/|fence\/|idempotency\/|http\/|stores\/memory\/|testing\/(?!proxy))/.test(
         path,
       ),
     )

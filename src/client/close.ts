@@ -6,6 +6,8 @@ import { waitAtMost } from '../core/time-limit.js'
 import type { Context } from './context.js'
 import type { LocalQueues } from './local-queue.js'
 
+export const DEFAULT_DRAIN_MS = 10_000
+
 /** After `drainMs` is over, the client waits at most this much longer for `store.close()`. */
 const STORE_CLOSE_MS = 2_000
 

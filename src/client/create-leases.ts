@@ -8,7 +8,7 @@ import { inLeaseSpan, telemetry } from '../core/telemetry.js'
 import type { Grant } from '../protocol/contract.js'
 import { adopt } from './adopt.js'
 import type { LockClient, TryHeld, Work } from './api.js'
-import { close, type Finishing } from './close.js'
+import { close, DEFAULT_DRAIN_MS, type Finishing } from './close.js'
 import { Coalescer, type Wait } from './coalesce.js'
 import { Context } from './context.js'
 import { HeldErrors } from './held-error.js'
@@ -68,7 +68,7 @@ export class Client implements LockClient {
 
   constructor(options: ClientOptions) {
     checkOptions(options, CLIENT_OPTIONS)
-    const { store, drainMs = 10_000, closeStore = true } = options
+    const { store, drainMs = DEFAULT_DRAIN_MS, closeStore = true } = options
     this.#context = new Context(options)
     this.#options = { ...options }
     this.#defaults = settingsOf(options, undefined, store)

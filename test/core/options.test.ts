@@ -14,7 +14,15 @@ import { createCache } from '../../src/cache/index.js'
 import { checkOptions } from '../../src/core/options.js'
 import * as http from '../../src/http/index.js'
 import { once, onceInTransaction, onceResult } from '../../src/idempotency/index.js'
-import { createLeases, exponential, fixed, type LeaseStore, nextTimes, scheduleEach } from '../../src/index.js'
+import {
+  createLeases,
+  exponential,
+  fixed,
+  type LeaseStore,
+  nextTimes,
+  scheduleEach,
+  shutdownOnSignals,
+} from '../../src/index.js'
 import * as etcd from '../../src/stores/etcd/index.js'
 import { inClusterLeases } from '../../src/stores/kubernetes/in-cluster.js'
 import { kubernetesRole, kubernetesStore } from '../../src/stores/kubernetes/index.js'
@@ -67,6 +75,7 @@ const calls: Record<string, readonly [option: string, call: Call]> = {
     'retryFailed',
     (wrong) => scheduleEach(leases, 'sync', withWrong({ list: () => [] }, wrong), () => {}),
   ],
+  shutdownOnSignals: ['timeoutMs', (wrong) => shutdownOnSignals(wrong)],
   memoryRecords: ['clock', (wrong) => memoryRecords(wrong)],
   memoryStore: ['retentionMs', (wrong) => memoryStore(wrong)],
   natsStore: ['random', (wrong) => natsStore(kv as never, wrong)],

@@ -1,0 +1,112 @@
+// Closes one of Node's HTTP servers, and waits for its handlers. `server.close` alone waits for connections instead:
+// too long for those that a proxy or a browser keeps open, and not at all for a handler whose client has hung up.
+import type { Clock } from '../core/clock.js'
+import { sleep } from '../core/sleep.js'
+
+/** How long after a hang-up its handler is awaited. Some handlers never respond to a client that has gone. */
+const ABANDONED_MS = 5_000
+
+/** A response emits no event when its handler ends it after a hang-up, so it is polled. */
+const POLL_MS = 10
+
+/** The time that an open connection gets to begin its first request. Browsers open spare connections. */
+const UNUSED_CONNECTION_MS = 1_000
+
+/** The members that the servers of `node:http`, `https` and `http2` have in common. */
+export interface NodeServer {
+  listen(...args: never[]): unknown
+  address(): unknown
+  close(callback: () => void): unknown
+  prependListener(event: string, listener: (...args: unknown[]) => void): unknown
+  removeListener(event: string, listener: (...args: unknown[]) => void): unknown
+  closeAllConnections?(): void
+  keepAliveTimeout?: number
+}
+
+/** `listen` and `address` are never called. They tell Node's server from those of WebSocket libraries. */
+export const SERVER_METHODS: readonly string[] = ['listen', 'address', 'close', 'prependListener', 'removeListener']
+
+interface NodeSocket {
+  readonly bytesRead: number
+  destroy(): unknown
+  on(event: 'close', listener: () => void): unknown
+}
+
+interface NodeResponse {
+  setHeader(name: string, value: string): unknown
+  on(event: 'close', listener: () => void): unknown
+}
+
+/** Watches a server from the start, because Node lists neither its connections nor its running handlers. */
+export class WatchedServer {
+  readonly #clock: Clock
+  readonly #server: NodeServer
+  readonly #sockets = new Set<NodeSocket>()
+  /** Responses that closed unanswered. The references are weak, so that a flood of hang-ups retains no requests. */
+  readonly #abandoned = new Set<WeakRef<NodeResponse>>()
+  readonly #listeners: [event: string, listener: (...args: unknown[]) => void][] = []
+
+  constructor(clock: Clock, server: NodeServer) {
+    this.#clock = clock
+    this.#server = server
+    this.#on('connection', (socket: NodeSocket) => this.#watchSocket(socket))
+    // With TLS, the socket of `connection` has read the handshake. This one counts only the bytes of requests.
+    this.#on('secureConnection', (socket: NodeSocket) => this.#watchSocket(socket))
+    this.#on('request', (_request: unknown, response: NodeResponse) => this.#watchResponse(response))
+  }
+
+  unwatch(): void {
+    for (const [event, listener] of this.#listeners) this.#server.removeListener(event, listener)
+  }
+
+  /** Stops listening. Resolves when all connections have closed, and abandoned handlers have responded. */
+  async close(): Promise<void> {
+    this.#endKeepAlive()
+    this.#clock.setTimer(UNUSED_CONNECTION_MS, () => this.#destroyUnusedSockets()).keepAlive(false)
+    // The callback's only error says that the server was not listening.
+    await new Promise<void>((resolve) => this.#server.close(() => resolve()))
+    // The sleep comes first, because the last response emits `close` after the server does.
+    do await sleep(this.#clock, POLL_MS)
+    while ([...this.#abandoned].some((reference) => isUnanswered(reference.deref())))
+  }
+
+  #on(event: string, typedListener: (...args: never[]) => void): void {
+    const listener = typedListener as (...args: unknown[]) => void
+    this.#server.prependListener(event, listener)
+    this.#listeners.push([event, listener])
+  }
+
+  #watchSocket(socket: NodeSocket): void {
+    this.#sockets.add(socket)
+    socket.on('close', () => this.#sockets.delete(socket))
+  }
+
+  #watchResponse(response: NodeResponse): void {
+    response.on('close', () => {
+      if (isUnanswered(response)) this.#rememberAbandoned(new WeakRef(response))
+    })
+  }
+
+  #rememberAbandoned(reference: WeakRef<NodeResponse>): void {
+    this.#abandoned.add(reference)
+    this.#clock.setTimer(ABANDONED_MS, () => this.#abandoned.delete(reference)).keepAlive(false)
+  }
+
+  /** A busy connection closes after its next response, and any other soon after its current one. */
+  #endKeepAlive(): void {
+    this.#on('request', ({ httpVersionMajor }: { httpVersionMajor: number }, response: NodeResponse) => {
+      if (httpVersionMajor === 1) response.setHeader('Connection', 'close') // HTTP/2 forbids this header
+    })
+    this.#server.keepAliveTimeout = 1
+  }
+
+  #destroyUnusedSockets(): void {
+    for (const socket of this.#sockets) if (socket.bytesRead === 0) socket.destroy()
+  }
+}
+
+/** Uses the prototype's getters, because those of `expressIdempotent` return true before the record is saved. */
+function isUnanswered(response: NodeResponse | undefined): boolean {
+  if (response === undefined) return false
+  return !['headersSent', 'writableEnded'].some((name) => Reflect.get(Object.getPrototypeOf(response), name, response))
+}

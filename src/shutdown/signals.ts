@@ -1,0 +1,59 @@
+// Keeps one shutdown for each process, and starts it at the first SIGINT or SIGTERM.
+import type { Clock } from '../core/clock.js'
+import { warn } from '../core/warnings.js'
+
+const SIGNALS = ['SIGINT', 'SIGTERM'] as const
+
+/** Kept on the process under a global symbol, because hot reloads and test runners load the library again. */
+const REGISTRATION: unique symbol = Symbol.for('holdfast.shutdownOnSignals')
+
+interface Registration {
+  hasStarted: boolean
+  remove(): void
+}
+
+/** The members of Node's `process` that a shutdown uses. */
+export interface NodeProcess {
+  prependListener(signal: string, listener: () => void): unknown
+  removeListener(signal: string, listener: () => void): unknown
+  listenerCount(signal: string): number
+  exit(): void
+  exitCode?: unknown
+  [REGISTRATION]?: Registration
+}
+
+export interface SignalHandler {
+  start(hasOtherListener: boolean): unknown
+  /** Called when a later handler replaces this one. */
+  discard(): void
+}
+
+export function handleSignals(process: NodeProcess, clock: Clock, handler: SignalHandler): void {
+  const previous = process[REGISTRATION]
+  if (previous?.hasStarted) return
+  const listeners = SIGNALS.map((signal) => ({ signal, listener: () => onSignal(signal) }))
+  const registration: Registration = {
+    hasStarted: false,
+    remove() {
+      for (const { signal, listener } of listeners) process.removeListener(signal, listener)
+      handler.discard()
+    },
+  }
+
+  function onSignal(signal: string): void {
+    if (registration.hasStarted) return // one signal can arrive twice, for example through npm
+    registration.hasStarted = true
+    handler.start(process.listenerCount(signal) > 1)
+  }
+
+  // Prepended, because a listener that was added with `once` is no longer counted after it has run.
+  for (const { signal, listener } of listeners) process.prependListener(signal, listener)
+  process[REGISTRATION] = registration
+  if (previous === undefined) return
+  previous.remove()
+  warn(clock, {
+    code: 'HOLDFAST_SHUTDOWN_REPLACED',
+    summary: 'shutdownOnSignals was called again, so the earlier call will close nothing',
+    nextStep: 'Call it once, with everything that the process has to close',
+  })
+}
