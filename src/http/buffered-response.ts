@@ -11,6 +11,7 @@ import type { Captured } from './stored-response.js'
 /** The members of Node's ServerResponse that the buffer needs in addition to `ExpressResponse`. */
 interface NodeResponse extends ExpressResponse {
   statusMessage?: string
+  readonly writableEnded?: boolean
   readonly socket?: Socket | null
   appendHeader?(...args: never[]): unknown
   once(event: 'close' | 'finish', listener: () => void): unknown
@@ -37,7 +38,7 @@ export class BufferedResponse {
   readonly #outerPairs: Captured['headers']
   #chunks: Uint8Array[] = []
   #length = 0
-  #begun = false
+  #begun: boolean
   #response: Captured | undefined
   #send: (() => void) | undefined
   #freeSocket: (() => void) | undefined
@@ -50,6 +51,9 @@ export class BufferedResponse {
     this.#real = Object.fromEntries(METHODS.map((name) => [name, this.#res[name]])) as Methods
     this.#outer = { ...res.getHeaders() }
     this.#outerPairs = headerPairs(this.#outer)
+    // A timeout middleware may have responded already.
+    this.#begun = res.headersSent
+    const hadEnded = this.#res.writableEnded === true
     Object.assign(res, {
       flushHeaders: () => this.#begin(),
       writeHead: (status: number, ...rest: unknown[]) => this.#writeHead(status, rest),
@@ -59,7 +63,7 @@ export class BufferedResponse {
     const flag = (get: () => boolean) => ({ configurable: true, get })
     Object.defineProperties(res, {
       headersSent: flag(() => this.#begun),
-      writableEnded: flag(() => this.#response !== undefined),
+      writableEnded: flag(() => hadEnded || this.#response !== undefined),
     })
   }
 
@@ -85,6 +89,7 @@ export class BufferedResponse {
   /** Discards the buffered response and its headers. */
   drop(): void {
     this.restore()
+    if (this.#res.headersSent) return
     for (const name of Object.keys(this.#res.getHeaders())) this.#res.removeHeader(name)
     for (const [name, value] of Object.entries(this.#outer)) if (value !== undefined) this.#res.setHeader(name, value)
   }

@@ -38,7 +38,13 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
   options: IdempotentOptions<Request>,
 ): (req: Request, res: ExpressResponse, next: (error?: unknown) => void) => Promise<void> {
   const gate = new Gate(records, options)
-  return async (req, res, next) => {
+  // Express 4 ignores a middleware's promise, so a rejection would end the process. While the store is slow, other code
+  // can respond, such as a timeout middleware. Express would then answer `next(error)` by closing the connection, which
+  // may be serving another request.
+  return (req, res, next) =>
+    respond(req, res, next).catch((error: unknown) => (res.headersSent ? gate.report(error) : next(error)))
+
+  async function respond(req: Request, res: ExpressResponse, next: () => void): Promise<void> {
     const incoming: Incoming = {
       ...nodeIncoming(req, res),
       target: req.originalUrl,
@@ -66,14 +72,14 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
     } catch (error) {
       if (error instanceof NoResponse) return buffer?.restore() // the client has disconnected
       buffer?.drop()
-      return next(error) // Express 4 ignores a middleware's rejected promise
+      throw error
     }
     if (result === undefined) return next()
     if (buffer !== undefined && !buffer.isReplaced(result)) return buffer.release()
     buffer?.drop()
     const { status, headers, body } = result
-    res.statusCode = status
     for (const [name, values] of groupHeaders(headers)) res.setHeader(name, values)
+    res.statusCode = status // only after setHeader, which throws if other code has responded
     ;(res.end as (body: Uint8Array) => void)(body)
   }
 }

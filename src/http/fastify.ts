@@ -47,8 +47,8 @@ export interface FastifyIdempotentHooks {
 /** One request between its first hook and its response. */
 interface InFlight {
   captured(response: Captured): void
-  /** Whether the handler threw. */
-  failed(): boolean
+  /** Whether the handler, or the stream that it returned, threw an error without an HTTP status. */
+  failed: boolean
   /** The headers set by earlier hooks, such as CORS. */
   readonly outer: Captured['headers']
   /** Whether the `onSend` hook below has received a response to this request. */
@@ -105,15 +105,20 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
             settled: result as Promise<Captured>,
             outer: headersIn(reply.getHeaders()),
             answered: false,
-            failed: watchAnswers(request, reply, () => inFlight.get(request)?.answered === true),
+            failed: false,
           }
+          watchAnswers(request, reply, () => inFlight.get(request))
           inFlight.set(request, current)
           checkOnSendRuns(gate.clock, request, reply.raw, () => current.answered)
         })
         begun.resolve(undefined)
         return captured
       })
-      const first = await Promise.race([result, begun.promise])
+      const first = await Promise.race([result, begun.promise]).catch((error: unknown) => {
+        // Fastify ignores the error of a hook once other code has responded, for example after a timeout.
+        if ((reply as { sent?: boolean }).sent) gate.report(error)
+        throw error
+      })
       return first === undefined ? undefined : send(reply, first)
     },
 
@@ -129,7 +134,13 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
       // that never settles keeps Fastify from sending the second response.
       if (current.answered) return await new Promise(() => {})
       current.answered = true
-      const { response, sent } = await captureOf(reply, payload, gate.responseBytesMax, current.failed())
+      const capturing = captureOf(reply, payload, gate.responseBytesMax, current.failed)
+      const { response, sent } = await capturing.catch((error: unknown) => {
+        // Fastify sends an error response instead, which must not count as a second response.
+        current.answered = false
+        current.failed = !hasStatus(error)
+        throw error
+      })
       const recorded = { ...response, headers: changedHeaders(current.outer, response.headers) }
       current.captured(recorded)
       // If a later hook throws, Fastify sends an error response, which passes through this hook too. The check above
@@ -152,13 +163,13 @@ export function fastifyIdempotent<Request extends FastifyRequest = FastifyReques
 
 /**
  * Wraps `reply.send`. After the first response, further responses and errors of the handler are only logged, as in
- * plain Fastify. Returns a function that says whether the handler threw an error without an HTTP status.
+ * plain Fastify. An error before that sets `failed`.
  */
-function watchAnswers(request: FastifyRequest, reply: FastifyReply, answered: () => boolean): () => boolean {
+function watchAnswers(request: FastifyRequest, reply: FastifyReply, inFlight: () => InFlight | undefined): void {
   const { send } = reply
-  let failed = false
   reply.send = function (this: FastifyReply, payload?: unknown): unknown {
-    if (answered()) {
+    const current = inFlight()
+    if (current?.answered) {
       const { log } = request as { log?: { error(about: unknown, message: string): void } }
       log?.error(
         { err: payload },
@@ -166,10 +177,9 @@ function watchAnswers(request: FastifyRequest, reply: FastifyReply, answered: ()
       )
       return this
     }
-    if (payload instanceof Error) failed = !hasStatus(payload)
+    if (current !== undefined && payload instanceof Error) current.failed = !hasStatus(payload)
     return send.call(this, payload)
   }
-  return () => failed
 }
 
 const runs = new WeakMap<object, RunInfo>()

@@ -72,7 +72,10 @@ export interface IdempotentOptions<Incoming> {
    * responds with 500. `run` runs the handler again.
    */
   onUnknown?: 'stop' | 'run' | undefined
-  /** Receives errors that the client does not see, such as a failure to record a response or to reach the store. */
+  /**
+   * Receives errors that the client does not see, such as a failure to record a response or to reach the store, or an
+   * error after a timeout middleware has responded.
+   */
   onError?: ((error: unknown) => void) | undefined
   /** Time and timers. Default: this machine's. */
   clock?: Clock | undefined
@@ -317,12 +320,12 @@ export class Gate<Request> {
     if (error instanceof HandlerFailed) throw error.error
     if (error instanceof UnrecordedResponse) return error.response
     if (error instanceof NotRecordedError && error.outcome.is === 'returned') {
-      this.#report(error)
+      this.report(error)
       return error.outcome.value as Captured
     }
     if (error instanceof KeyReusedError) return problemAnswer(REUSED)
     if (error instanceof UnknownOutcomeError) {
-      this.#report(error)
+      this.report(error)
       return problemAnswer(UNKNOWN)
     }
     if (error instanceof InProgressError) {
@@ -331,22 +334,21 @@ export class Gate<Request> {
       return problemAnswer({ ...IN_PROGRESS, retryAfterSeconds })
     }
     if (error instanceof LeaseLostError && error.outcome !== undefined) {
-      this.#report(error)
+      this.report(error)
       return problemAnswer({ ...IN_PROGRESS, retryAfterSeconds: 1 }) // the process that took over records its response
     }
     if (error instanceof StoreError) {
-      this.#report(error)
+      this.report(error)
       return problemAnswer({ ...UNAVAILABLE, retryAfterSeconds: 1 })
     }
     throw error
   }
 
-  #report(error: unknown): void {
-    try {
-      this.#options.onError?.(error)
-    } catch {
-      // A listener that throws must not change the response.
-    }
+  /** Passes an error that the client does not see to `onError`. */
+  report(error: unknown): void {
+    const notify = async (): Promise<void> => this.#options.onError?.(error)
+    // A listener that throws or rejects must neither change the response nor end the process.
+    notify().catch(() => {})
   }
 }
 

@@ -1,0 +1,136 @@
+// Errors that come when a response has been sent, or while it is being sent. The runner fails on an unhandled rejection.
+import { createServer } from 'node:http'
+import { Readable } from 'node:stream'
+import express from 'express'
+import express4 from 'express4'
+import fastify, { type FastifyInstance } from 'fastify'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { deferred } from '../../src/core/deferred.js'
+import { expressIdempotent, fastifyIdempotent, type IdempotentOptions } from '../../src/http/index.js'
+import { memoryRecords } from '../../src/stores/memory/index.js'
+import { listen } from './servers.js'
+
+const POST = { method: 'POST', headers: { 'idempotency-key': 'k' } }
+const failure = new Error('it fails')
+const fail = () => {
+  throw failure
+}
+
+describe.each([
+  { name: 'Express 4', create: express4 },
+  { name: 'Express 5', create: express },
+])('$name', ({ create }) => {
+  async function start(handler: express.RequestHandler, options: Partial<IdempotentOptions<unknown>> = {}) {
+    const [app, reported, handled] = [create(), deferred<unknown>(), [] as unknown[]]
+    const responses: express.Response[] = []
+    app.use((req, res, next) => {
+      responses.push(res)
+      next()
+      if (req.headers['times-out']) res.status(503).end() // while the middleware waits for the store
+    })
+    const settings = { scope: () => 'a', onError: reported.resolve, ...options }
+    app.post('/', expressIdempotent(memoryRecords(), settings), handler)
+    app.use((error: unknown, _req: unknown, res: express.Response, _next: unknown) => {
+      handled.push(error)
+      res.status(500).end()
+    })
+    const { send, close } = await listen(createServer(app))
+    onTestFinished(close)
+    const timeOut = () => send('/', { ...POST, headers: { ...POST.headers, 'times-out': 'yes' } })
+    return { post: () => send('/', POST), timeOut, reported: reported.promise, handled, responses }
+  }
+  const created: express.RequestHandler = (_req, res) => void res.status(201).end()
+
+  it('a replay that comes after a timeout goes to onError, and the next request gets it', async () => {
+    const { post, timeOut, reported, handled, responses } = await start(created)
+    await post()
+    await timeOut()
+    expect(await reported).toMatchObject({ code: 'ERR_HTTP_HEADERS_SENT' })
+    await post()
+    expect(responses.map(({ statusCode }) => statusCode)).toEqual([201, 503, 201])
+    expect(handled).toEqual([])
+  })
+
+  it('an error of scope after a timeout goes to onError, which may itself reject', async () => {
+    const reported = deferred<unknown>()
+    const onError = async (error: unknown) => {
+      reported.resolve(error)
+      fail()
+    }
+    const { timeOut, handled } = await start(created, { scope: fail, onError })
+    await timeOut()
+    expect([await reported.promise, handled]).toEqual([failure, []])
+  })
+
+  it('a handler that starts after a timeout sees that the response was sent', async () => {
+    const seen = deferred<boolean[]>()
+    const { timeOut } = await start((_req, res) => seen.resolve([res.headersSent, res.writableEnded]))
+    await timeOut()
+    expect(await seen.promise).toEqual([true, true])
+  })
+
+  it('an error while the buffered response is sent goes to the error handler', async () => {
+    const { post, handled } = await start((_req, res) => void Object.assign(res, { statusCode: 42 }).end())
+    expect((await post()).status).toBe(500)
+    expect(handled).toMatchObject([{ code: 'ERR_HTTP_INVALID_STATUS_CODE' }])
+  })
+
+  it('an error while a large response is streamed goes to onError, and the response arrives', async () => {
+    const stream: express.RequestHandler = (_req, res) => void Readable.from(['too ', 'long']).pipe(res)
+    const { post, reported } = await start(stream, { responseBytesMax: 2, decide: fail })
+    expect([await (await post()).text(), await reported]).toEqual(['too long', failure])
+  })
+})
+
+describe('Fastify', () => {
+  async function start(set: (app: FastifyInstance) => void) {
+    const app = fastify()
+    onTestFinished(() => app.close())
+    set(app)
+    await app.ready()
+    return () => app.inject({ ...POST, method: 'POST', url: '/' })
+  }
+  async function* failing(error: Error) {
+    yield 'the first part'
+    throw error
+  }
+
+  describe.each(["Fastify's", "the application's"])('with %s error handler', (owner) => {
+    it.each<[string, () => unknown]>([
+      ['a failing stream', () => Readable.from(failing(failure))],
+      ['a failing web stream', () => new ReadableStream({ pull: fail })],
+      ['a Response with a failing body', () => new Response(new ReadableStream({ pull: fail }))],
+      ['an object as text', () => ({})],
+    ])('%s gets 500, and leaves the outcome unknown', async (_, payload) => {
+      const post = await start((app) => {
+        if (owner !== "Fastify's") app.setErrorHandler((_error, _request, reply) => reply.code(500).send('sorry'))
+        const hooks = fastifyIdempotent(memoryRecords(), { scope: () => 'a' })
+        app.post('/', hooks, async (_request, reply) => reply.type('text/plain').send(payload()))
+      })
+      expect((await post()).statusCode).toBe(500)
+      expect((await post()).json()).toMatchObject({ code: 'UNKNOWN_OUTCOME' })
+    })
+  })
+
+  it('a stream that fails with a 4xx status frees the key', async () => {
+    const payloads = [Readable.from(failing(Object.assign(new Error('missing'), { statusCode: 404 }))), 'found']
+    const hooks = fastifyIdempotent(memoryRecords(), { scope: () => 'a' })
+    const post = await start((app) => app.post('/', hooks, async () => payloads.shift()))
+    expect([(await post()).statusCode, (await post()).body]).toEqual([404, 'found'])
+  })
+
+  it('an error of scope after a timeout goes to onError', async () => {
+    const [reported, timedOut, waiting] = [deferred<unknown>(), deferred(), deferred()]
+    const scope = () => {
+      waiting.resolve()
+      return timedOut.promise.then(fail)
+    }
+    const post = await start((app) => {
+      app.addHook('onRequest', async (_request, reply) => void waiting.promise.then(() => void reply.code(503).send()))
+      app.post('/', fastifyIdempotent(memoryRecords(), { scope, onError: reported.resolve }), () => 'paid')
+    })
+    expect((await post()).statusCode).toBe(503)
+    timedOut.resolve()
+    expect(await reported.promise).toBe(failure)
+  })
+})
