@@ -1,10 +1,33 @@
-// Works around a flaw of postgres.js 3, which goes on using a transaction after its connection has closed. The next
-// statement would throw outside of any promise, or would run on a new connection, outside the transaction and its fence
-// check. So once the connection has closed, the transaction rejects all statements.
+// While a guarded transaction has a connection, only its own statements reach that connection. Once the transaction has
+// ended or lost the connection, its statements reach none.
+//
+// A statement is the owner's if its `handler` carries the same `Guard` as the connection's `reserved`. postgres.js
+// creates both functions anew for each transaction, so nothing has to be cleared. Three kinds of handler get the guard:
+//
+// | handler of      | gets the guard in | because                                                      |
+// | --------------- | ----------------- | ------------------------------------------------------------ |
+// | the transaction | `installGuard`    | it belongs to a statement that was built with `tx`           |
+// | a savepoint     | `intercept`       | its first statement has a name that `guardedSavepoint` chose |
+// | a `tx.file`     | `guarded`         | it belongs to a statement that a guarded method has returned |
+//
+// Only postgres.js 3 needs this, because it goes on using a transaction after its connection has closed. The remaining
+// statements then throw outside of any promise, or run on the connection's replacement: outside their fence check, or
+// inside another transaction, which their `commit`, `rollback` or failure ends.
 import { systemClock } from '../../../core/clock.js'
+import { StoreError } from '../../../core/errors.js'
 import { getOrInsert } from '../../../core/maps.js'
 import { sleep } from '../../../core/sleep.js'
 import { transactionEnded } from '../../../fence/connection-guard.js'
+
+/** Identifies a guarded transaction, and aborts when that transaction has ended. */
+type Guard = AbortController
+
+/** Unlike the key of a WeakMap, a property is found through a Proxy, and by another copy of Holdfast. */
+const GUARD = Symbol.for('holdfast.postgres-js.guard')
+
+interface CarriesGuard {
+  [GUARD]?: Guard
+}
 
 /**
  * A statement of postgres.js. Awaiting the statement calls `handler`, which sends it. That can happen long after the
@@ -13,7 +36,7 @@ import { transactionEnded } from '../../../fence/connection-guard.js'
 interface Statement {
   readonly strings: readonly string[]
   readonly args: readonly { readonly value?: unknown }[]
-  handler(statement: Statement): void
+  handler: CarriesGuard & ((statement: Statement) => void)
   reject(error: unknown): void
 }
 
@@ -35,66 +58,76 @@ interface Connection {
   /** Missing before 3.4.2. */
   onclose?: ((error: unknown) => void) | null
   /** Becomes null when the transaction ends or the connection closes. */
-  reserved: unknown
+  reserved?: CarriesGuard | null
 }
 
 /** Whether a transaction is guarded, by `guarded` or by `guardInPlace`. */
 const guards = new WeakMap<object, Promise<boolean>>()
 const GUARDED = Promise.resolve(true)
 const interceptedConnections = new WeakSet<Connection>()
-/** For the handler of each guarded transaction, a controller that aborts when the transaction has ended. */
-const endings = new WeakMap<object, AbortController>()
 const PROBE = 'holdfast_probe'
+/** Begins the names of a guarded transaction's savepoints. It is one word, because `transform` can rewrite a name. */
+const SAVEPOINT_PREFIX = 'holdfast'
 
 /**
  * Guards a transaction that the application has opened. Resolves with false if it stays exposed to the flaw: on a
  * reserved connection, or after a savepoint, whose enclosing transaction is out of reach.
  */
 export const guardInPlace = (tx: PostgresJsTransaction): Promise<boolean> =>
-  getOrInsert(guards, tx, () => installGuard(tx))
+  getOrInsert(guards, tx, () => installGuard(tx, { isNew: false }))
 
-/**
- * Whether `sql.begin` is known to reject when its connection closes, as it does from 3.4.2. If not, `guarded` gets no
- * signal, and the transaction also needs `guardInPlace`.
- */
-export function rejectsOnClose(sql: { readonly begin: unknown }): boolean {
-  // Private API of postgres: the text of begin, because the package does not export its version.
-  return String(sql.begin).includes('.onclose')
-}
+/** Guards a transaction that Holdfast has just opened. */
+export const guardNew = (tx: PostgresJsTransaction): Promise<unknown> => installGuard(tx, { isNew: true })
 
-async function installGuard(tx: PostgresJsTransaction): Promise<boolean> {
-  let connection: Connection | undefined
-  const onexecute = (used: Connection): boolean => {
-    connection = used
-    return true
-  }
+async function installGuard(tx: PostgresJsTransaction, { isNew }: { readonly isNew: boolean }): Promise<boolean> {
   // postgres.js sends a statement only when it is awaited. Only the statements of version 3 have a `canceller`.
-  // This harmless statement reveals the connection.
+  // This harmless statement reveals the connection, and fails if a foreign statement has already ended the transaction.
   // Private API of postgres: the option onexecute, to get the connection.
   const statement = tx.unsafe('lock table pg_catalog.pg_am in access share mode', [], { onexecute })
   // Private API of postgres: a statement's canceller, to recognize version 3.
   if (!isStatement(statement) || !('canceller' in statement)) return true
   const { savepoint } = tx
   if (savepoint === undefined) return false
-  await statement
-  if (connection === undefined) return false
-  intercept(connection)
+  // Private API of postgres: a statement's handler (written), to identify its transaction.
+  const earlier = statement.handler[GUARD]
+  const guard = earlier ?? new AbortController()
+  statement.handler[GUARD] = guard
+  let reserved: CarriesGuard | undefined
 
-  const ended = new AbortController()
-  // Private API of postgres: a statement's handler, to identify its transaction.
-  endings.set(statement.handler, ended)
-  // Private API of postgres: connection.onclose (written), to learn that the connection has closed.
-  const { onclose } = connection
-  connection.onclose = (error) => {
-    ended.abort(error)
-    onclose?.(error)
+  function onexecute(connection: Connection): boolean {
+    intercept(connection)
+    abortOnClose(connection, guard)
+    // Private API of postgres: connection.reserved (written), to note the connection's owner.
+    reserved = connection.reserved ?? undefined
+    if (isNew && reserved !== undefined) reserved[GUARD] = guard
+    return true
   }
-  tx.savepoint = guardedSavepoint(savepoint, ended.signal)
-  tx.file = guarded(tx.file, ended.signal)
-  // Savepoints are numbered within their transaction. `intercept` answers this one, so the server never sees it.
+
+  await statement
+  if (reserved === undefined) return false
+  // An earlier call has passed this transaction as another object, such as a tracer's Proxy.
+  if (earlier !== undefined) return reserved[GUARD] === guard
+  tx.savepoint = guardedSavepoint(savepoint, guard.signal, guard)
+  tx.file = guarded(tx.file, guard.signal, guard)
+  // After a savepoint, `tx` may be that of the savepoint. As the owner, it would keep out the transaction's `commit`.
+  if (!isNew && (await hasNoSavepoints(savepoint))) reserved[GUARD] ??= guard
+  return reserved[GUARD] === guard
+}
+
+/** Savepoints are numbered within their transaction. `intercept` answers this one, so the server never sees it. */
+async function hasNoSavepoints(savepoint: Method): Promise<boolean> {
   const name = await savepoint(PROBE, () => {}).catch((probed: unknown) => probed)
   // Private API of postgres: the names of savepoints, to detect an earlier savepoint.
   return name === `"s0_${PROBE}"`
+}
+
+function abortOnClose(connection: Connection, guard: Guard): void {
+  // Private API of postgres: connection.onclose (written), to learn that the connection has closed.
+  const { onclose } = connection
+  connection.onclose = (error) => {
+    guard.abort(error)
+    onclose?.(error)
+  }
 }
 
 function intercept(connection: Connection): void {
@@ -107,16 +140,25 @@ function intercept(connection: Connection): void {
     // Private API of postgres: a statement's strings, args, handler and reject, to recognize and reject it.
     const [text] = statement.strings
     const name = text === 'savepoint ' ? String(statement.args[0]?.value) : ''
-    const ended = endings.get(statement.handler)
+    const owner = connection.reserved?.[GUARD]
+    if (owner !== undefined && name.toLowerCase().includes(SAVEPOINT_PREFIX)) statement.handler[GUARD] ??= owner
+    const sender = statement.handler[GUARD]
     if (name.endsWith(`_${PROBE}"`)) statement.reject(name)
-    else if (ended?.signal.aborted) statement.reject(ended.signal.reason)
+    else if (sender?.signal.aborted) statement.reject(sender.signal.reason)
+    else if (owner !== undefined && sender !== owner) statement.reject(foreignStatement())
     else {
-      if (text === 'commit' || text === 'rollback') ended?.abort(transactionEnded())
+      if (text === 'commit' || text === 'rollback') sender?.abort(transactionEnded())
       return execute(statement)
     }
     return true
   }
 }
+
+const foreignStatement = (): StoreError =>
+  new StoreError(
+    'the statement was not sent, because postgres.js 3 would run it inside a transaction that Holdfast guards. Its own transaction has ended or lost its connection, or its savepoint or file function was taken from tx before Holdfast got that tx',
+    { outcome: 'none' },
+  )
 
 /** Makes a release before 3.4.2 call `onclose` when a transaction loses its connection, or returns it to the pool. */
 function addOnClose(connection: Connection): void {
@@ -124,7 +166,7 @@ function addOnClose(connection: Connection): void {
   let { reserved } = connection
   Object.defineProperty(connection, 'reserved', {
     get: () => reserved,
-    set(value: unknown) {
+    set(value: CarriesGuard | null) {
       reserved = value
       if (value !== null) return
       connection.onclose?.(new Error('the connection of this transaction has closed'))
@@ -147,26 +189,28 @@ export async function pendingIfAborted<T>(
   return new Promise<never>(() => {})
 }
 
-/** Wraps the `tx` of postgres.js, so that its methods, statements and savepoints fail once the signal has aborted. */
-export function guarded<Target extends object>(target: Target, signal: AbortSignal): Target {
+/**
+ * Wraps the `tx` of postgres.js, so that its methods, statements and savepoints fail once the signal has aborted. With
+ * a `guard`, they count as that transaction's own.
+ */
+export function guarded<Target extends object>(target: Target, signal: AbortSignal, guard?: Guard): Target {
   const proxy = new Proxy(target, {
     apply(method, self, values) {
       signal.throwIfAborted()
       const result: unknown = Reflect.apply(method as Method, self, values)
       if (isStatement(result)) {
         // Private API of postgres: a statement's handler (written) and reject, to stop one that is awaited later.
-        const ended = endings.get(result.handler)
         result.handler = new Proxy(result.handler, {
           apply: (send) => (signal.aborted ? result.reject(signal.reason) : send(result)),
         })
-        if (ended !== undefined) endings.set(result.handler, ended)
+        if (guard !== undefined) result.handler[GUARD] = guard
       }
       return result
     },
     get(object, name) {
       const member: unknown = Reflect.get(object, name)
       if (typeof member !== 'function') return member
-      return guarded(name === 'savepoint' ? guardedSavepoint(member as Method, signal) : member, signal)
+      return guarded(name === 'savepoint' ? guardedSavepoint(member as Method, signal, guard) : member, signal, guard)
     },
   })
   guards.set(proxy, GUARDED)
@@ -177,15 +221,20 @@ export function guarded<Target extends object>(target: Target, signal: AbortSign
  * Wraps `tx.savepoint`, which needs the same guards as `begin`: postgres.js gives a savepoint a new `tx`, and sends a
  * ROLLBACK if its callback rejects. The arguments are a tagged template, or an optional name and a callback.
  */
-function guardedSavepoint(savepoint: Method, signal: AbortSignal): Method {
+function guardedSavepoint(savepoint: Method, signal: AbortSignal, guard?: Guard): Method {
   return (...values) =>
     new Promise((resolve, reject) => {
+      // Otherwise `intercept` would take this savepoint for one of the connection's next owner.
+      signal.throwIfAborted()
       const isTemplate = Array.isArray(values[0])
       const work = async (tx: Method) => {
         const result = isTemplate ? tx(...values) : (values.at(-1) as Method)(tx)
         return Array.isArray(result) ? Promise.all(result) : result
       }
-      const use = (tx: Method) => pendingIfAborted(work(guarded(tx, signal)), signal, () => reject(signal.reason))
-      savepoint(...(isTemplate ? [] : values.slice(0, -1)), use).then(resolve, reject)
+      const use = (tx: Method) =>
+        pendingIfAborted(work(guarded(tx, signal, guard)), signal, () => reject(signal.reason))
+      const given = isTemplate ? [] : values.slice(0, -1)
+      const name = guard === undefined ? given : [[SAVEPOINT_PREFIX, ...given].join('_')]
+      savepoint(...name, use).then(resolve, reject)
     })
 }

@@ -9,14 +9,7 @@ import { executorOf, type PostgresTransaction } from './application.js'
 import type { PostgresClient } from './client.js'
 import { connected, hasIdleConnection, type PgPool } from './pg-pool.js'
 import type { PostgresJs } from './postgres-js.js'
-import {
-  guarded,
-  guardInPlace,
-  isStatement,
-  type PostgresJsTransaction,
-  pendingIfAborted,
-  rejectsOnClose,
-} from './postgres-js-guard.js'
+import { guarded, guardNew, isStatement, type PostgresJsTransaction, pendingIfAborted } from './postgres-js-guard.js'
 import { beginOn, noteAbandoned } from './postgres-js-queue.js'
 
 const IDLE_LIMIT = `set local idle_in_transaction_session_timeout = '${IDLE_LIMIT_SECONDS}s'`
@@ -85,10 +78,9 @@ async function withPostgresJs<T>(
   let working: Promise<T> | undefined
   const run: Parameters<PostgresJs['begin']>[1] = (tx) => {
     begun.resolve()
-    const start = () => use(guarded(tx, refusing.signal))
-    working = (
-      rejectsOnClose(sql) ? start() : responses.limit(() => guardInPlace(tx as PostgresJsTransaction)).then(start)
-    )
+    working = responses
+      .limit(() => guardNew(tx as PostgresJsTransaction))
+      .then(() => use(guarded(tx, refusing.signal)))
       .then(async (result) => {
         // postgres.js sends a statement only when the statement is awaited. With a plain `sql.begin`, a callback may
         // return an array of statements, and postgres.js awaits them. `use` may return such an array too.

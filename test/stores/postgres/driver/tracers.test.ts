@@ -54,6 +54,14 @@ describe.each([
     if (version === 3) expect(spans.filter((text) => text.startsWith('insert into saved'))).toHaveLength(3)
   })
 
+  it('behind Sentry commits the savepoints of fenced transactions', async () => {
+    const [fence, name, sql] = [postgresFence(), fresh(), withSentry(open(connect))]
+    const nested = (tx: postgres.TransactionSql) => tx.savepoint((a) => a.savepoint('named', (b) => insert(b, name)))
+    await fence.transaction(sql, grantOf(name, 'a'), nested)
+    await sql.begin((tx) => fence.admit(tx, grantOf(name, 'a')).then(() => nested(tx)))
+    expect(await countOf(name)).toBe(2)
+  })
+
   it('behind Sentry is never written to by write-behind', async () => {
     const [name, written] = [fresh(), new Set<string | symbol>()]
     const sql = withSentry(
