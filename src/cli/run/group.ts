@@ -15,8 +15,29 @@ export function signalGroup(pgid: number, signal: NodeJS.Signals | 0): boolean {
   }
 }
 
+/** The groups of a session, in the order in which they get a forwarded signal. */
+export interface StopOrder {
+  /** The command's group, and its steps under `timeout`. */
+  readonly first: ReadonlySet<number>
+  readonly others: readonly number[]
+}
+
+/**
+ * A program that gives its children their own groups, such as a supervisor, stops them itself. `timeout` differs: it
+ * leaves the group without its parent's knowledge, so the parent would wait for it without passing the signal on.
+ */
+export function stopOrderOf(sid: number): StopOrder {
+  const processes = processesOf(sid)
+  const groupByPid = new Map(processes.map(({ pid, pgid }) => [pid, pgid]))
+  const steps = processes.filter(({ name }) => name === 'timeout')
+  const first = new Set([sid])
+  // The loop also visits the groups that it adds, and so finds the steps inside a step.
+  for (const pgid of first) for (const step of steps) if (groupByPid.get(step.ppid) === pgid) first.add(step.pgid)
+  return { first, others: [...new Set(groupByPid.values())].filter((pgid) => !first.has(pgid)) }
+}
+
 /** Lists the groups before it signals any, so that a clean-up step which a signal handler starts is left to run. */
-export function signalSession(sid: number, ...signals: readonly NodeJS.Signals[]): void {
+function signalSession(sid: number, ...signals: readonly NodeJS.Signals[]): void {
   for (const pgid of new Set([sid, ...groupsOf(sid)])) for (const signal of signals) signalGroup(pgid, signal)
 }
 
@@ -47,38 +68,60 @@ export function isGroupGone(pgid: number): boolean {
 
 export const isSessionGone = (sid: number): boolean => isGroupGone(sid) && groupsOf(sid).length === 0
 
-/** The group of each live process of the session. Empty without the /proc of Linux. */
-function groupsOf(sid: number): number[] {
+/** The group of each live process of the session. */
+export const groupsOf = (sid: number): number[] => processesOf(sid).map(({ pgid }) => pgid)
+
+/** The live processes of the session. Empty without the /proc of Linux. */
+function processesOf(sid: number): ProcessStat[] {
   if (process.platform !== 'linux') return []
   try {
-    return liveProcesses().flatMap((each) => (each.sid === sid ? [each.pgid] : []))
+    return liveProcesses().filter((each) => each.sid === sid)
   } catch {
     return []
   }
 }
 
 /** Lists all processes except zombies. Throws if /proc cannot be read. */
-function liveProcesses(): { pgid: number; sid: number }[] {
+function liveProcesses(): ProcessStat[] {
   return readdirSync('/proc')
     .filter((name) => /^\d+$/.test(name))
-    .map(statOf)
-    .filter(([state = 'X']) => state !== 'Z' && state !== 'X')
-    .map(([, , group, session]) => ({ pgid: Number(group), sid: Number(session) }))
+    .flatMap((pid) => statOf(pid) ?? [])
+    .filter(({ state }) => state !== 'Z' && state !== 'X')
 }
 
 /** Whether this process is known to be the foreground job of its terminal. Only Linux reveals that. */
 export function isInForeground(): boolean {
-  const [, , group, , , foregroundGroup] = statOf('self')
-  return group !== undefined && group === foregroundGroup
+  const own = statOf('self')
+  return own !== undefined && own.pgid === own.foregroundPgid
 }
 
-/** The fields of /proc/PID/stat after the name: state, ppid, pgrp, session, tty, tpgid, … Empty if it is missing. */
-function statOf(pid: string): string[] {
+interface ProcessStat {
+  readonly pid: number
+  readonly name: string
+  readonly state: string
+  readonly ppid: number
+  readonly pgid: number
+  readonly sid: number
+  readonly foregroundPgid: number
+}
+
+/** Reads /proc/PID/stat. Undefined if it is missing. */
+function statOf(pid: string): ProcessStat | undefined {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, 'latin1')
     // The name is in brackets, and can contain spaces and brackets itself.
-    return stat.slice(stat.lastIndexOf(')') + 2).split(' ')
+    const nameEnd = stat.lastIndexOf(')')
+    const [state = 'X', ppid, pgid, sid, , foregroundPgid] = stat.slice(nameEnd + 2).split(' ')
+    return {
+      pid: Number.parseInt(stat, 10),
+      name: stat.slice(stat.indexOf('(') + 1, nameEnd),
+      state,
+      ppid: Number(ppid),
+      pgid: Number(pgid),
+      sid: Number(sid),
+      foregroundPgid: Number(foregroundPgid),
+    }
   } catch {
-    return []
+    return undefined
   }
 }

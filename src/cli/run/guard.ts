@@ -117,7 +117,7 @@ export class Guard {
   }
 
   /**
-   * Forwards a signal to the command's whole session. The watchdog sends it, because it must know of the signal before
+   * Forwards a signal that stops the whole session. The watchdog sends it, because it must know of the signal before
    * the command exits. Otherwise it would wait only for the command's own group.
    */
   stop(signal: NodeJS.Signals): void {

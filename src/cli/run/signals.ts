@@ -10,7 +10,7 @@ const FORWARDED = ['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2
 /** The signals that ask holdfast to exit. */
 const ENDING: ReadonlySet<NodeJS.Signals> = new Set(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT'])
 
-/** The signals that go to the command's whole session. SIGHUP is not among them, because it often means a reload. */
+/** The signals that stop the command's whole session. SIGHUP is not among them, because it often means a reload. */
 const STOPPING: ReadonlySet<NodeJS.Signals> = new Set(['SIGINT', 'SIGTERM', 'SIGQUIT'])
 
 /** The time that the command has to handle SIGTSTP before it gets SIGSTOP. */

@@ -7,6 +7,9 @@
 // The session gets SIGTERM, then SIGKILL after `graceMs`. SIGKILL is due at most `graceMs` after the deadline.
 // `graceMs` is shorter than the margin, so SIGKILL is due before the lease expires.
 //
+// A forwarded SIGINT, SIGTERM or SIGQUIT goes to the command's group and its steps under `timeout`. The other groups get
+// it once those are empty, so that a supervisor can stop its workers in its own way.
+//
 // The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it.
 //
 // The watchdog, not the holder, starts the command. Otherwise the holder could die before it has told the watchdog
@@ -17,7 +20,16 @@ import { messageOf } from '../../core/causes.js'
 import { writeInBackground } from '../streams.js'
 import { log } from '../text.js'
 import { stdioWith } from './files.js'
-import { isGroupGone, isSessionGone, killSession, signalSession, terminateSession } from './group.js'
+import {
+  groupsOf,
+  isGroupGone,
+  isSessionGone,
+  killSession,
+  type StopOrder,
+  signalGroup,
+  stopOrderOf,
+  terminateSession,
+} from './group.js'
 import { earlier, type Instant, later, now, untilMs } from './instants.js'
 import type { EndedBy, Exit, FromWatchdog, NotStarted, ToWatchdog } from './messages.js'
 
@@ -27,6 +39,11 @@ const CHECK_MS = 250
 /** How often a group is polled while its last processes exit. */
 const GROUP_POLL_MS = 25
 
+/** A forwarded signal that has reached only the first groups. */
+interface PendingStop extends StopOrder {
+  readonly signal: NodeJS.Signals
+}
+
 interface Watched {
   readonly key: string
   readonly pgid: number
@@ -34,6 +51,7 @@ interface Watched {
   deadline: Instant
   /** Whether the session was signalled. If the command exits by itself, only its own group is awaited. */
   awaitsSession: boolean
+  readonly pendingStops: Set<PendingStop>
   /** Null until the watchdog begins to end the session. */
   ending: { readonly by: EndedBy; readonly killAt: Instant; killed: boolean } | null
   exit: Exit | null
@@ -86,7 +104,16 @@ function start({ command, key, deadline, graceMs }: Extract<ToWatchdog, { is: 's
     refuse(error.code === 'ENOENT' ? 'not found' : 'not executable', error.code ?? error.message)
   })
   if (child.pid === undefined) return
-  const job: Watched = { key, pgid: child.pid, graceMs, deadline, awaitsSession: false, ending: null, exit: null }
+  const job: Watched = {
+    key,
+    pgid: child.pid,
+    graceMs,
+    deadline,
+    awaitsSession: false,
+    pendingStops: new Set(),
+    ending: null,
+    exit: null,
+  }
   watched = job
   child.on('exit', (code, signal) => {
     job.exit = { code, signal }
@@ -107,6 +134,8 @@ function check(): void {
   }
   if (untilMs(watched.deadline, now()) <= 0) end(watched, 'deadline')
   const { ending, exit } = watched
+  // `end` has signalled all groups, and a worker may take a second signal as a request to abort.
+  if (ending === null && exit !== null) continueStops(watched)
   if (ending !== null && (ending.killed || untilMs(ending.killAt, now()) <= 0)) {
     ending.killed = true
     killSession(watched.pgid)
@@ -116,9 +145,22 @@ function check(): void {
   timer = setTimeout(check, ending?.killed ? GROUP_POLL_MS : Math.max(0, Math.min(every, untilMs(due, now()))))
 }
 
+/** Lists all groups before it signals any, so that a clean-up step which a signal handler starts is left to run. */
 function stop(job: Watched, signal: NodeJS.Signals): void {
   job.awaitsSession = true
-  signalSession(job.pgid, signal)
+  const order = stopOrderOf(job.pgid)
+  for (const pgid of order.first) signalGroup(pgid, signal)
+  if (order.others.length > 0) job.pendingStops.add({ ...order, signal })
+}
+
+function continueStops(job: Watched): void {
+  for (const pending of job.pendingStops) {
+    const live = groupsOf(job.pgid)
+    if (live.some((pgid) => pending.first.has(pgid))) continue
+    job.pendingStops.delete(pending)
+    // If a group has ended, a process outside the session can have its id.
+    for (const pgid of pending.others) if (live.includes(pgid)) signalGroup(pgid, pending.signal)
+  }
 }
 
 function end(job: Watched, by: EndedBy): void {

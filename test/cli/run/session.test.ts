@@ -1,7 +1,16 @@
-// `timeout` of coreutils moves a step of a script into another process group of COMMAND's session.
+// COMMAND's session can have further process groups: a script's step under `timeout`, or the workers of a supervisor.
 import { describe, it } from 'vitest'
 import { requires } from '../../servers/programs.js'
-import { letGo, lives, type OnTestFinished, type Place, place, SHORT_TTL, waitUntil } from '../harness.js'
+import {
+  letGo,
+  lives,
+  type OnTestFinished,
+  type Place,
+  place,
+  SHORT_TTL,
+  waitForNoProcess,
+  waitUntil,
+} from '../harness.js'
 import { freezeHolder } from '../store-lock.js'
 
 const UNTIL_GO = 'while [ ! -e go ]; do sleep 0.05; done'
@@ -11,7 +20,7 @@ function start(onTestFinished: OnTestFinished, words: string, script = 'timeout 
   const at = place(onTestFinished)
   const traps = ['INT', 'TERM', 'QUIT', 'HUP'].map((name) => `trap 'echo SIG${name} >> got' ${name}`)
   at.script('step', `${traps.join('; ')}; echo $$ >> pids; ${UNTIL_GO}`)
-  return { at, job: at.start(...words.split(' '), '--', 'sh', '-c', script) }
+  return { at, job: at.start(...words.split(' '), '--', 'bash', '-c', script) }
 }
 
 const stepOf = (at: Place): Promise<number> => waitUntil('the step runs', () => Number(at.lines('pids')[0]) || false)
@@ -37,6 +46,16 @@ describe.concurrent('a step under timeout', () => {
     letGo(at)
     await job.ended
     expect(lives(step)).toBe(false)
+  })
+
+  it.for([
+    ['directly', 'timeout 600 sh step'],
+    ['inside another step', `timeout 600 sh -c 'trap : TERM; timeout 600 sh step; echo finished'`],
+  ])('gets SIGTERM while a script with a trap waits for it %s', async ([, line], { onTestFinished }) => {
+    const { at, job } = start(onTestFinished, 'run k', `trap : TERM; ${line}; echo finished`)
+    await stepOf(at)
+    job.kill('SIGTERM')
+    await waitUntil('the step has the signal', () => at.lines('got').includes('SIGTERM'))
   })
 
   it.for(['run k', 'elect k', 'schedule k --every 200ms'])(
@@ -101,5 +120,60 @@ describe.concurrent('a step under timeout', () => {
   it('is neither signalled nor awaited if COMMAND exits by itself', async ({ expect, onTestFinished }) => {
     const { at, job } = start(onTestFinished, 'run k', 'timeout 600 sh step & while [ ! -s pids ]; do sleep 0.05; done')
     expect([(await job.ended).code, lives(await stepOf(at)), at.lines('got')]).toEqual([0, true, []])
+  })
+})
+
+describe.concurrent('a worker in its own process group', () => {
+  requires('linux')
+
+  /** At SIGTERM, it sends SIGHUP to its worker, and waits. Job control gives the worker its own group. */
+  const SUPERVISOR = 'trap "kill -HUP \\$!" TERM; set -m; sh step & until wait; do :; done'
+
+  it.for([
+    ['is COMMAND', SUPERVISOR],
+    ['outlives its script', `bash -c '${SUPERVISOR}'; echo finished`],
+    ['is a step under timeout', `timeout 600 bash -c '${SUPERVISOR}'; echo finished`],
+  ])('is signalled only by its supervisor, which %s', async ([, script], { expect, onTestFinished }) => {
+    const { at, job } = start(onTestFinished, 'run k', script)
+    await stepOf(at)
+    job.kill('SIGTERM')
+    await waitUntil('the worker has a signal', () => at.lines('got').length > 0)
+    expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
+    letGo(at)
+    await job.ended
+    expect(new Set(at.lines('got'))).toEqual(new Set(['SIGHUP']))
+  })
+
+  it('gets the signal once if COMMAND leaves it behind, and a clean-up gets none', async ({
+    expect,
+    onTestFinished,
+  }) => {
+    const script = `trap 'sh clean-up & exit' TERM; set -m; sh step & wait`
+    const { at, job } = start(onTestFinished, 'run k', script)
+    at.script('clean-up', `${UNTIL_GO}; echo cleaned >> got`)
+    await stepOf(at)
+    job.kill('SIGTERM')
+    await waitUntil('the worker has a signal', () => at.lines('got').length > 0)
+    expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
+    letGo(at)
+    await job.ended
+    expect(at.lines('got')).toEqual(['SIGTERM', 'cleaned'])
+  })
+
+  it('gets SIGTERM directly if holdfast is killed, in place of a forwarded signal', async ({
+    expect,
+    onTestFinished,
+  }) => {
+    const script = `trap 'echo x > asked' INT; set -m; sh step & until wait; do :; done`
+    const { at, job } = start(onTestFinished, 'run k --ttl 1h --grace 10m', script)
+    await stepOf(at)
+    job.kill('SIGINT')
+    await waitUntil('COMMAND has the signal', () => at.read('asked') !== '')
+    job.kill('SIGKILL')
+    await waitUntil('the worker has a signal', () => at.lines('got').length > 0)
+    expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
+    letGo(at)
+    await waitForNoProcess(at)
+    expect(at.lines('got')).toEqual(['SIGTERM'])
   })
 })
