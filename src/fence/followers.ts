@@ -2,9 +2,15 @@
 import type { Clock, Timer } from '../core/clock.js'
 
 /** A check can hang on a silent connection. So after this time, a follower starts a second check. */
-const FOLLOW_MS = 3_000
-/** Each check has a connection. With more, a long wait for the previous holder would use up the application's pool. */
-const CHECKS_MAX = 2
+const SECOND_CHECK_MS = 3_000
+/**
+ * Both checks can hang in a step without a limit, such as a login. This wait doubles for each further check, because
+ * each has a connection, and a long wait for the previous holder would soon use up the application's pool.
+ */
+const THIRD_CHECK_MS = 20_000
+
+/** The time from a follower's arrival to the next check, while `checks` are running. */
+const nextCheckMs = (checks: number): number => (checks < 2 ? SECOND_CHECK_MS : THIRD_CHECK_MS * 2 ** (checks - 2))
 
 export interface Turn {
   /** Whether other transactions with the same grants wait for this one, or have been checking beside it. */
@@ -44,8 +50,8 @@ export class Followers {
   follow(id: string): Promise<Turn> {
     const group = this.#groups.get(id) as Group
     group.hasCompany = true
-    if (group.checks < CHECKS_MAX && group.timer === undefined) {
-      group.timer = this.#clock.setTimer(FOLLOW_MS, () => {
+    if (group.timer === undefined) {
+      group.timer = this.#clock.setTimer(nextCheckMs(group.checks), () => {
         group.timer = undefined
         this.#letNextCheck(id, group)
       })
@@ -65,6 +71,11 @@ export class Followers {
       },
       end: () => {
         group.checks--
+        if (group.followers.length === 0) {
+          // This check is not replaced, so the next follower gets a shorter wait.
+          group.timer?.cancel()
+          group.timer = undefined
+        }
         this.#letNextCheck(id, group)
         if (group.checks === 0) this.#dissolve(id, group)
       },

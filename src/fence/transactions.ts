@@ -2,7 +2,8 @@
 //
 // | step                                        | waits                                            | file                    |
 // | ------------------------------------------- | ------------------------------------------------ | ----------------------- |
-// | 1. Follow another check of the same grants  | no limit; a second check starts after 3 s        | followers.ts            |
+// | 1. Follow another check of the same grants  | no limit; a second check starts after 3 s. While | followers.ts            |
+// |                                             | calls arrive, more after 20 s, 40 s, 80 s, …     |                         |
 // | 2. After a silence, outlast a locked table  | no limit; one test a second                      | table-locks.ts          |
 // | 3. Take a connection                        | no limit                                         | driver/transaction.ts   |
 // | 4. Begin                                    | 10 s. With pg, unless the connection was idle:   | driver/transaction.ts,  |
@@ -14,6 +15,10 @@
 // | 9. Roll back, or reset the session of MySQL | 10 s a statement                                 | driver/transaction.ts   |
 //
 // A file with a folder is the engine's, in `stores/`.
+//
+// After a host has died, each idle connection of the pool costs one pass and 10 s. On Postgres, step 5 also takes it for
+// silence if it waits for a transaction that has stored the resource's first token with `statement`. Step 2 waits
+// without a connection, so the application's own timeouts end the wait for a locked table only if they are below 10 s.
 //
 // | before `work`                                                       | what happens                                  |
 // | ------------------------------------------------------------------- | --------------------------------------------- |

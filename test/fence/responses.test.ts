@@ -99,18 +99,51 @@ it("a hung check delays the holder's other transactions by 3 seconds, and they s
   expect(await run()).toBe('shared')
 })
 
-it('while a lock is held, 50 transactions use two connections, and then share the lock', async () => {
+it('while a lock is held, a burst of 50 transactions uses two connections, and then shares the lock', async () => {
   const lock = deferred()
   const { clock, state, run } = databaseOf(() => lock.promise)
-  const calls = Array.from({ length: 25 }, () => run())
+  const calls = Array.from({ length: 50 }, () => run())
   await clock.advance(2_999)
   expect(state.checks).toBe(1)
-  await clock.advance(60_000)
-  calls.push(...Array.from({ length: 25 }, () => run()))
-  await clock.advance(60_000)
+  await clock.advance(120_000)
   expect(state.checks).toBe(2)
   lock.resolve()
   expect(new Set(await Promise.all(calls))).toEqual(new Set(['shared']))
+})
+
+it("two hung checks delay the holder's next transaction by 20 seconds, and later ones not at all", async () => {
+  const { clock, run } = databaseOf(async (check) => check <= 2 && never())
+  const [, , third] = [run(), run(), run()]
+  await clock.advance(3_000)
+  expect(await clock.advanceUntil(Promise.all([third, run()]), 20_001)).toEqual(['shared', 'shared'])
+  expect([await run(), clock.pending]).toEqual(['shared', 0])
+})
+
+it('while calls keep arriving, further checks start after 3, 20, 40, 80 and 160 seconds', async () => {
+  const startsMs: number[] = []
+  const { clock, run } = databaseOf(() => {
+    startsMs.push(clock.monoMs() - sinceMs)
+    return never()
+  })
+  const sinceMs = clock.monoMs()
+  void run()
+  for (let second = 0; second < 600; second++) {
+    void run()
+    await clock.advance(1_000)
+  }
+  expect(startsMs).toEqual([0, 3_000, 23_000, 63_000, 143_000, 303_000])
+})
+
+it('when only one hung check is left, the next transaction waits 3 seconds again', async () => {
+  const login = deferred()
+  const fail = () => login.promise.then(() => Promise.reject(new Error('login failed')))
+  const { clock, run } = databaseOf(async (check) => (check === 1 ? never() : check <= 3 && fail()))
+  const [, second] = [run(), run()]
+  await clock.advance(3_000)
+  const third = run()
+  login.resolve()
+  await Promise.allSettled([second, third])
+  expect(await clock.advanceUntil(run(), 3_001)).toBe('shared')
 })
 
 it('if the second check hangs, the first one starts the waiting transactions', async () => {
