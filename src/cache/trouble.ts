@@ -37,7 +37,7 @@ function adviceFor(cause: unknown, ifUnreachable: string, afterFix: string): Pic
 
 const CLIENT_CLOSED = 'the Redis client is closed or was never connected'
 
-export const isClientClosed = (cause: unknown): boolean => causesOf(cause).some((one) => one instanceof ClosedError)
+const isClientClosed = (cause: unknown): boolean => causesOf(cause).some((one) => one instanceof ClosedError)
 
 /** Replaces the error for a closed client, whose advice does not help once invalidations are lost. */
 export const withoutClientAdvice = (cause: unknown): unknown => (isClientClosed(cause) ? CLIENT_CLOSED : cause)

@@ -49,6 +49,11 @@ export class Connection {
   readonly #readSchedule: FlushSchedule
   #outage: Outage | undefined
   #retry: Timer | undefined
+  /**
+   * Whether the outage has no retries, because the client is closed and the queue is empty. Their timer would keep a
+   * cache in memory that the application has dropped.
+   */
+  #awaitsClient = false
   #closed = false
 
   constructor(store: Backend, time: Time, timeoutMs: number, emit: (event: CacheEvent) => void) {
@@ -66,7 +71,7 @@ export class Connection {
 
   /** Why the store counts as down. Undefined while it is up. */
   get failure(): StoreError | undefined {
-    return this.#outage?.error
+    return this.#isClientBack ? undefined : this.#outage?.error
   }
 
   call<Answer>(operation: (store: Backend) => Promise<Answer>): Promise<Answer> {
@@ -108,6 +113,7 @@ export class Connection {
 
   /** Sends invalidations. If that fails, queues them for later and throws the cause. */
   async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
+    if (this.#isClientBack) this.#markUp()
     this.#history.watch()
     try {
       // Other processes may still reach the store while this process treats it as down. They would read the old values,
@@ -159,12 +165,18 @@ export class Connection {
     return this.#watchdog.timeoutsInARow >= 2
   }
 
+  /** Whether the application has connected the awaited client. The next call then ends the outage. */
+  get #isClientBack(): boolean {
+    return this.#awaitsClient && !this.#store.isClientClosed
+  }
+
   /** This runs for every hit. It takes callbacks, because async functions would allocate more promises. */
   #send<Answer>(
     operation: (store: Backend) => Promise<Answer>,
     resolve: (answer: Answer) => void,
     reject: (error: unknown) => void,
   ): void {
+    if (this.#isClientBack) this.#markUp()
     if (this.#outage !== undefined) reject(this.#outage.error)
     else {
       this.#watchdog.forward(operation(this.#store), resolve, (error) => {
@@ -217,10 +229,21 @@ export class Connection {
   }
 
   #markDown(cause: unknown): void {
-    if (this.#outage !== undefined) return
+    if (this.#outage !== undefined) {
+      // The failed call may have queued an invalidation.
+      if (this.#awaitsClient) this.#retryLater(this.#outage.sinceMs)
+      return
+    }
     const sinceMs = this.#time.now()
     this.#retryLater(sinceMs)
     this.#reportDown(sinceMs, cause)
+  }
+
+  #markUp(): void {
+    const { sinceMs } = this.#outage as Outage
+    this.#outage = undefined
+    this.#awaitsClient = false
+    this.#emit({ type: 'store-up', downMs: this.#time.now() - sinceMs })
   }
 
   #reportDown(sinceMs: number, cause: unknown): void {
@@ -233,21 +256,21 @@ export class Connection {
   }
 
   #retryLater(sinceMs: number): void {
-    if (this.#closed) return
+    this.#awaitsClient = this.#store.isClientClosed === true && this.#delayed.size === 0
+    if (this.#closed || this.#awaitsClient) return
     const failed = (error: unknown): void => {
       const cause = this.#explain(error)
       if (this.#outage?.isExplained === false && !isTimeout(cause)) this.#reportDown(sinceMs, cause)
       this.#retryLater(sinceMs)
     }
-    this.#retry = this.#time.inBackground(RETRY_MS, () => this.#recover(sinceMs).catch(failed))
+    this.#retry = this.#time.inBackground(RETRY_MS, () => this.#recover().catch(failed))
   }
 
-  async #recover(sinceMs: number): Promise<void> {
+  async #recover(): Promise<void> {
     if (!this.#isSilent) await this.#sendDelayed()
     await this.#watchdog.watch(this.#store.probe())
     while (this.#delayed.size > 0) await this.#sendDelayed()
-    this.#outage = undefined
-    this.#emit({ type: 'store-up', downMs: this.#time.now() - sinceMs })
+    this.#markUp()
   }
 }
 

@@ -33,6 +33,8 @@ export interface Backend extends CacheStore {
   readonly prefix?: string
   /** Whether each Cluster slot needs its own command. Behind a single address, a call can turn this true. */
   readonly isClustered?: boolean
+  /** Whether the application has closed its client, or has not connected it yet. It may connect the client later. */
+  readonly isClientClosed?: boolean
   /** What to do if the store does not respond, for the message of a timeout. */
   readonly silenceAdvice?: string | undefined
   /** Returns the texts of entries and checkpoints, and the versions of tags, in the order of `names`. */

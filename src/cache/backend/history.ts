@@ -6,12 +6,11 @@
 // position with its next status request. If the position came from another primary, the store clears the cache. This
 // works only if the process makes such a request. After an invalidation, the process therefore keeps requesting the
 // status for a while, even if the application reads nothing. A network split can last longer, so from then on the
-// process also requests the status after each broken connection.
+// process also requests the status after each broken connection, until the cache or its client is closed.
 import { isPermanent } from '../../core/errors.js'
 import { warn } from '../../core/warnings.js'
 import { Loop } from '../loop.js'
 import { REFRESH_MS, type Time } from '../time.js'
-import { isClientClosed } from '../trouble.js'
 import type { Backend, Position, StoreStatus } from './contract.js'
 import { Watchdog } from './watchdog.js'
 
@@ -92,14 +91,19 @@ export class History {
   }
 
   async #check(): Promise<number> {
+    if (this.#store.isClientClosed) {
+      // The timer would keep a cache in memory that the application has dropped. The next invalidation starts a new loop.
+      void this.#loop?.stop()
+      this.#loop = undefined
+      return REFRESH_MS
+    }
     const { breaks } = this.#store.link
     if (this.#checksLeft === 0 && breaks === this.#checkedBreaks) return REFRESH_MS
     try {
       await this.#watchdog.watch(this.status([]))
       this.#checksLeft = Math.max(0, this.#checksLeft - 1)
     } catch (error) {
-      // A closed client sends nothing, and the application may connect it again without a further break.
-      if (!isPermanent(error) || isClientClosed(error)) return REFRESH_MS
+      if (!isPermanent(error)) return REFRESH_MS
       this.#checksLeft = 0
     }
     this.#checkedBreaks = breaks

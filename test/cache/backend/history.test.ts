@@ -4,7 +4,7 @@ import type { Backend } from '../../../src/cache/backend/contract.js'
 import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { REFRESH_MS } from '../../../src/cache/time.js'
-import { ClosedError, StoreError } from '../../../src/core/errors.js'
+import { StoreError } from '../../../src/core/errors.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
 import { openCache, Table, type TestCache } from '../helpers.js'
 
@@ -85,10 +85,8 @@ it('a cache without a shared store keeps no timer after an invalidation, so that
   expect(setTimer).not.toHaveBeenCalled()
 })
 
-it.each([
-  ['the store is down', new StoreError('refused', { outcome: 'none' })],
-  ['the client is closed', new StoreError('closed', { outcome: 'none', cause: new ClosedError('closed') })],
-])('the status check after a broken connection is repeated while %s', async (_, error) => {
+it('the status check after a broken connection is repeated while the store is down', async () => {
+  const error = new StoreError('refused', { outcome: 'none' })
   const { link, status, requestsWithin } = await afterChecks()
   link.breaks++
   status.mockRejectedValueOnce(error).mockRejectedValueOnce(error)

@@ -120,6 +120,10 @@ class RedisCacheStore implements Backend {
     return this.#server.clustered
   }
 
+  get isClientClosed(): boolean {
+    return this.#server.driver.unusable() !== undefined
+  }
+
   get silenceAdvice(): string | undefined {
     return this.#server.explainSilence()
   }

@@ -12,7 +12,7 @@ import {
 } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { openCache, range, Table, versionOf } from '../../../cache/helpers.js'
+import { LONG_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
 import { printedWarnings } from '../../../core/printed.js'
 import { cli, FAILOVER_TEST_MS, RedisCluster, RedisReplication, RedisServer } from '../../../servers/redis.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -91,6 +91,29 @@ it.each([...clientKinds, ...connections])(
   },
 )
 
+describe('a cache that is never closed', () => {
+  let replication: RedisReplication
+  beforeAll(async () => {
+    replication = await RedisReplication.start()
+  })
+  afterAll(() => replication?.stop())
+
+  it.each([
+    ...[...clientKinds, ...connections].map((kind) => ({ name: kind.name, connect: () => kind.standalone(old.port) })),
+    ...clientKinds.map((kind) => ({ name: `${kind.name} on a Cluster`, connect: () => kind.cluster(cluster) })),
+    ...clientKinds.map((kind) => ({ name: `${kind.name} with Sentinel`, connect: () => kind.sentinel(replication) })),
+  ])('with $name keeps no timer once its client is closed', async ({ connect }) => {
+    const connected = await connect()
+    const writer = open({ client: connected.client, close() {} })
+    await writer.cache.invalidateTag('all')
+    await writer.becomeIdle()
+    await connected.close()
+    await writer.cache.namespace('rows', { load: new Table().load }).get(1)
+    await writer.clock.advance(LONG_MS)
+    expect(writer.clock.pending).toBe(0)
+  })
+})
+
 describe.each(clientKinds)('with $name', (kind) => {
   it('an idle process checks the status after its client of a Cluster has lost a connection', async () => {
     const writer = open(await kind.cluster(cluster))
@@ -100,15 +123,16 @@ describe.each(clientKinds)('with $name', (kind) => {
     await waitUntil('a status', () => writer.tick().then(() => writer.statuses().length > 0))
   })
 
-  it('an idle process checks the status after the application has closed its client and connected it again', async () => {
+  it('an invalidation restarts the status checks after the client was closed and connected again', async () => {
     const connected = await kind.standalone(old.port)
     const writer = open(connected)
     await writer.cache.invalidateTag('all')
     await writer.becomeIdle()
     await connected.close()
-    await waitUntil('a failed check', () => writer.tick().then(() => writer.status.mock.calls.length > 0))
+    await waitUntil('the broken connection', () => writer.link.breaks > 0)
     await writer.becomeIdle()
     await (connected.client as unknown as { connect(): Promise<unknown> }).connect()
+    await writer.cache.invalidateTag('all')
     await writer.tick()
     expect(writer.status).toHaveResolved()
   })
