@@ -47,7 +47,7 @@ const LOCK_TIMEOUT_MS = 50
  * batch is not idle, and `statement_timeout` does not interrupt it. So a frozen saver would keep the journal's lock.
  * Postgres ignores the setting on a Unix socket, and on a system without `TCP_USER_TIMEOUT`.
  */
-const SET_SEND_LIMIT = `set_config('tcp_user_timeout', '${IDLE_LIMIT_SECONDS}s', true)`
+const SET_SEND_LIMIT = `set local tcp_user_timeout = '${IDLE_LIMIT_SECONDS}s'`
 /** The SQLSTATE codes of a lock timeout and of a deadlock. */
 const LOCK_CONFLICTS: readonly unknown[] = ['55P03', '40P01']
 
@@ -83,7 +83,7 @@ export interface PostgresJournalOptions<Key, Value, Transaction> {
  * ```ts
  * import { postgresJournal } from 'holdfast/postgres'
  * import { Pool } from 'pg'
- * const writeBehind = postgresJournal(new Pool(), {
+ * const writeBehind = postgresJournal(new Pool({ connectionTimeoutMillis: 5_000 }), {
  *   async save(tx, entries: readonly (readonly [number, Date])[]) {
  *     for (const [id, at] of entries) await tx.query('update users set seen_at = $2 where id = $1', [id, at])
  *   },
@@ -151,7 +151,9 @@ export function postgresJournal<Key, Value, Client extends PostgresClient = Post
     const work = async (tx: never): Promise<T | undefined> => {
       const executor = executorOf(tx)
       // The server needs its own timeout, because it goes on with a statement after the client has gone.
-      await executor.query(`select set_config('statement_timeout', '${saveTimeoutMs}', true), ${SET_SEND_LIMIT}`)
+      await executor.query(`set local statement_timeout = ${saveTimeoutMs}`)
+      // One `select` could set both limits, but with REPEATABLE READ it would take the snapshot before the lock.
+      await executor.query(SET_SEND_LIMIT)
       if ((await textRows(executor, lock)).length === 0) return undefined
       await executor.query(`set local lock_timeout = ${LOCK_TIMEOUT_MS}`)
       return use(tx, executor)

@@ -10,9 +10,9 @@ import { range } from '../../../cache/helpers.js'
 import { PostgresServer, waitUntil } from '../../../servers/postgres.js'
 import { type ClientKind, clientKinds } from '../clients.js'
 
-const LIMIT = "'tcp_user_timeout', '30s'"
+const LIMIT = "tcp_user_timeout = '30s'"
 /** Has the same length, because a message of the protocol begins with its length. */
-const SHORT_LIMIT = "'tcp_user_timeout', '500'"
+const SHORT_LIMIT = "tcp_user_timeout = '500'"
 
 let server: PostgresServer
 
@@ -113,4 +113,22 @@ it.each([
   const saver = saverOn(client)
   await saver.append(1, 'value')
   expect(await saver.save()).toBe(1)
+})
+
+it('with REPEATABLE READ, a saver that pauses before the lock sees what another saver did meanwhile', async () => {
+  const options = '-c default_transaction_isolation=repeatable\\ read'
+  const pool = new pg.Pool({ connectionString: server.url, options })
+  onTestFinished(() => pool.end())
+  const saver = saverOn(pool)
+  let meanwhile: Promise<number> | undefined
+  pool.on('connect', (client) => {
+    const query = client.query.bind(client) as (...args: unknown[]) => unknown
+    client.query = ((...args: unknown[]) => {
+      if (meanwhile || !JSON.stringify(args[0]).includes('pg_try_advisory_xact_lock_shared')) return query(...args)
+      meanwhile = saver.save()
+      return meanwhile.then(() => query(...args))
+    }) as never
+  })
+  await saver.append(1, 'value')
+  expect([await saver.save(), await meanwhile]).toEqual([0, 1])
 })
