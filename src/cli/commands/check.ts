@@ -2,7 +2,7 @@
 import type { Command } from 'commander'
 import { problemsOf, THRESHOLDS } from '../../tasks/health/problems.js'
 import { factsOfFailure, LOOK_MS } from '../../tasks/health/reader.js'
-import { counted } from '../../tasks/health/words.js'
+import { counted, NO_TASKS_HINT } from '../../tasks/health/words.js'
 import { parseDuration } from '../duration.js'
 import { EXIT } from '../exit.js'
 import { exactDuration, jsonText } from '../text.js'
@@ -13,7 +13,7 @@ const HELP = `
 Exits with ${EXIT.nothing} if there is a problem. An unreachable store counts as a problem.
 A key counts as stuck only while a caller waits for it, so check watches any key that has been held for over five
 minutes. --look sets how long it watches.`
-const NO_TASKS = 'If you use schedules, elections or partitions, check the store URL and --prefix'
+const NO_TASKS = `${NO_TASKS_HINT} and --prefix`
 
 export function addCheck(program: Command): void {
   const command = program
