@@ -6,6 +6,12 @@ import { deferred } from '../../core/deferred.js'
 /** A connection counts as silent if a request gets no response for this long. */
 export const SILENCE_MS = 5_000
 
+/** While no connection responds, another candidate is opened at this interval. */
+export const CANDIDATE_EVERY_MS = 5_000
+
+/** How long a replaced connection stays open for the responses to its requests. */
+const RETIRED_MS = 5_000
+
 /**
  * How long a new connection may take to respond for the first time. It can be slow for good reasons: ioredis waits 10
  * seconds for each dead sentinel.
@@ -29,6 +35,16 @@ export interface ReplaceableOptions<Connection> {
   onReplaced?(): void
 }
 
+/**
+ * The first three states follow each other in a cycle. In each of them, requests go to `current`.
+ *
+ * | state                                            | ends when                                             |
+ * | ------------------------------------------------ | ----------------------------------------------------- |
+ * | in use                                           | a request is unanswered for 5 s, or reaches a replica |
+ * | replacing: a candidate every 5 s, each with 60 s | a candidate or the current connection responds        |
+ * | pausing                                          | 500 ms have passed                                    |
+ * | retired (the old connection)                     | it is closed after 5 s                                |
+ */
 export class Replaceable<Connection> {
   /** The connection for the next request. */
   current: Connection
@@ -92,13 +108,13 @@ export class Replaceable<Connection> {
   }
 
   /**
-   * Resolves after a switch, or after `SILENCE_MS`. A connection may be slow to open, or may lead to a dead host, so it
-   * keeps trying while further attempts begin.
+   * Resolves after a switch, or after `CANDIDATE_EVERY_MS`. A connection may be slow to open, or may lead to a dead
+   * host, so it keeps trying while further attempts begin.
    */
   async #attempt(): Promise<void> {
     const { promise, resolve } = deferred()
     this.#endAttempt = resolve
-    const timer = this.#after(SILENCE_MS, resolve)
+    const timer = this.#after(CANDIDATE_EVERY_MS, resolve)
     const next = await this.#options.open().catch(() => undefined) // the failed requests report the outage
     if (next !== undefined) void this.#try(next)
     await promise
@@ -130,12 +146,12 @@ export class Replaceable<Connection> {
   #switchTo(next: Connection): void {
     this.#dropCandidates()
     this.#replacements++
-    this.#responses++
+    this.#responses++ // Counting the response to the probe ends the loop in `#replace`.
     this.#endAttempt?.()
     const old = this.current
     this.current = next
     this.#retired.add(old)
-    this.#after(SILENCE_MS, () => this.#retired.delete(old) && this.#options.close(old))
+    this.#after(RETIRED_MS, () => this.#retired.delete(old) && this.#options.close(old))
     this.#options.onReplaced?.()
   }
 

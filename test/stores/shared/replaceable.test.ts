@@ -1,6 +1,12 @@
 // When a connection is replaced, and when it is left alone.
 import { expect, it } from 'vitest'
-import { type ErrorOrigin, FIRST_RESPONSE_MS, Replaceable, SILENCE_MS } from '../../../src/stores/shared/replaceable.js'
+import {
+  CANDIDATE_EVERY_MS,
+  type ErrorOrigin,
+  FIRST_RESPONSE_MS,
+  Replaceable,
+  SILENCE_MS,
+} from '../../../src/stores/shared/replaceable.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 
 const never = () => new Promise<void>(() => {})
@@ -140,7 +146,7 @@ it('in a long outage, new connections that never respond do not pile up, and clo
   const made = setUp(undefined, never)
   const { seen, connections } = made
   await keepAsking(made, 10 * FIRST_RESPONSE_MS)
-  expect([connections.current, seen.opened - seen.closed.length]).toEqual([0, FIRST_RESPONSE_MS / SILENCE_MS])
+  expect([connections.current, seen.opened - seen.closed.length]).toEqual([0, FIRST_RESPONSE_MS / CANDIDATE_EVERY_MS])
   connections.close()
   await made.clock.advance(FIRST_RESPONSE_MS)
   expect(seen.closed.toSorted((a, b) => a - b)).toEqual([...Array(seen.opened + 1).keys()])

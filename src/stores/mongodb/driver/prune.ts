@@ -29,18 +29,21 @@ export function pruningOf<State>(
     start: '',
     rowsPerPass: 500,
     async pass(limit, after) {
+      // A background pass has no position and stands alone. `pruneAll` goes through the ids, beginning at `start`.
+      const isBackground = after === undefined
+      const isFirstPass = isBackground || after === ''
       const request = driver.request('pruning', call)
       // An index build would fail the application's transactions on a lockable collection.
-      if (!after && !layout.isLockable) {
+      if (isFirstPass && !layout.isLockable) {
         // The index would create the collection, perhaps in a wrong database.
         const any = await driver.send(request, (to, limits) => to.findOne({}, { projection: { _id: 1 }, ...limits }))
         if (any === null) return { forgotten: 0, last: undefined }
-        // Dropping the collection removes the index, so each pass creates it. Without it, a pass is only slower.
+        // Dropping the collection removes the index, so each first pass creates it. Without it, a pass is only slower.
         const indexing = driver.request('the creation of an index', { timeoutMs: INDEX_WAIT_MS })
         await driver.send(indexing, (to, limits) => to.createIndex({ [field]: 1 }, limits)).catch(() => {})
       }
       const due = { [field]: { $lte: dueAt(await driver.timeMs(request)) } }
-      const candidates = await (after === undefined
+      const candidates = await (isBackground
         ? documents.readAll(request, due, { limit })
         : documents.readAll(request, { ...due, _id: { $gt: after } }, { limit, sort: { _id: 1 } }))
       const keys = [...candidates.keys()]
