@@ -25,7 +25,13 @@ export class ConnectionDriver extends ReplacingDriver<CreatedClient> {
 
   constructor(create: () => unknown) {
     // Clients emit their errors in later turns of the event loop, when `this` exists.
-    const open = (): CreatedClient => takeOver(withoutPasswords(create), (error) => this.#onError(error))
+    const open = (): CreatedClient =>
+      takeOver(withoutPasswords(create), {
+        onError: (error) => this.#onError(error),
+        onReady: () => {
+          this.lastError = undefined
+        },
+      })
     super(open(), async () => {
       try {
         return open()

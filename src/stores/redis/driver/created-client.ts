@@ -9,6 +9,12 @@ export interface CreatedClient extends OwnedClient {
   connect(): Promise<unknown>
 }
 
+interface ClientEvents {
+  onError(error: unknown): void
+  /** The client has connected, for the first time or again. */
+  onReady(): void
+}
+
 interface Emits {
   on(event: string, listener: (value: never) => void): unknown
 }
@@ -26,8 +32,8 @@ type Lifecycle = Pick<CreatedClient, 'connect' | 'close'>
 
 const returnedBefore = new WeakSet<object>()
 
-/** Takes over a new client. `onError` receives its errors until it is closed, and undefined when it has connected. */
-export function takeOver(created: unknown, onError: (error: unknown) => void): CreatedClient {
+/** Takes over a new client. `events` are called until it is closed. */
+export function takeOver(created: unknown, events: ClientEvents): CreatedClient {
   if (created instanceof Promise) {
     throw new InvalidArgumentError('create', created, 'must return the client, not a promise: do not call connect()')
   }
@@ -42,11 +48,13 @@ export function takeOver(created: unknown, onError: (error: unknown) => void): C
   returnedBefore.add(client)
 
   let isClosed = false
-  const report = (error: unknown): void => void (isClosed || onError(error))
+  const onError = (error: unknown): void => void (isClosed || events.onError(error))
+  const onReady = (): void => void (isClosed || events.onReady())
   // With Sentinel or a Cluster, only the events of single servers name the cause.
-  for (const event of ['error', 'node error', 'sentinelError', 'node-error']) client.on(event, report)
-  client.on('ready', () => report(undefined))
-  const { connect, close } = 'status' in client ? ioredisLifecycle(client) : nodeRedisLifecycle(client, report)
+  for (const event of ['error', 'node error', 'sentinelError', 'node-error']) client.on(event, onError)
+  client.on('ready', onReady)
+  const { connect, close } =
+    'status' in client ? ioredisLifecycle(client) : nodeRedisLifecycle(client, { onError, onReady })
   return {
     client,
     driver,
@@ -81,13 +89,13 @@ function ioredisLifecycle(client: Ioredis): Lifecycle {
   }
 }
 
-function nodeRedisLifecycle(client: NodeRedis, onError: (error: unknown) => void): Lifecycle {
+function nodeRedisLifecycle(client: NodeRedis, { onError, onReady }: ClientEvents): Lifecycle {
   let connected: Promise<unknown> | undefined
   return {
     connect() {
       if (connected === undefined) {
         connected = client.connect()
-        connected.then(() => onError(undefined), onError)
+        connected.then(onReady, onError)
       }
       return connected
     },

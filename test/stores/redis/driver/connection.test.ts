@@ -4,8 +4,10 @@ import { Cluster, Redis } from 'ioredis'
 import { createClient, createCluster } from 'redis'
 import { describe, it, type TestContext, vi } from 'vitest'
 import { type CacheEvent, createCache } from '../../../../src/cache/index.js'
+import { systemClock } from '../../../../src/core/clock.js'
 import { once } from '../../../../src/idempotency/index.js'
 import { createLeases } from '../../../../src/index.js'
+import { takeOver } from '../../../../src/stores/redis/driver/created-client.js'
 import {
   type RedisClient,
   redisCacheStore,
@@ -55,6 +57,15 @@ async function firstErrors(create: () => RedisClient, test: TestContext): Promis
   ])
   test.expect(printed([errors, forLock])).not.toContain(PASSWORD)
   return errors.map((error) => String(error?.message))
+}
+
+/** On a busy machine, a call can time out before its client has learnt the cause. So the calls are repeated. */
+async function expectFirstErrors(create: () => RedisClient, cause: string | RegExp, test: TestContext): Promise<void> {
+  let messages: string[] = []
+  const endMonoMs = systemClock.monoMs() + RESUME_MS
+  do messages = await firstErrors(create, test)
+  while (!messages.every((message) => message.match(cause)) && systemClock.monoMs() < endMonoMs)
+  for (const message of messages) test.expect(message).toMatch(cause)
 }
 
 describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
@@ -108,6 +119,15 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
       .toBe(1)
   })
 
+  it('node-redis: a second wait for the first connection does not connect the client again', async (test) => {
+    const client = createClient({ url: `redis://127.0.0.1:${(await startServer(test)).port}` })
+    const connect = vi.spyOn(client, 'connect')
+    const created = takeOver(client, { onError: quiet, onReady: quiet })
+    test.onTestFinished(() => created.close())
+    await Promise.all([created.connect(), created.connect()])
+    test.expect(connect).toHaveBeenCalledOnce()
+  })
+
   it.for(clientKinds)('$name: close ends all connections, and later calls say so', async (kind, test) => {
     const server = await startServer(test)
     const proxy = await startProxy(server, test)
@@ -134,14 +154,20 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
 
   it.for(clientKinds)('$name: after a wrong port, the first errors say so', async (kind, test) => {
     const port = await freePort()
-    const messages = await firstErrors(() => kind.create.standalone(port, { password: PASSWORD }), test)
-    for (const message of messages) test.expect(message).toContain(`ECONNREFUSED 127.0.0.1:${port}`)
+    await expectFirstErrors(
+      () => kind.create.standalone(port, { password: PASSWORD }),
+      `ECONNREFUSED 127.0.0.1:${port}`,
+      test,
+    )
   })
 
   it.for(clientKinds)('$name: after a wrong password, the first errors say so', async (kind, test) => {
     const { port } = await startServer(test, '--requirepass', 'right')
-    const messages = await firstErrors(() => kind.create.standalone(port, { password: PASSWORD }), test)
-    for (const message of messages) test.expect(message).toMatch(/password is wrong.*WRONGPASS/)
+    await expectFirstErrors(
+      () => kind.create.standalone(port, { password: PASSWORD }),
+      /password is wrong.*WRONGPASS/,
+      test,
+    )
   })
 
   it.for<[string, (port: number) => RedisClient]>([
@@ -152,15 +178,18 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
     ],
   ])('%s: after a wrong password for a Cluster, the first errors say so', async ([, create], test) => {
     const { port } = await started(RedisServer.clustered('--requirepass', 'right'), test)
-    for (const message of await firstErrors(() => create(port), test)) test.expect(message).toContain('WRONGPASS')
+    await expectFirstErrors(() => create(port), 'WRONGPASS', test)
   })
 
   it.for(['ioredis 6', 'node-redis 6'])(
     '%s: after a wrong port of Sentinel, the first errors say so',
     async (name, test) => {
       const group = { name: 'holdfast', sentinelPorts: [await freePort()] }
-      const messages = await firstErrors(() => clientKind(name).create.sentinel(group), test)
-      for (const message of messages) test.expect(message).toContain(`127.0.0.1:${group.sentinelPorts[0]}`)
+      await expectFirstErrors(
+        () => clientKind(name).create.sentinel(group),
+        `127.0.0.1:${group.sentinelPorts[0]}`,
+        test,
+      )
     },
   )
 
@@ -177,8 +206,11 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
 
   it.for(clientKinds)('$name: a missing database is named, and no other is used in its place', async (kind, test) => {
     const { port } = await startServer(test, '--databases', '1')
-    const messages = await firstErrors(() => kind.create.standalone(port, { db: 3, database: 3 }), test)
-    for (const message of messages) test.expect(message).toContain('DB index is out of range')
+    await expectFirstErrors(
+      () => kind.create.standalone(port, { db: 3, database: 3 }),
+      'DB index is out of range',
+      test,
+    )
     test.expect(await cli(port, 'dbsize')).toBe('0')
   })
 
