@@ -21,7 +21,7 @@ export interface ClientKind {
     sentinel(replication: { readonly name: string; readonly sentinelPorts: readonly number[] }): RedisClient
   }
   standalone(port: number, user?: { username: string; password: string }): Promise<Connected>
-  cluster(cluster: RedisCluster): Promise<Connected>
+  cluster(cluster: Pick<RedisCluster, 'ports'>): Promise<Connected>
   sentinel(replication: RedisReplication): Promise<Connected>
   /**
    * Sends the connection for wake-ups to another port, in a Cluster and through Sentinel to one for each node.

@@ -85,14 +85,15 @@ export function ioredisDriver(client: IoredisClient | IoredisCluster, cluster: b
     },
 
     subscriber(sharded, events) {
-      // A duplicate would inherit the application's `commandTimeout`, and a slow SUBSCRIBE would then fail. So this
-      // connection has no timeout: a SUBSCRIBE keeps waiting for its reply for as long as the connection is up.
-      const noTimeout = { commandTimeout: undefined }
-      const options = { ...noTimeout, autoResubscribe: false, enableReadyCheck: false, maxRetriesPerRequest: null }
+      // A duplicate would inherit the application's `commandTimeout`, and a slow SUBSCRIBE would then fail.
+      // A closed connection keeps reading for `disconnectTimeout`. If a demoted primary ends its subscriptions in that
+      // time, ioredis 5 emits an error after it has removed all listeners, which ends the process.
+      const timeouts = { commandTimeout: undefined, disconnectTimeout: 0 }
+      const options = { ...timeouts, autoResubscribe: false, enableReadyCheck: false, maxRetriesPerRequest: null }
       // The `duplicate` of an ioredis 5 Cluster replaces `redisOptions` instead of merging them. The original options
       // are copied here, so that the password and the TLS settings are kept.
       const shards = {
-        redisOptions: { ...redisOptions, ...noTimeout },
+        redisOptions: { ...redisOptions, ...timeouts },
         shardedSubscribers: sharded,
         lazyConnect: false,
       }

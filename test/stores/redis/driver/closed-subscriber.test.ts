@@ -1,0 +1,29 @@
+// A closed connection for wake-ups must stop reading. A hung primary that wakes up as a replica ends its subscriptions
+// unasked, and ioredis 5 turns that message into an uncaught exception.
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
+import type { Socket } from 'node:net'
+import { expect, it } from 'vitest'
+import { systemClock } from '../../../../src/core/clock.js'
+import { driverOf } from '../../../../src/stores/redis/driver/client.js'
+import { cli, RedisServer } from '../../../servers/redis.js'
+import { clientKind } from '../clients.js'
+import { quiet, started } from './recovery.js'
+
+it('ioredis 5: closing a sharded subscriber destroys its socket to a hung primary at the next timer', async (test) => {
+  const server = await started(RedisServer.clustered(), test)
+  const sockets: Socket[] = []
+  const onSocket = (message: unknown) => sockets.push((message as { socket: Socket }).socket)
+  subscribe('net.client.socket', onSocket)
+  test.onTestFinished(() => void unsubscribe('net.client.socket', onSocket))
+  const { client, close } = await clientKind('ioredis 5').cluster({ ports: [server.port] })
+  test.onTestFinished(close)
+  const subscriber = driverOf(client).subscriber(true, { onMessage: quiet, onUp: quiet })
+  await subscriber.subscribe('key')
+  const [, port] = / addr=\S+:(\d+) /.exec(await cli(server.port, 'client', 'list', 'type', 'pubsub')) ?? []
+  const socket = sockets.find(({ localPort }) => localPort === Number(port))
+  await server.freeze()
+  expect(socket?.destroyed).toBe(false)
+  subscriber.close()
+  await new Promise<void>((resolve) => systemClock.setTimer(1, resolve))
+  expect(socket?.destroyed).toBe(true)
+})
