@@ -1,8 +1,8 @@
 // Runs scripts on the server: by their SHA, or by their text if the server has not cached them. The server's version is
 // checked before the first script.
 
+import { systemClock } from '../../../core/clock.js'
 import { ClosedError, StoreError } from '../../../core/errors.js'
-import { singleFlight } from '../../../core/single-flight.js'
 import { type Retention, type Scripts, scriptsFor } from '../leases/scripts.js'
 import { type ConfirmingConnection, sharedConfirmingConnection } from './confirming.js'
 import type { Command, Driver } from './driver.js'
@@ -11,6 +11,12 @@ import type { Script } from './script.js'
 
 /** The oldest version of Redis that Holdfast supports. */
 const OLDEST = [6, 2] as const
+
+/**
+ * How long further calls share a running check, which keeps them in order. A later call starts another check, because
+ * a client can lose a command without ever rejecting it.
+ */
+const SHARED_CHECK_MS = 1_000
 
 const IN_MULTI = 'this client is inside a MULTI, so its commands are only queued: pass client.duplicate() instead'
 
@@ -60,7 +66,7 @@ export class Server {
   readonly explainSilence = (): string | undefined => this.driver.advice.afterSilence
   readonly #options: ServerOptions
   readonly #confirming: ConfirmingConnection | undefined
-  readonly #checkOnce = singleFlight(() => this.#check())
+  #runningCheck: { readonly sentMonoMs: number; readonly passed: Promise<void> } | undefined
   #checked = false
   #inFlight = 0
 
@@ -79,7 +85,7 @@ export class Server {
   ready(): Promise<void> | undefined {
     const why = this.driver.unusable()
     if (why !== undefined) throw new StoreError(why, { outcome: 'none', cause: new ClosedError(why) })
-    return this.#checked ? undefined : this.#checkOnce()
+    return this.#checked ? undefined : this.#sharedCheck()
   }
 
   /** Whether the server has been checked, and no script call is in flight. */
@@ -161,6 +167,17 @@ export class Server {
 
   #scriptsFor(publish: 'PUBLISH' | 'SPUBLISH'): Scripts {
     return scriptsFor(publish, this.#options.retention ?? { retentionMs: 0, endedRetentionMs: 0 })
+  }
+
+  #sharedCheck(): Promise<void> {
+    const nowMonoMs = systemClock.monoMs()
+    if (this.#runningCheck === undefined || nowMonoMs - this.#runningCheck.sentMonoMs >= SHARED_CHECK_MS) {
+      const passed = this.#check().finally(() => {
+        this.#runningCheck = undefined
+      })
+      this.#runningCheck = { sentMonoMs: nowMonoMs, passed }
+    }
+    return this.#runningCheck.passed
   }
 
   async #check(): Promise<void> {

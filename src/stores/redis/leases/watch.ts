@@ -3,6 +3,7 @@
 // queue is woken through a channel that is named after the key. In a Cluster, all watchers use the channel of the key.
 import type { Clock } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
+import { FIRST_RESPONSE_MS } from '../../shared/replaceable.js'
 import { PushedWatches } from '../../shared/watches/pushed-watches.js'
 import { failure, isForbidden } from '../driver/failure.js'
 import { joinListener } from '../driver/listener.js'
@@ -18,19 +19,41 @@ interface WatchesOptions {
   readonly random: Random
 }
 
+/**
+ * Rejects if a step of a subscription gets no response. All later watchers would wait for that step, and probes begin
+ * only after it. Unlike `withTimeLimit`, this wait does not keep the process alive after the store has closed.
+ */
+function unlessLost(clock: Clock, step: Promise<unknown> | undefined, onLost?: () => void): Promise<unknown> {
+  return new Promise((resolve, reject) => {
+    const timer = clock.setTimer(FIRST_RESPONSE_MS, () => {
+      reject(new Error(`no response to a subscription within ${FIRST_RESPONSE_MS} ms`))
+      onLost?.()
+    })
+    timer.keepAlive(false)
+    void Promise.resolve(step)
+      .then(resolve, reject)
+      .then(() => timer.cancel())
+  })
+}
+
 export const watchesOf = ({ client, server, prefix, inbox, clock, random }: WatchesOptions): PushedWatches =>
   new PushedWatches({
     clock,
     random,
     async open({ onMessage, onLost }) {
-      await server.ready()
-      return joinListener(client, (events) => server.driver.subscriber(server.sharded, events), {
+      await unlessLost(clock, server.ready())
+      const listener = joinListener(client, (events) => server.driver.subscriber(server.sharded, events), {
         // PushedWatches expects `*key` or `!claim`. The scripts publish a bare `*` on the channel of the key, or `!0
         // claim`. So add the key, or remove the number.
         onMessage: (channel, message) =>
           onMessage(message === '*' ? `*${channel.slice(prefix.length)}` : message.replace(/^!\d+ /, '!')),
         onUp: () => onLost(true),
       })
+      const replace = (): void => {
+        listener.close(true)
+        onLost(false)
+      }
+      return { ...listener, subscribe: (channel) => unlessLost(clock, listener.subscribe(channel), replace) }
     },
     channelOf: (key, isQueued) => (isQueued && inbox !== '' ? inbox : prefix + key),
     watchKey: (key, claim) => server.run('a watch', 'watch', [prefix + key], [claim]),

@@ -133,6 +133,23 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     test.expect(await store.inspect('key')).toBeNull()
   })
 
+  it.for(['ioredis 5', 'ioredis 6'])(
+    '%s: locks resume after a replaced client has lost the first call',
+    async (name, test) => {
+      const server = await startServer(test)
+      const proxy = await startProxy(server, test)
+      const ports = [proxy.port]
+      const storeRedis = connectionOf(() => clientKind(name).create.standalone(ports.pop() ?? server.port), test)
+      await redisRecords(storeRedis).inspect('connected')
+      const lock = lockerOn(redisStore(storeRedis), test)
+      proxy.swallowReplies()
+      lock().catch(quiet)
+      await waitUntil('the first call', () => proxy.counts.bytesSwallowed > 0 || proxy.counts.open === 0)
+      proxy.cut() // The client connects again, but never becomes ready.
+      await succeeds(lock, 'on the next client')
+    },
+  )
+
   it('ioredis 5: a command that waits for a client to reconnect is rejected when that client is replaced', async (test) => {
     const [first, second] = await Promise.all([startServer(test), startServer(test)])
     const ports = [first.port]

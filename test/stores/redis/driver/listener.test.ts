@@ -7,6 +7,7 @@ import { driverOf } from '../../../../src/stores/redis/driver/client.js'
 import type { SubscriberEvents } from '../../../../src/stores/redis/driver/driver.js'
 import { joinListener } from '../../../../src/stores/redis/driver/listener.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
+import { FIRST_RESPONSE_MS } from '../../../../src/stores/shared/replaceable.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import {
@@ -227,6 +228,21 @@ describe.each(clientKinds)('$name: two stores on one client', ({ name }) => {
     await other.store.close()
     await waitUntil('the end of the connection', () => other.count('open') === 0)
     await route.close()
+  })
+
+  it('a subscription without a response replaces the connection that two stores share', async () => {
+    const route = await routeOf(name, 'on one server')
+    // The clock of the first store stands still, so its probes do not find the half-open connection.
+    const [one, other] = [new Listening(route, new VirtualClock()), new Listening(route, clock)]
+    await one.waitedFor()
+    await other.store.inspect('checked')
+    one.each((proxy) => proxy.halfOpen('server'))
+    other.watch(fresh(), 'a')
+    await clock.advance(FIRST_RESPONSE_MS)
+    await other.comes('a wake-up by a new connection', () => other.wakeUps > 0, 5)
+    expect(one.count('accepted')).toBe(2)
+    await one.store.close()
+    await other.end()
   })
 
   it('two stores on one client replace a half-open connection by one new connection', async () => {
