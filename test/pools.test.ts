@@ -1,9 +1,9 @@
-// The Postgres pools that users copy from the README, the docs and the examples.
+// The Postgres pools that users copy from the README, the docs, the examples and the doc comments.
 import { execFileSync } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
-import { ofPages, root } from '../scripts/examples/found.js'
+import { ofComments, ofPages, root } from '../scripts/examples/found.js'
 
 const read = (path: string) => readFileSync(join(root, path), 'utf8')
 
@@ -22,11 +22,11 @@ function expanded(options: string, text: string): string {
 }
 
 // The lines of an excerpt are in its application.
-const pools = [...ofPages, ...ofApplications].flatMap(({ from, code }) =>
+const pools = [...ofPages, ...ofApplications, ...ofComments].flatMap(({ from, code }) =>
   [...code.matchAll(/(?:(\w+) = |(\w+)\()?new (?:pg\.)?Pool\(([^)]*)\)/g)].map(([, name, callee, options = '']) => ({
     place: `${from}: ${name ?? callee}`,
     options: expanded(options, code + read(from)),
-    isForHoldfast: new RegExp(`postgres(Store|Records|Changes)\\(((this\\.)?${name}\\b|new )`).test(code),
+    isForHoldfast: new RegExp(`postgres(Store|Records|Changes|Journal)\\((this\\.)?${name ?? 'new'}\\b`).test(code),
   })),
 )
 
@@ -36,11 +36,11 @@ const placesWhere = (isWrong: (pool: (typeof pools)[number]) => boolean) =>
 it('the pools of stores and of applications are found', () => {
   for (const isForHoldfast of [true, false]) {
     const places = placesWhere((pool) => pool.isForHoldfast === isForHoldfast).join()
-    expect(places).toMatch(/docs\/getting-started\.md.*examples\//)
+    expect(places).toMatch(/docs\/getting-started\.md.*examples\/.*,src\//)
   }
 })
 
-it('each pool of a store or of records limits its logins, which would otherwise fill it after a hung server', () => {
+it('each pool that only Holdfast uses limits its logins, which would otherwise fill it after a hung server', () => {
   expect(placesWhere((pool) => pool.isForHoldfast && !pool.options.includes('connectionTimeoutMillis'))).toEqual([])
 })
 
@@ -48,6 +48,7 @@ it('no other pool has that limit, which also ends the wait for a busy pool', () 
   expect(placesWhere((pool) => !pool.isForHoldfast && pool.options.includes('connectionTimeoutMillis'))).toEqual([])
 })
 
-it('each pool reads DATABASE_URL', () => {
-  expect(placesWhere((pool) => !pool.options.includes('process.env.DATABASE_URL'))).toEqual([])
+it('each pool of a page or an application reads DATABASE_URL', () => {
+  const places = placesWhere((pool) => !pool.options.includes('process.env.DATABASE_URL'))
+  expect(places.filter((place) => !place.startsWith('src/'))).toEqual([])
 })

@@ -168,7 +168,8 @@ export interface Cache {
    * @example
    * ```ts
    * import pg from 'pg'
-   * await cache.follow(postgresChanges(new pg.Pool()), { users: (row) => users.invalidate(Number(row.id)) })
+   * const storePool = new pg.Pool({ connectionTimeoutMillis: 5_000 })
+   * await cache.follow(postgresChanges(storePool), { users: (row) => users.invalidate(Number(row.id)) })
    * ```
    */
   follow(

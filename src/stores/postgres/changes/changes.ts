@@ -36,7 +36,8 @@ export interface PostgresChangesOptions {
  * import { postgresChanges } from 'holdfast/postgres'
  * import { Pool } from 'pg'
  * const cache = createCache()
- * await cache.follow(postgresChanges(new Pool()), { users: (row) => cache.invalidateTag(`user:${row.id}`) })
+ * const storePool = new Pool({ connectionTimeoutMillis: 5_000 })
+ * await cache.follow(postgresChanges(storePool), { users: (row) => cache.invalidateTag(`user:${row.id}`) })
  * ```
  */
 export function postgresChanges(client: PostgresClient, options: PostgresChangesOptions = {}): ChangeSource {

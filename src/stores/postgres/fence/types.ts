@@ -87,7 +87,7 @@ export interface PostgresFence {
    * @example
    * ```ts
    * import pg from 'pg'
-   * const leases = createLeases({ store: postgresStore(new pg.Pool({ max: 3 })) })
+   * const leases = createLeases({ store: postgresStore(new pg.Pool({ max: 3, connectionTimeoutMillis: 5_000 })) })
    * const pool = new pg.Pool() // a second pool, so that your queries cannot block renewals
    * const fence = postgresFence()
    * await leases.hold('prices', async ({ grant }) => {

@@ -83,8 +83,8 @@ export const postgresRecordsCapabilities: RecordsCapabilities = { ...SQL_RECORDS
  * @example
  * ```ts
  * import { Pool } from 'pg'
- * const pool = new Pool()
- * const records = postgresRecords(pool)
+ * const storePool = new Pool({ connectionTimeoutMillis: 5_000 })
+ * const records = postgresRecords(storePool)
  * const options = { key: 'order-1', fingerprint: fingerprintOf({ amount: 100 }) }
  * const receipt = await once(records, options, () => charge(100))
  * ```

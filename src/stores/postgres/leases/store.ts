@@ -89,7 +89,7 @@ export const postgresCapabilities: StoreCapabilities = sqlCapabilities('push')
  * @example
  * ```ts
  * import pg from 'pg'
- * const leases = createLeases({ store: postgresStore(new pg.Pool({ max: 3 })) })
+ * const leases = createLeases({ store: postgresStore(new pg.Pool({ max: 3, connectionTimeoutMillis: 5_000 })) })
  * await leases.hold('report', ({ signal }) => writeReport(signal))
  * ```
  */
