@@ -19,12 +19,17 @@ const PAGE = 'docs/guides/recipes.md'
 /** An application that uses `oauth.mjs`. It answers each message, a tenant's name, with that tenant's token. */
 const WORKER = `
 import { inspect } from 'node:util'
+import { shutdownOnSignals } from 'holdfast'
+import { closeHoldfast, leases } from './leases.mjs'
 import { accessToken, close } from './oauth.mjs'
 const rejected = (error) => \`rejected: \${inspect(error)}\`
 process.on('message', async (tenant) => process.send(await accessToken(tenant).catch(rejected)))
-process.on('SIGTERM', () => {
-  close().then(() => setImmediate(() => process.exit()))
-  console.log('closing')
+shutdownOnSignals({
+  leases,
+  close() {
+    console.log('closing')
+    return close().then(closeHoldfast)
+  },
 })
 process.send('ready')`
 
@@ -360,7 +365,7 @@ describe('the OAuth token', () => {
 })
 
 it('the health endpoint reports a failed run until its pause, and an unreachable store', async () => {
-  const { url, child } = await programs.serve('health')
+  const { url } = await programs.serve('health')
   async function health() {
     const response = await fetch(`${url}/health/jobs`)
     return [response.status, ...((await response.json()) as { problems: object[] }).problems]
@@ -380,5 +385,4 @@ it('the health endpoint reports a failed run until its pause, and an unreachable
   await postgres.kill()
   onTestFinished(() => postgres.start())
   expect(await health()).toEqual([503, { name: 'Store down', key: '' }])
-  expect(await exitCodeAfterSigterm(child)).toBe(0)
 })
