@@ -3,9 +3,10 @@
 import { mkdirSync, rmSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { checkComments } from './examples/comments.js'
-import { out, root } from './examples/found.js'
+import { out, root, SET_UP_PAGE } from './examples/found.js'
 import { checkPages } from './examples/pages.js'
 import { startServers } from './examples/servers.js'
+import { checkStrictTypes } from './examples/strict.js'
 
 rmSync(out, { recursive: true, force: true })
 for (const name of ['comments', 'pages', 'node_modules']) mkdirSync(join(out, name), { recursive: true })
@@ -15,6 +16,7 @@ for (const name of ['@mikro-orm', '@prisma', 'node-cron', 'sequelize', 'typeorm'
 }
 
 const [filter = ''] = process.argv.slice(2)
+if (SET_UP_PAGE.includes(filter)) checkStrictTypes()
 const servers = await startServers()
 const failures: string[] = []
 try {

@@ -1,10 +1,15 @@
-// Runs the tasks and the shutdown of docs/getting-started.md unchanged, with each of its set-ups.
+// Runs the tasks and the shutdown of docs/getting-started.md unchanged, with the set-up of each database.
+import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { text } from 'node:stream/consumers'
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import ts from 'typescript'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { SET_UP_PAGE } from '../scripts/examples/found.js'
-import { modulesOf } from '../scripts/examples/set-up.js'
-import { PagePrograms } from './page-programs.js'
+import { DATABASES, hasCache, modulesOf } from '../scripts/examples/set-up.js'
+import { exitCodeAfterSigterm, PagePrograms } from './page-programs.js'
+import { untilNotListening } from './servers/keep-alive.js'
+import { MongodbServer } from './servers/mongodb.js'
+import { MysqlServer } from './servers/mysql.js'
 import { PostgresServer } from './servers/postgres.js'
 import { RedisServer } from './servers/redis.js'
 
@@ -21,21 +26,25 @@ leases.schedule('export', 1_000, { finishOnShutdown: true }, async () => {
   process.send('started')
   await next(process, 'message')
   await pool?.query('select')
-  await cache.namespace('reports').invalidate(1)
+  await cache?.namespace('reports').invalidate(1)
   console.log(await once(records, { key: 'report', fingerprint: 'any' }, () => 'finished'))
 })`
 
-/** A query that belongs to no job. */
-const QUERY = `
-import { pool } from './leases.mjs'
-import './shutdown.mjs'
+/** A request that waits for a message, and then takes a lock. The timer would keep the process alive. */
+const SERVER = `
+import { once } from 'node:events'
+import express from 'express'
+import { leases } from './leases.mjs'
 
-const querying = pool.query('select pg_sleep(1)')
-process.kill(process.pid, 'SIGTERM')
-await querying
-console.log('finished')`
+setInterval(() => {}, 60_000)
+globalThis.app = express().post('/', async (request, response) => {
+  process.send('started')
+  await once(process, 'message')
+  response.send(await leases.hold('request', () => 'finished'))
+})
+await import('./listen.mjs')`
 
-/** The provider's first response is lost. */
+/** Pays the ORDERS in turn. The provider's first response is lost, and it always declines one key. */
 const PAYMENTS = `
 import { closeHoldfast } from './leases.mjs'
 import { pay } from './pay.mjs'
@@ -43,12 +52,30 @@ import { pay } from './pay.mjs'
 const keys = []
 globalThis.charge = async (amount, { idempotencyKey }) => {
   if (keys.push(idempotencyKey) === 1) throw new Error('timeout')
+  if (idempotencyKey === 'payment:no-funds') throw new Error('declined')
   return amount
 }
 const results = []
-for (let call = 0; call < 3; call++) results.push(await pay({ id: 7, cents: 100 }).catch(({ message }) => message))
+for (const order of JSON.parse(process.env.ORDERS)) results.push(await pay(order).catch(({ message }) => message))
 await closeHoldfast()
-process.send({ keys, results })`
+console.log(JSON.stringify({ keys, results }))`
+
+/** Replaces the set-up, so that the query takes its 7 seconds in virtual time. */
+const SLOW_QUERY = `
+import { createCache } from 'holdfast/cache'
+import { VirtualClock } from 'holdfast/testing'
+
+export const clock = new VirtualClock()
+export const cache = createCache({ clock })
+globalThis.findUser = () => new Promise((resolve) => clock.setTimer(7_000, () => resolve('Ada')))`
+
+const READER = `
+import { clock } from './leases.mjs'
+import { getUser } from './users.mjs'
+
+const reading = getUser(1).catch(({ name }) => name)
+await clock.advanceUntil(reading)
+console.log(await reading)`
 
 const USERS = `
 import { closeHoldfast } from './leases.mjs'
@@ -71,25 +98,63 @@ globalThis.writeReport = (time) => process.send(time.toISOString())
 const scheduledFor = new Date('2020-01-01T02:00Z')
 while (!(await leases.runNow('report', { scheduledFor }).catch(() => false)));`
 
-const taskWith = (call: string) => Object.values(modulesOf(SET_UP_PAGE)).find((code) => code.includes(call)) ?? ''
+/** Returns the page's block that contains `call`, without its types. */
+function taskWith(call: string): string {
+  const task = Object.values(modulesOf(SET_UP_PAGE)).find((code) => code.includes(call)) ?? ''
+  return ts.transpile(task, { target: ts.ScriptTarget.ESNext })
+}
+
+/** Returns the output of a script, which must exit by itself with 0. */
+async function outputOf(child: ChildProcess): Promise<string> {
+  const [output, [code]] = await Promise.all([text(child.stdout as NodeJS.ReadableStream), once(child, 'exit')])
+  expect(code).toBe(0)
+  return output
+}
 
 let postgres: PostgresServer
-let redis: RedisServer
+let addresses: NodeJS.ProcessEnv
 
 beforeAll(async () => {
-  ;[postgres, redis] = await Promise.all([PostgresServer.start(), RedisServer.start()])
+  const servers = await Promise.all([
+    PostgresServer.start(),
+    RedisServer.start(),
+    MysqlServer.start(),
+    MongodbServer.standalone(),
+  ])
+  const [, redis, mysql, mongodb] = servers
+  postgres = servers[0]
+  addresses = {
+    REDIS_URL: `redis://127.0.0.1:${redis.port}`,
+    MYSQL_URL: `mysql://root@127.0.0.1:${mysql.port}/test`,
+    MONGODB_URL: mongodb.url,
+  }
+  return () => Promise.all(servers.map((server) => server.stop()))
 })
 
-afterAll(() => Promise.all([postgres.stop(), redis.stop()]))
+it('the cached query may take 7 seconds', async () => {
+  const programs = new PagePrograms(postgres, SET_UP_PAGE)
+  onTestFinished(() => programs.remove())
+  programs.write('leases', SLOW_QUERY)
+  programs.write('users', taskWith('cache.namespace('))
+  programs.write('reader', READER)
+  expect(await outputOf(programs.start('reader', {}))).toBe('Ada\n')
+})
 
-describe.each(['postgres', 'redis'] as const)('with the set-up for %s', (database) => {
+describe.each(DATABASES)('with the set-up for %s', (database) => {
   let programs: PagePrograms
-  const start = (name: string) => programs.start(name, { REDIS_URL: `redis://127.0.0.1:${redis.port}` })
+  const start = (name: string) => programs.start(name, addresses)
+
+  /** Pays one order repeatedly, with each of these values in its column `declines`. */
+  async function pay(id: number | string, values: readonly unknown[]): Promise<unknown> {
+    const ORDERS = JSON.stringify(values.map((declines) => ({ id, cents: 100, declines })))
+    return JSON.parse(await outputOf(programs.start('payments', { ...addresses, ORDERS })))
+  }
 
   beforeAll(() => {
     programs = new PagePrograms(postgres, SET_UP_PAGE, database)
     programs.write('job', JOB)
-    programs.write('query', QUERY)
+    programs.write('listen', taskWith('app.listen('))
+    programs.write('server', SERVER)
     programs.write('pay', taskWith('function pay('))
     programs.write('payments', PAYMENTS)
     programs.write('users', taskWith('cache.namespace('))
@@ -116,22 +181,37 @@ describe.each(['postgres', 'redis'] as const)('with the set-up for %s', (databas
   })
 
   if (database === 'postgres')
-    it("the shutdown does not cut off the application's own query", async () => {
-      expect(await text(start('query').stdout as NodeJS.ReadableStream)).toBe('finished\n')
+    it('a server finishes its request after SIGTERM, and exits despite a timer', async () => {
+      const { child, url } = await programs.serve('server', addresses)
+      const response = fetch(url, { method: 'POST' })
+      await once(child, 'message')
+      const exitCode = exitCodeAfterSigterm(child)
+      await untilNotListening(url)
+      child.send('finish')
+      expect([await (await response).text(), await exitCode]).toEqual(['finished', 0])
     })
 
   it('the cron job passes its scheduled time to the report', async () => {
     expect((await once(start('cron'), 'message'))[0]).toBe('2020-01-01T02:00:00.000Z')
   })
 
-  it('a renamed user is read with the new name, and the script ends after closeHoldfast', async () => {
-    const child = start('rename')
-    const [output, [code]] = await Promise.all([text(child.stdout as NodeJS.ReadableStream), once(child, 'exit')])
-    expect([output, code]).toEqual(['Ada Grace\n', 0])
+  if (hasCache(database))
+    it('a renamed user is read with the new name, and the script ends after closeHoldfast', async () => {
+      expect(await outputOf(start('rename'))).toBe('Ada Grace\n')
+    })
+
+  // Copies of earlier releases have paid orders under this key. With another key, a new copy would charge them again.
+  it('an order without declines has the key payment:ID, which is sent again only after a lost response', async () => {
+    expect(await pay(7, [undefined, 0, null, '0'])).toEqual({
+      keys: ['payment:7', 'payment:7'],
+      results: ['timeout', 100, 100, 100],
+    })
   })
 
-  it('a payment whose response was lost is sent again with the same key, and then no more', async () => {
-    const [outcome] = await once(start('payments'), 'message')
-    expect(outcome).toEqual({ keys: ['payment:7', 'payment:7'], results: ['timeout', 100, 100] })
+  it('a declined order is paid once, under a new key', async () => {
+    expect(await pay('no-funds', [0, 0, 1, '1'])).toEqual({
+      keys: ['payment:no-funds', 'payment:no-funds', 'payment:no-funds:1'],
+      results: ['timeout', 'declined', 100, 100],
+    })
   })
 })

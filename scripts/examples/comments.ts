@@ -1,9 +1,9 @@
 // Compiles and runs the examples of doc comments. They need no imports: comments-prelude.ts provides the library's
 // names and a client.
-import { execFileSync } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
-import { ofComments, out, root, TYPES } from './found.js'
+import { compileFolder } from './compiler.js'
+import { ofComments, out, root } from './found.js'
 import { Program } from './program.js'
 import type { Servers } from './servers.js'
 
@@ -14,19 +14,7 @@ export async function checkComments(servers: Servers, filter: string): Promise<s
   const folder = join(out, 'comments')
   const pathOf = (name: string) => join(folder, `${name}.ts`)
   for (const { name, code } of examples) writeFileSync(pathOf(name), `${code}\nexport {}\n`)
-  const compilerOptions = {
-    target: 'es2022',
-    module: 'nodenext',
-    lib: ['es2023', 'esnext.disposable'],
-    types: ['node'],
-    strict: true,
-    noEmit: true,
-    skipLibCheck: true,
-    paths: TYPES,
-  }
-  const names = [...examples.map(({ name }) => pathOf(name)), join(root, 'scripts/examples/comments-prelude.ts')]
-  writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions, files: names }))
-  execFileSync(join(root, 'node_modules/.bin/tsc'), ['-p', folder], { stdio: 'inherit' })
+  compileFolder(folder, ['*.ts', join(root, 'scripts/examples/comments-prelude.ts')], { noEmit: true })
 
   const args = ['--import', import.meta.resolve('tsx'), join(root, 'scripts/examples/comments-run.ts')]
   const env = await servers.environmentOf('scripts/examples/comments.ts')

@@ -10,7 +10,7 @@
 //   <!-- clean-up: await leases.close() -->
 //
 // A diff block changes the example before it, and the result runs too. If it starts with ` // leases.mjs`, it changes
-// that module of docs/getting-started.md instead.
+// that module instead: the page's own, or else that of docs/getting-started.md.
 // If a block starts with a comment such as `// leases.mjs`, the other blocks of its page can import it by that name.
 // Every page can also import the modules of docs/getting-started.md: see set-up.ts. Addresses come from servers.ts.
 // The sql blocks of a page run first, in a Postgres database of that page.
@@ -23,11 +23,6 @@ import { fileURLToPath } from 'node:url'
 export const root = resolve(dirname(fileURLToPath(import.meta.url)), '../..')
 export const out = join(root, '.cache/examples')
 export const SET_UP_PAGE = 'docs/getting-started.md'
-
-/** The types of modules that are not installed at the root of this project. */
-export const TYPES = {
-  'node:sqlite': [join(root, 'node_modules/@photostructure/sqlite/dist/index.d.ts')],
-}
 
 export interface Example {
   /** The page or source file that has the example. */
@@ -51,15 +46,32 @@ function checkExcerpt(code: string, from: string): void {
   throw new Error(`${from}: this excerpt is not in a file of examples/:\n${code}`)
 }
 
-/** Deletes the lines with `-`, and puts those with `+` in the place of the last one. */
+/** Applies a diff that can skip lines. A line with `+` goes after the diff's previous line. */
 function patched(code: string, diff: string, from: string): string {
-  const linesWith = (sign: string) => diff.split('\n').flatMap((line) => (line.startsWith(sign) ? [line.slice(1)] : []))
-  const [lines, deleted] = [code.split('\n'), linesWith('-')]
-  const missing = deleted.find((line) => !lines.includes(line))
-  if (missing !== undefined) throw new Error(`${from}: the example before this diff has no line "${missing}"`)
-  return lines
-    .flatMap((line) => (line === deleted.at(-1) ? linesWith('+') : deleted.includes(line) ? [] : [line]))
-    .join('\n')
+  const lines = code.split('\n')
+  let next = 0
+  for (const change of diff.trimEnd().split('\n')) {
+    const line = change.slice(1)
+    if (change.startsWith('+')) {
+      lines.splice(next++, 0, line)
+      continue
+    }
+    next = lines.indexOf(line, next)
+    if (next === -1) throw new Error(`${from}: the example that this diff changes has no line "${line}"`)
+    if (change.startsWith('-')) lines.splice(next, 1)
+    else next++
+  }
+  return lines.join('\n')
+}
+
+const isSetUp = ({ name }: Example): boolean => name === 'leases'
+
+/** Returns the `leases.mjs` for Postgres, with the cache if `page` imports one. */
+export function setUpFor(page: string): Example {
+  const [plain, withCache] = examplesIn(read(SET_UP_PAGE), SET_UP_PAGE).filter(isSetUp)
+  const setUp = /^import \{[^}]*\bcache\b.* from '\.\/leases\.mjs'/m.test(read(page)) ? withCache : plain
+  if (setUp === undefined) throw new Error(`${SET_UP_PAGE} does not print the leases.mjs that ${page} needs`)
+  return setUp
 }
 
 const BLOCK = /^```(js|ts|diff)( .*)?\n([\s\S]*?)^```|^<!-- clean-up:\s([\s\S]*?)\s-->/gm
@@ -75,12 +87,13 @@ export function examplesIn(text: string, from: string): Example[] {
       continue
     }
     if (language === 'diff' && code.startsWith(' // leases.mjs\n')) {
-      const [setUp] = examplesIn(read(SET_UP_PAGE), from)
-      if (setUp !== undefined) examples.push({ ...setUp, code: patched(setUp.code, code, from) })
+      const setUp = examples.findLast(isSetUp) ?? setUpFor(from)
+      examples.push({ ...setUp, from, code: patched(setUp.code, code, from) })
       continue
     }
     if (language === 'diff' && last !== undefined) {
-      examples.push({ ...last, name: `${last.name}-changed`, code: patched(last.code, code, from) })
+      const isServer = last.isServer || marks === ' server'
+      examples.push({ ...last, name: `${last.name}-changed`, code: patched(last.code, code, from), isServer })
       continue
     }
     if (marks === ' excerpt') {

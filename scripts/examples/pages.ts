@@ -1,10 +1,10 @@
 // Compiles and runs the examples of the docs. Each is a program of its own, and runs in an empty folder on real
 // databases, under the newest Node of the tests. Only the reader's own functions come from elsewhere: reader.mts.
-import { execFileSync } from 'node:child_process'
 import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { freePort } from '../../test/servers/ports.js'
-import { type Example, ofPages, out, root, SET_UP_PAGE, slugOf, TYPES } from './found.js'
+import { compileFolder } from './compiler.js'
+import { type Example, ofPages, out, root, SET_UP_PAGE, slugOf } from './found.js'
 import { Program } from './program.js'
 import type { Servers } from './servers.js'
 import { type Database, modulesOf } from './set-up.js'
@@ -84,22 +84,14 @@ function compile(runs: readonly Run[]): void {
     const modules = modulesOf(run.page, run.database)
     for (const name of ['leases', 'redis', 'shutdown']) write(`${name}.mjs`, modules[name] ?? '')
   }
-  const compilerOptions = {
-    target: 'es2022',
-    module: 'nodenext',
+  compileFolder(folder, ['**/*.mjs', '**/*.mts'], {
     lib: ['es2023', 'esnext.disposable', 'dom'],
-    types: ['node'],
-    strict: true,
     noImplicitAny: false, // examples in JavaScript have no types
     useUnknownInCatchVariables: false,
     experimentalDecorators: true,
     allowJs: true,
     checkJs: true,
-    skipLibCheck: true,
     rootDir: folder,
     outDir: join(folder, 'js'),
-    paths: TYPES,
-  }
-  writeFileSync(join(folder, 'tsconfig.json'), JSON.stringify({ compilerOptions, include: ['**/*.mjs', '**/*.mts'] }))
-  execFileSync(join(root, 'node_modules/.bin/tsc'), ['-p', folder], { stdio: 'inherit' })
+  })
 }

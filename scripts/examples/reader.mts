@@ -1,5 +1,9 @@
 // The reader's own functions, which the examples of the docs can call without defining them.
+import { createServer, type Server } from 'node:http'
+
 declare global {
+  /** An application of Express or Koa. */
+  var app: { listen(port: string | number): Server }
   /** Takes money, and can be asked to do so once: its provider knows the idempotency key. */
   var charge: (
     amount: number,
@@ -14,6 +18,7 @@ declare global {
   var writeReport: (signalOrTime?: AbortSignal | Date) => Promise<string>
 }
 
+globalThis.app = createServer((_request, response) => response.end())
 globalThis.charge = async (amount) => ({ id: 'charge-1', amount })
 globalThis.findCharge = async () => undefined
 globalThis.findUser = async (id) => ({ id, orgId: 7 })
@@ -21,5 +26,3 @@ globalThis.saveUser = async () => {}
 globalThis.importRows = async () => {}
 globalThis.paySalaries = async () => 7
 globalThis.writeReport = async () => 'a report'
-
-export {}

@@ -1,30 +1,30 @@
 // Gives each page the modules that docs/getting-started.md prints: `leases.mjs`, `redis.mjs` and `shutdown.mjs`.
-import { type Example, ofPages, SET_UP_PAGE } from './found.js'
+import { ofPages, SET_UP_PAGE, setUpFor } from './found.js'
 
-/** That page prints a `leases.mjs` for each. Its own examples run with both, and all others with the first. */
-export type Database = 'postgres' | 'redis'
+/** Returns every form of `file` that `page` prints. */
+const printed = (file: string, page = SET_UP_PAGE): string[] =>
+  ofPages.filter(({ from, code }) => from === page && code.startsWith(`// ${file}\n`)).map(({ code }) => code)
 
-const printed = (file: string): string[] =>
-  ofPages.filter(({ from, code }) => from === SET_UP_PAGE && code.startsWith(`// ${file}\n`)).map(({ code }) => code)
+const [redis = ''] = printed('redis.mjs')
+const [shutdown = ''] = printed('shutdown.mjs')
 
-const [POSTGRES = '', REDIS = ''] = printed('leases.mjs')
-
-/** Does what the page tells a user of both databases: adds the cache of the module for Redis to `postgres`. */
-function withCache(postgres: string): string {
-  const added = REDIS.split('\n').filter(
-    (line) => !POSTGRES.includes(line) && !/^export const (leases|records) /.test(line),
-  )
-  const linesOf = (isClosing: boolean) => added.filter((line) => line.startsWith(' ') === isClosing).join('\n')
-  return `${linesOf(false)}\n${postgres.replace(/^ +await records\.close\(\)\n/m, `$&${linesOf(true)}\n`)}`
+/** The forms of `leases.mjs` that a reader can take in place of the one for Postgres. */
+const OTHER_SET_UPS = {
+  redis: printed('leases.mjs').find((code) => code.includes('redisStore(')),
+  mysql: printed('leases.mjs', 'docs/stores/mysql.md').at(0),
+  mongodb: printed('leases.mjs', 'docs/stores/mongodb.md').at(0),
 }
 
-const importsCache = ({ code }: Example): boolean => /^import \{[^}]*\bcache\b.* from '\.\/leases\.mjs'/m.test(code)
+export const DATABASES = ['postgres', 'redis', 'mysql', 'mongodb'] as const
+export type Database = (typeof DATABASES)[number]
 
 /** Returns the code of every module that the examples of `page` can import, by its name without the extension. */
 export function modulesOf(page: string, database: Database = 'postgres'): Record<string, string> {
-  const examples = ofPages.filter(({ from }) => from === page)
-  const own = Object.fromEntries(examples.map(({ name, code }) => [name, code]))
-  const postgres = own.leases ?? POSTGRES
-  const leases = database === 'redis' ? REDIS : examples.some(importsCache) ? withCache(postgres) : postgres
-  return { redis: printed('redis.mjs').join(''), shutdown: printed('shutdown.mjs').join(''), ...own, leases }
+  const own = Object.fromEntries(ofPages.filter(({ from }) => from === page).map(({ name, code }) => [name, code]))
+  const leases = database === 'postgres' ? (own.leases ?? setUpFor(page).code) : OTHER_SET_UPS[database]
+  if (leases === undefined) throw new Error(`no page prints a leases.mjs for ${database}`)
+  return { redis, shutdown, ...own, leases }
 }
+
+/** The set-ups of the other databases have no Redis, and so export no `cache`. */
+export const hasCache = (database: Database): boolean => database === 'postgres' || database === 'redis'

@@ -49,7 +49,7 @@ const STORES: Record<string, Open> = {
   async mongodb(defer) {
     const address = await addressOf(await MongodbServer.standalone(), defer)
     const url = `mongodb://127.0.0.1:${address.port}/app`
-    const client = new MongoClient(url, optionsOnPage('mongodb', 'createConnection'))
+    const client = new MongoClient(url, optionsOnPage('mongodb', 'connect'))
     defer(() => client.close())
     return [mongodbStore(client.db()), address]
   },

@@ -150,6 +150,6 @@ describe('on a server', { timeout: 180_000 }, () => {
 })
 
 it('the client replaces silent connections as the first example of the page does, unless the URL says otherwise', () => {
-  expect(clientOptionsOf('mongodb://host/app')).toMatchObject(optionsOnPage('mongodb', 'createConnection'))
+  expect(clientOptionsOf('mongodb://host/app')).toMatchObject(optionsOnPage('mongodb', 'connect'))
   expect(clientOptionsOf('mongodb://host/app?connecttimeoutms=20000')).not.toHaveProperty('connectTimeoutMS')
 })

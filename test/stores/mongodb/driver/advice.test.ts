@@ -23,7 +23,7 @@ it("a timeout names the options for the store's own client, unless the client ha
   expect(await errorInSilence({})).toMatch(
     /give the store its own client, with connectTimeoutMS: 5000 and heartbeatFrequencyMS: 2000. Keep these options off/,
   )
-  expect(await errorInSilence(optionsOnPage('mongodb', 'createConnection'))).toMatch(/did not respond.*is running$/)
+  expect(await errorInSilence(optionsOnPage('mongodb', 'connect'))).toMatch(/did not respond.*is running$/)
 })
 
 it.each([
