@@ -33,8 +33,9 @@ export interface ShutdownSettings extends Readonly<ShutdownOptions> {
 
 export function settingsOf(options: ShutdownOptions): ShutdownSettings {
   checkOptions(options, ['leases', 'server', 'workers', 'close', 'timeoutMs'])
-  // checkOptions accepts any instance of a class, and a client would pass for options that have only `close`.
-  if (DRAIN_MS in options) throw new InvalidArgumentError('options', options, 'must be an object such as { leases }')
+  // checkOptions accepts any instance of a class, so a client or a server would pass for options with only `close`.
+  if (DRAIN_MS in options || 'listen' in options)
+    throw new InvalidArgumentError('options', options, 'must be an object such as { leases, server }')
   const { leases, server, workers, close } = options
   // Without `leases`, `close` may still close a client.
   const drainMs: unknown = leases === undefined ? DEFAULT_DRAIN_MS : Object(leases)[DRAIN_MS]

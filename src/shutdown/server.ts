@@ -19,6 +19,7 @@ export interface NodeServer {
   close(callback: () => void): unknown
   prependListener(event: string, listener: (...args: unknown[]) => void): unknown
   removeListener(event: string, listener: (...args: unknown[]) => void): unknown
+  listenerCount(event: string): number
   closeAllConnections?(): void
   keepAliveTimeout?: number
 }
@@ -45,6 +46,7 @@ export class WatchedServer {
   /** Responses that closed unanswered. The references are weak, so that a flood of hang-ups retains no requests. */
   readonly #abandoned = new Set<WeakRef<NodeResponse>>()
   readonly #listeners: [event: string, listener: (...args: unknown[]) => void][] = []
+  #watchesRequests = false
 
   constructor(clock: Clock, server: NodeServer) {
     this.#clock = clock
@@ -52,7 +54,8 @@ export class WatchedServer {
     this.#on('connection', (socket: NodeSocket) => this.#watchSocket(socket))
     // With TLS, the socket of `connection` has read the handshake. This one counts only the bytes of requests.
     this.#on('secureConnection', (socket: NodeSocket) => this.#watchSocket(socket))
-    this.#on('request', (_request: unknown, response: NodeResponse) => this.#watchResponse(response))
+    this.#watchRequests()
+    this.#on('connection', () => this.#watchRequests()) // the application can add its handler later
   }
 
   unwatch(): void {
@@ -61,7 +64,7 @@ export class WatchedServer {
 
   /** Stops listening. Resolves when all connections have closed, and abandoned handlers have responded. */
   async close(): Promise<void> {
-    this.#endKeepAlive()
+    if (this.#watchesRequests) this.#endKeepAlive()
     this.#clock.setTimer(UNUSED_CONNECTION_MS, () => this.#destroyUnusedSockets()).keepAlive(false)
     // The callback's only error says that the server was not listening.
     await new Promise<void>((resolve) => this.#server.close(() => resolve()))
@@ -79,6 +82,13 @@ export class WatchedServer {
   #watchSocket(socket: NodeSocket): void {
     this.#sockets.add(socket)
     socket.on('close', () => this.#sockets.delete(socket))
+  }
+
+  /** Never adds the first listener, which would make Node answer some streams of a plain HTTP/2 server itself. */
+  #watchRequests(): void {
+    if (this.#watchesRequests || this.#server.listenerCount('request') === 0) return
+    this.#watchesRequests = true
+    this.#on('request', (_request: unknown, response: NodeResponse) => this.#watchResponse(response))
   }
 
   #watchResponse(response: NodeResponse): void {
