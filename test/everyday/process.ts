@@ -23,6 +23,8 @@ export interface Settings {
   readonly hangs: boolean
   /** The process makes one call of each feature, and exits. */
   readonly shortLife: boolean
+  /** By default, the process has to exit by itself after SIGTERM, which shows that nothing was left open. */
+  readonly usesShutdownOnSignals?: boolean
   /** In a short life, the lock makes only its call that never waits. */
   readonly triesOnly?: boolean
   /** How long the lock `orders` is held each time. Default: 20. */

@@ -5,7 +5,7 @@ import { USUAL_STORES } from './stores.js'
 everyday('rolling-deploy', 'the application works through two rolling deploys', USUAL_STORES, async (stage) => {
   const running = await stage.startTwo()
   for (let replaced = 0; replaced < 4; replaced++) {
-    running.push(await stage.start())
+    running.push(await stage.start({ usesShutdownOnSignals: true }))
     await running.shift()?.stop()
     await stage.goesOn()
   }

@@ -1,7 +1,7 @@
 // The application of the everyday tests. It runs the named features, and prints a line of JSON for each thing it does.
 // It has no listener, so its stderr shows the warnings that a user would see.
 import { setMaxListeners } from 'node:events'
-import { createLeases } from 'holdfast'
+import { createLeases, shutdownOnSignals } from 'holdfast'
 import { redisConnection } from 'holdfast/redis'
 import { Redis } from 'ioredis'
 import pg from 'pg'
@@ -60,7 +60,13 @@ const close = () => {
   closed ??= leases.close()
   return closed
 }
-process.once('SIGTERM', close)
+if (settings.usesShutdownOnSignals) {
+  const flushLines = () => new Promise((resolve) => process.stdout.write('', resolve))
+  const workers = [{ close: () => stopping.abort() }]
+  shutdownOnSignals({ leases, workers, close: () => finished.then(flushLines), timeoutMs: 120_000 })
+} else {
+  process.once('SIGTERM', close)
+}
 process.once('disconnect', () => process.exit(1))
 process.on('message', async (message) => {
   if (message !== 'use up the pool') return
@@ -71,6 +77,7 @@ process.on('message', async (message) => {
 process.channel.unref()
 process.send('started')
 
-await Promise.all(settings.features.map(runFeature))
-await close()
-await Promise.all([end(), pool.end(), storeRedis.close(), redis.disconnect()])
+const finished = Promise.all(settings.features.map(runFeature))
+  .then(close)
+  .then(() => Promise.all([end(), pool.end(), storeRedis.close(), redis.disconnect()]))
+await finished
