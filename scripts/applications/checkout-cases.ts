@@ -113,11 +113,14 @@ export const CHECKOUT_CASES: Record<string, (shop: Shop) => Promise<void>> = {
     assert.match((await buy({ secret: 'secret-2' })).body, /"customer":"grace"/)
   },
 
-  async 'a declined card returns the stock once'(shop) {
+  async 'a declined card returns the stock once, and a new attempt can pay'(shop) {
     const { buy, state } = await newProduct(shop)
     shop.provider.failures['/charges'].push(402)
     for (const status of [402, 402]) assert.equal((await buy()).status, status)
     assert.deepEqual(await state(), { orders: ['declined'], stock: 5, charges: 1 })
+    assert.equal((await buy({ key: randomUUID() })).status, 201)
+    const { orders, ...counts } = await state()
+    assert.deepEqual([orders.toSorted(), counts], [['declined', 'paid'], { stock: 4, charges: 2 }])
   },
 
   async 'a purchase invalidates the cached product'(shop) {
