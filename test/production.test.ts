@@ -17,13 +17,22 @@ const REPORT_BYTES = 30_000_000
 const APPLICATION = `
 import { subscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
-import { syncBuiltinESMExports } from 'node:module'
+import { systemClock } from 'holdfast'
 import { leases } from './leases.mjs'
 
 const told = (word) => new Promise((resolve) => process.on('message', (message) => message === word && resolve()))
 const timeIsUp = told('time is up')
-process.getBuiltinModule('timers/promises').setTimeout = (ms) => (ms === 10_000 ? timeIsUp : new Promise(() => {}))
-syncBuiltinESMExports()
+function controlWaits() {
+  const { setTimer } = systemClock
+  let isFirst = true
+  systemClock.setTimer = (ms, fn) => {
+    if (ms === 10_000 && isFirst) {
+      isFirst = false
+      timeIsUp.then(fn)
+    }
+    return setTimer(ms === 10_000 || ms === 2_000 ? 600_000 : ms, fn)
+  }
+}
 // As behind a load balancer, idle connections stay open for long.
 subscribe('http.server.request.start', ({ server }) => server.listening && (server.keepAliveTimeout = 600_000))
 
@@ -42,6 +51,7 @@ if (process.env.HUNG_JOB) {
 }
 const { workers } = await import('./server.mjs')
 const { pool } = await import('./leases.mjs')
+workers.add({ close: controlWaits })
 const closes = {
   quick: () => told('last job').then(() => leases.hold('queued', () => process.send('done'))),
   slow: () => once(job.signal, 'abort').then(() => pool.query('select pg_sleep(0.5)')).then(() => process.send('done')),
@@ -166,10 +176,10 @@ describe('the shutdown', () => {
     expect(await exitCode).toBe(0)
   })
 
-  it('logs a job that outlasts drainMs, and takes the remaining steps', async () => {
+  it('logs a job that outlasts drainMs, and exits with 1', async () => {
     const { child } = await serve({ HUNG_JOB: 'hung' })
     const log = buffer(child.stderr as NodeJS.ReadableStream)
-    expect(await exitCodeAfterSigterm(child)).toBe(0)
+    expect(await exitCodeAfterSigterm(child)).toBe(1)
     expect(String(await log)).toContain('DRAIN_TIMEOUT')
   })
 })

@@ -38,7 +38,7 @@ export class AppModule {
     await this.holdfast.leases.hold('migrations', { waitMs: 300_000 }, () => this.dataSource.runMigrations())
   }
 
-  // A provider can disconnect in any hook, as a PrismaService does in this one, because main.ts closes Holdfast first.
+  // A provider can disconnect in any hook, as a PrismaService does in this one, because main.ts ends the jobs first.
   async onModuleDestroy() {
     await this.dataSource.destroy()
   }

@@ -1,5 +1,6 @@
 import { Injectable, NotFoundException } from '@nestjs/common'
 import type { Grant } from 'holdfast'
+import { createCache, typeormTransactions } from 'holdfast/cache'
 import { postgresChanges } from 'holdfast/postgres'
 import { DataSource } from 'typeorm'
 import { Transactional } from 'typeorm-transactional'
@@ -8,24 +9,27 @@ import { Price } from './price.entity'
 
 @Injectable()
 export class PricesService {
+  private readonly cache = createCache({ ambientTransactions: typeormTransactions(() => this.dataSource.manager) })
   private readonly cached
 
   constructor(
     private readonly holdfast: Holdfast,
     private readonly dataSource: DataSource,
   ) {
-    this.cached = holdfast.cache.namespace('prices', {
+    this.cached = this.cache.namespace('prices', {
       load: async (product: string) => (await dataSource.manager.findOneBy(Price, { product }))?.cents,
     })
   }
 
   async onApplicationBootstrap() {
-    const { cache, pool } = this.holdfast
     // Each process caches in its own memory, and hears of the others' writes from Postgres.
-    await cache.follow(postgresChanges(pool, { schema: 'holdfast' }), {
+    await this.cache.follow(postgresChanges(this.holdfast.pool, { schema: 'holdfast' }), {
       'public.prices': (row) => this.cached.invalidate(row.product),
     })
   }
+
+  // Nest runs this hook after the jobs have ended, and before Holdfast's pool closes.
+  beforeApplicationShutdown = () => this.cache.close().catch(console.error)
 
   get(product: string) {
     return this.cached.get(product)
