@@ -1,6 +1,6 @@
 // The command's stdout and stderr can be shared with other processes, full, or closed.
 import { execFileSync } from 'node:child_process'
-import { closeSync, constants, openSync, readFileSync, readSync, writeSync } from 'node:fs'
+import { closeSync, constants, openSync, readFileSync, readSync, writeFileSync, writeSync } from 'node:fs'
 import { afterAll, beforeAll, describe, it } from 'vitest'
 import { requires } from '../servers/programs.js'
 import { RedisServer } from '../servers/redis.js'
@@ -37,6 +37,37 @@ function untilItWouldBlock(transfer: () => void): void {
     if ((error as NodeJS.ErrnoException).code !== 'EAGAIN') throw error
   }
 }
+
+/** Returns a function that empties the pipe, and returns all text that has arrived so far. */
+function readerOf(fd: number): () => string {
+  const buffer = Buffer.alloc(4096)
+  let text = ''
+  return () => {
+    untilItWouldBlock(() => {
+      text += buffer.toString('utf8', 0, readSync(fd, buffer))
+    })
+    return text
+  }
+}
+
+it('a text that is larger than a non-blocking pipe arrives whole', async ({ expect, onTestFinished }) => {
+  const at = place(onTestFinished)
+  const read = readerOf(openPipe(at, onTestFinished))
+  const text = Array.from({ length: 50_000 }, (_, n) => n).join()
+  writeFileSync(at.file('text'), text)
+  writeFileSync(
+    at.file('writer.mjs'),
+    `import { readFileSync } from 'node:fs'
+    import { leavePipesBlocking } from '${new URL('../../build/modules/cli/streams.js', import.meta.url)}'
+    process.stdout // makes the pipe non-blocking
+    leavePipesBlocking()
+    process.stdout.write(readFileSync('text'))`,
+  )
+  const writer = at.spawn('sh', ['-c', `exec ${NODE} writer.mjs >pipe`])
+  await waitUntil('the writer has exited', () => read() !== '' && !lives(writer.pid))
+  expect(read().length).toBe(text.length)
+  expect(read()).toBe(text)
+})
 
 describe.concurrent('while it waits for its turn', () => {
   requires('linux')
@@ -80,15 +111,8 @@ describe.concurrent('with a full stderr', () => {
     untilItWouldBlock(() => writeSync(fd, Buffer.alloc(4096)))
     const run = at.spawn('sh', ['-c', `exec 2>pipe; ${prefix} exec ${NODE} "${MAIN}" run k ${options} -- ${command}`])
     const pid = await waitUntil('the command runs', () => Number(at.read('pid')) || false)
-    const buffer = Buffer.alloc(4096)
-    let text = ''
-    const readUntil = (words: string) =>
-      waitUntil(`stderr has "${words}"`, () => {
-        untilItWouldBlock(() => {
-          text += buffer.toString('utf8', 0, readSync(fd, buffer))
-        })
-        return text.includes(words)
-      })
+    const read = readerOf(fd)
+    const readUntil = (words: string) => waitUntil(`stderr has "${words}"`, () => read().includes(words))
     return { at, run, pid, readUntil }
   }
 

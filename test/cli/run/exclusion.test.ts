@@ -2,7 +2,17 @@
 // a file, so an overlap shows as alternating tokens.
 import { existsSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
-import { beating, lives, type Place, place, type Running, SHORT_TTL, tokensInTurn, waitUntil } from '../harness.js'
+import {
+  beating,
+  lives,
+  type Place,
+  place,
+  preload,
+  type Running,
+  SHORT_TTL,
+  tokensInTurn,
+  waitUntil,
+} from '../harness.js'
 import { freezeHolder, lockStore } from '../store-lock.js'
 
 /** The processes of one `holdfast run` that holds. */
@@ -40,6 +50,13 @@ const next = (at: Place) =>
     '-c',
     'for i in 1 2 3 4 5; do echo "$HOLDFAST_TOKEN" >> beats; sleep 0.01; done',
   )
+
+/** Makes watchdogs record each signal that they send, in the file `signals`. A killed command could not record them. */
+const RECORD_SIGNALS = `const { kill } = process
+  if (process.argv[1].endsWith('watchdog.js')) process.kill = (pid, signal) => {
+    if (signal !== 0) require('node:fs').appendFileSync('signals', signal + '\\n')
+    return kill(pid, signal)
+  }`
 
 describe('no overlap', () => {
   it.concurrent.for([
@@ -85,6 +102,7 @@ describe('no overlap', () => {
     onTestFinished,
   }) => {
     const at = place(onTestFinished)
+    preload(at, RECORD_SIGNALS)
     const { run, watchdog, command } = await hold(at, { stubborn: true, busy: true })
     for (const pid of [watchdog, -command]) process.kill(pid, 'SIGSTOP')
     await freezeHolder(at, run.pid)
@@ -92,6 +110,7 @@ describe('no overlap', () => {
     process.kill(watchdog, 'SIGCONT')
     await waitUntil('the command has died', () => !lives(command))
     expect(tokensInTurn(at.lines('beats'))).toHaveLength(2)
+    expect(new Set(at.lines('signals'))).toEqual(new Set(['SIGKILL']))
     process.kill(run.pid, 'SIGCONT')
     expect((await run.ended).code).toBe(79)
   })
