@@ -55,7 +55,7 @@ async function beginRequest() {
 
 it('a handler whose client hangs up during the shutdown is awaited until it responds', async () => {
   const { clock, response, hangUp, close } = await beginRequest()
-  clock.setTimer(700, () => response.end())
+  clock.setTimer(700, () => response.end('paid'))
   expect((await Promise.all([close(), hangUp()]))[0]).toBe(700)
 })
 
@@ -94,6 +94,18 @@ it.each(['http', 'https'])(
     expect(await text(busy)).toMatch(/answered$/)
   },
 )
+
+it('a connection that is older than the call also loses its keep-alive', async () => {
+  const server = http.createServer((_, response) => response.end()).listen(0, host)
+  await once(server, 'listening')
+  const socket = connect((server.address() as AddressInfo).port, host)
+  const head = 'GET / HTTP/1.1\r\nHost: shop\r\n'
+  socket.write(`${head}\r\n${head}`) // the half-sent request keeps the connection from being idle
+  await once(socket, 'data')
+  void new WatchedServer(new VirtualClock(), server).close()
+  expect(await text(socket.end('\r\n'))).toMatch(/^connection: close/im)
+  expect(server.keepAliveTimeout).toBe(1)
+})
 
 async function connectHttp2(server: http2.Http2Server) {
   const { clock, watched, port } = await watch(server)
