@@ -53,10 +53,10 @@ const WAYS = {
     await sql.begin((tx) => onceInTransaction(tx, records, options, async () => void (await work(tx))))
   },
   async 'the journal'(sql, work) {
-    const cache = createCache()
-    const writeBehind = postgresJournal(sql, { save: async (tx) => void (await work(tx)) })
+    const [cache, saved] = [createCache(), deferred<unknown>()]
+    const writeBehind = postgresJournal(sql, { everyMs: 10, save: (tx) => work(tx).then(saved.resolve, saved.reject) })
     await cache.namespace(fresh(), { writeBehind }).set('a', 1)
-    await cache.close() // saves the value
+    await saved.promise.finally(() => cache.close())
   },
 } satisfies Record<string, (sql: postgres.Sql, work: Work) => Promise<unknown>>
 
