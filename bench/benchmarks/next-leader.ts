@@ -7,7 +7,7 @@ import { gapSubject, recordGaps } from '../measure/distant-store.js'
 /** Enough for a candidate to join the queue and subscribe to wake-ups. */
 const STAND_BY_MS = 200
 
-async function measure(open: () => LeaseClient, seconds: number): Promise<{ gapsMs: number[] }> {
+async function measure(open: () => LeaseClient, seconds: number): Promise<number[]> {
   const gapsMs: number[] = []
   const work = recordGaps(gapsMs)
   const [first, second] = [open(), open()]
@@ -20,7 +20,7 @@ async function measure(open: () => LeaseClient, seconds: number): Promise<{ gaps
     await waitUntil('the next leader', () => next.lease)
     leader = next
   }
-  return { gapsMs }
+  return gapsMs
 }
 
 export default {

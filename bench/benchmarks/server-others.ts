@@ -2,10 +2,10 @@
 import type { Rates } from '../harness/benchmark.js'
 import { distantRedis, roundTripNote } from '../measure/distant-redis.js'
 import { localRedis } from '../measure/redis.js'
+import { clusterLocks, redisCluster } from '../measure/redis-cluster.js'
 import { redisLocks } from '../measure/redis-locks.js'
 import { cacheHits, onRedis, served, turnsNote } from '../measure/served.js'
 import { onceInRedis } from './idempotency.js'
-import { clusterLocks, redisCluster } from './redis-cluster.js'
 
 const SLICE_MS = 250
 

@@ -2,7 +2,7 @@
 import { redisConnection, redisStore } from 'holdfast/redis'
 import { openOn } from '../cache-races/holdfast.js'
 import type { CacheLibrary } from '../cache-races/library.js'
-import { HOLDFAST, type Rates, REQUESTS, ROUNDS_MANY } from '../harness/benchmark.js'
+import { HOLDFAST, type Rates, ROUNDS_MANY } from '../harness/benchmark.js'
 import { acquiring } from '../measure/locks.js'
 import { localRedis } from '../measure/redis.js'
 import { redisLocks } from '../measure/redis-locks.js'
@@ -34,7 +34,7 @@ export default {
   seconds: (2 * SLICE_MS) / 1_000,
   rounds: ROUNDS_MANY,
   comparisons: served(SLICE_MS, {
-    'A lock in Redis': onRedis((connect) => redisLocks(connect, [REQUESTS], [lockOnConnection]), localRedis),
+    'A lock in Redis': onRedis((connect) => redisLocks(connect, [lockOnConnection]), localRedis),
     'A cache hit in Redis': onRedis((connect) => cacheHits(connect, [cacheOnConnection]), localRedis),
     'A lock in Postgres': postgresLocks,
   }),

@@ -10,7 +10,7 @@ import { EtcdServer } from '../../test/servers/etcd.js'
 import { PostgresServer } from '../../test/servers/postgres.js'
 import { RedisServer } from '../../test/servers/redis.js'
 import { pass } from '../../test/servers/waiting.js'
-import type { Sample, SampledSubject } from '../harness/benchmark.js'
+import type { SampledSubject } from '../harness/benchmark.js'
 import { spread } from '../harness/statistics.js'
 
 const ADDED_MS = 10
@@ -28,10 +28,10 @@ function connect(engine: Engine, port: number): [store: LeaseStore, disconnect?:
   return [postgresStore(pool), () => pool.end()]
 }
 
-/** `measure` gets a function that opens clients. It returns the gaps between two holders, and further columns. */
+/** `measure` gets a function that opens clients. It returns the gaps between two holders. */
 export function gapSubject(
   engine: Engine,
-  measure: (open: () => LeaseClient, seconds: number) => Promise<{ gapsMs: number[]; more?: Sample }>,
+  measure: (open: () => LeaseClient, seconds: number) => Promise<number[]>,
 ): SampledSubject {
   return {
     name: engine,
@@ -48,8 +48,8 @@ export function gapSubject(
         closers.push(() => leases.close().finally(disconnect))
         return leases
       }
-      const { gapsMs, more } = await measure(open, seconds)
-      return { ...more, 'gap, round trips': spread(gapsMs).median / (await measureRoundTrip(open())) }
+      const gapsMs = await measure(open, seconds)
+      return { 'gap, round trips': spread(gapsMs).median / (await measureRoundTrip(open())) }
     },
   }
 }

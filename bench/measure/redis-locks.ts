@@ -14,10 +14,10 @@ import { type Unlocking, withUnlock } from './unlock.js'
 const fastest = peers.map((peer) => (peer === redlockUniversal ? redlockUniversalLean : peer))
 
 /** `variants` are further rows of Holdfast. */
-export function redisLocks(connect: Connect, columns = [ONE, MANY], variants: readonly RateSubject[] = []): Comparison {
+export function redisLocks(connect: Connect, variants: readonly RateSubject[] = []): Comparison {
   const openStore = async (defer: Defer) => redisStore(await connect(defer))
   return {
-    columns,
+    columns: [ONE, MANY],
     baseline: { name: 'SET NX, delete', open: async (defer) => setNx(withUnlock(await connect(defer))) },
     subjects: [
       acquiring(openStore),

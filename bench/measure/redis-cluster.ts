@@ -1,13 +1,12 @@
-// The cost of a free key in a Redis Cluster. The keys are spread over its three nodes, unless the prefix has a
-// hash tag.
+// The Redis Cluster of a benchmark. The keys are spread over its three nodes, unless the prefix has a hash tag.
 import { once } from 'node:events'
 import { redisStore } from 'holdfast/redis'
 import { Cluster, type Redis } from 'ioredis5'
 import { RedisCluster } from '../../test/servers/redis.js'
-import { type Comparison, HOLDFAST, MANY, ONE, type Rates } from '../harness/benchmark.js'
-import { acquiring } from '../measure/locks.js'
-import type { Connect } from '../measure/redis.js'
-import { redisLocks } from '../measure/redis-locks.js'
+import { type Comparison, HOLDFAST } from '../harness/benchmark.js'
+import { acquiring } from './locks.js'
+import type { Connect } from './redis.js'
+import { redisLocks } from './redis-locks.js'
 
 let cluster: Promise<RedisCluster> | undefined
 
@@ -26,11 +25,5 @@ export function clusterLocks(connect: Connect): Comparison {
     async (defer) => redisStore(await connect(defer), { prefix: '{holdfast}:' }),
     `${HOLDFAST}, hash tag`,
   )
-  return redisLocks(connect, [ONE, MANY], [tagged])
+  return redisLocks(connect, [tagged])
 }
-
-export default {
-  title: 'Acquire and release in a Redis Cluster of three nodes',
-  seconds: 0.32,
-  comparisons: [clusterLocks(redisCluster)],
-} satisfies Rates

@@ -1,0 +1,43 @@
+// Counts round trips on the wire. A round trip begins when a client sends again after a response.
+import { once } from 'node:events'
+import { type AddressInfo, connect, createServer } from 'node:net'
+import { pipeline } from 'node:stream'
+import { tcpProxy } from 'holdfast/testing/proxy'
+import type { Defer } from '../harness/benchmark.js'
+
+/** Responses are delayed, so that pipelined requests all arrive before the first response, and count once. */
+const DELAY_MS = 5
+
+export interface CountingProxy {
+  readonly port: number
+  roundTripsOf(call: () => Promise<unknown>): Promise<number>
+}
+
+export async function countingProxy(serverPort: number, defer: Defer): Promise<CountingProxy> {
+  const distant = await tcpProxy({ port: serverPort })
+  defer(() => distant.close())
+  distant.slow(DELAY_MS, 'toClient')
+  let roundTrips = 0
+  const proxy = createServer({ noDelay: true }, (client) => {
+    const server = connect({ port: distant.port, host: distant.host, noDelay: true })
+    let awaitsResponse = false
+    client.on('data', () => {
+      if (!awaitsResponse) roundTrips++
+      awaitsResponse = true
+    })
+    server.on('data', () => {
+      awaitsResponse = false
+    })
+    pipeline(client, server, client, () => {}) // The client reports a broken connection.
+  })
+  await once(proxy.listen(0, distant.host), 'listening')
+  defer(() => proxy.close())
+  return {
+    port: (proxy.address() as AddressInfo).port,
+    async roundTripsOf(call) {
+      const before = roundTrips
+      await call()
+      return roundTrips - before
+    },
+  }
+}
