@@ -6,6 +6,8 @@ it.each([
   ['test/core/fifo.test.ts', 'unit'],
   ['test/cli/run/signals.test.ts', 'processes'],
   ['test/core/warnings.test.ts', 'unit-isolated'],
+  ['test/tasks/schedule/cron.test.ts', 'unit-isolated'],
+  ['test/tasks/schedule/cron-search.test.ts', 'unit-isolated'],
   ['test/stores/redis/leases/conformance.test.ts', 'essentials'],
   ['test/stores/redis/leases/store.test.ts', 'stores'],
   ['test/protocol/model/model.test.ts', 'simulations'],

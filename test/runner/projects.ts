@@ -43,6 +43,8 @@ export const ESSENTIALS: readonly string[] = [
  * workers would disturb the times that they measure.
  */
 const CROWDS = ['test/tasks/processes.test.ts', 'test/tasks/guides.test.ts', 'bench/test/torture.test.ts']
+/** The rules of the repository start only git or a shell, and belong in every run. */
+const RULES = ['test/tidy.test.ts', 'test/runner/sizes.test.ts', 'test/runner/ci.test.ts']
 /** The simulations that have no folder of their own. */
 const LONE_SIMULATIONS = ['test/tasks/simulation.test.ts', 'test/stores/quorum/leases/lag-simulation.test.ts']
 /** Code that starts processes or threads, or loads a package of test/clients. */
@@ -50,6 +52,8 @@ const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/node_module
 /** Code that changes or counts the state of its process, such as the warnings that were printed or the loaded modules. */
 const GLOBAL_STATE =
   /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel|hono\/node-server/
+/** Code that measures its whole process, whose heap and caches would depend on the earlier files of a shared worker. */
+const MEASURES_PROCESS = /process\.(cpuUsage|memoryUsage)|from 'node:v8'/
 /** An import or export of a relative path. One of types alone loads nothing. */
 const IMPORT = /(?:^(?:import|export) (?!type )(?:[^'=()]*? from )?|\bimport\()'(\.[^']+)'/gm
 
@@ -75,12 +79,11 @@ export function projectOf(file: string): Project {
   if (file.startsWith('spec/')) return 'spec'
   if (file.startsWith('test/everyday/')) return 'everyday'
   if (CROWDS.includes(file)) return 'crowds'
-  // The rules of the repository start only git, and belong in every run.
-  if (file === 'test/tidy.test.ts' || file === 'test/runner/sizes.test.ts') return 'unit-isolated'
+  if (RULES.includes(file)) return 'unit-isolated'
   if ([...reachedFrom(file)].some((path) => SERVER.test(path))) return 'stores'
   if (isSimulation(file)) return 'simulations'
   if (loads(file, PROCESS)) return 'processes'
-  return loads(file, GLOBAL_STATE) ? 'unit-isolated' : 'unit'
+  return loads(file, GLOBAL_STATE) || loads(file, MEASURES_PROCESS) ? 'unit-isolated' : 'unit'
 }
 
 /** Whether the code of a test file, or of a helper that it loads, matches. `except` names helpers by their paths. */
