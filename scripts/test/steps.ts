@@ -44,10 +44,13 @@ function tests(projects: string[], options: string[] = []): Pick<Step, 'projects
 
 /** The type checker takes a whole core, so it runs beside tests in virtual time, where no lease expires by chance. */
 function typesOf(...projects: string[]): Pick<Step, 'run'> {
-  const options = ['--noEmit', '--incremental', 'false', '--tsBuildInfoFile', 'null']
   return {
     async run(job) {
-      for (const project of projects) await job.check(['npx', 'tsc', '-p', project, ...options])
+      for (const project of projects) {
+        // The build has other options and runs at the same time, so its build info cannot be shared.
+        const buildInfo = `.cache/types/${project}.tsbuildinfo`
+        await job.check(['npx', 'tsc', '-p', project, '--noEmit', '--incremental', '--tsBuildInfoFile', buildInfo])
+      }
     },
   }
 }
@@ -59,26 +62,7 @@ function typesOf(...projects: string[]): Pick<Step, 'run'> {
 export const STAGES: readonly (readonly (readonly Step[])[])[] = [
   [
     [
-      {
-        name: 'servers',
-        about: 'installs the missing servers of the default tests',
-        run: (job) => installPrograms(job, ESSENTIAL_PROGRAMS),
-      },
-      { name: 'programs', about: 'installs all missing servers and tools', run: (job) => installPrograms(job) },
-      { name: 'node', about: `installs Node ${CI_NODE} from conda-forge, for .ci/run`, run: installNode },
-    ],
-    [{ name: 'build', about: 'builds the package', ...checks('npm', 'run', '--silent', 'build') }],
-    [
-      {
-        name: 'lint',
-        about: 'linter and formatter',
-        size: 'default',
-        ...checks('npx', 'biome', 'check', '--error-on-warnings', '.'),
-      },
-    ],
-  ],
-  [
-    [
+      { name: 'build', about: 'builds the package', ...checks('npm', 'run', '--silent', 'build') },
       {
         name: 'unit',
         about: 'tests that run in one process',
@@ -88,6 +72,21 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
       },
     ],
     [
+      {
+        name: 'servers',
+        about: 'installs the missing servers of the default tests',
+        run: (job) => installPrograms(job, ESSENTIAL_PROGRAMS),
+      },
+      { name: 'programs', about: 'installs all missing servers and tools', run: (job) => installPrograms(job) },
+      { name: 'node', about: `installs Node ${CI_NODE} from conda-forge, for .ci/run`, run: installNode },
+    ],
+    [
+      {
+        name: 'lint',
+        about: 'linter and formatter',
+        size: 'default',
+        ...checks('npx', 'biome', 'check', '--error-on-warnings', '.'),
+      },
       {
         name: 'source-types',
         about: 'types of the library and the page',
