@@ -14,6 +14,10 @@ concurrency:
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [default, integration, packages, rest]
     runs-on: ubuntu-latest
     timeout-minutes: 90
     # .ci/run installs Debian's servers as root. It starts on the oldest supported Node, and installs the newer one.
@@ -30,4 +34,4 @@ jobs:
           init-shell: none
       - name: Let root run git in the runner's checkout
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}
