@@ -131,6 +131,13 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         needs: ['build', 'clients'],
         ...typesOf('tsconfig.check.json', 'test/clients/orms'),
       },
+      {
+        name: 'api',
+        about: 'compares the public types with test/api-report.txt',
+        size: 'full',
+        needs: ['build'],
+        ...checks('npx', 'tsx', 'scripts/api-report.ts'),
+      },
     ],
   ],
   [
