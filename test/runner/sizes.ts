@@ -31,8 +31,8 @@ export const SOAK_PARTS = {
   },
   everyday: { about: 'the everyday events on the stores that the full run leaves out', path: /^test\/everyday\// },
   faults: {
-    about: 'killed and frozen processes, for minutes',
-    path: /^test\/(faults|tasks|client|ui)\/|processes|patterns/,
+    about: 'killed and frozen processes and closed connections, for minutes',
+    path: /^test\/(faults|tasks|client|ui)\/|processes|patterns|shared-pool/,
   },
   topologies: { about: 'clusters, proxies, older clients and migration tools', path: /^test\/(stores|cli|cache)\// },
 } as const
