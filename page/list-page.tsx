@@ -1,6 +1,6 @@
 // The list of all keys, with the problems on top.
 import { useEffect, useRef, useState } from 'preact/hooks'
-import { counted, duration } from '../src/tasks/health/words.js'
+import { counted, duration, NO_TASKS_HINT } from '../src/tasks/health/words.js'
 import type { Kind, ListView, RowWithTerms } from '../src/ui/views.js'
 import { DueText, LastRunText, NextRunText, PatternText, Shares, tookText } from './cells.js'
 import { KIND_NAMES, linkTo, RANGE_NAMES, shown, withCommas } from './format.js'
@@ -70,6 +70,9 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
                 ? 'No keys found.'
                 : 'No key is held at the moment.'}
             {search && <a href={linkTo(search)}>Look up {shown(search)} in the store</a>}
+            {!search && !view.error && total === 0 && (
+              <span class="hint">{NO_TASKS_HINT}, including its schema, table or prefix.</span>
+            )}
           </p>
         )}
         {isCutOff && (

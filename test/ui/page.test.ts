@@ -15,6 +15,7 @@ import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { type Clock, createLeases, type LeaseClient, type LeaseStore, systemClock } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
 import { redisStore } from '../../src/stores/redis/index.js'
+import { NO_TASKS_HINT } from '../../src/tasks/health/words.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { createUi, type Ui } from '../../src/ui/index.js'
 import { bundled } from '../bundled.js'
@@ -116,6 +117,17 @@ it('it works at an address with a user and a password', async () => {
   await leases.acquire('report')
   await page.goto(`http://admin:secret@127.0.0.1:${await serve(createUi({ leases }))}`)
   await page.getByRole('link', { name: 'report' }).waitFor()
+})
+
+it('an empty page hints that the store may be the wrong one, but a search without results does not', async () => {
+  const [page, leases] = [await newPage(), leasesOn()]
+  const hint = page.getByText(NO_TASKS_HINT)
+  await page.goto(`http://127.0.0.1:${await serve(createUi({ leases }))}`)
+  await page.getByText('No key is held').waitFor()
+  expect(await hint.textContent()).toContain('schema')
+  await page.getByRole('searchbox').fill('report')
+  await page.getByRole('link', { name: 'Look up report' }).waitFor()
+  expect(await hint.count()).toBe(0)
 })
 
 it('rows keep their places under the pointer, and a page without actions has no buttons for them', async () => {
