@@ -32,8 +32,7 @@ for (const stage of STAGES) {
 }
 stepSeconds.set('in all', process.uptime())
 if (args.includes('--record')) recordSeconds()
-const advice =
-  args.length === 0 ? 'npm test -- --full adds all clients, ORMs, topologies and fault tests.' : undefined
+const advice = args.length === 0 ? 'npm test -- --full adds all clients, ORMs, topologies and fault tests.' : undefined
 const { text, ok } = lastLines(total, Boolean(process.env.CI), { stepSeconds, advice })
 // Processes that a failed test has left behind must not keep this one alive.
 process.stdout.write(`${text}\n`, () => process.exit(ok ? 0 : 1))

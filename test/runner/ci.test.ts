@@ -40,10 +40,13 @@ it.each(matrix)('.ci/run %s fails if its tests fail', (part) => {
   expect(runCi([part], 1).status).toBe(1)
 })
 
-it.each(['integraton', '--rest', ''])('.ci/run with the unknown part "%s" runs nothing, and names the parts', (part) => {
-  const stderr = `.ci/run has no part "${part}". Its parts are: ${matrix.join(' ')}\n`
-  expect(runCi(['default', part])).toEqual({ status: 64, stderr, plans: [] })
-})
+it.each(['integraton', '--rest', ''])(
+  '.ci/run with the unknown part "%s" runs nothing, and names the parts',
+  (part) => {
+    const stderr = `.ci/run has no part "${part}". Its parts are: ${matrix.join(' ')}\n`
+    expect(runCi(['default', part])).toEqual({ status: 64, stderr, plans: [] })
+  },
+)
 
 it('each step starts after the steps that it needs have ended, as a clean checkout requires', () => {
   for (const [stageIndex, stage] of STAGES.entries()) {
