@@ -3,7 +3,6 @@ import { EventEmitter, once } from 'node:events'
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { setImmediate } from 'node:timers/promises'
 import { drizzle } from 'drizzle-orm/postgres-js'
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
@@ -54,9 +53,9 @@ const WAYS = {
   },
   async 'the journal'(sql, work) {
     const [cache, saved] = [createCache(), deferred<unknown>()]
-    const writeBehind = postgresJournal(sql, { everyMs: 10, save: (tx) => work(tx).then(saved.resolve, saved.reject) })
+    const writeBehind = postgresJournal(sql, { everyMs: 10, save: (tx) => errorOf(work(tx)).then(saved.resolve) })
     await cache.namespace(fresh(), { writeBehind }).set('a', 1)
-    await saved.promise.finally(() => cache.close())
+    expect(await saved.promise.finally(() => cache.close())).toBeUndefined()
   },
 } satisfies Record<string, (sql: postgres.Sql, work: Work) => Promise<unknown>>
 
@@ -113,7 +112,7 @@ describe.each([
     async function resume() {
       resumed.resolve()
       await errorOf(working)
-      await setImmediate() // postgres.js sends the commit or rollback
+      await new Promise(setImmediate) // postgres.js sends the commit or rollback
     }
     return { sql, events, resume }
   }
