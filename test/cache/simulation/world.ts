@@ -177,6 +177,7 @@ export class Process implements Clock {
       get: (_, member: keyof Backend) => {
         if (member === 'kind' || member === 'prefix' || member === 'isClustered' || member === 'silenceAdvice')
           return store[member]
+        if (member === 'isClientClosed') return false
         if (member === 'link') return link
         if (member === 'subscribe') return subscribe
         return (...args: unknown[]) => {
