@@ -18,6 +18,7 @@
 // were only slow: an open event stream or a long queue job is part of an ordinary deploy.
 import { type Clock, systemClock } from '../core/clock.js'
 import { describeDuration } from '../core/durations.js'
+import { hidePasswordsIn } from '../core/passwords.js'
 import { waitAtMost } from '../core/time-limit.js'
 import { type ShutdownOptions, type ShutdownSettings, settingsOf } from './options.js'
 import { WatchedServer } from './server.js'
@@ -149,6 +150,7 @@ class Shutdown implements SignalHandler {
       await call()
       return true
     } catch (error) {
+      hidePasswordsIn(error)
       this.#fail(`${name} failed:`, error)
       return false
     }

@@ -176,6 +176,13 @@ describe('the signals', () => {
   })
 })
 
+it("a step's error is logged without its password", async () => {
+  const { install, stop, logged } = stage()
+  install({ close: () => Promise.reject(new Error('cannot reach postgres://app:secret@db.test/shop')) })
+  await stop()
+  expect(logged()).toEqual(['close() failed: Error: cannot reach postgres://app:***@db.test/shop'])
+})
+
 it.each<[string, string, unknown]>([
   ['a store', 'leases', memoryStore()],
   ['null', 'leases', null],
