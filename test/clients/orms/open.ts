@@ -1,6 +1,6 @@
 // Opens each ORM on a database with the table `notes`. No transaction is cast, so compiling this file checks their types.
 import { createRequire } from 'node:module'
-import { EntitySchema as MikroSchema } from '@mikro-orm/core'
+import { type EntityManager, EntitySchema as MikroSchema } from '@mikro-orm/core'
 import { MikroORM as MikroSqlite } from '@mikro-orm/libsql'
 import { MikroORM as MikroMysql } from '@mikro-orm/mysql'
 import { MikroORM as MikroPostgres } from '@mikro-orm/postgresql'
@@ -33,6 +33,11 @@ const require = createRequire(import.meta.url)
 const requirePrisma7 = createRequire(new URL('../prisma7/', import.meta.url))
 const LONG_MS = 180_000
 
+const nestedTransaction = <Work>(tx: { transaction(work: Work): Promise<unknown> }, work: Work) => tx.transaction(work)
+
+/** Some libraries take an undefined option as a value, so the option is left out. */
+const maxOf = (poolSize: number | undefined) => (poolSize === undefined ? {} : { max: poolSize })
+
 const prisma6 = (place: Place) =>
   prisma(place, {
     Client: place.engine === 'postgres' ? PrismaClient : require(`./node_modules/.prisma/${place.engine}`).PrismaClient,
@@ -52,12 +57,19 @@ interface PrismaVersion {
   readonly PrismaMariaDb: typeof PrismaMariaDb
 }
 
-function prisma({ engine, url }: Place, { Client, PrismaPg, PrismaMariaDb }: PrismaVersion): Opened {
+function prisma({ engine, url, poolSize }: Place, { Client, PrismaPg, PrismaMariaDb }: PrismaVersion): Opened {
   const { hostname: host, port, username: user, pathname } = new URL(url, 'file:')
   const adapter = {
-    postgres: () => new PrismaPg({ connectionString: url }),
+    postgres: () => new PrismaPg({ connectionString: url, max: poolSize }),
     mysql: () =>
-      new PrismaMariaDb({ host, port: Number(port), user, database: pathname.slice(1), connectTimeout: LONG_MS }),
+      new PrismaMariaDb({
+        host,
+        port: Number(port),
+        user,
+        database: pathname.slice(1),
+        connectTimeout: LONG_MS,
+        connectionLimit: poolSize,
+      }),
     sqlite: () => new PrismaLibSQL({ url: `file:${url}` }),
   }[engine]()
   const db = new Client({ adapter, transactionOptions: { maxWait: LONG_MS, timeout: PRISMA_TIMEOUT_MS } })
@@ -72,21 +84,23 @@ const pgNotes = pgCore.pgTable('notes', { id: pgCore.text() })
 const mysqlNotes = mysqlCore.mysqlTable('notes', { id: mysqlCore.text() })
 const sqliteNotes = sqliteCore.sqliteTable('notes', { id: sqliteCore.text() })
 
-function drizzle({ engine, url }: Place): Opened {
+function drizzle({ engine, url, poolSize }: Place): Opened {
   if (engine === 'postgres') {
-    const db = drizzlePg(url)
+    const db = drizzlePg({ connection: { connectionString: url, max: poolSize } })
     return {
       db,
       transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(pgNotes).values({ id }))),
+      savepoint: nestedTransaction,
       close: () => db.$client.end(),
     }
   }
   if (engine === 'mysql') {
-    const pool = createPool(url).promise()
+    const pool = createPool({ uri: url, connectionLimit: poolSize }).promise()
     const db = drizzleMysql(pool)
     return {
       db,
       transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(mysqlNotes).values({ id }))),
+      savepoint: nestedTransaction,
       close: () => pool.end(),
     }
   }
@@ -103,17 +117,20 @@ function drizzleOnPostgresJs(client: postgres.Sql): Opened {
   return {
     db,
     transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(pgNotes).values({ id }))),
+    savepoint: nestedTransaction,
     close: () => db.$client.end(),
   }
 }
 
-async function typeorm({ engine, url }: Place): Promise<Opened> {
+async function typeorm({ engine, url, poolSize }: Place): Promise<Opened> {
   const Note = new EntitySchema<{ id: string }>({ name: 'notes', columns: { id: { type: 'varchar', primary: true } } })
-  const place = engine === 'sqlite' ? ({ type: 'better-sqlite3', database: url } as const) : { type: engine, url }
+  const place =
+    engine === 'sqlite' ? ({ type: 'better-sqlite3', database: url } as const) : { type: engine, url, poolSize }
   const db = await new DataSource({ ...place, entities: [Note] }).initialize()
   return {
     db,
     transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.insert(Note, { id }))),
+    savepoint: nestedTransaction,
     close: () => db.destroy(),
   }
 }
@@ -138,26 +155,29 @@ async function typeormQueryRunner({ url }: Place): Promise<Opened> {
   }
 }
 
-function sequelize({ engine, url }: Place): Opened {
+function sequelize({ engine, url, poolSize }: Place): Opened {
   const db =
     engine === 'sqlite'
       ? new Sequelize({ dialect: 'sqlite', dialectModule: sqlite3, storage: url, logging: false })
-      : new Sequelize(url, { logging: false })
+      : new Sequelize(url, { logging: false, pool: maxOf(poolSize) })
   const Note = db.define('notes', { id: { type: STRING, primaryKey: true } }, { timestamps: false })
   return {
     db,
     transaction: (work) => db.transaction((tx) => work(tx, (id) => Note.bulkCreate([{ id }], { transaction: tx }))),
+    savepoint: (transaction, work) => db.transaction({ transaction }, work),
     close: () => db.close(),
   }
 }
 
-function kysely({ engine, url }: Place): Opened {
+function kysely({ engine, url, poolSize }: Place): Opened {
   const dialect = {
     postgres: () =>
       new PostgresDialect({
-        pool: new pg.Pool({ connectionString: url }).on('connect', (client) => client.on('error', () => {})),
+        pool: new pg.Pool({ connectionString: url, max: poolSize }).on('connect', (client) =>
+          client.on('error', () => {}),
+        ),
       }),
-    mysql: () => new MysqlDialect({ pool: createPool(url) }),
+    mysql: () => new MysqlDialect({ pool: createPool({ uri: url, connectionLimit: poolSize }) }),
     sqlite: () => new SqliteDialect({ database: new Database(url) }),
   }[engine]()
   const plugins = [new CamelCasePlugin(), new ParseJSONResultsPlugin()]
@@ -170,27 +190,34 @@ function kysely({ engine, url }: Place): Opened {
   }
 }
 
-function openKnex({ engine, url }: Place): Opened {
+function openKnex({ engine, url, poolSize }: Place): Opened {
   const client = { postgres: 'pg', mysql: 'mysql2', sqlite: 'better-sqlite3' }[engine]
-  const db = knex({ client, connection: engine === 'sqlite' ? { filename: url } : url, useNullAsDefault: true })
+  const db = knex({
+    client,
+    connection: engine === 'sqlite' ? { filename: url } : url,
+    useNullAsDefault: true,
+    pool: maxOf(poolSize),
+  })
   return {
     db,
     transaction: (work) => db.transaction((tx) => work(tx, (id) => tx('notes').insert({ id }))),
+    savepoint: nestedTransaction,
     close: () => db.destroy(),
   }
 }
 
-async function mikroOrm({ engine, url }: Place): Promise<Opened> {
+async function mikroOrm({ engine, url, poolSize }: Place): Promise<Opened> {
   const Note = new MikroSchema<{ id: string }>({ name: 'notes', properties: { id: { type: 'string', primary: true } } })
   const entities = [Note]
   const db = await {
-    postgres: () => MikroPostgres.init({ entities, clientUrl: url }),
-    mysql: () => MikroMysql.init({ entities, clientUrl: url }),
+    postgres: () => MikroPostgres.init({ entities, clientUrl: url, pool: maxOf(poolSize) }),
+    mysql: () => MikroMysql.init({ entities, clientUrl: url, pool: maxOf(poolSize) }),
     sqlite: () => MikroSqlite.init({ entities, dbName: url }),
   }[engine]()
   return {
     db: db.em,
     transaction: (work) => db.em.fork().transactional((tx) => work(tx, (id) => tx.insert(Note, { id }))),
+    savepoint: (tx: EntityManager, work) => tx.transactional(work),
     close: () => db.close(),
   }
 }
@@ -199,9 +226,10 @@ export const openers: Openers = {
   Prisma: prisma6,
   'Prisma 7': prisma7,
   Drizzle: drizzle,
-  'Drizzle on postgres.js': ({ url }) => drizzleOnPostgresJs(postgres(url)),
+  'Drizzle on postgres.js': ({ url, poolSize }) => drizzleOnPostgresJs(postgres(url, maxOf(poolSize))),
   // Drizzle's types come from the package named postgres, which is version 3 here.
-  'Drizzle on postgres.js 4': ({ url }) => drizzleOnPostgresJs(postgres4(url) as unknown as postgres.Sql),
+  'Drizzle on postgres.js 4': ({ url, poolSize }) =>
+    drizzleOnPostgresJs(postgres4(url, maxOf(poolSize)) as unknown as postgres.Sql),
   TypeORM: typeorm,
   'TypeORM with a QueryRunner': typeormQueryRunner,
   Sequelize: sequelize,

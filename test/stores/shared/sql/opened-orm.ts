@@ -17,12 +17,16 @@ export interface Place {
   readonly engine: Engine
   /** For SQLite, the path of the file. */
   readonly url: string
+  /** The most connections to Postgres or MySQL. Default: that of the library. */
+  readonly poolSize?: number
 }
 
 /** `write` inserts a row into `notes`, with the ORM's own methods. */
 export interface Opened {
   readonly db: OrmObject
   transaction<T>(work: (tx: OrmObject, write: (id: string) => PromiseLike<unknown>) => Promise<T>): Promise<T>
+  /** Nests a transaction in `tx`. Missing if the ORM has no method for that. */
+  savepoint?(tx: never, work: (tx: OrmObject) => Promise<unknown>): Promise<unknown>
   close(): unknown
 }
 

@@ -1,0 +1,65 @@
+// One table over the SQL drivers and ORMs: fenced and ordinary transactions share a small pool, while the server closes
+// connections at random. The stored rows decide. Guarantee G7.
+import { afterAll, beforeAll, expect, it } from 'vitest'
+import { bundled } from '../../bundled.js'
+import { Remote } from '../../cache/remote.js'
+import { SOAK } from '../../runner/soak.js'
+import { ORMS } from '../../stores/shared/sql/opened-orm.js'
+import type { ClientName } from './clients.js'
+import type { Engine } from './engines.js'
+import { judge, NO_VIOLATIONS, type Violations } from './judge.js'
+import type { Program } from './program.js'
+import type { Entrance } from './traffic.js'
+
+const CLIENTS = {
+  postgres: {
+    drivers: ['pg', 'postgres.js 3', 'postgres.js 4'],
+    orms: [...ORMS, 'Prisma 7', 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'],
+  },
+  mysql: { drivers: ['mysql2'], orms: [...ORMS, 'Prisma 7'] },
+} as const
+
+const SEED = Number(process.env.HOLDFAST_SEED ?? 1)
+const CLOSES = SOAK ? 100 : 60
+const TIMEOUT_MS = 600_000
+
+/** `url` logs in as the server's administrator. */
+export function sharedPoolCases(engine: Engine, url: () => string): void {
+  const { drivers, orms } = CLIENTS[engine]
+  const clients = SOAK ? [...drivers, ...orms] : drivers
+  let program: Remote<Program>
+  beforeAll(async () => {
+    program = new Remote(await bundled(new URL('program.ts', import.meta.url)), [])
+  })
+  afterAll(() => program?.kill())
+
+  async function violationsOf(client: ClientName, entrance: Entrance): Promise<Violations> {
+    const scenario = { engine, url: url(), client, entrance, seed: SEED, closes: CLOSES }
+    const { writes, outcomes } = await program.call('play', scenario)
+    return judge(writes, outcomes)
+  }
+
+  it.concurrent.each([
+    ...drivers.map((client) => ['fence.transaction', client] as const),
+    ...clients.map((client) => ['admit', client] as const),
+  ])(
+    `%s with %s stores whole calls in the order of their tokens, while shared connections close (seed ${SEED})`,
+    async (entrance, client) => expect(await violationsOf(client, entrance)).toEqual(NO_VIOLATIONS),
+    TIMEOUT_MS,
+  )
+
+  it.concurrent.each(drivers)(
+    `onceInTransaction with %s stores whole calls once, while shared connections close (seed ${SEED})`,
+    async (client) => {
+      const inAnyOrder = { ...NO_VIOLATIONS, late: expect.any(Array) }
+      expect(await violationsOf(client, 'onceInTransaction')).toEqual(inAnyOrder)
+    },
+    TIMEOUT_MS,
+  )
+
+  it.concurrent(
+    'without a fence, the holders on a shared pool write after newer tokens',
+    async () => expect((await violationsOf(drivers[0], 'no fence')).late).not.toEqual([]),
+    TIMEOUT_MS,
+  )
+}

@@ -1,0 +1,63 @@
+// The differences between Postgres and MySQL. Each scenario has a user and a table of the same name.
+import { createPool, type RowDataPacket } from 'mysql2/promise'
+import type { TransactionRecords } from '../../../src/idempotency/index.js'
+import { mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
+import { postgresFence, postgresRecords } from '../../../src/stores/postgres/index.js'
+import type { Fence } from '../../fence/entrance-cases.js'
+import { pgPool } from '../../stores/postgres/clients.js'
+
+/** The administrator's side of a scenario. Its own connections are never closed at random. */
+export interface Database {
+  readonly fence: Fence
+  readonly records: TransactionRecords<never> & { install(): Promise<unknown>; close(): unknown }
+  query<Row>(sql: string): Promise<Row[]>
+  /** The server's ids of the user's connections. */
+  connections(): Promise<number[]>
+  kill(connection: number): Promise<unknown>
+  end(): Promise<void>
+}
+
+const COLUMNS = 'id serial primary key, resource int, token int, part int'
+
+async function postgres(url: string, name: string): Promise<Database> {
+  const pool = pgPool(url, { max: 2 })
+  await pool.query(`create user ${name} superuser`)
+  await pool.query(`create table ${name} (${COLUMNS}, xid bigint default txid_current())`)
+  const fence = postgresFence({ table: `${name}_fence` })
+  await fence.install(pool)
+  return {
+    fence,
+    records: postgresRecords(pool, { table: `${name}_records` }),
+    query: async (sql) => (await pool.query(sql)).rows,
+    async connections() {
+      const { rows } = await pool.query('select pid from pg_stat_activity where usename = $1', [name])
+      return rows.map(({ pid }) => pid)
+    },
+    kill: (pid) => pool.query('select pg_terminate_backend($1)', [pid]),
+    end: () => pool.end(),
+  }
+}
+
+async function mysql(url: string, name: string): Promise<Database> {
+  const pool = createPool({ uri: url, connectionLimit: 2 })
+  await pool.query(`CREATE USER ${name}`)
+  await pool.query(`GRANT ALL ON *.* TO ${name}`)
+  await pool.query(`CREATE TABLE ${name} (${COLUMNS})`)
+  const fence = mysqlFence({ table: `${name}_fence` })
+  await fence.install(pool)
+  return {
+    fence,
+    records: mysqlRecords(pool, { table: `${name}_records` }),
+    query: async <Row>(sql: string) => (await pool.query<(Row & RowDataPacket)[]>(sql))[0],
+    async connections() {
+      // MySQL can fail to read information_schema.PROCESSLIST while a statement has binary values.
+      const [rows] = await pool.query<RowDataPacket[]>('SHOW PROCESSLIST')
+      return rows.filter(({ User }) => User === name).map(({ Id }) => Id)
+    },
+    kill: (id) => pool.query(`KILL ${id}`),
+    end: () => pool.end(),
+  }
+}
+
+export const ENGINES = { postgres, mysql }
+export type Engine = keyof typeof ENGINES

@@ -1,0 +1,104 @@
+// Closes connections under the traffic of a scenario, and returns the stored rows. It has its own process, because
+// postgres.js 3 and some ORMs throw outside of any promise when a connection closes.
+import { seededRandom } from '../../../src/testing/random.js'
+import { serve } from '../../cache/remote.js'
+import { waitUntil } from '../../servers/waiting.js'
+import { type Client, type ClientName, openClient } from './clients.js'
+import { type Database, ENGINES, type Engine } from './engines.js'
+import type { Outcomes, Write } from './judge.js'
+import { type Choose, type Entrance, type Run, Traffic } from './traffic.js'
+
+export interface Scenario {
+  readonly engine: Engine
+  readonly url: string
+  readonly client: ClientName
+  readonly entrance: Entrance
+  /** Fixes the random numbers, but not the timing. */
+  readonly seed: number
+  /** The scenario lasts until the server has closed this many connections. */
+  readonly closes: number
+}
+
+/** So many calls resolve between two faults, so that a slow machine does more than reconnect. */
+const CALLS_BETWEEN_FAULTS = 3
+/** Some libraries never replace a closed connection. A pool without progress for this long makes way for a new one. */
+const STALL_MS = 1_500
+/** A neighbour can hang after a fault, and then disturbs no holder. A new pool has new neighbours. */
+const CLOSES_PER_POOL = 12
+const FIRST_CALLS_MS = 120_000
+
+let scenarios = 0
+
+async function play(scenario: Scenario): Promise<{ writes: Write[]; outcomes: Outcomes }> {
+  const { engine, url, client, entrance, seed, closes } = scenario
+  const name = `scenario_${++scenarios}`
+  const database = await ENGINES[engine](url, name)
+  try {
+    await database.records.install()
+    const run: Run = {
+      database,
+      table: name,
+      entrance,
+      outcomes: { resolved: [], thrown: [] },
+      lastToken: 0,
+      lastResource: 0,
+      newChooser: choosers(seed),
+    }
+    const userUrl = Object.assign(new URL(url), { username: name }).href
+    for (let left = closes; left > 0; ) left -= await disturb(run, await openClient(client, engine, userUrl))
+    // A call that resolves after this copy can be missing from the rows.
+    const outcomes = structuredClone(run.outcomes)
+    return { outcomes, writes: await database.query(`select * from ${name} where token > 0 order by id`) }
+  } finally {
+    await database.records.close()
+    await database.end()
+  }
+}
+
+function choosers(seed: number): () => Choose {
+  const seeds = seededRandom(seed)
+  return () => {
+    const random = seededRandom(seeds.unit() * 2 ** 32)
+    return (limit) => Math.floor(random.unit() * limit)
+  }
+}
+
+/** Runs traffic on a pool and closes its connections at random. Returns how many were closed. */
+async function disturb(run: Run, client: Client): Promise<number> {
+  const choose = run.newChooser()
+  const traffic = new Traffic(run, client)
+  try {
+    if (!(await makesProgress(run.outcomes, FIRST_CALLS_MS))) {
+      throw new Error(`calls do not resolve on a new pool. The last error: ${traffic.lastError}`)
+    }
+    let closed = 0
+    do closed += await closeConnections(run.database, () => choose(2) === 0)
+    while ((await makesProgress(run.outcomes, STALL_MS)) && closed < CLOSES_PER_POOL)
+    return closed
+  } finally {
+    // Prisma's `$disconnect` rolls back open transactions, and on MySQL a running statement can then commit by itself.
+    // So the traffic ends first. On a stalled pool, it never does.
+    void traffic.stop().then(client.close)
+    await closeConnections(run.database, () => true)
+  }
+}
+
+function makesProgress({ resolved }: Outcomes, withinMs: number): Promise<boolean> {
+  const goal = resolved.length + CALLS_BETWEEN_FAULTS
+  return waitUntil('resolved calls', () => resolved.length >= goal, withinMs).catch(() => false)
+}
+
+async function closeConnections({ connections, kill }: Database, isChosen: () => boolean): Promise<number> {
+  const chosen = (await connections()).filter(isChosen)
+  // MySQL rejects the statement if the connection has closed meanwhile.
+  const results = await Promise.allSettled(chosen.map(kill))
+  return results.filter(({ status }) => status === 'fulfilled').length
+}
+
+// Only the stored rows are judged. Sequelize and Knex would log each closed connection.
+Object.assign(console, { log() {}, warn() {} })
+process.on('uncaughtException', () => {}).removeAllListeners('warning')
+
+const functions = { play }
+export type Program = typeof functions
+serve(functions)

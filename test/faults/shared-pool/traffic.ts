@@ -1,0 +1,156 @@
+// The transactions on one pool: holders with increasing tokens, and ordinary transactions as their neighbours.
+import { EventEmitter, once } from 'node:events'
+import { systemClock } from '../../../src/core/clock.js'
+import { sleep } from '../../../src/core/sleep.js'
+import { onceInTransaction } from '../../../src/idempotency/index.js'
+import type { Client, Work } from './clients.js'
+import type { Database } from './engines.js'
+import type { Outcomes } from './judge.js'
+
+export type Entrance = 'fence.transaction' | 'admit' | 'onceInTransaction' | 'no fence'
+
+/** Returns a random whole number below `limit`. */
+export type Choose = (limit: number) => number
+
+/** The state of a scenario, which outlasts its pools. */
+export interface Run {
+  readonly database: Database
+  readonly table: string
+  readonly entrance: Entrance
+  readonly outcomes: Outcomes
+  lastToken: number
+  lastResource: number
+  /** Each loop gets its own generator, so that it does not take the numbers of another. */
+  newChooser(): Choose
+}
+
+const HOLDERS = 4
+/** Fewer than the pool's connections, because neighbours wait for the holders. */
+const NEIGHBOURS = 3
+const RESOURCES = 2
+const PAUSE_MAX_MS = 15
+/** Long enough for the pool to replace a neighbour's connection, and to lend it to a holder. */
+const AWAITED_WRITES_MAX = 24
+
+/** Varies the order of statements. No verdict depends on its length. */
+const pause = (choose: Choose): Promise<void> => sleep(systemClock, choose(PAUSE_MAX_MS))
+
+export class Traffic {
+  /** Explains why the holders make no progress. */
+  lastError: unknown
+  readonly #run: Run
+  readonly #client: Client
+  readonly #firstResource: number
+  readonly #holders = new EventEmitter().setMaxListeners(0)
+  readonly #loops: Promise<void>[] = []
+  #isStopped = false
+
+  constructor(run: Run, client: Client) {
+    this.#run = run
+    this.#client = client
+    // A transaction that hangs in the previous pool can still lock that pool's resources.
+    this.#firstResource = run.lastResource + 1
+    run.lastResource += RESOURCES
+    for (let i = 0; i < HOLDERS; i++) this.#loops.push(this.#repeat((choose) => this.#holder(choose)))
+    for (let i = 0; i < NEIGHBOURS; i++) this.#loops.push(this.#repeat((choose) => this.#neighbour(choose)))
+  }
+
+  /** Resolves when all transactions have ended. */
+  async stop(): Promise<void> {
+    this.#isStopped = true
+    this.#holders.emit('write') // Wakes the neighbours.
+    await Promise.all(this.#loops)
+  }
+
+  async #repeat(transaction: (choose: Choose) => Promise<void>): Promise<void> {
+    const choose = this.#run.newChooser()
+    while (!this.#isStopped) {
+      await transaction(choose).catch((error: unknown) => {
+        this.lastError = error
+      })
+      await pause(choose)
+    }
+  }
+
+  async #holder(choose: Choose): Promise<void> {
+    const { outcomes } = this.#run
+    const token = ++this.#run.lastToken
+    const resource = this.#firstResource + choose(RESOURCES)
+    const usesSavepoint = choose(2) === 0
+    const throws = choose(8) === 0
+    const write = async (tx: never, part: number): Promise<void> => {
+      await this.#insert(tx, `${resource}, ${token}, ${part}`)
+      this.#holders.emit('write')
+      await pause(choose)
+    }
+    await pause(choose) // A newer token can overtake this one.
+    await this.#enter(resource, token, async (tx) => {
+      await write(tx, 1)
+      await (usesSavepoint ? this.#savepoint(tx, (inner) => write(inner, 2)) : write(tx, 2))
+      await write(tx, 3)
+      if (!throws) return
+      outcomes.thrown.push(token)
+      throw new Error('the holder gives up')
+    })
+    outcomes.resolved.push(token)
+  }
+
+  #enter(resource: number, token: number, work: Work): Promise<unknown> {
+    const { fence, records } = this.#run.database
+    const { pool, transaction } = this.#client
+    const grant = { key: `${this.#run.table}:${resource}`, token, claim: `claim ${token}`, holder: 'test' }
+    switch (this.#run.entrance) {
+      case 'fence.transaction':
+        return fence.transaction(pool as never, grant, work)
+      case 'admit':
+        return transaction((tx) => fence.admit(tx, grant).then(() => work(tx)))
+      case 'onceInTransaction': {
+        const request = { key: grant.claim, fingerprint: 'same' }
+        const attempt = () => transaction((tx) => onceInTransaction(tx, records, request, () => work(tx)))
+        return attempt().catch(attempt)
+      }
+      case 'no fence':
+        return transaction(work)
+    }
+  }
+
+  /** Stays idle in its transaction, as during an HTTP call, and then ends in one of several ways. */
+  async #neighbour(choose: Choose): Promise<void> {
+    const awaitedWrites = 1 + choose(AWAITED_WRITES_MAX)
+    const writes: Work = (tx) => this.#insert(tx, '0, 0, 0')
+    const waits: Work = async (tx) => {
+      await writes(tx)
+      // On a machine of any speed, the neighbour continues in the middle of a holder's transaction.
+      for (let i = 0; i < awaitedWrites && !this.#isStopped; i++) await once(this.#holders, 'write')
+    }
+    const throws: Work = (tx) => waits(tx).then(() => Promise.reject(new Error('the neighbour gives up')))
+    const undoesSavepoint: Work = (tx) => this.#savepoint(tx, throws).catch(() => {})
+    const ways: Work[] = [
+      waits,
+      throws,
+      undoesSavepoint,
+      (tx) => waits(tx).then(() => writes(tx)),
+      (tx) => waits(tx).then(() => this.#insert(tx, '0, 0, no_such_column')),
+      (tx) => waits(tx).then(() => undoesSavepoint(tx)),
+      (tx) => this.#savepoint(tx, undoesSavepoint),
+    ]
+    await this.#client.transaction(ways[choose(ways.length)] as Work)
+  }
+
+  #insert(tx: never, values: string): Promise<unknown> {
+    return this.#client.run(tx, `insert into ${this.#run.table} (resource, token, part) values (${values})`)
+  }
+
+  async #savepoint(tx: never, work: Work): Promise<unknown> {
+    const { savepoint, run } = this.#client
+    if (savepoint !== undefined) return savepoint(tx, work)
+    // Prisma prepares each statement, and MySQL itself cannot prepare this one. Such a call fails halfway.
+    await run(tx, 'savepoint nested')
+    try {
+      return await work(tx)
+    } catch (error) {
+      await run(tx, 'rollback to savepoint nested')
+      throw error
+    }
+  }
+}
