@@ -76,7 +76,10 @@ export function dashboardOf(leases: LockClient, settings: Partial<DashboardOptio
 export function uiOf(dashboard: Dashboard): Ui {
   const handle = ({ method = 'GET', url = '', headers }: UiRequest, response: UiResponse): void => {
     const header = (name: string): string | undefined => headers[name]?.toString()
-    void route(dashboard, { method, url, header }).then((answer) => send(answer, response))
+    route(dashboard, { method, url, header })
+      .then((answer) => send(answer, response))
+      // Sending runs the hooks of other middlewares. An unhandled rejection would end the process.
+      .catch((error: unknown) => (response as { destroy?(error: unknown): void }).destroy?.(error))
   }
   const fetch = async ({ method, url, headers }: Request): Promise<Response> => {
     const header = (name: string) => headers.get(name) ?? (name === 'host' ? new URL(url).host : undefined)

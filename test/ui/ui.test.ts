@@ -382,6 +382,17 @@ it('a response that a timeout middleware has sent meanwhile is left alone', asyn
   expect([sent.statusCode, sent.end.mock.calls, open.statusCode]).toEqual([503, [], 200])
 })
 
+it("if another middleware's hook throws while the page is sent, only that response is destroyed", async () => {
+  const [{ clock, ui }, error] = [world(), new Error('the session cannot be saved')]
+  const end = () => {
+    throw error
+  }
+  const response = { statusCode: 200, headersSent: false, setHeader: vi.fn(), end, destroy: vi.fn() }
+  ui({ url: '/?data=list', headers: {} }, response)
+  await clock.advance(2_000)
+  expect(response.destroy.mock.calls).toEqual([[error]])
+})
+
 it.each([
   [7_199_000, '119 min'],
   [7_200_000, '2 h'],
