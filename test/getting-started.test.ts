@@ -13,7 +13,10 @@ import { MysqlServer } from './servers/mysql.js'
 import { PostgresServer } from './servers/postgres.js'
 import { RedisServer } from './servers/redis.js'
 
-/** A run that waits for a message, and then uses all that the set-up exports. */
+/**
+ * A run that waits for a message, and then uses all that the set-up exports. It is requested, because with a short
+ * interval, a slow run would make the schedule warn of a skipped time.
+ */
 const JOB = `
 import { once as next } from 'node:events'
 import { once } from 'holdfast/idempotency'
@@ -22,13 +25,16 @@ import './shutdown.mjs'
 
 const { leases, records, cache, pool } = setUp
 for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.send(process.listenerCount(signal)))
-leases.schedule('export', 1_000, { finishOnShutdown: true }, async () => {
+let hasStarted = false
+leases.schedule('export', '0 3 29 2 *', { finishOnShutdown: true }, async () => {
+  hasStarted = true
   process.send('started')
   await next(process, 'message')
   await pool?.query('select')
   await cache?.namespace('reports').invalidate(1)
   console.log(await once(records, { key: 'report', fingerprint: 'any' }, () => 'finished'))
-})`
+})
+while (!hasStarted && !(await leases.runNow('export').catch(() => false)));`
 
 /** A request that waits for a message, and then takes a lock. The timer would keep the process alive. */
 const SERVER = `

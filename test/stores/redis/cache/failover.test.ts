@@ -109,8 +109,8 @@ describe('a cache that is never closed', () => {
     await writer.becomeIdle()
     await connected.close()
     await writer.cache.namespace('rows', { load: new Table().load }).get(1)
-    await writer.clock.advance(LONG_MS)
-    expect(writer.clock.pending).toBe(0)
+    // A closing client can reject the read's command later, and until then that command has a timeout.
+    await expect.poll(() => writer.clock.advance(LONG_MS).then(() => writer.clock.pending)).toBe(0)
   })
 })
 
