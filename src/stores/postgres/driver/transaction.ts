@@ -9,8 +9,10 @@ import { executorOf, type PostgresTransaction } from './application.js'
 import type { PostgresClient } from './client.js'
 import { connected, hasIdleConnection, type PgPool } from './pg-pool.js'
 import type { PostgresJs } from './postgres-js.js'
-import { guarded, guardNew, isStatement, type PostgresJsTransaction, pendingIfAborted } from './postgres-js-guard.js'
+import { isStatement } from './postgres-js-connection.js'
+import { guardNew, type PostgresJsTransaction } from './postgres-js-guard.js'
 import { beginOn, noteAbandoned } from './postgres-js-queue.js'
+import { guarded, pendingIfAborted } from './postgres-js-wrapper.js'
 
 const IDLE_LIMIT = `set local idle_in_transaction_session_timeout = '${IDLE_LIMIT_SECONDS}s'`
 /** The same as an SQL expression. Sending `begin; set local …` as one string would break savepoints in Pgpool-II. */

@@ -6,14 +6,16 @@ import { join } from 'node:path'
 import { drizzle } from 'drizzle-orm/postgres-js'
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
-import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { deferred } from '../../../../src/core/deferred.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { inTransaction } from '../../../../src/stores/postgres/driver/transaction.js'
 import { postgresFence, postgresJournal, postgresRecords } from '../../../../src/stores/postgres/index.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { older } from '../../older-clients.js'
 import { Bench, errorOf, fresh, grantOf } from '../harness.js'
+import { distantPostgres } from './distant.js'
 
 type Tx = postgres.TransactionSql
 type Work = (tx: Tx) => Promise<unknown>
@@ -30,6 +32,7 @@ beforeAll(async () => {
   return () => rmSync(folder, { recursive: true })
 })
 
+const OPEN_TRANSACTIONS = "select from pg_stat_activity where state = 'idle in transaction'"
 const insert = (tx: Tx, name: string) => tx`insert into register values (${name})`
 const stored = async (name: string) => {
   const counts = 'count(*)::int as rows, count(distinct xid)::int as transactions'
@@ -78,9 +81,9 @@ describe.each([
   { version: '3.0', connect: () => older<typeof postgres>('postgres'), ways: Object.entries(WAYS).slice(0, 2) },
 ])('postgres.js $version', ({ connect, ways }) => {
   /** A pool of one connection, which emits `close`, and each statement as `sent`. */
-  function open(options: postgres.Options<never> = {}) {
+  function open(options: postgres.Options<never> = {}, url = bench.server.url) {
     const events = new EventEmitter()
-    const sql: postgres.Sql = connect()(bench.server.url, {
+    const sql: postgres.Sql = connect()(url, {
       ...(options as object),
       max: 1,
       onnotice() {},
@@ -92,8 +95,8 @@ describe.each([
   }
 
   /** Closes the connection of `neighbour`. `resume` lets it send its remaining statements. */
-  async function openBeside(neighbour: Neighbour, name: string) {
-    const [{ sql, events }, paused, resumed] = [open(), deferred(), deferred()]
+  async function openBeside(neighbour: Neighbour, name: string, { url = bench.server.url, reconnects = true } = {}) {
+    const [{ sql, events }, paused, resumed] = [open({}, url), deferred(), deferred()]
     const [{ pid }] = await sql<[{ pid: number }]>`select pg_backend_pid() as pid`
     let working: Promise<unknown> = Promise.resolve()
     const pause = () => {
@@ -108,7 +111,7 @@ describe.each([
     )
     await paused.promise
     await Promise.all([once(events, 'close'), bench.server.sql('select pg_terminate_backend($1)', [pid])])
-    await sql`select 1`
+    if (reconnects) await sql`select 1`
     async function resume() {
       resumed.resolve()
       await errorOf(working)
@@ -161,6 +164,69 @@ describe.each([
       const error = await errorOf(guardedly(sql, (tx) => insert(tx, name).then(() => insert(tx, name))))
       expect(await stored(name)).toEqual(error ? { rows: 0, transactions: 0 } : { rows: 2, transactions: 1 })
     })
+  })
+
+  it.each<[string, Work]>([
+    ['admit', admitted(async () => {})],
+    [
+      'onceInTransaction',
+      (tx) =>
+        onceInTransaction(
+          tx,
+          bench.closing(postgresRecords(bench.pool())),
+          { key: fresh(), fingerprint: 'f' },
+          () => 1,
+        ),
+    ],
+  ])(
+    '%s rejects after a lost connection, and leaves the ordinary transaction on its replacement whole',
+    async (_, enter) => {
+      const name = fresh()
+      let entered: Promise<unknown> = Promise.resolve()
+      const { sql, resume } = await openBeside((tx, pause) => {
+        entered = pause().then(() => enter(tx))
+        return entered
+      }, name)
+      await sql.begin(async (tx) => {
+        await insert(tx, name)
+        await resume()
+        await insert(tx, name)
+      })
+      expect(await stored(name)).toEqual({ rows: 2, transactions: 1 })
+      await expect(entered).rejects.toThrow('retry the whole transaction')
+    },
+  )
+
+  it.each(ways.slice(0, 2))(
+    '%s rejects and rolls back if a foreign commit during the login leaves its connection in the pool',
+    async (_, guardedly) => {
+      const network = await distantPostgres(bench.server.port)
+      const { sql, resume } = await openBeside(NEIGHBOURS.commit, fresh(), {
+        url: bench.by(network),
+        reconnects: false,
+      })
+      network.duringNextLogin(resume)
+      const work = vi.fn()
+      await expect(guardedly(sql, work)).rejects.toThrow('retry the whole transaction')
+      expect(work).not.toHaveBeenCalled()
+      await waitUntil('the rollback', async () => (await bench.server.sql(OPEN_TRANSACTIONS)).length === 0)
+    },
+  )
+
+  it.each([0, 1, 2])('admit commits at index %i of an array of pipelined statements', async (index) => {
+    const [name, { sql, events }, sent] = [fresh(), open(), [] as string[]]
+    events.on('sent', (text) => sent.push(text))
+    await sql.begin((tx) =>
+      [0, 1, 2].map((i) => (i === index ? fence.admit(tx, grantOf(name, 'a')) : insert(tx, name).execute())),
+    )
+    expect(await stored(name)).toEqual({ rows: 2, transactions: 1 })
+    expect(sent.filter((text) => text.includes('pg_am'))).toHaveLength(1)
+  })
+
+  it('admit commits behind a pipeline that is too long for the guard to see the connection', async () => {
+    const [name, { sql }] = [fresh(), open({ max_pipeline: 1 } as never)]
+    await sql.begin((tx) => [tx.unsafe('select 1').execute(), admitted(() => insert(tx, name))(tx)])
+    expect(await stored(name)).toEqual({ rows: 1, transactions: 1 })
   })
 
   it('a savepoint of fence.transaction works if the client rewrites identifiers', async () => {

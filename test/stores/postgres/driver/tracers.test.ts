@@ -6,6 +6,7 @@ import postgres4 from 'postgres4'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { postgresFence, postgresJournal } from '../../../../src/stores/postgres/index.js'
+import { printedWarnings } from '../../../core/printed.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { ORMS_FOLDER } from '../../shared/sql/opened-orm.js'
 import { Bench, fresh, grantOf } from '../harness.js'
@@ -32,6 +33,15 @@ const withSentry = (sql: postgres.Sql): postgres.Sql =>
   Sentry.instrumentPostgresJsSql(sql, { requireParentSpan: false })
 const insert = (tx: postgres.TransactionSql, name: string) => tx`insert into saved values (${name})`
 const countOf = async (name: string) => (await bench.server.sql('select from saved where name = $1', [name])).length
+
+const replacing = <T extends object>(target: T, name: string, member: unknown): T =>
+  new Proxy(target, { get: (_, key) => (key === name ? member : Reflect.get(target, key)) })
+
+/** Like a wrapper that times statements: `tx.unsafe` sends its statement at once, and returns an ordinary promise. */
+const timed = (sql: postgres.Sql): postgres.Sql =>
+  replacing(sql, 'begin', (...values: ((tx: unknown) => unknown)[]) =>
+    sql.begin((tx) => values.at(-1)?.(replacing(tx, 'unsafe', async (...query: [string]) => tx.unsafe(...query)))),
+  )
 
 /** Runs three fenced transactions, and expects their writes. */
 async function writeFenced(sql: postgres.Sql): Promise<void> {
@@ -60,6 +70,37 @@ describe.each([
     await fence.transaction(sql, grantOf(name, 'a'), nested)
     await sql.begin((tx) => fence.admit(tx, grantOf(name, 'a')).then(() => nested(tx)))
     expect(await countOf(name)).toBe(2)
+  })
+
+  it('behind Sentry ends every span of admit', async () => {
+    const [fence, sql, unended] = [postgresFence(), withSentry(open(connect)), new Set()]
+    await fence.install(bench.pool())
+    onTestFinished(Sentry.getClient().on('spanStart', (span: unknown) => unended.add(span)))
+    onTestFinished(Sentry.getClient().on('spanEnd', (span: unknown) => unended.delete(span)))
+    await sql.begin((tx) => fence.admit(tx, grantOf(fresh(), 'a')))
+    expect(unended.size).toBe(0)
+  })
+
+  it('behind a wrapper that returns ordinary promises commits, and only admit on version 3 warns', async () => {
+    const [name, printed] = [fresh(), printedWarnings()]
+    const sql = timed(open(connect))
+    await writeFenced(sql)
+    expect(printed).toEqual([])
+    await sql.begin((tx) =>
+      postgresFence()
+        .admit(tx, grantOf(name, 'a'))
+        .then(() => insert(tx, name)),
+    )
+    expect(await countOf(name)).toBe(1)
+    expect(printed).toEqual(version === 3 ? [expect.stringContaining('HOLDFAST_UNGUARDED_TRANSACTION')] : [])
+  })
+
+  it("behind such a wrapper rejects admit if the guard's statement fails, without an unhandled rejection", async () => {
+    const failing = timed(open(connect)).begin(async (tx) => {
+      await tx`select 1 / 0`.catch(() => {})
+      await expect(postgresFence().admit(tx, grantOf(fresh(), 'a'))).rejects.toMatchObject({ code: '25P02' })
+    })
+    await expect(failing).rejects.toMatchObject({ code: '22012' })
   })
 
   it('behind Sentry is never written to by write-behind', async () => {
