@@ -52,6 +52,7 @@ declare global {
   var mysqlStore: typeof mysql.mysqlStore
   var mysqlFence: typeof mysql.mysqlFence
   var mysqlSchema: typeof mysql.mysqlSchema
+  var guardPrisma: typeof postgres.guardPrisma
   var postgresStore: typeof postgres.postgresStore
   var postgresChanges: typeof postgres.postgresChanges
   var postgresFence: typeof postgres.postgresFence

@@ -26,6 +26,7 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { Sequelize, STRING } from 'sequelize'
 import { DataSource, EntitySchema } from 'typeorm'
+import { guardPrisma } from '../../../src/stores/shared/sql/prisma-guard.js'
 import { type Opened, type Openers, type Place, PRISMA_TIMEOUT_MS } from '../../stores/shared/sql/opened-orm.js'
 import * as sqlite3 from './sqlite3.js'
 
@@ -57,7 +58,10 @@ interface PrismaVersion {
   readonly PrismaMariaDb: typeof PrismaMariaDb
 }
 
-function prisma({ engine, url, poolSize }: Place, { Client, PrismaPg, PrismaMariaDb }: PrismaVersion): Opened {
+function prisma(
+  { engine, url, poolSize, isUnguarded = engine === 'sqlite' }: Place,
+  { Client, PrismaPg, PrismaMariaDb }: PrismaVersion,
+): Opened {
   const { hostname: host, port, username: user, pathname } = new URL(url, 'file:')
   const adapter = {
     postgres: () => new PrismaPg({ connectionString: url, max: poolSize }),
@@ -72,7 +76,10 @@ function prisma({ engine, url, poolSize }: Place, { Client, PrismaPg, PrismaMari
       }),
     sqlite: () => new PrismaLibSQL({ url: `file:${url}` }),
   }[engine]()
-  const db = new Client({ adapter, transactionOptions: { maxWait: LONG_MS, timeout: PRISMA_TIMEOUT_MS } })
+  const db = new Client({
+    adapter: isUnguarded ? adapter : guardPrisma(adapter),
+    transactionOptions: { maxWait: LONG_MS, timeout: PRISMA_TIMEOUT_MS },
+  })
   return {
     db,
     transaction: (work) => db.$transaction((tx) => work(tx, (id) => tx.notes.create({ data: { id } }))),

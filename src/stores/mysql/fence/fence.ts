@@ -14,6 +14,7 @@ import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { INSTALL_TIMEOUT_MS } from '../../shared/sql/driver.js'
 import { checkPruneDb, fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { ormOf } from '../../shared/sql/orms.js'
+import { warnIfUnguardedPrisma } from '../../shared/sql/prisma-guard.js'
 import { joinConnection } from '../driver/application.js'
 import { schemaCommand } from '../driver/catalog.js'
 import { bytesOf, cellsOf, type Header, promised } from '../driver/client.js'
@@ -134,6 +135,7 @@ export function mysqlFence(options: MysqlFenceOptions = {}): PrunableMysqlFence 
     },
 
     async admit(tx, grant, options) {
+      warnIfUnguardedPrisma(tx)
       const grants = inKeyOrder(grant, options)
       // Wrong options are reported before any statement is sent.
       for (const one of grants) resourceOf(one, options)
@@ -206,6 +208,7 @@ END`
     },
 
     async whileHeld(tx, grant) {
+      warnIfUnguardedPrisma(tx)
       checkGrant(grant)
       const params = withCacheBuster([bytesOf(grant.key), grant.token])
       const connection = await joinConnection(tx)

@@ -3,6 +3,7 @@
 import { systemClock } from '../../../core/clock.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
+import { ROLLS_BACK } from '../../shared/sql/mysql-rollbacks.js'
 import { bytesOf, cellsOf, textOf, type Values } from '../driver/client.js'
 import { errnoOf } from '../driver/failure.js'
 import { IS_NEW_CALL } from '../driver/proxies.js'
@@ -25,8 +26,6 @@ export const LOCK_WAIT_TIMEOUT = 1205
 /** The errors of NOWAIT, in MariaDB and in MySQL. */
 const LOCKED = [LOCK_WAIT_TIMEOUT, 3572]
 const [NO_SUCH_THREAD, COMMAND_DENIED, NO_SUCH_TABLE] = [1094, 1142, 1146]
-/** A changed snapshot, a full lock table and a deadlock roll back the whole transaction. */
-const ROLLS_BACK = [1020, 1206, 1213]
 
 export const isMissingTable = (error: unknown): boolean => errnoOf(error) === NO_SUCH_TABLE
 

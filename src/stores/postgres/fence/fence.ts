@@ -16,6 +16,7 @@ import { withCacheBuster } from '../../shared/sql/cache-buster.js'
 import { Database } from '../../shared/sql/database.js'
 import { checkPruneDb, fenceColumnOf, verifyAdmission, whyUnchanged } from '../../shared/sql/fence.js'
 import { refuseOrmAsOpener } from '../../shared/sql/orm-checks.js'
+import { warnIfUnguardedPrisma } from '../../shared/sql/prisma-guard.js'
 import { awaitRestore } from '../../shared/sql/restore.js'
 import {
   createOrUpdate,
@@ -216,6 +217,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
     },
 
     async admit(tx, grant, admit) {
+      warnIfUnguardedPrisma(tx)
       const results = await check(tx, inKeyOrder(grant, admit), UNLIMITED, admit).catch(advise(noFence))
       // A transaction with a shared lock leaves the row unchanged, so Postgres itself sees no conflict with it.
       if (results.some(({ missesCommits }) => missesCommits)) await executorInside(tx).query(FAIL_AS_OUTDATED)
@@ -254,6 +256,7 @@ end`)}`
     },
 
     async whileHeld(tx, grant) {
+      warnIfUnguardedPrisma(tx)
       checkGrant(grant)
       const executor = await join(tx)
       const { rows } = await waits

@@ -1,8 +1,9 @@
 // What mysql2 and ORMs do on MySQL and MariaDB with a statement whose fenced transaction was rolled back.
 import { beforeAll } from 'vitest'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { lateStatementCases } from '../../shared/sql/late-statements.js'
+import { lateStatementCases, type Subject } from '../../shared/sql/late-statements.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
+import { prismaGuardCases } from '../../shared/sql/prisma-guard-cases.js'
 import { Bench } from '../harness.js'
 
 const bench = Bench.here()
@@ -15,13 +16,16 @@ beforeAll(async () => {
   await fence.install(bench.shared)
 })
 
-lateStatementCases('mysql', {
+const subject: Subject = {
   place,
   fence,
   pool: () => bench.shared,
   connect: () => bench.shared.getConnection(),
   rowsOf,
-})
+}
+
+lateStatementCases('mysql', subject)
+prismaGuardCases('mysql', subject)
 
 ormCases(['Prisma 7'], {
   place,

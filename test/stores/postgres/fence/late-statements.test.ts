@@ -4,9 +4,11 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { beforeAll, expect, it } from 'vitest'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { type Entrance, insert, lateStatementCases } from '../../shared/sql/late-statements.js'
+import { type Entrance, lateStatementCases, type Subject } from '../../shared/sql/late-statements.js'
+import { insert } from '../../shared/sql/lock-waits.js'
 import { loadCounters } from '../../shared/sql/opened-orm.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
+import { prismaGuardCases } from '../../shared/sql/prisma-guard-cases.js'
 import { Bench, grantOf } from '../harness.js'
 
 const bench = Bench.here()
@@ -37,14 +39,17 @@ function onPostgresJs(way: 'transaction' | 'admit') {
   }
 }
 
-lateStatementCases('postgres', {
+const subject: Subject = {
   place,
   fence,
   pool: () => bench.pool(),
   connect: () => bench.session(),
   postgresJs: { transaction: onPostgresJs('transaction'), admit: onPostgresJs('admit') },
   rowsOf: (sql) => bench.server.sql(sql),
-})
+}
+
+lateStatementCases('postgres', subject)
+prismaGuardCases('postgres', subject)
 
 ormCases(['Prisma 7'], {
   place,

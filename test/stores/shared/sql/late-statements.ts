@@ -1,10 +1,9 @@
 // Checks each cell of the table "Writes after a rollback" in docs/guides/orms.md, for Postgres or MySQL.
-import { inspect } from 'node:util'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { FenceWaits } from '../../../../src/fence/waits.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
-import { waitUntil } from '../../../servers/waiting.js'
 import { GUIDE, lateTable, type Outcome, outcomeOf } from './late-table.js'
+import { fresh, freshGrant, insert, isDeadlock, lockWaits, type Server } from './lock-waits.js'
 import {
   loadCounters,
   loadLibraries,
@@ -23,7 +22,7 @@ export interface Entrance {
   close?(): unknown
 }
 
-export interface Subject {
+export interface Subject extends Server {
   place(): Place
   readonly fence: {
     admit(tx: never, grant: Grant): Promise<void>
@@ -31,37 +30,9 @@ export interface Subject {
   }
   /** A pool of pg or mysql2. */
   pool(): unknown
-  /** Opens a connection of pg or mysql2, which is closed after the test. */
-  connect(): Promise<{ query(sql: string): Promise<unknown> }>
   readonly postgresJs?: Record<'transaction' | 'admit', Record<string, () => Entrance>>
-  rowsOf(sql: string): Promise<unknown[]>
 }
 
-const LOCKS = {
-  postgres: {
-    lock: 'begin; lock table notes',
-    unlock: 'rollback',
-    sessions: 'select wait_event from pg_stat_activity',
-    waiting: 'relation',
-  },
-  mysql: {
-    lock: 'LOCK TABLES notes WRITE',
-    unlock: 'UNLOCK TABLES',
-    // MySQL 9 cannot fill information_schema.PROCESSLIST while a statement has a binary value.
-    sessions: 'SHOW PROCESSLIST',
-    waiting: 'Waiting for table metadata lock',
-  },
-}
-
-/** Unlike the list of InnoDB's transactions, this counter is not cached. */
-const ROW_WAITS = "SHOW GLOBAL STATUS WHERE Variable_name = 'Innodb_row_lock_current_waits' AND Value > 0"
-const isDeadlock = (error: unknown) => /deadlock/i.test(inspect(error))
-
-export const insert = (id: string): string => `insert into notes values ('${id}')`
-
-let names = 0
-const fresh = () => `note ${++names}`
-const freshGrant = (): Grant => ({ key: fresh(), token: 1, claim: 'old', holder: 'a test' })
 const FAILURE = new Error('another branch has failed')
 
 /** Runs `write` immediately, although the statements of some ORMs wait for their `then`. */
@@ -73,15 +44,18 @@ const upsert = (tx: unknown, id: string): Promise<unknown> =>
 
 export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subject): void {
   const { fence } = subject
-  const has = async (id: string) => (await subject.rowsOf(`select 1 from notes where id = '${id}'`)).length > 0
+  const { has, lockTable, heavyRival, statementWaits } = lockWaits(engine, subject)
 
-  const orm = (name: OrmName) => async (): Promise<Entrance> => {
-    const { transaction, close } = await (await loadOrms())[name](subject.place())
-    return {
-      fenced: (grant, work) => transaction((tx, write) => fence.admit(tx as never, grant).then(() => work(write, tx))),
-      close,
+  const orm =
+    (name: OrmName, isUnguarded = false) =>
+    async (): Promise<Entrance> => {
+      const { transaction, close } = await (await loadOrms())[name]({ ...subject.place(), isUnguarded })
+      return {
+        fenced: (grant, work) =>
+          transaction((tx, write) => fence.admit(tx as never, grant).then(() => work(write, tx))),
+        close,
+      }
     }
-  }
 
   const ambient = (name: keyof WritingLibraries) => async (): Promise<Entrance> => {
     const libraries = await loadLibraries()
@@ -123,6 +97,10 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     },
     'pg, mysql2': { 'the driver with admit': driver },
     Prisma: { 'Prisma 6': orm('Prisma'), 'Prisma 7': orm('Prisma 7') },
+    'Prisma without guardPrisma': {
+      'unguarded Prisma 6': orm('Prisma', true),
+      'unguarded Prisma 7': orm('Prisma 7', true),
+    },
     'postgres.js, also with Drizzle':
       engine === 'postgres'
         ? { ...subject.postgresJs?.admit, 'Drizzle on postgres.js 4': orm('Drizzle on postgres.js 4') }
@@ -140,23 +118,9 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     },
   }
 
-  /** Locks `notes`. The returned function calls `interrupt` once a statement waits for the lock, and then unlocks. */
-  async function lockNotes(): Promise<(interrupt: () => unknown) => Promise<void>> {
-    const { lock, unlock, sessions, waiting } = LOCKS[engine]
-    const locker = await subject.connect()
-    await locker.query(lock)
-    return async (interrupt) => {
-      await waitUntil('a statement waits for the table', async () =>
-        JSON.stringify(await subject.rowsOf(sessions)).includes(`"${waiting}"`),
-      )
-      interrupt()
-      await locker.query(unlock)
-    }
-  }
-
   /** One branch fails while the first statement of `branch` runs, so ROLLBACK comes before its second statement. */
   async function during(entrance: Entrance, branch: (write: Write, tx: unknown, id: string) => Promise<unknown>) {
-    const [id, whileBlocked] = [fresh(), await lockNotes()]
+    const [id, whileBlocked] = [fresh(), await lockTable('notes')]
     let late = Promise.resolve<unknown>(undefined)
     let unlocked = Promise.resolve()
     const running = entrance.fenced(freshGrant(), (write, tx) => {
@@ -174,7 +138,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   const twoWrites = (write: Write, _: unknown, id: string) => send(write, fresh()).then(() => write(id))
 
   /** One branch fails, and the other writes once the transaction's call has rejected. */
-  async function after(entrance: Entrance): Promise<Outcome> {
+  async function afterwards(entrance: Entrance): Promise<Outcome> {
     const id = fresh()
     let late = Promise.resolve<unknown>(undefined)
     const running: Promise<unknown> = entrance.fenced(freshGrant(), (write) => {
@@ -205,18 +169,6 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     return outcomeOf(late, () => has(id))
   }
 
-  /** Opens a transaction that survives a deadlock, because InnoDB rolls back the one that has written less. */
-  async function heavyRival(sql: string) {
-    const rival = await subject.connect()
-    await rival.query('begin')
-    await rival.query(insert(Array.from({ length: 200 }, fresh).join("'), ('")))
-    await rival.query(sql)
-    return rival
-  }
-
-  const statementWaits = () =>
-    waitUntil('a statement waits for a row', async () => (await subject.rowsOf(ROW_WAITS)).length > 0)
-
   const table = lateTable()
 
   it('every row of the table has a test, and has advice if a statement can commit', () => {
@@ -236,37 +188,48 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
       afterAll(() => entrance?.close?.())
 
       it(`${name} ${cells?.branch} a write of a branch that outlives the transaction`, async () => {
-        const outcomes = [await during(entrance, twoWrites), await after(entrance)]
-        if (row === 'Prisma') {
+        const outcomes = [await during(entrance, twoWrites), await afterwards(entrance)]
+        if (row.startsWith('Prisma')) {
           expect(outcomes).toEqual(['rejects', 'rejects'])
           outcomes.push(await during(entrance, (_, tx, id) => upsert(tx, id)))
         }
         if (cells?.branch === 'commits') expect(outcomes).toContain('commits')
-        else expect(outcomes).toEqual([cells?.branch, cells?.branch])
+        else expect(new Set(outcomes)).toEqual(new Set([cells?.branch]))
       })
 
       if (engine === 'mysql') {
-        it(`${name} ${cells?.deadlock} a write that is queued behind a deadlock`, async () => {
-          expect(await deadlock(entrance)).toBe(cells?.deadlock)
+        // The table gives the worst outcome of a row, and this Prisma client has the guard.
+        const outcome = name === 'nestjs-cls with Prisma' ? 'rejects' : cells?.deadlock
+        it(`${name} ${outcome} a write that is queued behind a deadlock`, async () => {
+          expect(await deadlock(entrance)).toBe(outcome)
         })
       }
 
-      if (row === 'Prisma') {
-        it(`${name} commits the rest of a call that its timeout interrupts`, async () => {
+      if (name === 'nestjs-cls with Prisma') {
+        it(`${name} rejects a late write through a txHost.tx that was read once`, async () => {
+          const readOnce: Entrance = {
+            fenced: (grant, work) => entrance.fenced(grant, (_, tx) => work((id) => upsert(tx, id), tx)),
+          }
+          expect([await during(readOnce, twoWrites), await afterwards(readOnce)]).toEqual(['rejects', 'rejects'])
+        })
+      }
+
+      if (row.startsWith('Prisma')) {
+        it(`${name} ${cells?.branch} the rest of a call that its timeout interrupts`, async () => {
           const timers = vi.spyOn(globalThis, 'setTimeout')
           onTestFinished(() => timers.mockRestore())
-          const [id, whileBlocked] = [fresh(), await lockNotes()]
+          const [id, whileBlocked] = [fresh(), await lockTable('notes')]
           const running = entrance.fenced(freshGrant(), (_, tx) => upsert(tx, id))
           const failed = expect(running).rejects.toMatchObject({ code: 'P2028' })
           await whileBlocked(() => timers.mock.calls.findLast(([, ms]) => ms === PRISMA_TIMEOUT_MS)?.[0]())
           await failed
-          expect(await has(id)).toBe(true)
+          expect(await has(id)).toBe(cells?.branch === 'commits')
         })
       }
     })
   }
 
-  it("the timeout of the guide's Prisma example lets a waiter end a frozen transaction first", () => {
+  it("the timeout of the guide's Prisma example outlasts the wait for a frozen holder", () => {
     expect(Number(/\btimeout: ([\d_]+)/.exec(GUIDE)?.[1]?.replaceAll('_', ''))).toBeGreaterThan(
       new FenceWaits().idleLimitMs,
     )
@@ -291,7 +254,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
         await write(fresh())
         send(write, id).then(isSettled, isSettled)
       })
-      expect([await after(entrance), await has(id), isSettled.mock.calls]).toEqual(['rejects', false, []])
+      expect([await afterwards(entrance), await has(id), isSettled.mock.calls]).toEqual(['rejects', false, []])
       await entrance.close?.()
     })
     return

@@ -19,6 +19,8 @@ export interface Place {
   readonly url: string
   /** The most connections to Postgres or MySQL. Default: that of the library. */
   readonly poolSize?: number
+  /** Opens Prisma without `guardPrisma`. Default: only on SQLite. */
+  readonly isUnguarded?: boolean
 }
 
 /** `write` inserts a row into `notes`, with the ORM's own methods. */

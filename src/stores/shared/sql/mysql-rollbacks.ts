@@ -1,0 +1,21 @@
+// MySQL and MariaDB roll a transaction back by themselves after some errors, and then commit each further statement.
+// This file recognizes those errors, and the statements that would store something afterwards.
+
+/** A changed snapshot, a full lock table and a deadlock roll back the whole transaction. */
+export const ROLLS_BACK: readonly number[] = [1020, 1206, 1213]
+
+/** Whether the server has rolled back the transaction in which `sql` failed with the error number `errno`. */
+export const hasRolledBack = (sql: string, errno: number): boolean =>
+  // MariaDB reports a deadlock of named locks as 1213 too, and rolls nothing back.
+  ROLLS_BACK.includes(errno) && !/\bget_lock\s*\(/i.test(sql)
+
+/** Spaces, parentheses and comments. The server runs the text of a comment that opens with `/*!` or `/*M!`. */
+const BEFORE_KEYWORD = /^(?:[\s(]|\/\*M?!\d*|\/\*[\s\S]*?\*\/|(?:--|#).*)*/
+const WRITE = /^(?:insert|update|delete|replace|merge|call|execute|truncate|load|set\s+statement)\b/i
+/** `FOR UPDATE` only locks, and `INSERT(` and `REPLACE(` are functions on strings. */
+const WRITING_WITH = /^with\b[\s\S]*\b(?:(?<!\bfor\s+)update|delete|merge|(?:insert|replace)(?!\s*\())\b/i
+
+export function isWrite(sql: string): boolean {
+  const statement = sql.replace(BEFORE_KEYWORD, '')
+  return WRITE.test(statement) || WRITING_WITH.test(statement)
+}

@@ -1,0 +1,182 @@
+// `guardPrisma` keeps three rules in each of Prisma's transactions, with or without a fence:
+//
+// 1. A statement is sent once the previous one has settled, so that the driver cannot queue it behind a deadlock.
+// 2. After the transaction's end, every statement rejects.
+// 3. After MySQL has rolled the transaction back, writes and the commit reject with the error that caused it. Other
+//    statements pass, so that a `finally` can restore settings and release named locks before the pool inherits them.
+//
+// Prisma itself checks its transaction only when a call begins. A call of several statements, such as a nested write,
+// continues after a rollback, and each remaining statement then commits by itself, outside the fence.
+import { hasMethods } from '../../../core/checks.js'
+import { systemClock } from '../../../core/clock.js'
+import { deferred } from '../../../core/deferred.js'
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { warn } from '../../../core/warnings.js'
+import { hasRolledBack, isWrite } from './mysql-rollbacks.js'
+import { ormOf } from './orms.js'
+
+/** A driver adapter of Prisma, such as a `PrismaPg` or a `PrismaMariaDb`. Prisma's own types are not imported. */
+export interface PrismaAdapter {
+  readonly provider: string
+  connect(): Promise<object>
+}
+
+interface ConnectedAdapter {
+  startTransaction(...values: unknown[]): Promise<Transaction>
+}
+
+interface Query {
+  readonly sql: string
+}
+
+/** Only the adapters of Prisma 7 have these. */
+const SAVEPOINT_METHODS = ['createSavepoint', 'rollbackToSavepoint', 'releaseSavepoint'] as const
+
+/**
+ * `commit` and `rollback` return the connection to the pool, so exactly one of them must run. Some adapters send their
+ * COMMIT or ROLLBACK in that method. The others get it from Prisma first, as an ordinary statement.
+ */
+interface Transaction extends Partial<Record<(typeof SAVEPOINT_METHODS)[number], (name: string) => Promise<unknown>>> {
+  queryRaw(query: Query): Promise<unknown>
+  executeRaw(query: Query): Promise<unknown>
+  commit(): Promise<void>
+  rollback(): Promise<void>
+}
+
+/** A registered symbol is also found by another copy of Holdfast. */
+const IS_GUARDED = Symbol.for('holdfast.prisma.guard')
+
+/** `ROLLBACK TO` and `COMMIT AND CHAIN` leave a transaction open. */
+const END = /^\s*(?:commit|rollback)(?:\s+(?:work|transaction))?[\s;]*$/i
+
+const isAdapter = (value: unknown): boolean =>
+  hasMethods(Object(value), 'connect') && typeof Object(value).provider === 'string'
+
+/**
+ * Wraps a driver adapter of Prisma, so that no write of a transaction runs after its rollback. Without the guard, the
+ * rest of a nested write commits outside the fence after Prisma's `timeout`, `$disconnect()` or a MySQL deadlock.
+ *
+ * @throws InvalidArgumentError if `adapter` is not a driver adapter.
+ * @example
+ * ```ts
+ * import { PrismaPg } from '@prisma/adapter-pg'
+ * import { PrismaClient } from '@prisma/client'
+ * const prisma = new PrismaClient({ adapter: guardPrisma(new PrismaPg({ connectionString: process.env.DATABASE_URL })) })
+ * ```
+ */
+export function guardPrisma<Adapter extends PrismaAdapter>(adapter: Adapter): Adapter {
+  if (!isAdapter(adapter)) {
+    const expected = 'must be a driver adapter of Prisma, such as new PrismaPg(options) or new PrismaMariaDb(options)'
+    throw new InvalidArgumentError('adapter', adapter, expected)
+  }
+  return overriding(adapter, {
+    [IS_GUARDED]: true,
+    async connect(): Promise<ConnectedAdapter> {
+      const connected = (await adapter.connect()) as ConnectedAdapter
+      return overriding(connected, {
+        startTransaction: async (...values: unknown[]) => guardTransaction(await connected.startTransaction(...values)),
+      })
+    },
+  })
+}
+
+function guardTransaction(tx: Transaction): Transaction {
+  /** After a COMMIT or ROLLBACK statement, it is `ended`. Once the pool has the connection again, it is `released`. */
+  let state: 'open' | 'ended' | 'released' = 'open'
+  /** The error with which MySQL has rolled the transaction back. */
+  let rollbackCause: unknown
+  let lastTurn = Promise.resolve()
+
+  /** A chain of `then` would remove the application's frames from the stacks of errors, so this uses `await`. */
+  async function inTurn<T>(step: () => Promise<T>): Promise<T> {
+    const [previous, turn] = [lastTurn, deferred()]
+    lastTurn = turn.promise
+    await previous
+    try {
+      return await step()
+    } finally {
+      turn.resolve()
+    }
+  }
+
+  async function send(method: 'queryRaw' | 'executeRaw', query: Query): Promise<unknown> {
+    // A second end passes, because Prisma still sends its COMMIT after the ROLLBACK of an application's dry run.
+    if (END.test(query.sql) && state !== 'released') {
+      state = 'ended'
+      // Prisma 6 leaks the connection if its COMMIT statement fails. So that seems to succeed, and `commit` rejects.
+      return await tx[method](rollbackCause === undefined ? query : { ...query, sql: 'ROLLBACK' })
+    }
+    if (state !== 'open') throw transactionClosed()
+    if (rollbackCause !== undefined && isWrite(query.sql)) throw rollbackCause
+    try {
+      return await tx[method](query)
+    } catch (error) {
+      const { errno, cause } = Object(error)
+      if (hasRolledBack(query.sql, Number(errno ?? cause?.originalCode))) rollbackCause ??= error
+      throw error
+    }
+  }
+
+  async function release(method: 'commit' | 'rollback'): Promise<void> {
+    state = 'released'
+    if (method === 'rollback' || rollbackCause === undefined) return await tx[method]()
+    await tx.rollback()
+    throw rollbackCause
+  }
+
+  const guarded: Transaction = {
+    queryRaw: (query) => inTurn(() => send('queryRaw', query)),
+    executeRaw: (query) => inTurn(() => send('executeRaw', query)),
+    commit: () => inTurn(() => release('commit')),
+    rollback: () => inTurn(() => release('rollback')),
+  }
+  for (const method of SAVEPOINT_METHODS.filter((name) => hasMethods(tx, name))) {
+    guarded[method] = (name) =>
+      inTurn(async () => {
+        if (state !== 'open') throw transactionClosed()
+        return await tx[method]?.(name)
+      })
+  }
+  return overriding(tx, guarded)
+}
+
+/** Prisma turns this into its own error with the same code, which programs already handle for a closed transaction. */
+const transactionClosed = (): Error =>
+  Object.assign(
+    new Error(
+      "Transaction already closed: guardPrisma did not send this statement, because its transaction has ended. The usual causes are Prisma's timeout, $disconnect(), and a call that was not awaited",
+    ),
+    { code: 'P2028' },
+  )
+
+/** Returns a view of `original` with some members replaced. Other methods are bound, because of private fields. */
+function overriding<Original extends object>(original: Original, overrides: object): Original {
+  const ownerOf = (name: string | symbol): object => (Object.hasOwn(overrides, name) ? overrides : original)
+  return new Proxy(original, {
+    get(_, name) {
+      const owner = ownerOf(name)
+      const member: unknown = Reflect.get(owner, name)
+      return owner === original && typeof member === 'function' && name !== 'constructor' ? member.bind(owner) : member
+    },
+    // A tracer can patch a replaced method. Stored on `original`, its patch and that method would call each other.
+    defineProperty: (_, name, descriptor) => Reflect.defineProperty(ownerOf(name), name, descriptor),
+  })
+}
+
+let hasWarned = false
+
+/** Warns once if `tx` belongs to a Prisma client that has a driver adapter without the guard. */
+export function warnIfUnguardedPrisma(tx: unknown): void {
+  if (hasWarned || ormOf(tx)?.name !== 'Prisma') return
+  // Private API of @prisma/client: _engineConfig.adapter, to see whether the adapter has the guard.
+  const adapter = Object(tx)._engineConfig?.adapter
+  if (!isAdapter(adapter) || adapter[IS_GUARDED] === true) return
+  hasWarned = true
+  warn(systemClock, {
+    code: 'HOLDFAST_UNGUARDED_PRISMA',
+    summary:
+      "this Prisma client can write outside the fence: after a rollback, such as at Prisma's timeout, the rest of a running call commits by itself",
+    nextStep:
+      'Import guardPrisma from holdfast/postgres or holdfast/mysql, and write new PrismaClient({ adapter: guardPrisma(adapter) })',
+  })
+}
