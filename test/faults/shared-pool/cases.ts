@@ -7,8 +7,8 @@ import { SOAK } from '../../runner/soak.js'
 import { ORMS } from '../../stores/shared/sql/opened-orm.js'
 import type { ClientName } from './clients.js'
 import type { Engine } from './engines.js'
-import { judge, NO_VIOLATIONS, type Violations } from './judge.js'
-import type { Program } from './program.js'
+import { judge, NO_VIOLATIONS, takenOver, type Violations } from './judge.js'
+import type { Program, Scenario } from './program.js'
 import type { Entrance } from './traffic.js'
 
 const CLIENTS = {
@@ -18,6 +18,9 @@ const CLIENTS = {
   },
   mysql: { drivers: ['mysql2'], orms: [...ORMS, 'Prisma 7'] },
 } as const
+
+/** After a lost connection, these tear ordinary transactions with or without Holdfast. */
+const TEARING: readonly ClientName[] = ['postgres.js 3', 'Drizzle on postgres.js']
 
 const SEED = Number(process.env.HOLDFAST_SEED ?? 1)
 const CLOSES = SOAK ? 100 : 60
@@ -33,10 +36,20 @@ export function sharedPoolCases(engine: Engine, url: () => string): void {
   })
   afterAll(() => program?.kill())
 
+  const play = (client: ClientName, entrance: Entrance, victims: Scenario['victims']) =>
+    program.call('play', { engine, url: url(), client, entrance, victims, seed: SEED, closes: CLOSES })
+
   async function violationsOf(client: ClientName, entrance: Entrance): Promise<Violations> {
-    const scenario = { engine, url: url(), client, entrance, seed: SEED, closes: CLOSES }
-    const { writes, outcomes } = await program.call('play', scenario)
-    return judge(writes, outcomes)
+    const { writes, holders, neighbours } = await play(client, entrance, 'all')
+    if (TEARING.includes(client))
+      return judge(
+        writes.filter(({ token }) => token > 0),
+        holders,
+      )
+    return judge(writes, {
+      resolved: [...holders.resolved, ...neighbours.resolved],
+      thrown: [...holders.thrown, ...neighbours.thrown],
+    })
   }
 
   it.concurrent.each([
@@ -56,6 +69,18 @@ export function sharedPoolCases(engine: Engine, url: () => string): void {
     },
     TIMEOUT_MS,
   )
+
+  for (const client of clients.filter((name) => TEARING.includes(name))) {
+    it.concurrent.each(['admit', 'onceInTransaction'] as const)(
+      `%s with ${client} takes over no ordinary transaction, while the connections of holders close (seed ${SEED})`,
+      async (entrance) => {
+        const { writes, disconnected } = await play(client, entrance, 'holders')
+        expect(disconnected).not.toEqual([])
+        expect(takenOver(writes, disconnected)).toEqual([])
+      },
+      TIMEOUT_MS,
+    )
+  }
 
   it.concurrent(
     'without a fence, the holders on a shared pool write after newer tokens',

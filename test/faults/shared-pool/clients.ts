@@ -6,6 +6,7 @@ import { register } from 'tsx/esm/api'
 import { ormOf } from '../../../src/stores/shared/sql/orms.js'
 import { pgPool } from '../../stores/postgres/clients.js'
 import { loadOrms, type Openers, type OrmName } from '../../stores/shared/sql/opened-orm.js'
+import type { Prisma } from '../../stores/shared/sql/prisma.js'
 import type { Engine } from './engines.js'
 
 const POOL_SIZE = 5
@@ -21,6 +22,8 @@ export interface Client {
   readonly savepoint?: ((tx: never, work: Work) => Promise<unknown>) | undefined
   run(tx: never, sql: string): Promise<unknown>
   close(): unknown
+  /** A client with `guardPrisma`. Only Prisma has timeouts, and may be closed during its transactions. */
+  readonly prisma?: Prisma
 }
 
 interface Connection {
@@ -89,5 +92,6 @@ export async function openClient(name: ClientName, engine: Engine, url: string):
     savepoint: orm.savepoint as Client['savepoint'],
     run: async (tx, text) => ormOf(tx)?.send(tx, { engine, text, values: [], returnsRows: false }),
     close: orm.close,
+    prisma: name.startsWith('Prisma') ? orm.db : undefined,
   }
 }

@@ -1,10 +1,11 @@
-// The differences between Postgres and MySQL. Each scenario has a user and a table of the same name.
+// The differences between Postgres and MySQL. Each scenario has a user and a database of the same name.
 import { createPool, type RowDataPacket } from 'mysql2/promise'
 import type { TransactionRecords } from '../../../src/idempotency/index.js'
 import { mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
 import { postgresFence, postgresRecords } from '../../../src/stores/postgres/index.js'
 import type { Fence } from '../../fence/entrance-cases.js'
 import { pgPool } from '../../stores/postgres/clients.js'
+import { TABLES } from '../../stores/shared/sql/prisma.js'
 
 /** The administrator's side of a scenario. Its own connections are never closed at random. */
 export interface Database {
@@ -17,12 +18,14 @@ export interface Database {
   end(): Promise<void>
 }
 
-const COLUMNS = 'id serial primary key, resource int, token int, part int'
+export const inDatabase = (url: string, name: string): URL => new URL(`/${name}`, url)
 
 async function postgres(url: string, name: string): Promise<Database> {
-  const pool = pgPool(url, { max: 2 })
+  const server = pgPool(url)
+  await server.query(`create database ${name}`).finally(() => server.end())
+  const pool = pgPool(inDatabase(url, name).href, { max: 2 })
   await pool.query(`create user ${name} superuser`)
-  await pool.query(`create table ${name} (${COLUMNS}, xid bigint default txid_current())`)
+  for (const sql of TABLES.postgres) await pool.query(sql)
   const fence = postgresFence({ table: `${name}_fence` })
   await fence.install(pool)
   return {
@@ -39,10 +42,12 @@ async function postgres(url: string, name: string): Promise<Database> {
 }
 
 async function mysql(url: string, name: string): Promise<Database> {
-  const pool = createPool({ uri: url, connectionLimit: 2 })
+  const server = createPool(url)
+  await server.query(`CREATE DATABASE ${name}`).finally(() => server.end())
+  const pool = createPool({ uri: inDatabase(url, name).href, connectionLimit: 2 })
   await pool.query(`CREATE USER ${name}`)
   await pool.query(`GRANT ALL ON *.* TO ${name}`)
-  await pool.query(`CREATE TABLE ${name} (${COLUMNS})`)
+  for (const sql of TABLES.mysql) await pool.query(sql)
   const fence = mysqlFence({ table: `${name}_fence` })
   await fence.install(pool)
   return {

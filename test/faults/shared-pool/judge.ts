@@ -1,7 +1,7 @@
-// Compares the rows that the holders have stored with the outcomes of their calls.
+// Compares the rows that holders and ordinary transactions have stored with the outcomes of their calls.
 import { groupBy } from '../../../src/core/lists.js'
 
-/** Each call has its own token, and writes the parts 1, 2 and 3. */
+/** Each call has its own token, and writes the parts 1, 2 and 3. An ordinary transaction has a negative number. */
 export interface Write {
   readonly resource: number
   readonly token: number
@@ -34,11 +34,20 @@ export const NO_VIOLATIONS: Violations = { late: [], torn: [], lost: [], storedA
 export function judge(writes: readonly Write[], { resolved, thrown }: Outcomes): Violations {
   const stored = groupBy(writes, ({ token }) => token)
   return {
-    late: lateTokens(writes),
+    late: lateTokens(writes.filter(({ token }) => token > 0)),
     torn: [...stored].filter(([, own]) => !isWhole(own)).map(([token]) => token),
     lost: resolved.filter((token) => !stored.has(token)),
     storedAfterThrow: thrown.filter((token) => stored.has(token)),
   }
+}
+
+/**
+ * Finds the ordinary transactions that were committed by a holder after that holder had lost its own connection.
+ * Unlike other tears, postgres.js 3 cannot cause this by itself, because the holder writes only after Holdfast's check.
+ */
+export function takenOver(writes: readonly Write[], disconnected: readonly number[]): number[] {
+  const xids = new Set(writes.filter(({ token }) => disconnected.includes(token)).map(({ xid }) => xid))
+  return [...new Set(writes.filter(({ token, xid }) => token < 0 && xids.has(xid)).map(({ token }) => token))]
 }
 
 function lateTokens(writes: readonly Write[]): number[] {

@@ -1,10 +1,12 @@
 // Closes connections under the traffic of a scenario, and returns the stored rows. It has its own process, because
 // postgres.js 3 and some ORMs throw outside of any promise when a connection closes.
+import { systemClock } from '../../../src/core/clock.js'
+import { sleep } from '../../../src/core/sleep.js'
 import { seededRandom } from '../../../src/testing/random.js'
 import { serve } from '../../cache/remote.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { type Client, type ClientName, openClient } from './clients.js'
-import { type Database, ENGINES, type Engine } from './engines.js'
+import { type Database, ENGINES, type Engine, inDatabase } from './engines.js'
 import type { Outcomes, Write } from './judge.js'
 import { type Choose, type Entrance, type Run, Traffic } from './traffic.js'
 
@@ -17,6 +19,12 @@ export interface Scenario {
   readonly seed: number
   /** The scenario lasts until the server has closed this many connections. */
   readonly closes: number
+  /** With `holders`, the server closes only the connections of holders that have not called Holdfast yet. */
+  readonly victims: 'all' | 'holders'
+}
+
+interface Played extends Pick<Run, 'holders' | 'neighbours' | 'disconnected'> {
+  readonly writes: Write[]
 }
 
 /** So many calls resolve between two faults, so that a slow machine does more than reconnect. */
@@ -25,30 +33,37 @@ const CALLS_BETWEEN_FAULTS = 3
 const STALL_MS = 1_500
 /** A neighbour can hang after a fault, and then disturbs no holder. A new pool has new neighbours. */
 const CLOSES_PER_POOL = 12
+const DISCONNECT_MS = 200
 const FIRST_CALLS_MS = 120_000
 
 let scenarios = 0
 
-async function play(scenario: Scenario): Promise<{ writes: Write[]; outcomes: Outcomes }> {
-  const { engine, url, client, entrance, seed, closes } = scenario
+async function play(scenario: Scenario): Promise<Played> {
+  const { engine, url, client, entrance, seed, closes, victims } = scenario
   const name = `scenario_${++scenarios}`
   const database = await ENGINES[engine](url, name)
   try {
     await database.records.install()
     const run: Run = {
       database,
-      table: name,
+      name,
       entrance,
-      outcomes: { resolved: [], thrown: [] },
+      holders: { resolved: [], thrown: [] },
+      neighbours: { resolved: [], thrown: [] },
+      disconnected: [],
       lastToken: 0,
       lastResource: 0,
       newChooser: choosers(seed),
     }
-    const userUrl = Object.assign(new URL(url), { username: name }).href
-    for (let left = closes; left > 0; ) left -= await disturb(run, await openClient(client, engine, userUrl))
+    const userUrl = Object.assign(inDatabase(url, name), { username: name }).href
+    for (let left = closes; left > 0; ) left -= await disturb(run, await openClient(client, engine, userUrl), victims)
     // A call that resolves after this copy can be missing from the rows.
-    const outcomes = structuredClone(run.outcomes)
-    return { outcomes, writes: await database.query(`select * from ${name} where token > 0 order by id`) }
+    const outcomes = structuredClone({
+      holders: run.holders,
+      neighbours: run.neighbours,
+      disconnected: run.disconnected,
+    })
+    return { ...outcomes, writes: await database.query('select * from writes where token <> 0 order by id') }
   } finally {
     await database.records.close()
     await database.end()
@@ -64,21 +79,26 @@ function choosers(seed: number): () => Choose {
 }
 
 /** Runs traffic on a pool and closes its connections at random. Returns how many were closed. */
-async function disturb(run: Run, client: Client): Promise<number> {
+async function disturb(run: Run, client: Client, victims: Scenario['victims']): Promise<number> {
   const choose = run.newChooser()
   const traffic = new Traffic(run, client)
   try {
-    if (!(await makesProgress(run.outcomes, FIRST_CALLS_MS))) {
+    if (!(await makesProgress(run.holders, FIRST_CALLS_MS))) {
       throw new Error(`calls do not resolve on a new pool. The last error: ${traffic.lastError}`)
     }
     let closed = 0
-    do closed += await closeConnections(run.database, () => choose(2) === 0)
-    while ((await makesProgress(run.outcomes, STALL_MS)) && closed < CLOSES_PER_POOL)
+    do
+      closed +=
+        victims === 'holders'
+          ? traffic.disconnectHolders(2)
+          : await closeConnections(run.database, () => choose(2) === 0)
+    while ((await makesProgress(run.holders, STALL_MS)) && closed < CLOSES_PER_POOL)
     return closed
   } finally {
-    // Prisma's `$disconnect` rolls back open transactions, and on MySQL a running statement can then commit by itself.
-    // So the traffic ends first. On a stalled pool, it never does.
-    void traffic.stop().then(client.close)
+    const stopped = traffic.stop() // On a stalled pool, this never resolves.
+    if (client.prisma === undefined) void stopped.then(client.close)
+    // `$disconnect` rolls back the open transactions, in the middle of their calls. After a lost connection, it can hang.
+    else await Promise.race([Promise.allSettled([client.close()]), sleep(systemClock, DISCONNECT_MS)])
     await closeConnections(run.database, () => true)
   }
 }

@@ -3,6 +3,7 @@ import { EventEmitter, once } from 'node:events'
 import { systemClock } from '../../../src/core/clock.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { onceInTransaction } from '../../../src/idempotency/index.js'
+import { nestedWrite } from '../../stores/shared/sql/prisma.js'
 import type { Client, Work } from './clients.js'
 import type { Database } from './engines.js'
 import type { Outcomes } from './judge.js'
@@ -15,9 +16,12 @@ export type Choose = (limit: number) => number
 /** The state of a scenario, which outlasts its pools. */
 export interface Run {
   readonly database: Database
-  readonly table: string
+  readonly name: string
   readonly entrance: Entrance
-  readonly outcomes: Outcomes
+  readonly holders: Outcomes
+  readonly neighbours: Outcomes
+  /** The tokens of the holders whose connections `disconnectHolders` has closed. */
+  readonly disconnected: number[]
   lastToken: number
   lastResource: number
   /** Each loop gets its own generator, so that it does not take the numbers of another. */
@@ -44,6 +48,9 @@ export class Traffic {
   readonly #holders = new EventEmitter().setMaxListeners(0)
   readonly #loops: Promise<void>[] = []
   #isStopped = false
+  #holdersToDisconnect = 0
+  /** How long the latest resolved holder took. Prisma's timeouts are shorter, on a machine of any speed. */
+  #lastCallMs = 0
 
   constructor(run: Run, client: Client) {
     this.#run = run
@@ -62,6 +69,12 @@ export class Traffic {
     await Promise.all(this.#loops)
   }
 
+  /** On Postgres, closes the connections of the next holders before they call Holdfast. Returns `count`. */
+  disconnectHolders(count: number): number {
+    this.#holdersToDisconnect = count
+    return count
+  }
+
   async #repeat(transaction: (choose: Choose) => Promise<void>): Promise<void> {
     const choose = this.#run.newChooser()
     while (!this.#isStopped) {
@@ -73,10 +86,11 @@ export class Traffic {
   }
 
   async #holder(choose: Choose): Promise<void> {
-    const { outcomes } = this.#run
+    const outcomes = this.#run.holders
     const token = ++this.#run.lastToken
     const resource = this.#firstResource + choose(RESOURCES)
     const usesSavepoint = choose(2) === 0
+    const isNested = this.#client.prisma !== undefined && choose(2) === 0
     const throws = choose(8) === 0
     const write = async (tx: never, part: number): Promise<void> => {
       await this.#insert(tx, `${resource}, ${token}, ${part}`)
@@ -84,21 +98,28 @@ export class Traffic {
       await pause(choose)
     }
     await pause(choose) // A newer token can overtake this one.
-    await this.#enter(resource, token, async (tx) => {
-      await write(tx, 1)
-      await (usesSavepoint ? this.#savepoint(tx, (inner) => write(inner, 2)) : write(tx, 2))
-      await write(tx, 3)
+    const startMs = performance.now()
+    await this.#enter(choose, resource, token, async (tx) => {
+      if (isNested) await nestedWrite(tx, token, resource)
+      else {
+        await write(tx, 1)
+        await (usesSavepoint ? this.#savepoint(tx, (inner) => write(inner, 2)) : write(tx, 2))
+        await write(tx, 3)
+      }
       if (!throws) return
       outcomes.thrown.push(token)
       throw new Error('the holder gives up')
     })
     outcomes.resolved.push(token)
+    this.#lastCallMs = performance.now() - startMs
   }
 
-  #enter(resource: number, token: number, work: Work): Promise<unknown> {
+  #enter(choose: Choose, resource: number, token: number, work: Work): Promise<unknown> {
     const { fence, records } = this.#run.database
-    const { pool, transaction } = this.#client
-    const grant = { key: `${this.#run.table}:${resource}`, token, claim: `claim ${token}`, holder: 'test' }
+    const { pool } = this.#client
+    const transaction = (use: Work) =>
+      this.#transaction(choose, (tx) => this.#beforeCheck(choose, tx, token).then(() => use(tx)))
+    const grant = { key: `${this.#run.name}:${resource}`, token, claim: `claim ${token}`, holder: 'test' }
     switch (this.#run.entrance) {
       case 'fence.transaction':
         return fence.transaction(pool as never, grant, work)
@@ -107,22 +128,41 @@ export class Traffic {
       case 'onceInTransaction': {
         const request = { key: grant.claim, fingerprint: 'same' }
         const attempt = () => transaction((tx) => onceInTransaction(tx, records, request, () => work(tx)))
-        return attempt().catch(attempt)
+        return attempt().catch((error) => (this.#run.disconnected.includes(token) ? Promise.reject(error) : attempt()))
       }
       case 'no fence':
         return transaction(work)
     }
   }
 
+  #transaction(choose: Choose, work: Work): Promise<unknown> {
+    const { prisma, transaction } = this.#client
+    if (prisma === undefined || choose(2) === 0) return transaction(work)
+    return prisma.$transaction(work, { timeout: 1 + choose(this.#lastCallMs) })
+  }
+
+  /** A holder awaits something else in its transaction first, and can lose its connection meanwhile. */
+  async #beforeCheck(choose: Choose, tx: never, token: number): Promise<void> {
+    if (this.#holdersToDisconnect > 0) {
+      this.#holdersToDisconnect--
+      const [{ pid }] = (await this.#client.run(tx, 'select pg_backend_pid() as pid')) as [{ pid: number }]
+      await this.#run.database.kill(pid)
+      this.#run.disconnected.push(token)
+      await this.#awaitWrites(1 + choose(AWAITED_WRITES_MAX))
+    }
+    await pause(choose)
+  }
+
+  /** On a machine of any speed, the caller continues in the middle of a holder's transaction. */
+  async #awaitWrites(count: number): Promise<void> {
+    for (let i = 0; i < count && !this.#isStopped; i++) await once(this.#holders, 'write')
+  }
+
   /** Stays idle in its transaction, as during an HTTP call, and then ends in one of several ways. */
   async #neighbour(choose: Choose): Promise<void> {
     const awaitedWrites = 1 + choose(AWAITED_WRITES_MAX)
     const writes: Work = (tx) => this.#insert(tx, '0, 0, 0')
-    const waits: Work = async (tx) => {
-      await writes(tx)
-      // On a machine of any speed, the neighbour continues in the middle of a holder's transaction.
-      for (let i = 0; i < awaitedWrites && !this.#isStopped; i++) await once(this.#holders, 'write')
-    }
+    const waits: Work = (tx) => writes(tx).then(() => this.#awaitWrites(awaitedWrites))
     const throws: Work = (tx) => waits(tx).then(() => Promise.reject(new Error('the neighbour gives up')))
     const undoesSavepoint: Work = (tx) => this.#savepoint(tx, throws).catch(() => {})
     const ways: Work[] = [
@@ -134,11 +174,23 @@ export class Traffic {
       (tx) => waits(tx).then(() => undoesSavepoint(tx)),
       (tx) => this.#savepoint(tx, undoesSavepoint),
     ]
-    await this.#client.transaction(ways[choose(ways.length)] as Work)
+    const [way, number, isSplit] = [ways[choose(ways.length)] as Work, -++this.#run.lastToken, choose(2) === 0]
+    const { resolved, thrown } = this.#run.neighbours
+    const writeRest: Work = (tx) => this.#insert(tx, `0, ${number}, 2`, `0, ${number}, 3`)
+    await this.#transaction(choose, async (tx) => {
+      await this.#insert(tx, `0, ${number}, 1`)
+      if (!isSplit) await writeRest(tx)
+      await way(tx).catch((error: unknown) => {
+        thrown.push(number)
+        throw error
+      })
+      if (isSplit) await writeRest(tx)
+    })
+    resolved.push(number)
   }
 
-  #insert(tx: never, values: string): Promise<unknown> {
-    return this.#client.run(tx, `insert into ${this.#run.table} (resource, token, part) values (${values})`)
+  #insert(tx: never, ...rows: string[]): Promise<unknown> {
+    return this.#client.run(tx, `insert into writes (resource, token, part) values (${rows.join('), (')})`)
   }
 
   async #savepoint(tx: never, work: Work): Promise<unknown> {
