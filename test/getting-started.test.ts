@@ -30,7 +30,7 @@ leases.schedule('export', '0 3 29 2 *', { finishOnShutdown: true }, async () => 
   hasStarted = true
   process.send('started')
   await next(process, 'message')
-  await pool?.query('select')
+  await pool?.query('select 1')
   await cache?.namespace('reports').invalidate(1)
   console.log(await once(records, { key: 'report', fingerprint: 'any' }, () => 'finished'))
 })
