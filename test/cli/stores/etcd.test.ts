@@ -1,7 +1,7 @@
 // The command line on a real etcd: URLs, the everyday commands, and doctor.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { askEtcd, doctorOfEtcd, leaderFinding, versionFinding } from '../../../src/cli/stores/etcd/doctor.js'
-import { EtcdServer, etcdctl } from '../../servers/etcd.js'
+import { doctorOfEtcd, leaderFinding, versionFinding } from '../../../src/cli/stores/etcd/doctor.js'
+import { EtcdServer, etcdctl, post } from '../../servers/etcd.js'
 import { type Place, place } from '../harness.js'
 import { inProcess } from '../in-process.js'
 
@@ -32,8 +32,7 @@ describe('etcd:', () => {
 
   it('doctor reports an alarm, and how to clear it', async () => {
     const memberID = BigInt(`0x${await server.id()}`).toString()
-    const alarm = (action: string) =>
-      askEtcd(server.url, '/v3/maintenance/alarm', { action, memberID, alarm: 'NOSPACE' })
+    const alarm = (action: string) => post(server.url, '/v3/maintenance/alarm', { action, memberID, alarm: 'NOSPACE' })
     await alarm('ACTIVATE')
     const { code, stdout } = await inProcess(here(), 'doctor')
     await alarm('DEACTIVATE')

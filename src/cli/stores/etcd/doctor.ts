@@ -8,7 +8,7 @@ import { run } from '../../../stores/etcd/leases/key.js'
 import { namesOf } from '../../../stores/etcd/leases/names.js'
 import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
 import { rightsFinding } from '../../doctor/rights.js'
-import { CONNECT_MS } from '../unreachable.js'
+import { askMember, STATUS_PATH } from './member.js'
 
 /** The default of --quota-backend-bytes, for versions that do not report their quota. */
 const QUOTA_BYTES = 2 * 1024 ** 3
@@ -21,30 +21,24 @@ interface Status {
   readonly header?: { readonly cluster_id?: string; readonly member_id?: string }
 }
 
-/** Sends one request to one member. */
-export async function askEtcd<Answer>(endpoint: string, path: string, body: unknown): Promise<Answer> {
-  const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(CONNECT_MS) }
-  const response = await fetch(endpoint + path, init)
-  const text = await response.text()
-  if (response.status !== 200) throw new Error(`HTTP ${response.status}: ${text.slice(0, 200)}`)
-  return JSON.parse(text) as Answer
-}
-
 export async function doctorOfEtcd(connection: EtcdConnection, prefix = 'holdfast/'): Promise<Finding[]> {
   const { endpoints } = connection
   const asked = await Promise.allSettled(
-    endpoints.map((endpoint) => askEtcd<Status>(endpoint, '/v3/maintenance/status', {})),
+    endpoints.map((endpoint) => askMember<Status>(connection, endpoint, STATUS_PATH)),
   )
   const answered = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []))
+  const statuses = answered.filter((status) => status !== undefined)
+  const isDenied = answered.length > 0 && statuses.length === 0
+  const unlessDenied = (found: Finding): Finding => (isDenied ? deniedFinding(found) : found)
   const first = endpoints.find((_, i) => asked[i]?.status === 'fulfilled') ?? endpoints[0] ?? ''
   return [
     endpointsFinding(endpoints, answered.length),
-    versionFinding(answered),
-    clusterFinding(answered),
-    leaderFinding(answered),
-    await membersFinding(first, endpoints.length),
-    await alarmsFinding(first),
-    spaceFinding(answered),
+    unlessDenied(versionFinding(statuses)),
+    unlessDenied(clusterFinding(statuses)),
+    unlessDenied(leaderFinding(statuses)),
+    await membersFinding(connection, first),
+    await alarmsFinding(connection, first),
+    unlessDenied(spaceFinding(statuses)),
     await rightsFinding('rights of this user', () => tryWrite(connection, prefix)),
   ]
 }
@@ -65,6 +59,10 @@ async function tryWrite(connection: EtcdConnection, prefix: string): Promise<voi
     gateway.close()
   }
 }
+
+/** Replaces a finding that needs the status, if no member lets this user read it. */
+const deniedFinding = ({ what, touches }: Finding): Finding =>
+  finding(what, 'unknown: not permitted', touches, note('to check it, run doctor as an etcd user with the role root'))
 
 function endpointsFinding({ length }: readonly string[], answered: number): Finding {
   const advice =
@@ -98,10 +96,11 @@ export function leaderFinding(answered: readonly Status[]): Finding {
   return finding('leader', read, [], problem('leases need a leader: check that a majority is running and connected'))
 }
 
-async function membersFinding(endpoint: string, listed: number): Promise<Finding> {
+async function membersFinding(connection: EtcdConnection, endpoint: string): Promise<Finding> {
+  const listed = connection.endpoints.length
   const touches = ['A3', 'holdSurvives']
   type Members = { members?: { isLearner?: boolean }[] }
-  const answer = await askEtcd<Members>(endpoint, '/v3/cluster/member/list', {}).catch(() => undefined)
+  const answer = await askMember<Members>(connection, endpoint, '/cluster/member/list').catch(() => undefined)
   if (answer === undefined) return finding('members', 'unknown: not permitted', touches, note())
   const voting = (answer.members ?? []).filter(({ isLearner }) => isLearner !== true).length
   return finding(
@@ -114,9 +113,11 @@ async function membersFinding(endpoint: string, listed: number): Promise<Finding
   )
 }
 
-async function alarmsFinding(endpoint: string): Promise<Finding> {
+async function alarmsFinding(connection: EtcdConnection, endpoint: string): Promise<Finding> {
   type Alarms = { alarms?: { alarm?: string }[] }
-  const answer = await askEtcd<Alarms>(endpoint, '/v3/maintenance/alarm', { action: 'GET' }).catch(() => undefined)
+  const answer = await askMember<Alarms>(connection, endpoint, '/maintenance/alarm', { action: 'GET' }).catch(
+    () => undefined,
+  )
   if (answer === undefined) return finding('alarms', 'unknown: not permitted', [], note())
   const alarms = [...new Set((answer.alarms ?? []).map(({ alarm = 'unknown' }) => alarm))]
   return finding(

@@ -4,7 +4,8 @@ import { usageError } from '../../exit.js'
 import type { Open } from '../scheme.js'
 import { type Advice, unreachable } from '../unreachable.js'
 import { defined, readServerUrl, shownHosts, wholeParameter } from '../url.js'
-import { askEtcd, doctorOfEtcd } from './doctor.js'
+import { doctorOfEtcd } from './doctor.js'
+import { askWithoutLogin, STATUS_PATH } from './member.js'
 
 const PORT = 2_379
 
@@ -56,7 +57,7 @@ const ADVICE: readonly Advice[] = [
 /** Succeeds when at least one member responds and accepts the user. */
 async function reached(endpoints: readonly string[], store: EtcdStore, shown: string): Promise<void> {
   try {
-    await Promise.any(endpoints.map((endpoint) => askEtcd(endpoint, '/v3/maintenance/status', {})))
+    await Promise.any(endpoints.map((endpoint) => askWithoutLogin(endpoint, STATUS_PATH)))
     await store.serverId()
   } catch (error) {
     throw unreachable(shown, error instanceof AggregateError ? error.errors[0] : error, ADVICE)
