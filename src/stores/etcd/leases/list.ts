@@ -23,7 +23,8 @@ async function* pages(context: Context, prefix: string): AsyncGenerator<Listed[]
   const name = `${context.prefix}r/`
   const range = beginningWith(name + prefix)
   for (let key: string | undefined = range.key; key !== undefined; ) {
-    const ask = { ...range, key, limit: String(PAGE), sort_order: 'ASCEND', sort_target: 'KEY' }
+    // Keys are sorted by default. With an explicit `sort_order`, etcd would read all remaining records for each page.
+    const ask = { ...range, key, limit: String(PAGE) }
     const page: RangeAnswer = await gateway.read('a list', '/kv/range', ask, gateway.deadline(undefined))
     const kvs = page.kvs ?? []
     const keys = kvs.map((kv) => decode(kv.key).slice(name.length))
