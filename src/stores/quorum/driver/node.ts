@@ -117,6 +117,12 @@ export class Servers {
  */
 export const BACKGROUND_MAX = 16
 
+/** A request that has not been sent yet. */
+interface UnsentRequest {
+  start(): void
+  fail(thrown: unknown): void
+}
+
 export class Node {
   readonly store: LeaseStore
   /** The node's index in the list of stores. */
@@ -129,7 +135,8 @@ export class Node {
   #isIdChecked: boolean
   /** How often the server id has been checked. */
   #idChecks = 0
-  #identifying: Promise<void> | undefined
+  /** The requests that wait for the latest id check. Undefined if the next request must start another check. */
+  #waitingForId: Set<UnsentRequest> | undefined
   /** The call of the latest id check. */
   #identifyCall: CallOptions = {}
   /** Requests that have neither been answered nor timed out. */
@@ -157,9 +164,11 @@ export class Node {
   ): void {
     let hasTimedOut = false
     let sent = false
+    let waiting: Set<UnsentRequest> | undefined
     const idChecks = this.#idChecks
     const onTimeout = (waitedMs: number) => {
       hasTimedOut = true
+      waiting?.delete(request)
       this.lastReply = 'failed'
       this.#requireIdCheck(idChecks)
       const reason = timeoutReasonOf(sent ? call : this.#identifyCall)
@@ -177,18 +186,21 @@ export class Node {
         if (reply.is === 'failed' && reply.error instanceof StoreError) this.#requireIdCheck(idChecks)
         listener.reply(reply)
         this.#countReply()
-      } else if (sent) listener.late?.(reply)
+      } else listener.late?.(reply)
     }
     const call = { timeoutMs: limit.ms, ...(limit.extension && { lateMs: limit.extension.ms }) }
-    const go = (): Promise<T> => {
-      if (hasTimedOut) return Promise.reject(new Error('the request timed out before it was sent'))
-      sent = true
-      return send(this.store, call)
+    const request: UnsentRequest = {
+      start: () => {
+        sent = true
+        this.#send(send, call).then((answer) => settle({ is: 'answer', answer }), request.fail)
+      },
+      fail: (thrown) => settle({ is: 'failed', error: this.#asError(what, thrown) }),
     }
-    this.#afterIdCheck(go, call).then(
-      (answer) => settle({ is: 'answer', answer }),
-      (thrown) => settle({ is: 'failed', error: this.#asError(what, thrown) }),
-    )
+    if (this.#isIdChecked) request.start()
+    else {
+      waiting = this.#waitingForId ?? this.#startIdCheck(call)
+      waiting.add(request)
+    }
   }
 
   /** Sends one request, with a timeout that does not keep the process alive. Never rejects. */
@@ -211,10 +223,10 @@ export class Node {
     if (this.#requestsInFlight === 0) for (const idle of this.#onIdle.splice(0)) idle()
   }
 
-  /** Sends a request once the server id has been checked. */
-  #afterIdCheck<T>(go: () => Promise<T>, call: CallOptions): Promise<T> {
+  /** Turns a store's synchronous error into a rejection. */
+  #send<T>(send: (store: LeaseStore, call: CallOptions) => Promise<T>, call: CallOptions): Promise<T> {
     try {
-      return this.#isIdChecked ? go() : this.#identified(call).then(go)
+      return Promise.resolve(send(this.store, call))
     } catch (error) {
       return Promise.reject(error)
     }
@@ -231,19 +243,29 @@ export class Node {
     if (idChecks === this.#idChecks) this.#isIdChecked = this.store.serverId === undefined
   }
 
-  #identified(call: CallOptions): Promise<void> {
-    if (this.#identifying !== undefined) return this.#identifying
+  /**
+   * Returns the set in which requests wait for this check. On a hung server the check never settles, so its promise
+   * would keep every attached request in memory. A request can leave the set at its timeout.
+   */
+  #startIdCheck(call: CallOptions): Set<UnsentRequest> {
+    const waiting = new Set<UnsentRequest>()
     const limit = new TimeLimit(this.#clock, call.timeoutMs ?? 0, false)
-    const ended = () => {
-      if (this.#identifying === identifying) this.#identifying = undefined
+    const stopSharing = (): void => {
+      if (this.#waitingForId === waiting) this.#waitingForId = undefined
     }
-    const identifying = this.#identify(call).finally(() => {
-      limit.end(ended)
-      ended()
-    })
-    this.#identifying = identifying
-    limit.begin(ended) // if the answer is lost, the next request starts a new check
-    return identifying
+    const finish = (proceed: (request: UnsentRequest) => void): void => {
+      limit.end(stopSharing)
+      stopSharing()
+      for (const request of waiting) proceed(request)
+      waiting.clear()
+    }
+    this.#identify(call).then(
+      () => finish((request) => request.start()),
+      (thrown) => finish((request) => request.fail(thrown)),
+    )
+    this.#waitingForId = waiting
+    limit.begin(stopSharing) // if the answer is lost, the next request starts a new check
+    return waiting
   }
 
   async #identify(call: CallOptions): Promise<void> {
