@@ -172,8 +172,8 @@ export class Server {
   #sharedCheck(): Promise<void> {
     const nowMonoMs = systemClock.monoMs()
     if (this.#runningCheck === undefined || nowMonoMs - this.#runningCheck.sentMonoMs >= SHARED_CHECK_MS) {
-      const passed = this.#check().finally(() => {
-        this.#runningCheck = undefined
+      const passed: Promise<void> = this.#check().finally(() => {
+        if (this.#runningCheck?.passed === passed) this.#runningCheck = undefined
       })
       this.#runningCheck = { sentMonoMs: nowMonoMs, passed }
     }

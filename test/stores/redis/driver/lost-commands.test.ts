@@ -2,6 +2,7 @@
 import { Redis } from 'ioredis5'
 import { describe, it, type TestContext, vi } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
+import { deferred } from '../../../../src/core/deferred.js'
 import { redisFence, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { FIRST_RESPONSE_MS } from '../../../../src/stores/shared/replaceable.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
@@ -67,4 +68,27 @@ it('concurrent first calls share one check of the server', async (test) => {
   const store = redisStore(client)
   await Promise.all([store.acquire(request('key', 'a')), store.release(grantOf('key', 'a')), store.inspect('key')])
   test.expect(sent.mock.calls.filter(([name]) => name === 'info')).toHaveLength(1)
+})
+
+it('calls keep sharing a running check of the server after an older check has failed', async (test) => {
+  const { client } = await setUp(test)
+  const startMs = systemClock.monoMs()
+  const now = vi.spyOn(systemClock, 'monoMs').mockReturnValue(startMs)
+  test.onTestFinished(() => now.mockRestore())
+  const [failure, response] = [deferred(), deferred()]
+  const sent = vi
+    .spyOn(client, 'call')
+    .mockImplementationOnce(() => failure.promise.then(() => Promise.reject(new Error('Command timed out'))))
+    .mockImplementationOnce(() => response.promise.then(() => client.info('server')))
+  const store = redisStore(client)
+
+  const older = store.serverId()
+  now.mockReturnValue(startMs + 60_000)
+  const newer = store.serverId()
+  failure.resolve()
+  await test.expect(older).rejects.toThrow()
+  const joined = store.serverId()
+  test.expect(sent).toHaveBeenCalledTimes(2)
+  response.resolve()
+  test.expect(await joined).toBe(await newer)
 })
