@@ -8,6 +8,8 @@ export interface TimeLimit {
   readonly timedOut?: () => unknown
   /** Ends the wait early, with the signal's reason. */
   readonly signal?: AbortSignal
+  /** With `false`, the process may exit during the wait. Default true. */
+  readonly keepAlive?: boolean
 }
 
 /**
@@ -16,13 +18,14 @@ export interface TimeLimit {
  */
 export async function withTimeLimit<T>(
   clock: Pick<Clock, 'setTimer'>,
-  { ms, timedOut, signal }: TimeLimit,
+  { ms, timedOut, signal, keepAlive = true }: TimeLimit,
   work: (signal: AbortSignal) => PromiseLike<T>,
 ): Promise<T> {
   signal?.throwIfAborted()
   const limit = new AbortController()
   const onAbort = (): void => limit.abort(signal?.reason)
   const timer = ms === undefined ? undefined : clock.setTimer(ms, () => limit.abort(timedOut?.()))
+  if (!keepAlive) timer?.keepAlive(false)
   signal?.addEventListener('abort', onAbort)
   try {
     return await new Promise<T>((resolve, reject) => {

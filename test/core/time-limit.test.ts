@@ -1,7 +1,7 @@
 // Waiting for a promise with a time limit, in virtual time.
-import { expect, it } from 'vitest'
+import { expect, it, vi } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
-import { waitAtMost } from '../../src/core/time-limit.js'
+import { waitAtMost, withTimeLimit } from '../../src/core/time-limit.js'
 import { VirtualClock } from '../../src/testing/index.js'
 
 it('waitAtMost settles like a promise that is in time, and leaves no timer', async () => {
@@ -17,4 +17,13 @@ it('waitAtMost resolves with undefined at the limit, and ignores a later rejecti
   expect(await clock.advanceUntil(waitAtMost(clock, 100, late))).toBeUndefined()
   expect(clock.monoMs()).toBe(100)
   await clock.advance(100)
+})
+
+it('withTimeLimit lets the process exit only with keepAlive: false', async () => {
+  const keepAlive = vi.fn()
+  const clock = { setTimer: () => ({ cancel() {}, keepAlive }) }
+  await withTimeLimit(clock, { ms: 100 }, async () => {})
+  expect(keepAlive).not.toHaveBeenCalled()
+  await withTimeLimit(clock, { ms: 100, keepAlive: false }, async () => {})
+  expect(keepAlive.mock.calls).toEqual([[false]])
 })

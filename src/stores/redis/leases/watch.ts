@@ -3,6 +3,7 @@
 // queue is woken through a channel that is named after the key. In a Cluster, all watchers use the channel of the key.
 import type { Clock } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
+import { withTimeLimit } from '../../../core/time-limit.js'
 import { FIRST_RESPONSE_MS } from '../../shared/replaceable.js'
 import { PushedWatches } from '../../shared/watches/pushed-watches.js'
 import { failure, isForbidden } from '../driver/failure.js'
@@ -21,19 +22,14 @@ interface WatchesOptions {
 
 /**
  * Rejects if a step of a subscription gets no response. All later watchers would wait for that step, and probes begin
- * only after it. Unlike `withTimeLimit`, this wait does not keep the process alive after the store has closed.
+ * only after it. The wait must not keep the process alive after the store has closed.
  */
 function unlessLost(clock: Clock, step: Promise<unknown> | undefined, onLost?: () => void): Promise<unknown> {
-  return new Promise((resolve, reject) => {
-    const timer = clock.setTimer(FIRST_RESPONSE_MS, () => {
-      reject(new Error(`no response to a subscription within ${FIRST_RESPONSE_MS} ms`))
-      onLost?.()
-    })
-    timer.keepAlive(false)
-    void Promise.resolve(step)
-      .then(resolve, reject)
-      .then(() => timer.cancel())
-  })
+  const timedOut = (): Error => {
+    onLost?.()
+    return new Error(`no response to a subscription within ${FIRST_RESPONSE_MS} ms`)
+  }
+  return withTimeLimit(clock, { ms: FIRST_RESPONSE_MS, timedOut, keepAlive: false }, () => Promise.resolve(step))
 }
 
 export const watchesOf = ({ client, server, prefix, inbox, clock, random }: WatchesOptions): PushedWatches =>
