@@ -4,7 +4,9 @@ import { hidePasswordsIn } from '../core/passwords.js'
 
 export const EXIT = {
   ok: 0,
-  /** `check`: there is a problem. `revoke`: the key is not held. Other commands: the key is unknown. */
+  /** `check`: there is a problem. */
+  unhealthy: 1,
+  /** `revoke`: the key is not held. `run-now --retry`: no run has failed. Other commands: the key is unknown. */
   nothing: 1,
   /** An invalid option, name or store URL. */
   usage: 64,

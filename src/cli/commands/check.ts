@@ -10,7 +10,7 @@ import { asCliError, type StoreOptions, withOpenStore, withStore } from './optio
 import { nextSteps, problemsTable, readerOf } from './problems.js'
 
 const HELP = `
-Exits with ${EXIT.nothing} if there is a problem. An unreachable store counts as a problem.
+Exits with ${EXIT.unhealthy} if there is a problem. An unreachable store counts as a problem.
 A key counts as stuck only while a caller waits for it, so check watches any key that has been held for over five
 minutes. --look sets how long it watches.`
 const NO_TASKS = `${NO_TASKS_HINT} and --prefix`
@@ -38,6 +38,6 @@ export function addCheck(program: Command): void {
       taskCount === 0 && facts.storeError === undefined && !facts.sets?.length ? `${seen}. ${NO_TASKS}` : seen
     const details = problems.length === 0 ? '' : `${problemsTable(problems)}\n${nextSteps(problems)}\n`
     process.stdout.write(options.json ? jsonText({ problems, taskCount }) : `${details}${summary}\n`)
-    if (problems.length > 0) process.exitCode = EXIT.nothing
+    if (problems.length > 0) process.exitCode = EXIT.unhealthy
   })
 }

@@ -73,6 +73,11 @@ export interface PostgresStore extends LeaseStore {
 }
 
 const PROBE_CALL = { label: 'a probe', timeoutMs: 2_000 }
+/**
+ * The `lock_timeout` with which a watcher registers on its key's row. It is short, so that a locked row does not tie up
+ * a connection. If the registration fails, the waiter still polls.
+ */
+const WATCH_LOCK_WAIT_MS = 250
 
 /** What the Postgres store supports. */
 export const postgresCapabilities: StoreCapabilities = sqlCapabilities('push')
@@ -111,7 +116,7 @@ export function postgresStore(client: PostgresClient, options: PostgresStoreOpti
     clock,
     random,
     open: (events) => listener.listen(names.channel, events),
-    watchKey: (key, claim) => database.call('look', [key, claim, '250'], { label: 'a watch' }),
+    watchKey: (key, claim) => database.call('look', [key, claim, String(WATCH_LOCK_WAIT_MS)], { label: 'a watch' }),
     probe: (message) => database.executor(PROBE_CALL).query('select pg_notify($1, $2)', [names.channel, message]),
   })
   const pruning = new Pruning(pruningOf(database, retentionMs), { clock, name: 'the leases in Postgres' })
