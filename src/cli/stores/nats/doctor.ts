@@ -97,7 +97,8 @@ function storageFinding({ storage }: Config): Finding {
 function ageFinding({ max_age: nanoseconds = 0 }: Config): Finding {
   const ms = Number(nanoseconds) / 1e6
   if (ms === 0) return finding('max_age', 'none', ['A3', 'G2'])
-  const advice = "NATS deletes a held lease that is not renewed within this time: set the bucket's TTL to 0"
+  const advice =
+    "NATS deletes a held lease that is not renewed within this time, and schedules need a bucket without this limit: set the bucket's TTL to 0"
   return finding('max_age', `${ms} ms`, ['A3', 'G2'], ms < DAY_MS ? problem(advice) : warning(advice))
 }
 

@@ -27,7 +27,7 @@ export function whyUnsafe({ bucket, streamInfo: { config } }: NatsStatus): strin
   if (mirror !== undefined && mirror !== null)
     return `bucket "${bucket}" is a mirror, which is read-only: pass the bucket that it mirrors`
   if (maxAgeMs > 0 && maxAgeMs < DAY_MS)
-    return `bucket "${bucket}" deletes entries after ${Math.round(maxAgeMs)} ms (max_age), including held leases: set its ttl to 0, or to at least a day`
+    return `bucket "${bucket}" deletes entries after ${Math.round(maxAgeMs)} ms (max_age), including held leases: set its ttl to 0`
   if (num_replicas > 1 && !mayReplicate(config.metadata?.['_nats.ver']))
     return `bucket "${bucket}" has ${num_replicas} replicas, and before nats-server 2.11 two clients can both be granted the same lease: upgrade all servers to 2.11 or newer, or use a bucket with one replica`
   if (storage === 'memory')
@@ -68,7 +68,7 @@ export class BucketCheck {
   checkTtl(ttlMs: number): void {
     if (this.#maxAgeMs === 0 || 2 * ttlMs <= this.#maxAgeMs) return
     throw new StoreError(
-      `the bucket deletes entries after ${Math.round(this.#maxAgeMs)} ms (max_age), which must be at least twice the lease TTL (${ttlMs} ms): set the bucket's ttl to 0, or lower ttlMs`,
+      `the bucket deletes entries after ${Math.round(this.#maxAgeMs)} ms (max_age), which must be at least twice the lease TTL (${ttlMs} ms): set the bucket's ttl to 0, which schedules need; for a lock, you can lower ttlMs instead`,
       { outcome: 'none', permanent: true },
     )
   }

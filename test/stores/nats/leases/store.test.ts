@@ -21,7 +21,7 @@ describe('on a server', () => {
   afterAll(() => bench?.stop())
 
   it.each([
-    ['age', { ttl: 60_000 }, /deletes entries after 60000 ms/],
+    ['age', { ttl: 60_000 }, /deletes entries after 60000 ms.*: set its ttl to 0$/],
     ['memory', { storage: 'memory' }, /in memory/],
     ['small', { maxValueSize: 512 }, /512 bytes/],
   ])('a bucket that would break a promise is refused at the first call: %s', async (name, options, message) => {
@@ -36,7 +36,7 @@ describe('on a server', () => {
     const long = { ...ask('k'), ttlMs: 86_400_001 }
     await expect(store.acquire(long)).rejects.toMatchObject({
       outcome: 'none',
-      message: expect.stringMatching(/twice/),
+      message: expect.stringMatching(/twice.*ttl to 0, which schedules need/),
     })
     expect(await bucket.get('k')).toBeNull()
     expect(await store.acquire({ ...long, ttlMs: 86_400_000 })).toMatchObject({ is: 'granted' })
