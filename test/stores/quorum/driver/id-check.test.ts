@@ -1,5 +1,4 @@
 // Requests that wait for the id check of a hung node, in virtual time.
-import { setImmediate } from 'node:timers/promises'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { expect, it } from 'vitest'
@@ -32,7 +31,7 @@ it('requests that time out during an id check leave the memory, and are never se
   const { clock, log, ask, resume } = hungNode()
   const requests = [ask('a'), ask('b')]
   await clock.advance(TIMEOUT_MS)
-  await setImmediate()
+  await new Promise((resolve) => setImmediate(resolve)) // A WeakRef keeps its target until the next turn.
   gc()
   expect(requests.map((request) => request.deref())).toEqual([undefined, undefined])
   resume()
