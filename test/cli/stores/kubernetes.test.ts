@@ -1,5 +1,6 @@
 // The command line on a real API server: by a kubeconfig and by the mount of a pod.
-import { symlinkSync, writeFileSync } from 'node:fs'
+import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
+import { delimiter } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { readKubernetesUrl } from '../../../src/cli/stores/kubernetes/open.js'
@@ -215,4 +216,52 @@ it('a kubeconfig that is not valid YAML is refused without its token', async () 
   const { code, stderr } = await inProcess(at, 'ls')
   expect({ code, stderr }).toEqual({ code: 64, stderr: expect.stringContaining('the kubeconfig cannot be read') })
   expect(stderr).not.toContain('tulip')
+})
+
+// A process prints each warning once a minute. So the silent cases come first, and the others run in new processes.
+describe('a choice that can differ from that of kubectl', () => {
+  /** Lists files that only set a current context, and then the full kubeconfig, whose context is "here". */
+  function afterContexts(...contexts: string[]): Place {
+    const at = byKubeconfig()
+    const files = contexts.map((context, i) => {
+      writeFileSync(at.file(`config${i}`), JSON.stringify({ 'current-context': context }))
+      return at.file(`config${i}`)
+    })
+    at.env.KUBECONFIG = [...files, at.env.KUBECONFIG].join(delimiter)
+    return at
+  }
+
+  function inPodWithHomeConfig(kubeconfig: string): Place {
+    const at = inPod()
+    mkdirSync(at.file('.kube'))
+    for (const file of ['.kube/config', 'listed']) writeFileSync(at.file(file), 'current-context: other')
+    Object.assign(at.env, { HOME: at.folder, KUBECONFIG: kubeconfig })
+    return at
+  }
+
+  it.each<[string, () => Place, string]>([
+    ['the files set the same context', () => afterContexts('here'), ''],
+    ['the first file sets no context', () => afterContexts(''), ''],
+    ['the URL names a context', () => afterContexts('other'), '?context=here'],
+    ['the URL names a kubeconfig', () => afterContexts('other'), '?kubeconfig=kubeconfig'],
+    ["a pod's KUBECONFIG is an empty file", () => inPodWithHomeConfig('/dev/null'), ''],
+    ["a pod's KUBECONFIG is a missing file", () => inPodWithHomeConfig('missing'), ''],
+  ])('the command does not warn if %s', async (_, here, query) => {
+    expect(await inProcess(here(), 'doctor', '--store', `kubernetes:${query}`)).toMatchObject({ code: 0, stderr: '' })
+  })
+
+  it('with several kubeconfigs, the command uses the last context, and warns that kubectl uses the first', async () => {
+    const { stdout, stderr } = await afterContexts('', 'other').holdfast('doctor')
+    expect(stdout).toContain('context "here"')
+    expect(stderr).toMatch(/the command uses "here", but kubectl uses "other". Add \?context=NAME/)
+  }, 60_000)
+
+  it.each([
+    ['KUBECONFIG', 'listed'],
+    ['~/.kube/config', ''],
+  ])('in a pod, the command uses the service account, and warns that kubectl reads %s', async (_, kubeconfig) => {
+    const { stdout, stderr } = await inPodWithHomeConfig(kubeconfig).holdfast('doctor')
+    expect(stdout).toContain('the service account of this pod')
+    expect(stderr).toMatch(/but kubectl reads the kubeconfig .*\?kubeconfig=FILE/)
+  })
 })

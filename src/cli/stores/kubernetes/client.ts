@@ -9,6 +9,7 @@ import { importClient } from '../../clients.js'
 import { usageError } from '../../exit.js'
 import { quote } from '../../text.js'
 import type { Review } from './client-node.js'
+import { warnOfIgnoredKubeconfig, warnOfOtherContext } from './kubectl.js'
 
 export interface Cluster {
   readonly api: KubernetesLeases
@@ -34,6 +35,7 @@ export const isInPod = (): boolean =>
 const mountFolder = (): string => process.env.HOLDFAST_KUBERNETES_MOUNT || MOUNT
 
 export function clusterOfPod(): Cluster {
+  warnOfIgnoredKubeconfig()
   const api = inClusterLeases({ folder: mountFolder() })
   return {
     api,
@@ -53,6 +55,7 @@ export async function clusterByKubeconfig(file: string | undefined, context: str
   try {
     if (file === undefined) config.loadFromDefault()
     else config.loadFromFile(file)
+    if (file === undefined && context === undefined) warnOfOtherContext(client, config.getCurrentContext())
   } catch (error) {
     // Only the first line of the parser's message is shown. The rest quotes the file, which can contain access tokens.
     throw usageError(

@@ -1,0 +1,50 @@
+// Warns if kubectl may choose another cluster than the command, so that two machines could lock in different clusters.
+// The command does not follow kubectl, because an upgrade would then move the locks of working programs.
+import { statSync } from 'node:fs'
+import { delimiter, join } from 'node:path'
+import { quote } from '../../text.js'
+import { adviseOnUrl } from '../foreign-parameters.js'
+import type { KubernetesClient } from './client-node.js'
+
+/** In a pod, kubectl prefers a kubeconfig to the service account. */
+export function warnOfIgnoredKubeconfig(): void {
+  const [file] = filesOfKubectl()
+  if (file === undefined) return
+  adviseOnUrl({
+    key: 'kubeconfig',
+    summary: `the command uses the cluster of this pod, but kubectl reads the kubeconfig ${quote(file)}`,
+    nextStep:
+      "To use a kubeconfig, add ?kubeconfig=FILE or ?context=NAME to the URL. To keep the pod's cluster, run holdfast with KUBECONFIG=/dev/null",
+  })
+}
+
+/** Of the files that set a current context, kubectl follows the first, and @kubernetes/client-node the last. */
+export function warnOfOtherContext(client: KubernetesClient, used: string): void {
+  const contexts = filesOfKubectl().map((file) => {
+    const config = new client.KubeConfig()
+    config.loadFromFile(file)
+    return config.getCurrentContext()
+  })
+  const first = contexts.find(Boolean)
+  if (first === undefined || first === used) return
+  adviseOnUrl({
+    key: 'context',
+    summary: `the files in KUBECONFIG set different contexts: the command uses ${quote(used)}, but kubectl uses ${quote(first)}`,
+    nextStep: 'Add ?context=NAME to the URL, with the context in which your other machines keep their locks',
+  })
+}
+
+/** The kubeconfigs that kubectl reads, in order. It skips missing and empty files. */
+function filesOfKubectl(): string[] {
+  const { KUBECONFIG, HOME } = process.env
+  if (KUBECONFIG) return KUBECONFIG.split(delimiter).filter(hasContent)
+  return HOME ? [join(HOME, '.kube', 'config')].filter(hasContent) : []
+}
+
+function hasContent(file: string): boolean {
+  try {
+    return statSync(file).size > 0
+  } catch {
+    return false
+  }
+}
