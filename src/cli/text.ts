@@ -1,6 +1,9 @@
 // Formats the text of the command line: durations, untrusted names, messages and tables.
 import { hidePasswords } from '../core/passwords.js'
 
+/** Accompanies all advice to repeat a run. A repeat has a valid lease, so a fence admits its writes. */
+export const REPEAT_CAUTION = 'a fence does not stop a repeat, so the job must be safe to run twice'
+
 const UNIT_MS: Readonly<Record<string, number>> = { s: 1_000, m: 60_000, h: 3_600_000 }
 
 /** Formats a duration as a user would type it on the command line, such as `90s` or `2h`. */

@@ -4,13 +4,14 @@ import { createLeases, InvalidArgumentError } from '../../index.js'
 import { Operator } from '../../tasks/operator.js'
 import { type RunNowOptions, wantedBy } from '../../tasks/schedule/request.js'
 import { CliError, EXIT } from '../exit.js'
-import { quote, shownName } from '../text.js'
+import { quote, REPEAT_CAUTION, shownName } from '../text.js'
 import { checkKey } from './key.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
 
 const NO_SCHEDULE = `Exits with ${EXIT.nothing} if the store has no schedule with that name.`
 const RUN_NOW_HELP = `A process starts the run within 30 seconds, or after the current run, even if the schedule is paused.
 While a request is pending, no other is added.
+Caution: ${REPEAT_CAUTION}.
 ${NO_SCHEDULE} So does --retry if there is nothing to retry.`
 
 /** `done` follows the name in the output. `unchanged` does if there was nothing to do. */

@@ -3,7 +3,7 @@ import { Context } from '../../client/context.js'
 import type { LeaseStore } from '../../index.js'
 import type { Problem, ProblemName } from '../../tasks/health/problem-names.js'
 import { FactsReader } from '../../tasks/health/reader.js'
-import { printable, shownName, table } from '../text.js'
+import { printable, REPEAT_CAUTION, shownName, table } from '../text.js'
 
 /** The commands report a failing store themselves, so the client's warnings are off. */
 export const readerOf = (store: LeaseStore): FactsReader => new FactsReader(new Context({ store, onEvent() {} }))
@@ -24,7 +24,7 @@ const NEXT_STEPS: Readonly<Record<ProblemName, string>> = {
   'No owner': 'fix the error, or start a process that runs the partitions',
   'Key stuck': "check the holder's log; holdfast revoke KEY asks it to stop",
   'List broken': 'correct these rows, or the query of the list; the log of a worker names the first 100 ids',
-  'Run failed': 'fix the error that holdfast show KEY prints, then repeat the run with holdfast run-now',
+  'Run failed': `fix the error that holdfast show KEY prints, then repeat the run with holdfast run-now; ${REPEAT_CAUTION}`,
   'Run missed':
     'start a worker, or abort a hung run with holdfast revoke KEY; the worker then runs the missed time, or warns that it was skipped',
   'Pause ignored': 'stop or upgrade that process, then resume the schedule and pause it again',

@@ -8,7 +8,7 @@ import { duration } from '../../tasks/health/words.js'
 import type { ScheduleFields } from '../../tasks/inspect.js'
 import { rerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { ON_TIME_MS } from '../../tasks/schedule/rules.js'
-import { printable, roughDuration, shownName, table } from '../text.js'
+import { printable, REPEAT_CAUTION, roughDuration, shownName, table } from '../text.js'
 
 /** The names of the values that `scheduleCells` returns. */
 export const SCHEDULE_FIELDS = ['last run', 'outcome', 'started', 'took', 'ran on', 'next run'] as const
@@ -72,7 +72,8 @@ export function rerunAdvice(facts: ScheduleFacts, nowMs: number): string {
     ...failed.map(({ scheduledMs }) => rerunCommand(facts.key, scheduledMs)),
   ])
   if (commands.size === 0) return ''
-  return `\nTo run a time that has not succeeded (one request at a time):\n  ${[...commands].join('\n  ')}\n`
+  const caution = failed.length === 0 ? '' : `Caution: ${REPEAT_CAUTION}.\n`
+  return `\nTo run a time that has not succeeded (one request at a time):\n  ${[...commands].join('\n  ')}\n${caution}`
 }
 
 export function termsTable(terms: readonly TermFacts[]): string {

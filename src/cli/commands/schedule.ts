@@ -11,7 +11,7 @@ import { parseDuration } from '../duration.js'
 import { EXIT, usageError } from '../exit.js'
 import { type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
 import { type RunCommand, serve } from '../run/service.js'
-import { log, quote } from '../text.js'
+import { log, quote, REPEAT_CAUTION } from '../text.js'
 import { checkKey } from './key.js'
 
 type Schedule = number | Timetable
@@ -31,6 +31,7 @@ Examples, on every machine:
 holdfast keeps running, and each scheduled time starts COMMAND on one machine. If the previous run is still in
 progress, the new one is skipped. A failed run is reported, with the command that repeats it. With --retry-failed, it
 first starts again after 5 to 10 seconds. The delay doubles up to 10 minutes, and the next scheduled time ends the attempts.
+Caution with --retry-failed and --restart-interrupted: ${REPEAT_CAUTION}.
 
 SIGINT and SIGTERM are forwarded to COMMAND. Once it has exited, holdfast exits with 0. COMMAND gets the scheduled time
 in HOLDFAST_SCHEDULED_FOR. The other variables and the watchdog work as in run: see holdfast run --help.`

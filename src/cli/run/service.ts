@@ -9,7 +9,7 @@ import { createLeases, type Lease, type LeaseClient, type ScheduledRun, type Tas
 import { INTERRUPT_REASONS, SKIP_REASONS } from '../../tasks/schedule/reports.js'
 import { loggedRerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { connectAs } from '../connect.js'
-import { log, roughDuration } from '../text.js'
+import { log, REPEAT_CAUTION, roughDuration } from '../text.js'
 import { LEASE_EVENTS, onEvents } from './events.js'
 import type { Job, JobOptions } from './job.js'
 import { CLOSE_MS, pathsOf, Runner, startError } from './runner.js'
@@ -43,9 +43,13 @@ export async function serve(
   /** The lease under which the command was last started. */
   let latest: (Lease & Partial<ScheduledRun>) | undefined
   /** The command has its own line, because alerts match the line before it, which may end in an exit code. */
-  const logRerunCommand = (scheduledFor: Date | undefined, isInterrupted = false): void => {
-    if (scheduledFor === undefined || (isInterrupted && options.restartInterrupted)) return
+  const logRerunCommand = (scheduledFor: Date): void =>
     log(`to run that time: ${loggedRerunCommand(job.key, scheduledFor.getTime())}`)
+  /** For a run that has started, and so may have written. */
+  const adviseRepeat = (scheduledFor: Date | undefined, isInterrupted = false): void => {
+    if (scheduledFor === undefined || (isInterrupted && options.restartInterrupted)) return
+    logRerunCommand(scheduledFor)
+    log(REPEAT_CAUTION)
   }
   const seeShow = `see ${survivesMasking(job.key) ? commandForKey('show', job.key) : 'holdfast check'}`
   onEvents([...LEASE_EVENTS, ...TASK_EVENTS], (event) => {
@@ -53,12 +57,12 @@ export async function serve(
     if (event.type === 'work-failed') {
       const retry = event.retryInMs === undefined ? '' : `; trying again in ${roughDuration(event.retryInMs)}`
       log(`${hidePasswords(describeCauses(event.cause))}${retry}`)
-      if (event.retryInMs === undefined) logRerunCommand(latest?.scheduledFor, latest?.signal.aborted)
+      if (event.retryInMs === undefined) adviseRepeat(latest?.scheduledFor, latest?.signal.aborted)
     }
     if (event.type === 'run-interrupted') {
       const [why] = INTERRUPT_REASONS[event.because]
       log(`the run of ${event.scheduledFor.toISOString()} was interrupted on ${event.holder}: ${why}`, seeShow)
-      logRerunCommand(event.scheduledFor, true)
+      adviseRepeat(event.scheduledFor, true)
     }
     if (options.quiet) return
     waitingLine.onEvent(event)

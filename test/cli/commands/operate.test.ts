@@ -25,7 +25,7 @@ it('a failing job is a problem in check and ls, shows its runs, and can be pause
   const { problems, taskCount } = JSON.parse(check.stdout)
   expect([check.code, problems[0], taskCount]).toEqual([1, problem, 1])
   expect((await inProcess(at, 'check')).stdout).toMatch(
-    /\n +holdfast run-now job --scheduled-for \S+Z\n.*\nRun failed: fix /s,
+    /\n +holdfast run-now job --scheduled-for \S+Z\n.*\nRun failed: fix .*a fence does not stop a repeat/s,
   )
   expect((await inProcess(at, 'ls')).stdout).toMatch(/^PROBLEM +KEY +DETAIL\nRun failed +job /)
 
@@ -57,7 +57,9 @@ it('run-now --retry repeats the failed run with its time, and says if there is n
   await stop(broken)
 
   const [time] = at.lines('runs')
-  expect((await inProcess(at, 'show', 'job')).stdout).toContain(`  holdfast run-now job --scheduled-for ${time}\n`)
+  expect((await inProcess(at, 'show', 'job')).stdout).toContain(
+    `  holdfast run-now job --scheduled-for ${time}\nCaution: a fence does not`,
+  )
   const retry = () => inProcess(at, 'run-now', 'job', '--retry')
   expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining(`has a retry requested for ${time}`) })
   expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining('no retry was added') })

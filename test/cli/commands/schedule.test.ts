@@ -67,7 +67,9 @@ it('a run that exits with an error is reported and not repeated, even with --res
   expect((await nthRun(at, 1)).time).toBeGreaterThan((await nthRun(at, 0)).time)
   await expect
     .poll(job.stderr, { timeout: 30_000 })
-    .toMatch(/the run of (\S+Z) failed: COMMAND exited with 255\n.*: holdfast run-now k --scheduled-for \1\n/)
+    .toMatch(
+      /the run of (\S+Z) failed: COMMAND exited with 255\n.*: holdfast run-now k --scheduled-for \1\n.*: a fence does not/,
+    )
 })
 
 it('--retry-failed plans an attempt that show prints, and a later process makes it the last', async () => {
