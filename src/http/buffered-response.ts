@@ -3,9 +3,9 @@
 // response behaves as if it were being sent: after `end`, nothing can change it.
 import { deferred } from '../core/deferred.js'
 import { groupBy } from '../core/lists.js'
+import { concat } from './byte-streams.js'
 import type { ExpressResponse } from './express-types.js'
 import { changedHeaders, headerPairs } from './node-request.js'
-import { concat } from './problem.js'
 import type { Captured } from './stored-response.js'
 
 /** The members of Node's ServerResponse that the buffer needs in addition to `ExpressResponse`. */

@@ -4,7 +4,7 @@
 import { deferred } from '../core/deferred.js'
 import type { Records } from '../idempotency/contract.js'
 import type { RunInfo } from '../idempotency/options.js'
-
+import { prependBytes, readBounded } from './byte-streams.js'
 import { checkOnSendRuns, checkPreHandlerRan, notePreHandler } from './fastify-hook-check.js'
 import { Gate, type IdempotentOptions, type Incoming } from './gate.js'
 import {
@@ -17,7 +17,6 @@ import {
   nodeIncoming,
   peek,
 } from './node-request.js'
-import { prependBytes, readBounded } from './problem.js'
 import type { Captured } from './stored-response.js'
 
 /** The members of a Fastify request that the hooks use. */

@@ -1,7 +1,8 @@
 // Helpers for the Express and Fastify adapters. They convert Node's headers, and read a request body that no parser has
 // read yet.
+
+import { concat } from './byte-streams.js'
 import { type Incoming, TOO_LARGE } from './gate.js'
-import { concat } from './problem.js'
 import { DISCARD_BYTES_MAX } from './unread-body.js'
 
 type Headers = Readonly<Record<string, string | string[] | undefined>>

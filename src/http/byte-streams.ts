@@ -1,0 +1,52 @@
+// Reads a stream of bytes within a size limit, and joins its parts again.
+
+/** Returns a stream of the bytes already read, followed by the unread rest. */
+export function prependBytes(start: Uint8Array, rest: ReadableStream<Uint8Array>): ReadableStream<Uint8Array> {
+  const reader = rest.getReader()
+  let begun = false
+  return new ReadableStream({
+    async pull(controller) {
+      if (!begun) {
+        begun = true
+        controller.enqueue(start)
+        return
+      }
+      const { done, value } = await reader.read()
+      if (done) controller.close()
+      else controller.enqueue(value)
+    },
+    cancel: (reason) => reader.cancel(reason),
+  })
+}
+
+/** Reads a body until it ends or exceeds `bytesMax`. If the body is too long, `rest` is its unread part. */
+export async function readBounded(
+  body: ReadableStream<Uint8Array> | null,
+  bytesMax: number,
+): Promise<{ bytes: Uint8Array; rest: ReadableStream<Uint8Array> | undefined }> {
+  const chunks: Uint8Array[] = []
+  let length = 0
+  const reader = body?.getReader()
+  while (reader !== undefined) {
+    const { done, value } = await reader.read()
+    if (done) break
+    chunks.push(value)
+    length += value.length
+    if (length <= bytesMax) continue
+    reader.releaseLock()
+    return { bytes: concat(chunks, length), rest: body ?? undefined }
+  }
+  return { bytes: concat(chunks, length), rest: undefined }
+}
+
+export function concat(chunks: readonly Uint8Array[], length: number): Uint8Array {
+  const [first] = chunks
+  if (chunks.length === 1 && first !== undefined) return first
+  const all = new Uint8Array(length)
+  let at = 0
+  for (const chunk of chunks) {
+    all.set(chunk, at)
+    at += chunk.length
+  }
+  return all
+}
