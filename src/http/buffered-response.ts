@@ -67,6 +67,11 @@ export class BufferedResponse {
     })
   }
 
+  /** Whether the body has exceeded the limit, so that the handler writes directly to the client. */
+  get isStreaming(): boolean {
+    return this.#overflow
+  }
+
   /** Whether the middleware chose to send another response, such as a 409, in place of the handler's response. */
   isReplaced(response: Captured): boolean {
     return response !== this.#response

@@ -38,13 +38,21 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
   options: IdempotentOptions<Request>,
 ): (req: Request, res: ExpressResponse, next: (error?: unknown) => void) => Promise<void> {
   const gate = new Gate(records, options)
-  // Express 4 ignores a middleware's promise, so a rejection would end the process. While the store is slow, other code
-  // can respond, such as a timeout middleware. Express would then answer `next(error)` by closing the connection, which
-  // may be serving another request.
-  return (req, res, next) =>
-    respond(req, res, next).catch((error: unknown) => (res.headersSent ? gate.report(error) : next(error)))
+  return async (req, res, next) => {
+    // Earlier code that has sent an error or a redirect does not leave its body to the handler.
+    const progress: Progress = { isEnding: res.headersSent && res.statusCode >= 300 }
+    try {
+      await respond(req, res, next, progress)
+    } catch (error) {
+      // Express 4 ignores a middleware's promise, so a rejection would end the process. Once the headers are sent,
+      // Express answers `next(error)` by closing the connection. That is right only if the response would never end:
+      // otherwise it cuts off the body, or the connection's next request.
+      if (willFinish(res, progress)) gate.report(error)
+      else next(error)
+    }
+  }
 
-  async function respond(req: Request, res: ExpressResponse, next: () => void): Promise<void> {
+  async function respond(req: Request, res: ExpressResponse, next: () => void, progress: Progress): Promise<void> {
     const incoming: Incoming = {
       ...nodeIncoming(req, res),
       target: req.originalUrl,
@@ -59,22 +67,24 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
         'Put the middleware before the handler: app.post(path, login, idempotent, handler)',
       )
     }
-    let buffer: BufferedResponse | undefined
+    if (gate.protects(incoming)) watchEnd(res, progress)
     let result: Captured | undefined
     try {
       result = await gate.handle(incoming, (run) => {
         res.locals.run = run satisfies RunInfo
-        buffer = new BufferedResponse(res, gate.responseBytesMax)
-        onRouteError(req, () => buffer?.markFailed())
+        const buffer = new BufferedResponse(res, gate.responseBytesMax)
+        progress.buffer = buffer
+        onRouteError(req, () => buffer.markFailed())
         next()
         return buffer.captured
       })
     } catch (error) {
-      if (error instanceof NoResponse) return buffer?.restore() // the client has disconnected
-      buffer?.drop()
+      if (error instanceof NoResponse) return progress.buffer?.restore() // the client has disconnected
+      progress.buffer?.drop()
       throw error
     }
     if (result === undefined) return next()
+    const { buffer } = progress
     if (buffer !== undefined && !buffer.isReplaced(result)) return buffer.release()
     buffer?.drop()
     const { status, headers, body } = result
@@ -82,6 +92,32 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
     res.statusCode = status // only after setHeader, which throws if other code has responded
     ;(res.end as (body: Uint8Array) => void)(body)
   }
+}
+
+/** How far the response to one request has come. */
+interface Progress {
+  /** Set when the handler starts. */
+  buffer?: BufferedResponse
+  /** Whether the response's end is on its way to Node. An end that is still in the buffer does not count. */
+  isEnding: boolean
+}
+
+/**
+ * While the store is slow, other code can respond, such as a timeout middleware. `writableEnded` can miss that, because
+ * middlewares for compression and sessions pass the call of `end` on to Node later.
+ */
+function watchEnd(res: ExpressResponse, progress: Progress): void {
+  const { end } = res
+  res.end = (...args) => {
+    const result = end.apply(res, args)
+    progress.isEnding = true
+    return result
+  }
+}
+
+/** Whether the client gets a whole response without any further action of the middleware. */
+function willFinish(res: ExpressResponse & { readonly writableEnded?: boolean }, progress: Progress): boolean {
+  return res.writableEnded === true || progress.isEnding || progress.buffer?.isStreaming === true
 }
 
 const filesOf = (req: ExpressRequest): UploadedFile[] => {

@@ -1,6 +1,9 @@
 // Errors that come when a response has been sent, or while it is being sent. The runner fails on an unhandled rejection.
+import { once } from 'node:events'
 import { createServer } from 'node:http'
+import { type AddressInfo, connect } from 'node:net'
 import { Readable } from 'node:stream'
+import { text } from 'node:stream/consumers'
 import express from 'express'
 import express4 from 'express4'
 import fastify, { type FastifyInstance } from 'fastify'
@@ -79,6 +82,73 @@ describe.each([
     const stream: express.RequestHandler = (_req, res) => void Readable.from(['too ', 'long']).pipe(res)
     const { post, reported } = await start(stream, { responseBytesMax: 2, decide: fail })
     expect([await (await post()).text(), await reported]).toEqual(['too long', failure])
+  })
+
+  /** Has only Express's own error handler, which closes the connection if the headers are sent. */
+  async function startBehind(
+    earlier: express.RequestHandler,
+    options: Partial<IdempotentOptions<unknown>>,
+    handler: express.RequestHandler = (_req, res) => void res.end('paid'),
+  ) {
+    const app = create()
+    app.post('/', earlier, expressIdempotent(memoryRecords(), { scope: () => 'a', ...options }), handler)
+    app.get('/', (_req, res) => void res.end('next response'))
+    const server = createServer(app)
+    const { send, close } = await listen(server)
+    onTestFinished(close)
+    return { read: async () => (await send('/', POST)).text(), port: (server.address() as AddressInfo).port }
+  }
+  const flush: express.RequestHandler = (_req, res, next) => {
+    res.flushHeaders()
+    next()
+  }
+
+  it.each([
+    ['an error of scope', { scope: fail }],
+    ['an error of decide', { decide: fail }],
+    ['a missing key', { header: 'Other-Key' }],
+  ])('%s after only the headers were sent closes the connection', async (_, options) => {
+    const { read } = await startBehind(flush, options)
+    await expect(read()).rejects.toThrow('terminated')
+  })
+
+  it('a replay after only the headers were sent closes the connection', async () => {
+    const { read } = await startBehind(flush, {})
+    expect(await read()).toBe('paid')
+    await expect(read()).rejects.toThrow('terminated')
+  })
+
+  it('a streamed response that ends only after an error arrives whole', async () => {
+    const reported = deferred<unknown>()
+    const options = { responseBytesMax: 2, decide: fail, onError: reported.resolve }
+    const { read } = await startBehind(flush, options, (_req, res) => {
+      res.write('too ')
+      void reported.promise.then(() => res.end('long'))
+    })
+    expect(await read()).toBe('too long')
+  })
+
+  it.each([
+    [200, 'before the middleware'],
+    [503, 'during the middleware'],
+    [503, 'before the middleware, behind a slow wrapper,'],
+    [200, 'during the middleware, behind a slow wrapper,'],
+  ])('a %i that has ended %s arrives whole after an error, and its connection stays usable', async (status, when) => {
+    const reported = deferred<unknown>()
+    const timeOut: express.RequestHandler = (_req, res, next) => {
+      const end = res.end.bind(res)
+      if (when.includes('wrapper'))
+        Object.assign(res, { end: (body: string) => reported.promise.then(() => end(body)) })
+      if (!when.includes('before')) next()
+      res.writeHead(status).end('timed out')
+      if (when.includes('before')) next()
+    }
+    const { port } = await startBehind(timeOut, { scope: fail, onError: reported.resolve })
+    const socket = connect(port, '127.0.0.1')
+    socket.write('POST / HTTP/1.1\r\nHost: shop\r\nIdempotency-Key: k\r\n\r\n')
+    await Promise.all([reported.promise, once(socket, 'readable')])
+    socket.write('GET / HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n')
+    expect(await text(socket)).toMatch(/timed out.*next response$/s)
   })
 })
 
