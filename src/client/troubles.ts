@@ -10,7 +10,8 @@ const LATE_RENEWAL = 'Check the connection to the store, look for a blocked even
 const NEXT_STEPS: Partial<Record<LostReason, string>> = {
   deadline: LATE_RENEWAL,
   revoked: 'If this is unexpected, look for calls of `holdfast revoke` or leases.revoke',
-  closing: 'Stop the work and release the lease when its signal aborts, or raise drainMs',
+  closing:
+    'Stop the work and release the lease when its signal aborts, or raise drainMs, and any timeoutMs that you pass to shutdownOnSignals',
   maxHold: 'Find out where the work hangs, or raise maxHoldMs',
 }
 

@@ -267,7 +267,7 @@ export class DrainTimeoutError extends HoldfastError {
   constructor(keys: readonly string[], drainMs: number) {
     super(
       'DRAIN_TIMEOUT',
-      `work under ${keys.map((key) => `"${key}"`).join(', ')} was still running after ${drainMs} ms, so the lease was not released; stop the work when its signal aborts, or raise drainMs`,
+      `work under ${keys.map((key) => `"${key}"`).join(', ')} was still running after ${drainMs} ms, so the lease was not released; stop the work when its signal aborts, or raise drainMs, and any timeoutMs that you pass to shutdownOnSignals`,
     )
     this.keys = keys
   }
