@@ -14,7 +14,10 @@ const BEYOND_DRAIN_MS = 15_000
 
 /** Options of `shutdownOnSignals`. */
 export interface ShutdownOptions {
-  /** The client from `createLeases`. Pass it even if `close` closes it, because the limits depend on its `drainMs`. */
+  /**
+   * The client from `createLeases`. Pass it even if `close` closes it, because the limits depend on its `drainMs`.
+   * A wrapper with only a `close` method fits this type, but is rejected: close the wrapper in the option `close`.
+   */
   leases?: Pick<LockClient, 'close'> | undefined
   /** A server of `node:http`, `https` or `http2`: `app.server` in Fastify, and `app.getHttpServer()` in NestJS. */
   server?: NodeServer | undefined

@@ -33,6 +33,17 @@ interface NodeSocket {
   on(event: 'close', listener: () => void): unknown
 }
 
+interface Http2Session {
+  /** Sends GOAWAY, and lets the running requests finish. */
+  close(): void
+  on(event: 'close', listener: () => void): unknown
+}
+
+interface NodeRequest {
+  readonly httpVersionMajor: number
+  readonly stream?: { readonly session?: Http2Session }
+}
+
 interface NodeResponse {
   setHeader(name: string, value: string): unknown
   on(event: 'close', listener: () => void): unknown
@@ -43,6 +54,7 @@ export class WatchedServer {
   readonly #clock: Clock
   readonly #server: NodeServer
   readonly #sockets = new Set<NodeSocket>()
+  readonly #sessions = new Set<Http2Session>()
   /** Responses that closed unanswered. The references are weak, so that a flood of hang-ups retains no requests. */
   readonly #abandoned = new Set<WeakRef<NodeResponse>>()
   readonly #listeners: [event: string, listener: (...args: unknown[]) => void][] = []
@@ -54,6 +66,7 @@ export class WatchedServer {
     this.#on('connection', (socket: NodeSocket) => this.#watchSocket(socket))
     // With TLS, the socket of `connection` has read the handshake. This one counts only the bytes of requests.
     this.#on('secureConnection', (socket: NodeSocket) => this.#watchSocket(socket))
+    this.#on('session', (session: Http2Session) => this.#watchSession(session))
     this.#watchRequests()
     this.#on('connection', () => this.#watchRequests()) // the application can add its handler later
   }
@@ -65,12 +78,18 @@ export class WatchedServer {
   /** Stops listening. Resolves when all connections have closed, and abandoned handlers have responded. */
   async close(): Promise<void> {
     if (this.#watchesRequests) this.#endKeepAlive()
+    this.#closeSessions()
     this.#clock.setTimer(UNUSED_CONNECTION_MS, () => this.#destroyUnusedSockets()).keepAlive(false)
     // The callback's only error says that the server was not listening.
     await new Promise<void>((resolve) => this.#server.close(() => resolve()))
     // The sleep comes first, because the last response emits `close` after the server does.
     do await sleep(this.#clock, POLL_MS)
     while ([...this.#abandoned].some((reference) => isUnanswered(reference.deref())))
+  }
+
+  /** The newest goes first, because a TLS socket can miss its `close` event if its TCP socket is destroyed before it. */
+  destroySockets(): void {
+    for (const socket of [...this.#sockets].reverse()) socket.destroy()
   }
 
   #on(event: string, typedListener: (...args: never[]) => void): void {
@@ -82,6 +101,11 @@ export class WatchedServer {
   #watchSocket(socket: NodeSocket): void {
     this.#sockets.add(socket)
     socket.on('close', () => this.#sockets.delete(socket))
+  }
+
+  #watchSession(session: Http2Session): void {
+    this.#sessions.add(session)
+    session.on('close', () => this.#sessions.delete(session))
   }
 
   /** Never adds the first listener, which would make Node answer some streams of a plain HTTP/2 server itself. */
@@ -104,10 +128,19 @@ export class WatchedServer {
 
   /** A busy connection closes after its next response, and any other soon after its current one. */
   #endKeepAlive(): void {
-    this.#on('request', ({ httpVersionMajor }: { httpVersionMajor: number }, response: NodeResponse) => {
-      if (httpVersionMajor === 1) response.setHeader('Connection', 'close') // HTTP/2 forbids this header
+    this.#on('request', ({ httpVersionMajor, stream }: NodeRequest, response: NodeResponse) => {
+      if (httpVersionMajor === 1) response.setHeader('Connection', 'close')
+      else stream?.session?.close() // HTTP/2 forbids that header, and the session can be older than this object
     })
     this.#server.keepAliveTimeout = 1
+  }
+
+  /** Before Node 24, `server.close` sends no GOAWAY, so HTTP/2 clients would keep sending requests. */
+  #closeSessions(): void {
+    for (const session of this.#sessions) session.close()
+    // A TLS handshake can finish later. The timer lets the application's listeners run first, because the methods of
+    // a closed session throw.
+    this.#on('session', (session: Http2Session) => this.#clock.setTimer(0, () => session.close()))
   }
 
   #destroyUnusedSockets(): void {

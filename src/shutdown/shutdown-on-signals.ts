@@ -2,12 +2,14 @@
 //
 // | step                                        | waits at most                                           | default |
 // | ------------------------------------------- | ------------------------------------------------------- | ------- |
-// | 1. Close workers and server (server.ts)     | `timeoutMs` minus `drainMs` and the reserve, but at     | 10 s    |
-// |                                             | least 10 s or 40 % of `timeoutMs`, whichever is less    |         |
+// | 1. Close workers, server and its HTTP/2     | `timeoutMs` minus `drainMs` and the reserve, but at     | 10 s    |
+// |    sessions (server.ts)                     | least 10 s or 40 % of `timeoutMs`, whichever is less    |         |
 // | 2. `leases.close()`                         | `drainMs`, shortened to leave the reserve. Closing the  | 10 s    |
 // |                                             | store can add half the reserve                          |         |
-// | 3. Await step 1 again, then cut connections | 40 % of the reserve, and half the time left             | 2 s     |
-// | 4. `close()`                                | until the deadline                                      |         |
+// | 3. Await step 1 again, then cut HTTP/1      | 40 % of the reserve, and half the time left             | 2 s     |
+// |    connections                              |                                                         |         |
+// | 4. `close()`. After half its time, destroy  | until the deadline                                      |         |
+// |    the remaining sockets                    |                                                         |         |
 // | 5. Exit                                     | if the signal has another listener: the reserve, within | 0 or    |
 // |                                             | the deadline                                            | 5 s     |
 //
@@ -15,14 +17,16 @@
 // reserve remains from then.
 //
 // A step that throws or hangs is logged, and the next one runs. The exit code is then 1, unless the workers or the server
-// were only slow: an open event stream or a long queue job is part of an ordinary deploy.
+// were only slow: an open event stream or a long queue job is part of an ordinary deploy. In steps 2 to 4, an uncaught
+// error is logged and sets that code too, unless the program has its own listener (uncaught-errors.ts).
 import { type Clock, systemClock } from '../core/clock.js'
 import { describeDuration } from '../core/durations.js'
-import { hidePasswordsIn } from '../core/passwords.js'
+import { hidePasswords, hidePasswordsIn } from '../core/passwords.js'
 import { waitAtMost } from '../core/time-limit.js'
 import { type ShutdownOptions, type ShutdownSettings, settingsOf } from './options.js'
 import { WatchedServer } from './server.js'
 import { handleSignals, type NodeProcess, type SignalHandler } from './signals.js'
+import { surviveUncaughtErrors } from './uncaught-errors.js'
 
 /** The reserve is this share of `timeoutMs`, up to `RESERVE_MS_MAX`. */
 const RESERVE_SHARE = 0.2
@@ -38,6 +42,9 @@ const STORE_SHARE_OF_RESERVE = 0.5
 /** Step 3 gets the lesser of these two shares. */
 const SECOND_WAIT_SHARE_OF_RESERVE = 0.4
 const SECOND_WAIT_SHARE_OF_REST = 0.5
+
+/** Sockets stay open for this share of step 4's time, in which `close` can end them in order. */
+const SOCKETS_SHARE_OF_REST = 0.5
 
 /**
  * At the first SIGINT or SIGTERM, closes `server` and `workers`, then `leases`, then calls `close`, and exits the
@@ -85,12 +92,14 @@ class Shutdown implements SignalHandler {
   }
 
   async start(hasOtherListener: boolean): Promise<void> {
-    const { close, timeoutMs } = this.#settings
-    this.#endWithin(timeoutMs)
+    this.#endWithin(this.#settings.timeoutMs)
     await this.#stopTakingWork()
-    await this.#closeLeases()
-    await this.#awaitAbortedWork()
-    await this.#attemptWithin(this.#leftMs(), 'close()', () => close?.())
+    const report = (error: unknown): void => this.#failWith('continuing after an uncaught error:', error)
+    await surviveUncaughtErrors(this.#process, report, async () => {
+      await this.#closeLeases()
+      await this.#awaitAbortedWork()
+      await this.#closeApplication()
+    })
     this.#exit(hasOtherListener)
   }
 
@@ -119,6 +128,15 @@ class Shutdown implements SignalHandler {
     await this.#awaitClosing(limitMs, 'its work will be cut off')
     // A framework's `app.close()` in step 4 would wait for these connections.
     await this.#attempt('server.closeAllConnections()', () => this.#settings.server?.closeAllConnections?.())
+  }
+
+  /** `closeAllConnections` skips WebSockets and HTTP/2, for which a framework's `app.close()` would wait forever. */
+  async #closeApplication(): Promise<void> {
+    const { close } = this.#settings
+    const limitMs = this.#leftMs()
+    const timer = this.#clock.setTimer(SOCKETS_SHARE_OF_REST * limitMs, () => this.#server?.destroySockets())
+    await this.#attemptWithin(limitMs, 'close()', () => close?.())
+    timer.cancel()
   }
 
   #exit(hasOtherListener: boolean): void {
@@ -150,10 +168,14 @@ class Shutdown implements SignalHandler {
       await call()
       return true
     } catch (error) {
-      hidePasswordsIn(error)
-      this.#fail(`${name} failed:`, error)
+      this.#failWith(`${name} failed:`, error)
       return false
     }
+  }
+
+  #failWith(message: string, error: unknown): void {
+    hidePasswordsIn(error)
+    this.#fail(message, typeof error === 'string' ? hidePasswords(error) : error)
   }
 
   #fail(message: string, ...details: unknown[]): void {

@@ -14,9 +14,9 @@ interface Registration {
 
 /** The members of Node's `process` that a shutdown uses. */
 export interface NodeProcess {
-  prependListener(signal: string, listener: () => void): unknown
-  removeListener(signal: string, listener: () => void): unknown
-  listenerCount(signal: string): number
+  prependListener(event: string, listener: (value: unknown) => void): unknown
+  removeListener(event: string, listener: (value: unknown) => void): unknown
+  listenerCount(event: string): number
   exit(): void
   exitCode?: unknown
   [REGISTRATION]?: Registration

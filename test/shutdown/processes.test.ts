@@ -88,6 +88,36 @@ it.each([
   expect(await result()).toEqual({ lines: ['close'], exit, stderr })
 })
 
+/** A job that finishes only after an uncaught error. A monitor does not keep that error from ending the process. */
+const JOB = `
+  const uncaught = once(process, 'uncaughtExceptionMonitor')
+  await new Promise((held) => leases.hold('job', async () => {
+    held()
+    await uncaught
+    await new Promise(setImmediate)
+    console.log('finished')
+  }))
+  shutdownOnSignals({ leases, close })`
+
+it.each([
+  ['a waiting call', "leases.hold('job', { waitMs: 600_000 }, () => {})"],
+  [
+    'a top-level await',
+    "await leases.hold('import', ({ signal }) => (console.log('started'), once(process, 'never', { signal })))",
+  ],
+  [
+    'a child process',
+    `import { spawn } from 'node:child_process'
+    const lease = await leases.acquire('import')
+    spawn('cat', { signal: lease.signal }).on('close', () => lease.release())`,
+  ],
+])('the uncaught error of %s that the shutdown aborts cuts off neither a job nor close', async (_, source) => {
+  const { child, result } = await start(`${JOB}\n${source}`)
+  child.kill('SIGTERM')
+  const stderr = expect.stringContaining('Holdfast shutdown: continuing after an uncaught error:')
+  expect(await result()).toEqual({ lines: ['finished', 'close'], exit: 1, stderr })
+})
+
 const onExpress = (name: string) => `
   import express from '${name}'
   const handler = async (_, response) => response.send(await pay(response.locals.run))

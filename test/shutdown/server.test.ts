@@ -139,3 +139,80 @@ it('an HTTP/2 server that handles only streams keeps its own responses, also dur
   void watched.close()
   expect(server.listenerCount('stream')).toBe(1)
 })
+
+it('an HTTP/2 session gets GOAWAY, and its running request still gets a large response', async () => {
+  const server = http2.createServer()
+  const { watched, session } = await connectHttp2(server)
+  const body = text(session.request())
+  const [stream] = await once(server, 'stream')
+  const closed = once(server, 'close')
+  void watched.close()
+  await once(session, 'goaway')
+  stream.end('x'.repeat(1_000_000))
+  expect((await body).length).toBe(1_000_000)
+  await closed
+})
+
+it('an HTTP/2 session that begins during the shutdown gets GOAWAY, after the application has set it up', async () => {
+  const secure = certificates()
+  const server = http2.createSecureServer(secure).on('session', (session) => session.setLocalWindowSize(2 ** 20))
+  const { clock, watched, port } = await watch(server)
+  server.on('connection', () => void watched.close())
+  const session = http2.connect(`https://${host}:${port}`, { ca: secure.ca }).on('error', () => {})
+  await once(session, 'remoteSettings')
+  await Promise.all([once(session, 'goaway'), clock.advance(1)])
+})
+
+it('an HTTP/2 session that is older than the call gets GOAWAY with its next request at the latest', async () => {
+  const server = http2.createServer((_, response) => response.end()).listen(0, host)
+  await once(server, 'listening')
+  const session = http2.connect(`http://${host}:${(server.address() as AddressInfo).port}`).on('error', () => {})
+  await text(session.request())
+  void new WatchedServer(new VirtualClock(), server).close()
+  session
+    .request()
+    .on('error', () => {})
+    .resume()
+  await once(session, 'goaway')
+})
+
+it.each(['http', 'https'])('%s: destroying the sockets closes a server with a silent WebSocket', async (kind) => {
+  const secure = kind === 'https' && certificates()
+  const server = secure ? https.createServer(secure) : http.createServer()
+  const { watched, port } = await watch(server)
+  const peer = secure ? tls.connect({ host, port, ca: secure.ca }) : connect(port, host)
+  peer.on('error', () => {}).write('GET / HTTP/1.1\r\nHost: shop\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n')
+  const [, socket] = await once(server, 'upgrade')
+  void watched.close()
+  watched.destroySockets()
+  await Promise.all([once(socket, 'close'), once(server, 'close')])
+})
+
+it.each(['http', 'https'])(
+  '%s: destroying the sockets closes an HTTP/2 server with an endless stream',
+  async (kind) => {
+    const secure = kind === 'https' ? certificates() : undefined
+    const server = secure ? http2.createSecureServer(secure) : http2.createServer()
+    const { watched, port } = await watch(server)
+    const session = http2.connect(`${kind}://${host}:${port}`, { ca: secure?.ca }).on('error', () => {})
+    session.request().on('error', () => {})
+    const [stream] = await once(server, 'stream')
+    void watched.close()
+    await once(session, 'goaway')
+    watched.destroySockets()
+    await Promise.all([once(stream, 'close'), once(server, 'close')])
+  },
+)
+
+it('a large response to a request that was running at the signal arrives whole at a slow client', async () => {
+  const server = http.createServer()
+  const { clock, watched, port } = await watch(server)
+  const request = http.get({ host, port, agent: new http.Agent({ keepAlive: true }) })
+  onTestFinished(() => void request.destroy())
+  const [, response] = await once(server, 'request')
+  void watched.close()
+  response.end(Buffer.alloc(30_000_000))
+  const [received] = await once(request, 'response')
+  await clock.advance(9_000)
+  expect((await text(received)).length).toBe(30_000_000)
+})

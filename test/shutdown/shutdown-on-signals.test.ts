@@ -128,6 +128,13 @@ describe('the workers and the server', () => {
     expect(await stop()).toBe('recorded at 10500, close at 10500, exit 0 at 10500')
   })
 
+  it('a schedule still starts runs while a worker closes', async () => {
+    const { install, stop, leases } = stage()
+    const ran = new Promise((resolve) => leases.schedule('tick', 1_000, { maxLateMs: 0 }, resolve))
+    install({ workers: [{ close: () => ran }] })
+    expect(await stop()).toMatch(/^close at \d{4}, exit 0/)
+  })
+
   it('an iterable of workers is read only at the signal, and its error stops no later step', async () => {
     const { install, stop, logged } = stage()
     function* workers() {
@@ -138,6 +145,67 @@ describe('the workers and the server', () => {
     expect(await stop()).toBe('close at 0, exit 1 at 0')
     expect(logged()).toEqual(['reading workers failed: Error: broken'])
   })
+})
+
+describe('sockets that outlast step 3', () => {
+  function stageWithSocket(options: ShutdownOptions) {
+    const staged = stage()
+    const server = createServer()
+    const socket = Object.assign(new EventEmitter(), { bytesRead: 1, destroy: () => staged.note('destroy') })
+    staged.install({ server: server.removeAllListeners('connection'), workers: [{ close: never }], ...options })
+    server.emit('connection', socket)
+    return staged
+  }
+
+  it('a socket is destroyed when close has used half of its time', async () => {
+    expect(await stageWithSocket({ close: never }).stop()).toBe('destroy at 18500, exit 1 at 25000')
+  })
+
+  it('if close finishes sooner, the socket is left to the exit', async () => {
+    expect(await stageWithSocket({}).stop()).toBe('close at 12000, exit 0 at 12000')
+  })
+})
+
+describe('uncaught errors', () => {
+  it('uncaught errors are caught from step 2 to step 4, so that a failing exit listener ends the process', async () => {
+    const { install, stop, child, leases } = stage()
+    const counts: number[] = []
+    const count = async () => void counts.push(child.listenerCount('uncaughtException'))
+    leases.close = count
+    child.exit = count
+    install({ workers: [{ close: count }], close: count })
+    await stop()
+    expect(counts).toEqual([0, 1, 1, 0])
+  })
+
+  it('a program with its own listener for uncaught errors keeps its exit code', async () => {
+    const { install, stop, child, logged } = stage()
+    install({ close: () => child.emit('uncaughtException', new Error('broken')) })
+    child.on('uncaughtException', () => {})
+    expect([await stop(), logged()]).toEqual(['exit 0 at 0', []])
+  })
+
+  it.each([Error, String])('only ten uncaught errors are logged, without their passwords (%o)', async (create) => {
+    const { install, stop, child, logged } = stage()
+    install({
+      close() {
+        for (let i = 0; i < 11; i++) child.emit('uncaughtException', create('postgres://app:secret@db.test'))
+      },
+    })
+    expect(await stop()).toBe('exit 1 at 0')
+    expect(logged()).toEqual(Array(10).fill(expect.stringContaining('postgres://app:***@db.test')))
+  })
+})
+
+it('if timeoutMs cuts a job off, the error and the warning name that option too', async () => {
+  const { install, stop, clock, store, logged } = stage()
+  const warnings = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
+  const leases = createLeases({ store, clock, drainMs: 600_000 })
+  await leases.acquire('hung')
+  install({ leases, timeoutMs: 9_000 })
+  await stop()
+  const advice = expect.stringMatching(/drainMs.*timeoutMs/)
+  expect([...logged(), ...warnings.mock.calls.map((parts) => JSON.stringify(parts))]).toEqual([advice, advice])
 })
 
 describe('the signals', () => {
@@ -186,6 +254,7 @@ it("a step's error is logged without its password", async () => {
 it.each<[string, string, unknown]>([
   ['a store', 'leases', memoryStore()],
   ['null', 'leases', null],
+  ['a wrapper', 'leases', { close() {} }],
   ["Express's app", 'server', express()],
   ["Fastify's app", 'server', fastify()],
   ['one worker', 'workers', { close() {} }],
