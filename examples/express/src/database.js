@@ -32,8 +32,13 @@ export async function prepareDatabase() {
 }
 
 export async function closeHoldfast() {
-  await leases.close().catch(console.error) // waits for the job's current step
-  await Promise.all([cache.close().catch(console.error), records.close()])
+  await leases.close().catch(logFailure) // waits for the job's current step
+  await Promise.all([cache.close().catch(logFailure), records.close()])
   storeRedis.close()
   await storePool.end()
+}
+
+function logFailure(error) {
+  console.error(error)
+  process.exitCode = 1
 }

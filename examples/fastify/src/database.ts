@@ -42,7 +42,12 @@ export async function prepareDatabase() {
 }
 
 export async function closeHoldfast() {
-  await leases.close().catch(console.error) // waits for the leader's current step
-  await Promise.all([cache.close().catch(console.error), records.close()])
+  await leases.close().catch(logFailure) // waits for the leader's current step
+  await Promise.all([cache.close().catch(logFailure), records.close()])
   await storePool.end()
+}
+
+function logFailure(error: unknown): void {
+  console.error(error)
+  process.exitCode = 1
 }
