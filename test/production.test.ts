@@ -8,7 +8,7 @@ import { createLeases } from '../src/index.js'
 import { postgresStore } from '../src/stores/postgres/index.js'
 import { exitCodeAfterSigterm, PagePrograms } from './page-programs.js'
 import { keepAliveTraffic, untilNotListening } from './servers/keep-alive.js'
-import { PostgresServer } from './servers/postgres.js'
+import { PostgresServer, waitUntil } from './servers/postgres.js'
 
 /** Larger than the buffers of a connection. */
 const REPORT_BYTES = 30_000_000
@@ -73,6 +73,14 @@ lease.signal.addEventListener('abort', async () => {
   process.send(isOpen ? 'sent' : 'the queue is closed', () => lease.release())
 })
 process.send('ready')`
+
+/** Extends `customers.mjs`, so that the shutdown never gets beyond its wait for the server. */
+const ENDLESS_REQUEST = `
+import { systemClock } from 'holdfast'
+
+server.close = () => {}
+const { setTimer } = systemClock
+systemClock.setTimer = (ms, fn) => setTimer(ms === 10_000 ? 600_000 : ms, fn)`
 
 /** Pauses inside a transaction until its connection has ended and a message has arrived. */
 const TRANSACTIONS = `
@@ -174,6 +182,21 @@ describe('the shutdown', () => {
     const [sent, exitCode] = [once(child, 'message'), exitCodeAfterSigterm(child)]
     expect(await Promise.race([sent.then(([message]) => message), exitCode])).toBe('sent')
     expect(await exitCode).toBe(0)
+  })
+
+  it('the server of the guide to partitions gives them up while a request is still running', async () => {
+    const guide = new PagePrograms(postgres, 'docs/guides/partitions.md')
+    onTestFinished(() => guide.remove())
+    guide.write('owner', guide.read('customers').replace('count: 64', 'count: 1, settleMs: 100') + ENDLESS_REQUEST)
+    const child = guide.start('owner', { PORT: '0' })
+    const pool = new pg.Pool({ connectionString: postgres.url })
+    onTestFinished(() => pool.end())
+    const leases = createLeases({ store: postgresStore(pool) })
+    const isOwned = async () => (await leases.inspect('customers#0')).holders.length > 0
+    await waitUntil('the partition is owned', isOwned)
+    child.kill('SIGTERM')
+    await waitUntil('the partition is free', async () => !(await isOwned()))
+    expect(child.exitCode).toBeNull()
   })
 
   it('logs a job that outlasts drainMs, and exits with 1', async () => {
