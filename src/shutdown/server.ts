@@ -138,9 +138,8 @@ export class WatchedServer {
   /** Before Node 24, `server.close` sends no GOAWAY, so HTTP/2 clients would keep sending requests. */
   #closeSessions(): void {
     for (const session of this.#sessions) session.close()
-    // A TLS handshake can finish later. The timer lets the application's listeners run first, because the methods of
-    // a closed session throw.
-    this.#on('session', (session: Http2Session) => this.#clock.setTimer(0, () => session.close()))
+    // A TLS handshake can finish later.
+    this.#on('session', (session: Http2Session) => session.close())
   }
 
   #destroyUnusedSockets(): void {

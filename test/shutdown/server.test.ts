@@ -153,14 +153,13 @@ it('an HTTP/2 session gets GOAWAY, and its running request still gets a large re
   await closed
 })
 
-it('an HTTP/2 session that begins during the shutdown gets GOAWAY, after the application has set it up', async () => {
+it('an HTTP/2 session that begins during the shutdown gets GOAWAY, and the application can still set it up', async () => {
   const secure = certificates()
   const server = http2.createSecureServer(secure).on('session', (session) => session.setLocalWindowSize(2 ** 20))
-  const { clock, watched, port } = await watch(server)
+  const { watched, port } = await watch(server)
   server.on('connection', () => void watched.close())
   const session = http2.connect(`https://${host}:${port}`, { ca: secure.ca }).on('error', () => {})
-  await once(session, 'remoteSettings')
-  await Promise.all([once(session, 'goaway'), clock.advance(1)])
+  await Promise.all([once(session, 'goaway'), once(server, 'close')])
 })
 
 it('an HTTP/2 session that is older than the call gets GOAWAY with its next request at the latest', async () => {
