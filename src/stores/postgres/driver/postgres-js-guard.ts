@@ -22,6 +22,7 @@
 //
 // `intercept` is in postgres-js-connection.ts, and `guarded` in postgres-js-wrapper.ts. Before you change any of the
 // three files, read the rule for changes in docs/internals/why.md.
+import { hasMethods } from '../../../core/checks.js'
 import { StoreError } from '../../../core/errors.js'
 import { getOrInsert } from '../../../core/maps.js'
 import {
@@ -81,7 +82,8 @@ async function installGuard(tx: PostgresJsTransaction, { isNew }: { readonly isN
   if (!isStatement(statement)) {
     // A wrapper has sent the statement, and returned an ordinary promise, whose rejection must be handled.
     await statement
-    return !hasSeenConnection
+    // The wrapper may also have dropped `onexecute`. No release of version 3 has `batch`.
+    return !hasSeenConnection && hasMethods(tx, 'batch')
   }
   // Private API of postgres: a statement's canceller, to recognize version 3.
   if (!('canceller' in statement)) return true
@@ -91,6 +93,8 @@ async function installGuard(tx: PostgresJsTransaction, { isNew }: { readonly isN
   const earlier = statement.handler[GUARD]
   guard = earlier ?? new AbortController()
   statement.handler[GUARD] = guard
+  // In an array of statements, the application calls `tx.file` before the response arrives.
+  if (earlier === undefined) tx.file = guarded(tx.file, guard.signal, guard)
   if (!isNew) queueRepeat(statement, () => reserved !== undefined)
 
   await statement
@@ -105,7 +109,6 @@ async function installGuard(tx: PostgresJsTransaction, { isNew }: { readonly isN
   // An earlier call has passed this transaction as another object, such as a tracer's Proxy.
   if (earlier !== undefined) return reserved[GUARD] === guard
   tx.savepoint = guardedSavepoint(savepoint, guard.signal, guard)
-  tx.file = guarded(tx.file, guard.signal, guard)
   // After a savepoint, `tx` may be that of the savepoint. As the owner, it would keep out the transaction's `commit`.
   if (!isNew && (await hasNoSavepoints(savepoint))) reserved[GUARD] ??= guard
   return reserved[GUARD] === guard

@@ -1,17 +1,25 @@
 // MySQL and MariaDB roll a transaction back by themselves after some errors, and then commit each further statement.
 // This file recognizes those errors, and the statements that would store something afterwards.
 
+const DEADLOCK = 1213
 /** A changed snapshot, a full lock table and a deadlock roll back the whole transaction. */
-export const ROLLS_BACK: readonly number[] = [1020, 1206, 1213]
+export const ROLLS_BACK: readonly number[] = [1020, 1206, DEADLOCK]
 
-/** Whether the server has rolled back the transaction in which `sql` failed with the error number `errno`. */
-export const hasRolledBack = (sql: string, errno: number): boolean =>
+/** Whether the server has rolled back the transaction in which `sql` failed with this error of Prisma's adapter. */
+export const hasRolledBack = (sql: string, error: unknown): boolean =>
   // MariaDB reports a deadlock of named locks as 1213 too, and rolls nothing back.
-  ROLLS_BACK.includes(errno) && !/\bget_lock\s*\(/i.test(sql)
+  ROLLS_BACK.includes(errnoOfAdapter(error)) && !/\bget_lock\s*\(/i.test(sql)
+
+function errnoOfAdapter(error: unknown): number {
+  const { errno, cause } = Object(error)
+  // Before 6.14, the adapter has no `originalCode`, and reports a deadlock only by its kind.
+  return Number(errno ?? cause?.originalCode ?? (cause?.kind === 'TransactionWriteConflict' ? DEADLOCK : cause?.code))
+}
 
 /** Spaces, parentheses and comments. The server runs the text of a comment that opens with `/*!` or `/*M!`. */
 const BEFORE_KEYWORD = /^(?:[\s(]|\/\*M?!\d*|\/\*[\s\S]*?\*\/|(?:--|#).*)*/
-const WRITE = /^(?:insert|update|delete|replace|merge|call|execute|truncate|load|set\s+statement)\b/i
+const WRITE =
+  /^(?:insert|update|delete|replace|merge|call|execute|truncate|load|set\s+statement|begin\s+not\s+atomic)\b/i
 /** `FOR UPDATE` only locks, and `INSERT(` and `REPLACE(` are functions on strings. */
 const WRITING_WITH = /^with\b[\s\S]*\b(?:(?<!\bfor\s+)update|delete|merge|(?:insert|replace)(?!\s*\())\b/i
 

@@ -37,6 +37,7 @@ const SAVEPOINT_METHODS = ['createSavepoint', 'rollbackToSavepoint', 'releaseSav
  * COMMIT or ROLLBACK in that method. The others get it from Prisma first, as an ordinary statement.
  */
 interface Transaction extends Partial<Record<(typeof SAVEPOINT_METHODS)[number], (name: string) => Promise<unknown>>> {
+  readonly provider?: string
   queryRaw(query: Query): Promise<unknown>
   executeRaw(query: Query): Promise<unknown>
   commit(): Promise<void>
@@ -46,8 +47,8 @@ interface Transaction extends Partial<Record<(typeof SAVEPOINT_METHODS)[number],
 /** A registered symbol is also found by another copy of Holdfast. */
 const IS_GUARDED = Symbol.for('holdfast.prisma.guard')
 
-/** `ROLLBACK TO` and `COMMIT AND CHAIN` leave a transaction open. */
-const END = /^\s*(?:commit|rollback)(?:\s+(?:work|transaction))?[\s;]*$/i
+/** `ROLLBACK TO` and `COMMIT AND CHAIN` leave a transaction open. Prisma's option `comments` appends a comment. */
+const END = /^\s*(?:commit|rollback)(?:\s+(?:work|transaction))?(?:[\s;]|\/\*[^*]*\*\/)*$/i
 
 const isAdapter = (value: unknown): boolean =>
   hasMethods(Object(value), 'connect') && typeof Object(value).provider === 'string'
@@ -66,7 +67,8 @@ const isAdapter = (value: unknown): boolean =>
  */
 export function guardPrisma<Adapter extends PrismaAdapter>(adapter: Adapter): Adapter {
   if (!isAdapter(adapter)) {
-    const expected = 'must be a driver adapter of Prisma, such as new PrismaPg(options) or new PrismaMariaDb(options)'
+    const expected =
+      'must be a driver adapter of Prisma 6.6 or newer, such as new PrismaPg(options) or new PrismaMariaDb(options)'
     throw new InvalidArgumentError('adapter', adapter, expected)
   }
   return overriding(adapter, {
@@ -111,8 +113,7 @@ function guardTransaction(tx: Transaction): Transaction {
     try {
       return await tx[method](query)
     } catch (error) {
-      const { errno, cause } = Object(error)
-      if (hasRolledBack(query.sql, Number(errno ?? cause?.originalCode))) rollbackCause ??= error
+      if (tx.provider !== 'postgres' && hasRolledBack(query.sql, error)) rollbackCause ??= error
       throw error
     }
   }

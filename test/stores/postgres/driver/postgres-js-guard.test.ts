@@ -217,10 +217,20 @@ describe.each([
     const [name, { sql, events }, sent] = [fresh(), open(), [] as string[]]
     events.on('sent', (text) => sent.push(text))
     await sql.begin((tx) =>
-      [0, 1, 2].map((i) => (i === index ? fence.admit(tx, grantOf(name, 'a')) : insert(tx, name).execute())),
+      [0, 1, 2].map((i) => (i === index ? fence.admit(tx, grantOf(name, 'a')) : insert(tx, name))),
     )
     expect(await stored(name)).toEqual({ rows: 2, transactions: 1 })
     expect(sent.filter((text) => text.includes('pg_am'))).toHaveLength(1)
+  })
+
+  it('admit commits in an array with a file, which is read after the check', async () => {
+    const [name, { sql }] = [fresh(), open()]
+    await sql.begin((tx) => {
+      const admitting = fence.admit(tx, grantOf(name, 'a'))
+      const file = tx.file(join(folder, 'insert.sql'), [name])
+      return [admitting, admitting.then(() => file)]
+    })
+    expect(await stored(name)).toEqual({ rows: 1, transactions: 1 })
   })
 
   it('admit commits behind a pipeline that is too long for the guard to see the connection', async () => {

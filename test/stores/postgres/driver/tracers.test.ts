@@ -5,6 +5,7 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
+import { guardInPlace } from '../../../../src/stores/postgres/driver/postgres-js-guard.js'
 import { postgresFence, postgresJournal } from '../../../../src/stores/postgres/index.js'
 import { printedWarnings } from '../../../core/printed.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -93,6 +94,13 @@ describe.each([
     )
     expect(await countOf(name)).toBe(1)
     expect(printed).toEqual(version === 3 ? [expect.stringContaining('HOLDFAST_UNGUARDED_TRANSACTION')] : [])
+  })
+
+  it('behind a wrapper that drops the options of unsafe counts as guarded only on version 4', async () => {
+    const isGuarded = await open(connect).begin((tx) =>
+      guardInPlace(replacing(tx, 'unsafe', async (text: string) => tx.unsafe(text)) as never),
+    )
+    expect(isGuarded).toBe(version === 4)
   })
 
   it("behind such a wrapper rejects admit if the guard's statement fails, without an unhandled rejection", async () => {

@@ -68,15 +68,18 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
       expect([await partsOf(token), await has(first), await has(second)]).toEqual([3, true, true])
     })
 
-    it('a dry run that sends its own ROLLBACK resolves, and a write after that rejects', async () => {
-      const id = fresh()
-      await fenced(guarded, async (tx) => {
-        await write(tx, id)
-        await run(tx, 'rollback;')
-        await expect(write(tx, id)).rejects.toMatchObject(CLOSED)
-      })
-      expect(await has(id)).toBe(false)
-    })
+    it.each(['rollback;', "ROLLBACK /*app='shop'*/"])(
+      'a dry run that sends %j resolves, and a write after that rejects',
+      async (sql) => {
+        const id = fresh()
+        await fenced(guarded, async (tx) => {
+          await write(tx, id)
+          await run(tx, sql)
+          await expect(write(tx, id)).rejects.toMatchObject(CLOSED)
+        })
+        expect(await has(id)).toBe(false)
+      },
+    )
 
     it("the stack of a queued statement's error has the application's frames", async () => {
       const limit = Error.stackTraceLimit

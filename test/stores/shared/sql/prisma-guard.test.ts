@@ -59,6 +59,7 @@ it.each([
   ),
   'SET STATEMENT max_statement_time = 1 FOR UPDATE t SET n = 1',
   '\r\n /* a\n comment */ -- another\r\n# a third\n(update t set n = 1)',
+  'BEGIN NOT ATOMIC update t set n = 1; END',
   '/*!50000 DELETE FROM t */',
   'with old as (select 1 for update)\nupdate t, old set n = 1',
   'WITH old AS (SELECT 1) DELETE FROM t',
@@ -73,5 +74,16 @@ it.each([
 
 it('only the errors that roll back a whole MySQL transaction count as a rollback', () => {
   const errnos = [1020, 1062, 1205, 1206, 1213, Number.NaN]
-  expect(errnos.filter((errno) => hasRolledBack('update budget_locks set n = 1', errno))).toEqual([1020, 1206, 1213])
+  expect(errnos.filter((errno) => hasRolledBack('update budget_locks set n = 1', { errno }))).toEqual([
+    1020, 1206, 1213,
+  ])
+})
+
+it.each([
+  [{ kind: 'TransactionWriteConflict' }, true],
+  [{ kind: 'mysql', code: 1020 }, true],
+  [{ kind: 'mysql', code: 1205 }, false],
+  [{ kind: 'UniqueConstraintViolation' }, false],
+])("the cause %j of Prisma's adapter 6.13 counts as a rollback: %s", (cause, expected) => {
+  expect(hasRolledBack('update t set n = 1', { cause })).toBe(expected)
 })
