@@ -1,3 +1,5 @@
+// Decides whether a batch of invalidations has to be sent a second time, and what that repeat contains.
+//
 // If the loader of an outer entry reads an inner entry, the application invalidates the inner entry first. A batch of
 // collected invalidations does not keep that order. This is harmless if the store applies the batch in one step.
 // Otherwise another request can rebuild the outer entry from the stale inner one, between two steps. So such a batch is

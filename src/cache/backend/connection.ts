@@ -37,6 +37,19 @@ interface Outage {
   readonly isExplained: boolean
 }
 
+/**
+ * The connection is in one of three states. `#outage` is set in the last two, and `#awaitsClient` in the last.
+ *
+ * | state               | calls            | ends when                                                                |
+ * | ------------------- | ---------------- | ------------------------------------------------------------------------ |
+ * | up                  | are sent         | a call fails (down)                                                      |
+ * | down                | fail immediately | a retry, every 100 ms, reaches the store and has emptied the queue (up)  |
+ * | awaiting its client | fail immediately | a call finds the client open (up), or an invalidation is queued (down)   |
+ *
+ * If the client is closed and the queue is empty when a call or a retry fails, the connection awaits its client instead
+ * of being down. That state has no retries, because their timer would keep a cache in memory that the application has
+ * dropped. `invalidate` tries the store in every state, unless calls keep timing out.
+ */
 export class Connection {
   readonly link: Link
   readonly #history: History
@@ -49,10 +62,6 @@ export class Connection {
   readonly #readSchedule: FlushSchedule
   #outage: Outage | undefined
   #retry: Timer | undefined
-  /**
-   * Whether the outage has no retries, because the client is closed and the queue is empty. Their timer would keep a
-   * cache in memory that the application has dropped.
-   */
   #awaitsClient = false
   #closed = false
 
