@@ -1,8 +1,11 @@
 // How a schedule and a partitioned job are summed up, in the list and on their own page.
 import type { RunFacts } from '../src/tasks/health/facts.js'
-import { duration } from '../src/tasks/health/words.js'
+import { counted, duration } from '../src/tasks/health/words.js'
 import type { Partitions, Schedule } from '../src/ui/views.js'
-import { colourOf, moment, shown } from './format.js'
+import { moment, shown } from './format.js'
+import { Process } from './frame.js'
+
+const OWNERS_SHOWN = 4
 
 export const OUTCOMES: Record<RunFacts['outcome'], string> = {
   running: 'running',
@@ -78,20 +81,18 @@ export function DueText({ dueMs, schedule, nowMs }: { dueMs: number; schedule: S
   )
 }
 
+/** This is text, because a bar of shares beside the timelines would look like successive owners. */
 export function Shares({ partitions: { owners, unowned } }: { partitions: Partitions }) {
-  const text = owners.map(({ holder, partitions }) => `${shown(holder)} has ${partitions.length}`).join(', ')
+  const more = owners.length - OWNERS_SHOWN
   return (
-    <div class="shares" role="img" aria-label={text || 'no owners'}>
-      {owners.map(({ holder, partitions }) => (
-        <span key={holder} class={colourOf(holder)} style={{ flexGrow: partitions.length }} title={shown(holder)}>
-          {shown(holder).replace(/:\d+$/, '')} <b>{partitions.length}</b>
-        </span>
+    <>
+      {owners.slice(0, OWNERS_SHOWN).map(({ holder, partitions }) => (
+        <div key={holder}>
+          <Process name={holder} /> <span class="quiet">has {partitions.length}</span>
+        </div>
       ))}
-      {unowned.length > 0 && (
-        <span class="is-unowned" style={{ flexGrow: unowned.length }}>
-          no owner <b>{unowned.length}</b>
-        </span>
-      )}
-    </div>
+      {more > 0 && <div class="quiet">and {counted(more, 'more process', 'more processes')}</div>}
+      {unowned.length > 0 && <div class="quiet">{unowned.length} without an owner</div>}
+    </>
   )
 }

@@ -10,7 +10,8 @@ import { Frame, Process } from './frame.js'
 import { Past } from './past.js'
 import { Problems } from './problems.js'
 import { usePolled } from './server.js'
-import { groupPartitions, rangeOf, type TermGroup, Timeline } from './timeline.js'
+import { Table } from './table.js'
+import { groupPartitions, isCurrent, rangeOf, type TermGroup, Timeline } from './timeline.js'
 
 const TERMS_SHOWN = 200
 /** A shorter time without a holder is within the error of polling. */
@@ -121,7 +122,8 @@ const Fact = ({ name, children }: { name: ComponentChildren; children: Component
   </div>
 )
 
-function Facts({ view: { row, task, lease, lastHolder }, nowMs }: { view: KeyView; nowMs: number }) {
+function Facts({ view, nowMs }: { view: KeyView; nowMs: number }) {
+  const { row, task, lease, lastHolder } = view
   const { kind, holders, waiting, schedule, partitions } = row
   const processes = (names: readonly string[], count = names.length) => (
     <>
@@ -174,8 +176,11 @@ function Facts({ view: { row, task, lease, lastHolder }, nowMs }: { view: KeyVie
           {lastHolder && <Fact name="Last held by">{processes([lastHolder])}</Fact>}
           {holders[0] && <Fact name="For">{duration(nowMs - holders[0].sinceMs)}</Fact>}
           {lease && (
-            <Fact name="Runs out">
-              in {duration(lease.expiresMs - nowMs)} <span class="quiet">of {duration(lease.ttlMs)}</span>
+            <Fact name="Lease">
+              {lease.isBeingRenewed && isCurrent(view, nowMs)
+                ? 'being renewed'
+                : `runs out in ${duration(lease.expiresMs - nowMs)} unless renewed`}{' '}
+              <span class="quiet">TTL {duration(lease.ttlMs)}</span>
             </Fact>
           )}
           {lease && <Fact name="Fencing token">{lease.token}</Fact>}
@@ -233,16 +238,8 @@ function Terms({ terms, nowMs, hasGaps }: { terms: readonly TermGroup[]; nowMs: 
     return between ? [own, line(`after ${token}`, end.atMs, <span class="quiet">{between}</span>, nextMs)] : [own]
   })
   return (
-    <table class="terms">
-      <thead>
-        <tr>
-          <th>From</th>
-          <th>Holder</th>
-          <th>For</th>
-          <th>Ended</th>
-        </tr>
-      </thead>
-      <tbody>{lines.reverse()}</tbody>
-    </table>
+    <Table name="terms" headings={['From', 'Holder', 'For', 'State']}>
+      {lines.reverse()}
+    </Table>
   )
 }

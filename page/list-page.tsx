@@ -7,6 +7,7 @@ import { KIND_NAMES, linkTo, RANGE_NAMES, shown, withCommas } from './format.js'
 import { Frame, Process } from './frame.js'
 import { Problems } from './problems.js'
 import { usePolled } from './server.js'
+import { Table } from './table.js'
 import { type Range, rangeOf, Track } from './timeline.js'
 
 type Filter = { readonly search: string; readonly kind: string }
@@ -87,8 +88,8 @@ export function ListPage({ filter, onFilter }: { filter: Filter; onFilter(filter
 }
 
 /**
- * Schedules have a table of their own. The table with the most urgent row comes first. If the list is cut off, the
- * shorter table does, because it would be far down behind the other.
+ * Schedules have a table of their own, below the other keys. If the list is cut off, the shorter table comes first,
+ * because it would be far down behind the other. The order is chosen once, so that the tables never swap places.
  */
 function Tables({ rows, range, isCutOff }: { rows: readonly RowWithTerms[]; range: Range; isCutOff: boolean }) {
   // While the pointer is over the rows, they keep their places.
@@ -99,51 +100,43 @@ function Tables({ rows, range, isCutOff }: { rows: readonly RowWithTerms[]; rang
   const isSteady = isPointedAt && document.activeElement?.tagName !== 'INPUT'
   placed.current = isSteady ? placed.current.map((row) => current.get(row.key) ?? gone(row)) : rows
   const isSchedule = ({ kind }: RowWithTerms): boolean => kind === 'schedule'
-  const tables = [...new Set(placed.current.map(isSchedule))].map((isOfSchedules) => ({
+  const [areSchedulesFirst] = useState(() => isCutOff && rows.filter(isSchedule).length < rows.length / 2)
+  const tables = [areSchedulesFirst, !areSchedulesFirst].map((isOfSchedules) => ({
     isOfSchedules,
     rows: placed.current.filter((row) => isSchedule(row) === isOfSchedules),
   }))
-  if (isCutOff) tables.sort((a, b) => a.rows.length - b.rows.length)
   return (
     <div onPointerEnter={() => setPointedAt(true)} onPointerLeave={() => setPointedAt(false)}>
       {tables.map((table) => (
-        <Table key={table.isOfSchedules} {...table} range={range} />
+        <Rows key={table.isOfSchedules} {...table} range={range} />
       ))}
     </div>
   )
 }
 
-function Table({ rows, range, isOfSchedules }: { rows: RowWithTerms[]; range: Range; isOfSchedules: boolean }) {
+function Rows({ rows, range, isOfSchedules }: { rows: RowWithTerms[]; range: Range; isOfSchedules: boolean }) {
+  if (rows.length === 0) return null
   const last = `Last ${RANGE_NAMES[range.rangeMs]?.replace(/^1 /, '')}`
   const headings = isOfSchedules
     ? ['Schedule', 'Pattern', 'Last run', 'Next run', last]
     : ['Key', 'Held by', 'For', 'Waiting', last]
   return (
-    <table class={isOfSchedules ? 'schedules' : 'keys'}>
-      <thead>
-        <tr>
-          {headings.map((heading) => (
-            <th key={heading}>{heading}</th>
-          ))}
+    <Table name={isOfSchedules ? 'schedules' : 'keys'} headings={headings}>
+      {rows.map((row) => (
+        <tr key={row.key}>
+          <td>
+            <a class={row.problems.length > 0 ? 'key warning' : 'key'} href={linkTo(row.key)}>
+              {shown(row.key)}
+            </a>{' '}
+            {row.kind === 'leader' && <span class="tag">{KIND_NAMES.leader}</span>}
+            {row.partitions && <span class="tag">{counted(row.partitions.count, 'partition')}</span>}
+            {row.limit > 1 && <span class="tag">{`${row.holders.length} of ${row.limit}`}</span>}
+            {row.isStopping && <span class="tag is-bad">asked to stop</span>}
+          </td>
+          {isOfSchedules ? <ScheduleCells row={row} range={range} /> : <Cells row={row} range={range} />}
         </tr>
-      </thead>
-      <tbody>
-        {rows.map((row) => (
-          <tr key={row.key}>
-            <td>
-              <a class={row.problems.length > 0 ? 'key warning' : 'key'} href={linkTo(row.key)}>
-                {shown(row.key)}
-              </a>{' '}
-              {row.kind === 'leader' && <span class="tag">{KIND_NAMES.leader}</span>}
-              {row.partitions && <span class="tag">{counted(row.partitions.count, 'partition')}</span>}
-              {row.limit > 1 && <span class="tag">{`${row.holders.length} of ${row.limit}`}</span>}
-              {row.isStopping && <span class="tag is-bad">asked to stop</span>}
-            </td>
-            {isOfSchedules ? <ScheduleCells row={row} range={range} /> : <Cells row={row} range={range} />}
-          </tr>
-        ))}
-      </tbody>
-    </table>
+      ))}
+    </Table>
   )
 }
 
@@ -155,12 +148,12 @@ function Cells({ row, range }: CellsProps) {
   if (partitions !== undefined) {
     return (
       <>
-        <td>{counted(partitions.owners.length, 'process', 'processes')}</td>
-        <td />
-        <td />
         <td>
           <Shares partitions={partitions} />
         </td>
+        <td />
+        <td />
+        <td />
       </>
     )
   }

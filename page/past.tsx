@@ -5,6 +5,7 @@ import { duration } from '../src/tasks/health/words.js'
 import { Outcome, tookText } from './cells.js'
 import { moment, shown } from './format.js'
 import { Process } from './frame.js'
+import { Table } from './table.js'
 
 const ENDINGS: Record<TermEnding, string> = {
   stopped: 'stopped',
@@ -56,30 +57,20 @@ export function Past({ task, nowMs }: { task: TaskFacts; nowMs: number }) {
       <div class="tools">
         <h2>{title}</h2>
       </div>
-      <table class="past">
-        <thead>
-          <tr>
-            <th>Started</th>
-            <th>Process</th>
-            <th>Took</th>
-            <th>Outcome</th>
+      <Table name="past" headings={['Started', 'Process', 'Took', 'Outcome']}>
+        {lines.map(({ startMs, holder, took, outcome, error }) => (
+          <tr key={startMs}>
+            <td>{moment(startMs, nowMs)}</td>
+            <td>
+              <Process name={holder} />
+            </td>
+            <td>{took}</td>
+            <td>
+              {outcome} {error !== undefined && <span class="error">{shown(error)}</span>}
+            </td>
           </tr>
-        </thead>
-        <tbody>
-          {lines.map(({ startMs, holder, took, outcome, error }) => (
-            <tr key={startMs}>
-              <td>{moment(startMs, nowMs)}</td>
-              <td>
-                <Process name={holder} />
-              </td>
-              <td>{took}</td>
-              <td>
-                {outcome} {error !== undefined && <span class="error">{shown(error)}</span>}
-              </td>
-            </tr>
-          ))}
-        </tbody>
-      </table>
+        ))}
+      </Table>
     </section>
   )
 }

@@ -7,8 +7,9 @@ import { linkTo, shown, withCommas } from './format.js'
 const ADVICE: Record<ProblemName, string> = {
   'Store down': 'The data below may be stale. Check the server and the credentials with "holdfast doctor".',
   'Key stuck':
-    'The holder is alive but has not finished. Check its log for the cause. Ask it to stop, here or with ' +
-    '"holdfast revoke", and restart it if it keeps working. The option maxHoldMs prevents this.',
+    'The holder is alive but has not finished. The key stays held for as long as the holder renews its lease. Check ' +
+    'its log for the cause. Ask it to stop, here or with "holdfast revoke", and restart it if it keeps working. ' +
+    'The option maxHoldMs prevents this.',
   'No leader':
     'No process is a candidate, or the function fails in all of them. Start a candidate, or fix the error. If you have ' +
     'removed the election from the code, forget it, here or with "holdfast forget".',
@@ -33,6 +34,9 @@ const ADVICE: Record<ProblemName, string> = {
     'The process is busy or gone, or the store is slow. Compare its event loop delay with the response time of the ' +
     'store. Until that is fixed, raise ttlMs to avoid losing leases.',
 }
+
+const REPEAT_CAUTION =
+  'A fence does not stop a repeat, because the new run has a newer token. Check that the job is safe to repeat.'
 
 interface ProblemsProps {
   problems: readonly ProblemLine[]
@@ -106,6 +110,7 @@ const Explained = ({ problem, nowMs }: LineProps) => (
           To run that time: <code class="command">{problem.command}</code>
         </span>
       )}
+      {(problem.name === 'Run failed' || problem.command) && <span class="advice">{REPEAT_CAUTION}</span>}
     </span>
   </div>
 )

@@ -21,9 +21,13 @@ export interface Range {
 
 const CURRENT_MS = 5_000
 
-export function rangeOf({ sinceMs, polledMs = sinceMs, error }: Status, nowMs: number, rangeMs: number): Range {
-  const isCurrent = error === undefined && nowMs - polledMs < CURRENT_MS
-  return { nowMs, rangeMs, sinceMs, untilMs: isCurrent ? nowMs : polledMs }
+/** False if the polls fail or lag behind. */
+export const isCurrent = ({ sinceMs, polledMs = sinceMs, error }: Status, nowMs: number): boolean =>
+  error === undefined && nowMs - polledMs < CURRENT_MS
+
+export function rangeOf(status: Status, nowMs: number, rangeMs: number): Range {
+  const { sinceMs, polledMs = sinceMs } = status
+  return { nowMs, rangeMs, sinceMs, untilMs: isCurrent(status, nowMs) ? nowMs : polledMs }
 }
 
 const percent = ({ nowMs, rangeMs }: Range, ms: number): number =>

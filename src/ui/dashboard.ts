@@ -7,6 +7,7 @@ import { problemsOf, type Thresholds } from '../tasks/health/problems.js'
 import { isRegister } from '../tasks/health/records.js'
 import { Operator, REGISTER_SUFFIXES } from '../tasks/operator.js'
 import { CONTROL_SUFFIX } from '../tasks/schedule/control.js'
+import { isBeingRenewed } from './history.js'
 import { firstOfEachKind, foldProblems } from './overview.js'
 import { Poller } from './poller.js'
 import { allRows, rowOf, type Snapshot, taskOf, termsOf } from './rows.js'
@@ -110,6 +111,7 @@ export class Dashboard {
           token: oldest.token,
           ttlMs: record.ttlMs,
           expiresMs: seenMs + oldest.remainingMs,
+          isBeingRenewed: terms.some((term) => term.token === oldest.token && isBeingRenewed(term)),
           meta: oldest.meta === null ? undefined : metaText(oldest.meta, 2),
         },
       lastHolder: row.holders.length > 0 ? undefined : inspected?.holder || terms.at(-1)?.holder,

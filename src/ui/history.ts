@@ -150,6 +150,10 @@ export function runOf(term: Term, runs: readonly RunFacts[]): Term['run'] {
   return run
 }
 
+/** Whether the holder has renewed the lease, and its next renewal is not late. */
+export const isBeingRenewed = ({ remainingMs, ttlMs, isRenewed, isRevoked }: SeenTerm): boolean =>
+  isRenewed && !isRevoked && remainingMs >= ttlMs * LATE_SHARE
+
 /** Infers how a lease ended. `gapMs` is the time from the last poll that saw the lease to the poll that missed it. */
 function endingOf({ remainingMs, ttlMs, isRenewed, isRevoked }: SeenTerm, gapMs: number): Ending {
   if (isRevoked) return 'revoked'

@@ -144,6 +144,8 @@ export interface LeaseView {
   readonly token: number
   readonly ttlMs: number
   readonly expiresMs: number
+  /** Whether the holder renews the lease on time, so that `expiresMs` keeps moving. */
+  readonly isBeingRenewed: boolean
   /** As JSON. */
   readonly meta: string | undefined
 }

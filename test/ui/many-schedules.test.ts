@@ -1,33 +1,12 @@
 // The page beside thousands of schedules, in Chromium. The screenshots go to .cache/screenshots.
-import { once } from 'node:events'
-import { createServer } from 'node:http'
-import type { AddressInfo } from 'node:net'
 import { fileURLToPath } from 'node:url'
 import type { Page } from 'playwright-core'
-import { expect, it, onTestFinished } from 'vitest'
-import { createLeases, scheduleEach } from '../../src/index.js'
-import { memoryStore } from '../../src/stores/memory/index.js'
-import { VirtualClock } from '../../src/testing/index.js'
-import { createUi } from '../../src/ui/index.js'
+import { expect, it } from 'vitest'
+import { scheduleEach } from '../../src/index.js'
 import { untilAborted } from '../tasks/cluster.js'
 import { listOf } from './answers.js'
-import { expectAccessible, newPage } from './browser.js'
-
-function world() {
-  const clock = new VirtualClock()
-  const leases = createLeases({ store: memoryStore({ clock }), clock, holder: 'web-1', onEvent() {} })
-  const ui = createUi({ leases })
-  const open = async (): Promise<Page> => {
-    await clock.advanceUntil(listOf(ui))
-    const server = createServer(ui)
-    await once(server.listen(0, '127.0.0.1'), 'listening')
-    onTestFinished(() => server.close().closeAllConnections())
-    const page = await newPage({ timezoneId: 'UTC' })
-    await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
-    return page
-  }
-  return { clock, leases, ui, open }
-}
+import { expectAccessible } from './browser.js'
+import { world } from './world.js'
 
 async function look(page: Page, name: string): Promise<void> {
   for (const [width, colorScheme] of [

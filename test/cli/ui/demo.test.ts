@@ -1,5 +1,5 @@
 // `holdfast ui --demo` in Chromium. The screenshots go to .cache/screenshots.
-// The README's docs/page.png is a copy of list-1280-light.png.
+// The README's docs/page.png shows the same view as list-1280-light.png.
 import { existsSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import type { Page } from 'playwright-core'

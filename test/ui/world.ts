@@ -1,0 +1,29 @@
+// Serves the page of a memory store in virtual time, and opens it in Chromium.
+import { once } from 'node:events'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import type { Page } from 'playwright-core'
+import { onTestFinished } from 'vitest'
+import { createLeases } from '../../src/index.js'
+import { memoryStore } from '../../src/stores/memory/index.js'
+import { VirtualClock } from '../../src/testing/index.js'
+import { createUi } from '../../src/ui/index.js'
+import { listOf } from './answers.js'
+import { newPage } from './browser.js'
+
+export function world() {
+  const clock = new VirtualClock()
+  const store = memoryStore({ clock })
+  const leases = createLeases({ store, clock, holder: 'web-1', onEvent() {} })
+  const ui = createUi({ leases })
+  const open = async (): Promise<Page> => {
+    await clock.advanceUntil(listOf(ui))
+    const server = createServer(ui)
+    await once(server.listen(0, '127.0.0.1'), 'listening')
+    onTestFinished(() => server.close().closeAllConnections())
+    const page = await newPage({ timezoneId: 'UTC' })
+    await page.goto(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
+    return page
+  }
+  return { clock, store, leases, ui, open }
+}
