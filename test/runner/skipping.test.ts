@@ -19,7 +19,7 @@ describe('in a hook', () => {
 })`
 
 /** Runs test files with these texts on a machine without NATS. */
-function run(texts: Record<string, string>, env: NodeJS.ProcessEnv) {
+function run(texts: Record<string, string>, env: NodeJS.ProcessEnv, options: readonly string[] = []) {
   mkdirSync(join(ROOT, '.cache'), { recursive: true })
   const folder = mkdtempSync(join(ROOT, '.cache/skipping-'))
   onTestFinished(() => rmSync(folder, { recursive: true, force: true }))
@@ -33,6 +33,7 @@ function run(texts: Record<string, string>, env: NodeJS.ProcessEnv) {
     join(ROOT, 'node_modules/vitest/vitest.mjs'),
     'run',
     `--reporter=${join(ROOT, 'test/runner/summary.ts')}`,
+    ...options,
   ]
   const { status } = spawnSync(process.execPath, args, {
     cwd: folder,
@@ -48,6 +49,11 @@ it('a test, suite or file whose server is missing is skipped, and the last lines
   expect({ status, ok }).toEqual({ status: 0, ok: true })
   expect(text).toContain('4 skipped for lack of nats-server, in:\n  inside.test.ts\n  top.test.ts\n  to run them: ')
   expect(text).toMatch(/\n1 passed, 0 failed, 4 skipped$/)
+})
+
+it('a test that a filter leaves out is not counted as skipped, even if its server is missing', () => {
+  const { text } = run({ inside: LACKING }, {}, ['-t', 'hook one'])
+  expect(text).toMatch(/\n0 passed, 0 failed, 1 skipped$/)
 })
 
 it('with CI set, a test whose server is missing fails', () => {

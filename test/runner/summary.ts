@@ -19,6 +19,13 @@ export interface Summary {
 const ERRORS_PER_FILE = 5
 
 export default class SummaryReporter implements Reporter {
+  /** The ids of the tests that a filter or a condition leaves out. They would not run with their server either. */
+  readonly #leftOut = new Set<string>()
+
+  onTestModuleCollected(module: TestModule): void {
+    for (const { id, options } of module.children.allTests()) if (options.mode === 'skip') this.#leftOut.add(id)
+  }
+
   /** Prints the errors of a file at once. The default reporter prints them only when the whole run has ended. */
   onTestModuleEnd(module: TestModule): void {
     for (const error of errorsOf(module)) console.log(error)
@@ -30,6 +37,7 @@ export default class SummaryReporter implements Reporter {
       const file = relative(ROOT, module.moduleId)
       const tests = [...module.children.allTests()]
       for (const task of tests.length > 0 ? tests : [module]) {
+        if (this.#leftOut.has(task.id)) continue
         const missing = missingFor(task)
         const state = task.type === 'test' ? task.result().state : task.state()
         if (missing !== undefined) summary.unmet.push({ file, missing })
