@@ -45,6 +45,7 @@ export default defineConfig({
       // Importing the library anew for each file takes longer than most unit tests.
       project('unit', { isolate: false }),
       project('unit-isolated'),
+      project('sql-fences'),
       project('essentials'),
       project('simulations'),
       project('spec'),

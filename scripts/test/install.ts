@@ -16,7 +16,7 @@ const MICROMAMBA = 'https://mamba.readthedocs.io/en/latest/installation/micromam
 
 const CACHE = dirname(CONDA_FOLDER)
 
-/** The major version of Node on which CI runs all that `npm test` leaves out. */
+/** The major version of Node on which CI runs all its parts except `default`. */
 export const CI_NODE = 24
 
 /** A failed installation fails no test: the tests that need the program are skipped, or fail with CI set. */

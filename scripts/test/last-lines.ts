@@ -7,7 +7,7 @@ const ERROR_LENGTH_MAX = 800
 
 interface Ending {
   readonly stepSeconds?: ReadonlyMap<string, number>
-  /** A line about what the run has left out. */
+  /** Says what the run has left out. */
   readonly advice?: string | undefined
 }
 

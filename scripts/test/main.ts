@@ -7,7 +7,7 @@ import { ROOT } from '../../test/runner/projects.js'
 import type { Summary } from '../../test/runner/summary.js'
 import { Job } from './job.js'
 import { lastLines } from './last-lines.js'
-import { listing, type Plan, planOf, USAGE, UsageError } from './plan.js'
+import { LEFT_OUT, listing, type Plan, planOf, USAGE, UsageError } from './plan.js'
 import { STAGES, type Step } from './steps.js'
 
 const LONG_FILE_SECONDS = 15
@@ -32,7 +32,7 @@ for (const stage of STAGES) {
 }
 stepSeconds.set('in all', process.uptime())
 if (args.includes('--record')) recordSeconds()
-const advice = args.length === 0 ? 'npm test -- --full adds all clients, ORMs, topologies and fault tests.' : undefined
+const advice = args.length === 0 ? LEFT_OUT : undefined
 const { text, ok } = lastLines(total, Boolean(process.env.CI), { stepSeconds, advice })
 // Processes that a failed test has left behind must not keep this one alive.
 process.stdout.write(`${text}\n`, () => process.exit(ok ? 0 : 1))

@@ -4,15 +4,23 @@ import { SUBJECTS, select } from '../../test/runner/selection.js'
 import { type Size, SOAK_PARTS, soakPartOf } from '../../test/runner/sizes.js'
 import { QUICK, STEPS } from './steps.js'
 
-export const USAGE = `npm test                  linter, types, unit tests, and every store and feature on a real server
+export const USAGE = `npm test                  build, linter, most unit tests, and every store and the SQL fences on real servers
 npm test -- --full        everything but the soak
 npm test -- --rest        what --full adds to npm test
 npm test -- --soak NAME   one part of the soak
 npm test -- WORD...       steps, engines (postgres), features (schedule), paths (test/client) or whole words of paths
 npm test -- quick         the steps that need no server
+npm test -- --built       keeps the existing build
 npm test -- --record      also writes the times by which test files are ordered`
 
-const FLAGS = ['--full', '--rest', '--soak', '--record']
+/** Printed after the default run. */
+export const LEFT_OUT = `This was the short run. It left out:
+  the type check, the isolated unit tests, and on real servers the other conformance cases, the features and the command
+    to run them, before a pull request: .ci/run default
+  the other clients, ORMs, topologies, fault tests, simulations, examples and packages
+    to run all of the above: npm test -- --full`
+
+const FLAGS = ['--full', '--rest', '--soak', '--built', '--record']
 
 export class UsageError extends Error {}
 
@@ -36,6 +44,7 @@ export function planOf(args: readonly string[]): Plan {
   for (const name of plan.keys()) {
     for (const need of STEPS.find((step) => step.name === name)?.needs ?? []) plan.set(need, [])
   }
+  if (args.includes('--built')) plan.delete('build')
   return plan
 }
 

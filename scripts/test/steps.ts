@@ -3,8 +3,8 @@ import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
-import { ROOT } from '../../test/runner/projects.js'
-import type { Size } from '../../test/runner/sizes.js'
+import { CONFORMANCE, ROOT } from '../../test/runner/projects.js'
+import { QUICK_CASES, type Size } from '../../test/runner/sizes.js'
 import { ESSENTIAL_PROGRAMS } from '../../test/servers/programs.js'
 import { CI_NODE, installNode, installPrograms } from './install.js'
 import { isInstalled, NPM_CI } from './installed.mjs'
@@ -32,8 +32,11 @@ const UNOPTIMISED = { CFLAGS: '-O0', CXXFLAGS: '-O0' }
 /** Tests that compute gain nothing from more workers than cores. */
 const ONE_PER_CORE = `--maxWorkers=${availableParallelism()}`
 
+/** More servers that start at once would make the short leases of the conformance cases expire. */
+const FEW_SERVERS = `--maxWorkers=${availableParallelism() + 2}`
+
 /** The steps of `npm test -- quick`, which need no server. */
-export const QUICK: readonly string[] = ['lint', 'unit']
+export const QUICK: readonly string[] = ['lint', 'unit', 'unit-isolated']
 
 const checks = (...command: string[]): Pick<Step, 'run'> => ({ run: (job) => job.check(command) })
 
@@ -68,7 +71,14 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'tests that run in one process',
         size: 'default',
         needs: ['build'],
-        ...tests(['unit', 'unit-isolated'], [ONE_PER_CORE]),
+        ...tests(['unit'], [ONE_PER_CORE]),
+      },
+      {
+        name: 'unit-isolated',
+        about: 'unit tests that need a process of their own, and the rules of the repository',
+        size: 'full',
+        needs: ['build'],
+        ...tests(['unit-isolated'], [ONE_PER_CORE]),
       },
     ],
     [
@@ -90,7 +100,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
       {
         name: 'source-types',
         about: 'types of the library and the page',
-        size: 'default',
+        size: 'full',
         ...typesOf('tsconfig.build.json', 'page'),
       },
     ],
@@ -98,12 +108,26 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
   [
     [
       {
+        name: 'stores-quick',
+        about: 'tokens, expiry and exclusion of every store on a real server; skips the other cases on purpose',
+        size: 'default',
+        needs: ['servers'],
+        // The step has no `projects`, because `essentials` runs these files whole if a word selects them.
+        run: (job) => job.test(['--project=essentials', FEW_SERVERS, '-t', QUICK_CASES.source, ...CONFORMANCE]),
+      },
+      {
+        name: 'sql-fences',
+        about: 'the fences of Postgres and MySQL on real servers',
+        size: 'default',
+        needs: ['servers'],
+        ...tests(['sql-fences']),
+      },
+      {
         name: 'essentials',
         about: 'every store and feature on a real server, and the command',
-        size: 'default',
+        size: 'full',
         needs: ['servers', 'build'],
-        // The servers all start at once, while the conformance cases have to keep short leases.
-        ...tests(['essentials'], [`--maxWorkers=${availableParallelism() + 2}`]),
+        ...tests(['essentials'], [FEW_SERVERS]),
       },
     ],
   ],

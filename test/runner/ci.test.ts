@@ -6,7 +6,7 @@ import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { planOf } from '../../scripts/test/plan.js'
 import { STAGES, STEPS } from '../../scripts/test/steps.js'
-import { ROOT } from './projects.js'
+import { projectOf, ROOT, testFiles } from './projects.js'
 
 const workflow = readFileSync(join(ROOT, '.github/workflows/ci.yml'), 'utf8')
 const matrix = /part: \[(.*)\]/.exec(workflow)?.[1]?.split(', ') ?? []
@@ -15,25 +15,61 @@ function runCi(parts: readonly string[], npmExitCode = 0) {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-ci-'))
   onTestFinished(() => rmSync(folder, { recursive: true }))
   // Installing Node always succeeds, so that the tests decide the exit code.
-  const npm = `#!/bin/sh\necho "$@"\n[ "$3" = node ] || exit ${npmExitCode}\n`
+  const npm = `#!/bin/sh\necho "$PATH" >&3\necho "$@"\n[ "$3" = node ] || exit ${npmExitCode}\n`
   writeFileSync(join(folder, 'npm'), npm, { mode: 0o755 })
   const env = { PATH: `${folder}:${process.env.PATH}` }
-  const { status, stdout, stderr } = spawnSync(join(ROOT, '.ci/run'), parts, { env, encoding: 'utf8' })
+  const { status, stdout, stderr, output } = spawnSync(join(ROOT, '.ci/run'), parts, {
+    env,
+    encoding: 'utf8',
+    stdio: ['ignore', 'pipe', 'pipe', 'pipe'],
+  })
+  const paths = String(output[3]).split('\n')
   const commands = stdout.split('\n').filter(Boolean)
   // The runner's arguments follow `test --`.
-  return { status, stderr, plans: commands.map((command) => planOf(command.split(' ').slice(2))) }
+  const plans = commands.map((command) => planOf(command.split(' ').slice(2)))
+  const onThisNode = plans.filter((_, i) => paths[i] === env.PATH).flatMap((plan) => [...plan.keys()])
+  return { status, stderr, plans, onThisNode }
 }
 
-it('the jobs of the workflow together run each step of the full run once, with all its files', () => {
-  const plans = matrix.flatMap((part) => runCi([part]).plans)
+it.each<[string, string[][]]>([
+  ['the jobs of the workflow together run', matrix.map((part) => [part])],
+  ['.ci/run without an argument runs', [[]]],
+])('%s each step of the full run once, with all its files', (_, jobs) => {
+  const plans = jobs.flatMap((parts) => runCi(parts).plans)
   for (const { name } of STEPS.filter(({ size }) => size === 'default' || size === 'full')) {
     const wholeRuns = plans.filter((plan) => plan.get(name)?.length === 0)
     expect(wholeRuns.length, name).toBe(1)
   }
 })
 
-it('.ci/run without an argument runs npm test, installs Node, and runs all other steps in one command', () => {
-  expect(runCi([])).toEqual({ status: 0, stderr: '', plans: [planOf([]), planOf(['node']), planOf(['--rest'])] })
+it('every test file belongs to a step that .ci/run runs whole, except the model of the cache, which is in the soak', () => {
+  const { plans } = runCi([])
+  const steps = STEPS.filter(({ name }) => plans.some((plan) => plan.get(name)?.length === 0))
+  const inCi = steps.flatMap(({ projects = [] }) => projects)
+  expect(testFiles().filter((file) => !inCi.includes(projectOf(file)) && !file.startsWith('spec/'))).toEqual([])
+})
+
+it.each([{ parts: [] }, { parts: ['default'] }])(
+  '.ci/run with the parts $parts starts with npm test, and stays on the same Node for types, unit tests and essentials',
+  ({ parts }) => {
+    const { status, stderr, plans, onThisNode } = runCi(parts)
+    expect({ status, stderr, first: plans[0] }).toEqual({ status: 0, stderr: '', first: planOf([]) })
+    expect(onThisNode).toEqual(expect.arrayContaining(['unit', 'unit-isolated', 'source-types', 'essentials']))
+  },
+)
+
+it.each([{ parts: [] }, { parts: ['integration'] }])(
+  '.ci/run with the parts $parts installs a newer Node and switches to it',
+  ({ parts }) => {
+    const { onThisNode } = runCi(parts)
+    expect(onThisNode).toContain('node')
+    expect(onThisNode).not.toContain('integration')
+  },
+)
+
+it('.ci/run builds exactly once, whichever parts it runs', () => {
+  for (const parts of [[], ...matrix.map((part) => [part])])
+    expect(runCi(parts).plans.filter((plan) => plan.has('build')).length, String(parts)).toBe(1)
 })
 
 it.each(matrix)('.ci/run %s fails if its tests fail', (part) => {
@@ -44,7 +80,7 @@ it.each(['integraton', '--rest', ''])(
   '.ci/run with the unknown part "%s" runs nothing, and names the parts',
   (part) => {
     const stderr = `.ci/run has no part "${part}". Its parts are: ${matrix.join(' ')}\n`
-    expect(runCi(['default', part])).toEqual({ status: 64, stderr, plans: [] })
+    expect(runCi(['default', part])).toEqual({ status: 64, stderr, plans: [], onThisNode: [] })
   },
 )
 

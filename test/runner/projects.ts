@@ -6,6 +6,7 @@ import { fileURLToPath } from 'node:url'
 const PROJECTS = [
   'unit',
   'unit-isolated',
+  'sql-fences',
   'essentials',
   'simulations',
   'processes',
@@ -22,28 +23,34 @@ export const ROOT: string = fileURLToPath(new URL('../..', import.meta.url))
 const FOLDERS = ['test', 'bench/test', 'spec']
 /** The modules of test/servers, except those that start no server. */
 const SERVER = /^test\/servers\/(?!(chromium|programs|ps|freezing|waiting|skipping-clock|ports)\.ts$)/
+/** The conformance suite of each store that needs a server, with one client. */
+export const CONFORMANCE: readonly string[] = [
+  ...['postgres', 'mysql', 'mongodb', 'redis', 'etcd', 'nats', 'kubernetes'].map(
+    (name) => `test/stores/${name}/leases/conformance.test.ts`,
+  ),
+  'test/stores/quorum/leases/conformance-redis.test.ts',
+]
+export const SQL_FENCES: readonly string[] = [
+  'test/stores/postgres/fence/fence.test.ts',
+  'test/stores/mysql/fence/fence.test.ts',
+]
 /**
- * The files with servers or processes that `npm test` runs by default: the conformance suite of each store with one
- * client, each feature on a real server, and the command. They need no package of test/clients.
+ * Each store and feature on a real server, and the command. CI runs these and `SQL_FENCES` on the oldest supported Node,
+ * so they need no package of test/clients.
  */
 export const ESSENTIALS: readonly string[] = [
-  ...['postgres', 'mysql', 'mongodb', 'redis', 'etcd', 'nats', 'kubernetes'].map(
-    (name) => `stores/${name}/leases/conformance`,
-  ),
-  'stores/quorum/leases/conformance-redis',
-  'stores/postgres/fence/fence',
-  'stores/mysql/fence/fence',
-  'stores/redis/cache/store',
+  ...CONFORMANCE,
+  'test/stores/redis/cache/store.test.ts',
   // One application that uses every feature, on Postgres and on Redis.
-  'everyday/rolling-deploy',
-  'cli/run/run',
-].map((name) => `test/${name}.test.ts`)
+  'test/everyday/rolling-deploy.test.ts',
+  'test/cli/run/run.test.ts',
+]
 /**
  * These start dozens of processes. They would starve the tests of other workers until their leases expire, and other
  * workers would disturb the times that they measure.
  */
 const CROWDS = ['test/tasks/processes.test.ts', 'test/tasks/guides.test.ts', 'bench/test/torture.test.ts']
-/** The rules of the repository start only git or a shell, and belong in every run. */
+/** The rules of the repository start only git or a shell, so they run with the unit tests. */
 const RULES = ['test/tidy.test.ts', 'test/runner/sizes.test.ts', 'test/runner/ci.test.ts']
 /** The simulations that have no folder of their own. */
 const LONE_SIMULATIONS = ['test/tasks/simulation.test.ts', 'test/stores/quorum/leases/lag-simulation.test.ts']
@@ -68,13 +75,14 @@ export const testFiles = (): string[] => FOLDERS.flatMap(testFilesIn)
 
 /** Whether a file runs a second time, on MySQL instead of MariaDB. */
 export const isMysqlSuite = (file: string): boolean =>
-  /^test\/(cli\/)?stores\/mysql\b/.test(file) && ['essentials', 'stores'].includes(projectOf(file))
+  /^test\/(cli\/)?stores\/mysql\b/.test(file) && ['sql-fences', 'essentials', 'stores'].includes(projectOf(file))
 
 /** Decides by folder, so that no file leaves the default run because of a word in its name. */
 export const isSimulation = (file: string): boolean =>
   /\/(model|simulation)\//.test(file) || LONE_SIMULATIONS.includes(file)
 
 export function projectOf(file: string): Project {
+  if (SQL_FENCES.includes(file)) return 'sql-fences'
   if (ESSENTIALS.includes(file)) return 'essentials'
   if (file.startsWith('spec/')) return 'spec'
   if (file.startsWith('test/everyday/')) return 'everyday'

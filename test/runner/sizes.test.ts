@@ -2,9 +2,11 @@
 import { execFileSync } from 'node:child_process'
 import { readdirSync } from 'node:fs'
 import { expect, it } from 'vitest'
+import { planOf } from '../../scripts/test/plan.js'
 import { STEPS } from '../../scripts/test/steps.js'
-import { ESSENTIALS, loads, ROOT, testFiles } from './projects.js'
-import { readsSoak, SIZES, sizeOf, soakPartOf } from './sizes.js'
+import { conformance } from '../../src/testing/index.js'
+import { CONFORMANCE, ESSENTIALS, loads, ROOT, SQL_FENCES, testFiles } from './projects.js'
+import { QUICK_CASES, readsSoak, SIZES, sizeOf, soakPartOf } from './sizes.js'
 
 const files = testFiles()
 
@@ -23,9 +25,19 @@ it('a part of the soak runs each file that only the soak runs, or that does more
   expect(inSoak.filter((file) => soakPartOf(file) === undefined)).toEqual([])
 })
 
-it('npm test runs the conformance suite of every store', () => {
+it('npm test builds, lints, and runs the unit tests, the stores and the SQL fences', () => {
+  expect([...planOf([]).keys()].sort()).toEqual(['build', 'lint', 'servers', 'sql-fences', 'stores-quick', 'unit'])
+})
+
+it('the conformance cases of npm test check exclusion, tokens and expiry even on a store without optional features', () => {
+  const cases = conformance.filter(({ id, needs = [] }) => QUICK_CASES.test(id) && needs.length === 0)
+  expect(new Set(cases.map(({ guarantee }) => guarantee))).toEqual(new Set(['G1', 'G2', 'G4']))
+})
+
+it('npm test runs conformance cases on every store', () => {
   for (const store of readdirSync(`${ROOT}/src/stores`).filter((name) => name !== 'shared')) {
-    expect(sizeOf(`test/stores/${store}/leases/conformance.test.ts`), store).toBe('default')
+    const file = `test/stores/${store}/leases/conformance.test.ts`
+    expect(CONFORMANCE.includes(file) || sizeOf(file) === 'default', store).toBe(true)
   }
 })
 
@@ -33,7 +45,8 @@ it('npm test checks that the patches of the mutants apply', () => {
   expect(sizeOf('test/patches.test.ts')).toBe('default')
 })
 
-it('the files that npm test lists exist, and load no package of test/clients', () => {
-  expect(ESSENTIALS.filter((file) => !files.includes(file))).toEqual([])
-  expect(ESSENTIALS.filter((file) => loads(file, /clients\/node_modules/))).toEqual([])
+it('the files that are listed by name exist, and load no package of test/clients', () => {
+  const listed = [...ESSENTIALS, ...SQL_FENCES]
+  expect(listed.filter((file) => !files.includes(file))).toEqual([])
+  expect(listed.filter((file) => loads(file, /clients\/node_modules/))).toEqual([])
 })

@@ -3,11 +3,12 @@ import { loads, type Project, projectOf } from './projects.js'
 
 export type Size = 'default' | 'full' | 'soak'
 
-/** The smallest run that includes each project. */
+/** The smallest run that includes all tests of each project. */
 export const SIZES: Readonly<Record<Project, Size>> = {
   unit: 'default',
-  'unit-isolated': 'default',
-  essentials: 'default',
+  'sql-fences': 'default',
+  'unit-isolated': 'full',
+  essentials: 'full',
   stores: 'full',
   processes: 'full',
   crowds: 'full',
@@ -17,6 +18,9 @@ export const SIZES: Readonly<Record<Project, Size>> = {
 }
 
 export const sizeOf = (file: string): Size => SIZES[projectOf(file)]
+
+/** The titles of the conformance cases that `npm test` runs on real servers: rising tokens, expiry and exclusion. */
+export const QUICK_CASES: RegExp = /\b(G[24]-|G1-one-of-many)/
 
 /** The parts of the soak. A file that reads HOLDFAST_SOAK belongs to the first part that matches its path. */
 export const SOAK_PARTS = {
