@@ -10,8 +10,10 @@ import type { BackgroundTask, TaskHost } from '../../task.js'
 import { ANSWER_MS, CONTROL_SUFFIX, encodeControl, parseControl } from '../control.js'
 import { PROGRESS_SUFFIX } from '../progress.js'
 
-/** How often a process searches the store for unlisted schedules whose removal it has not seen itself. */
-const SEARCH_EVERY_MS = 120_000
+/** The pause between searches of the store for unlisted schedules whose removal this process has not seen itself. */
+const SEARCH_PAUSE = { minMs: 120_000, maxMs: 3_600_000 }
+/** On Redis, a search scans the whole database, so an idle set pauses for this multiple of a search's duration. */
+const SEARCH_PAUSE_FACTOR = 1_000
 const NAMES_AT_ONCE = 32
 
 export class Sweeper {
@@ -25,6 +27,7 @@ export class Sweeper {
   readonly #unlisted = new Map<string, 'removed' | 'found' | 'found-and-marked'>()
   #listed: ReadonlyMap<string, unknown> = new Map()
   #searchAt = Number.NEGATIVE_INFINITY
+  #previousSearchMs = 0
   #isDue = false
   #isRunning = false
 
@@ -66,6 +69,7 @@ export class Sweeper {
 
   async #search(): Promise<void> {
     const { context } = this.#host
+    const startMs = context.timeline.now()
     for await (const record of listRecords(context, { prefix: `${this.#task.key}:` }, this.#times.callTimeoutMs)) {
       if (this.#task.stopped) return
       const suffix = [PROGRESS_SUFFIX, CONTROL_SUFFIX].find((each) => record.key.endsWith(each))
@@ -75,7 +79,17 @@ export class Sweeper {
       this.#unlisted.set(name, 'found')
       this.#isDue = true
     }
-    this.#searchAt = context.timeline.now() + SEARCH_EVERY_MS
+    this.#planSearch(context.timeline.now() - startMs)
+  }
+
+  #planSearch(durationMs: number): void {
+    const { minMs, maxMs } = SEARCH_PAUSE
+    // A single search can be slow because the process was busy, as it is while it starts.
+    const idleMs = SEARCH_PAUSE_FACTOR * Math.min(durationMs, this.#previousSearchMs)
+    this.#previousSearchMs = durationMs
+    // In a rolling deploy, an old process removes the mark of an unlisted name, and only a search sets it again.
+    const pauseMs = this.#unlisted.size > 0 ? minMs : Math.min(Math.max(idleMs, minMs), maxMs)
+    this.#searchAt = this.#host.context.timeline.now() + pauseMs
   }
 
   async #advance(name: string): Promise<void> {
@@ -105,7 +119,11 @@ export class Sweeper {
       if (written !== undefined && kind === 'found') this.#unlisted.set(name, 'found-and-marked')
       return false
     }
-    if (stored.pausedAt !== undefined) return true
+    if (stored.pausedAt !== undefined) {
+      // The records stay until the schedule is resumed, which only a search notices.
+      this.#searchAt = Math.min(this.#searchAt, context.timeline.now() + SEARCH_PAUSE.minMs)
+      return true
+    }
     if (calendar.now() - stored.askedAt < ANSWER_MS) return false
     // A process does not answer during its run.
     if (held(await awaitRecord(context, context.prefix + name, this.#times)) !== undefined) return false
