@@ -130,7 +130,7 @@ async function startAndRest(way: Way, entries: number, defer: Defer): ReturnType
     await setTimeout(1_000 * seconds)
     const commands = (await worker.call('commands')) - before
     const addedBytes = (await worker.call('heapBytes')) - emptyBytes
-    return { ...start, 'idle commands a minute': (60 * commands) / seconds, 'added heap, MB': addedBytes / 1e6 }
+    return { ...start, 'commands sent a minute': (60 * commands) / seconds, 'added heap, MB': addedBytes / 1e6 }
   }
 }
 
