@@ -7,10 +7,11 @@ import { checkFunction, checkWorkIsLast } from '../core/checks.js'
 import { ClosedError, HoldfastError, LeaseLostError, type Outcome, StoreError } from '../core/errors.js'
 import { WITHDRAWAL_BACKOFF, withdrawForMs } from '../core/lease-times.js'
 import { isPoolEnded } from '../core/pool-ended.js'
-import { type CallTimes, Repeats } from '../core/repeats.js'
+import { Repeats } from '../core/repeats.js'
 import { sleep } from '../core/sleep.js'
 import { type CallContext, type CallOptions, mayHaveBeenApplied } from '../core/store-call.js'
 import { inOnceSpan, untraced } from '../core/telemetry.js'
+import { warn } from '../core/warnings.js'
 import type { BeginRequest, Begun, End, Records, RunId } from './contract.js'
 import { InProgressError, KeyReusedError, NotRecordedError, UnknownOutcomeError } from './errors.js'
 import {
@@ -176,9 +177,14 @@ async function begin<T>(
  * That run would expire, and later calls would report its outcome as unknown. A failed withdrawal is retried for a
  * minute or two ttls, whichever is longer.
  */
-async function withdraw(records: Records, times: CallTimes, request: BeginRequest, time: CallContext): Promise<void> {
+async function withdraw<T>(
+  records: Records,
+  settings: OnceSettings<T>,
+  request: BeginRequest,
+  time: CallContext,
+): Promise<void> {
   const { alarms, timeline } = time
-  const repeats = new Repeats<unknown>(time, 'a withdrawal', times)
+  const repeats = new Repeats<unknown>(time, 'a withdrawal', settings)
   const { ends } = limitsOf(records, time)
   const send = (call: CallOptions) => records.withdraw(request, call)
   const untilMs = timeline.now() + withdrawForMs(request.ttlMs)
@@ -187,11 +193,23 @@ async function withdraw(records: Records, times: CallTimes, request: BeginReques
     try {
       await repeats.ask(send, { keepAlive: false, limit: ends })
       return
-    } catch {
-      if (timeline.now() + pauseMs >= untilMs) return
+    } catch (cause) {
+      if (timeline.now() + pauseMs >= untilMs) return warnNotFreed(settings, 'did not start', cause)
     }
     await sleep(alarms, pauseMs, { keepAlive: false })
   }
+}
+
+/** The caller gets another error, which does not say that the key may stay blocked. */
+function warnNotFreed<T>({ clock, key }: OnceSettings<T>, work: 'failed' | 'did not start', cause: unknown): void {
+  const check = work === 'failed' ? 'Check whether the work took effect before you' : 'To run the work,'
+  warn(clock, {
+    code: 'HOLDFAST_KEY_NOT_FREED',
+    key,
+    summary: `the work for the idempotency key ${JSON.stringify(key)} ${work}, and the key could not be freed`,
+    cause,
+    nextStep: `Its outcome can stay unknown until retentionMs has passed. ${check} call again with onUnknown: 'run'`,
+  })
 }
 
 /** One execution of the work, from the start of the run until its outcome is recorded. */
@@ -218,7 +236,7 @@ class OneRun<T> {
   /** Ends a run whose work has not started. */
   async discard(): Promise<void> {
     this.#lease.end()
-    await this.#finish({ is: 'forgotten' }).catch(() => {})
+    await this.#finish({ is: 'forgotten' }).catch((cause) => warnNotFreed(this.#settings, 'did not start', cause))
   }
 
   async execute(work: (run: RunInfo) => T | Promise<T>): Promise<OnceResult<T>> {
@@ -304,6 +322,8 @@ class OneRun<T> {
     try {
       answer = await this.#finish(end)
     } catch (cause) {
+      // The key is not freed later, because work that fails during an outage has often had its effect.
+      if (end.is === 'forgotten') warnNotFreed(this.#settings, 'failed', cause)
       if (end.is === 'forgotten' || end.is === 'unknown') return
       throw new NotRecordedError(key, outcome, cause)
     }
