@@ -106,7 +106,7 @@ groups:
         annotations:
           summary: "Run failed: {{ $labels.holdfast_group }}"
           runbook: docs/guides/operations.md#run-failed
-          description: The last run failed. `holdfast show NAME` prints the error, and `holdfast run-now NAME --scheduled-for TIME` with the time to repeat.
+          description: The last run failed. `holdfast show NAME` prints the error, and `holdfast run-now NAME --scheduled-for TIME` with the time to repeat. A fence does not stop a repeat, so the work must be safe to repeat.
 
       # A process that reports a skipped run at its start is scraped too late for increase, so a new series counts too.
       # A skip is left out if a run has succeeded in the same hour, as after a short restart.

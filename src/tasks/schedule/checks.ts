@@ -7,7 +7,7 @@ import type { LeaseHandle } from '../../client/lease-handle.js'
 import { CRASHED } from '../health/records.js'
 import type { BackgroundTask, TaskHost } from '../task.js'
 import { Announcement } from './announcement.js'
-import { attemptDueAt, callsJob, type Decision, decide, type RunDecision } from './decide.js'
+import { attemptDueAt, callsJob, type Decision, decide, type RunDecision, restartOf } from './decide.js'
 import type { Job } from './job.js'
 import { OtherRun } from './other-run.js'
 import { dueAfter, type Progress, withNext } from './progress.js'
@@ -199,7 +199,8 @@ export class Checks {
     switch (decision.is) {
       case 'record-crash': {
         const run = { ...decision.run, outcome: 'interrupted', error: CRASHED } as const
-        return write({ ...progress, run }, () => job.reports.interrupted(run.time, run.holder, 'crash'))
+        const restart = restartOf(run.time, { progress, rules: this.rules, nowMs: this.now() })
+        return write({ ...progress, run }, () => job.reports.interrupted(run.time, run.holder, 'crash', restart))
       }
       case 'give-up': {
         const { unfinished: _, ...rest } = progress

@@ -78,6 +78,16 @@ export function attemptDueAt({ progress, control, rules }: Omit<Situation, 'nowM
   return timeOrNone(progress.run?.nextAttemptAt)
 }
 
+/** Whether an interrupted run starts again. `elsewhere`: it had `restartInterrupted`, but this process does not. */
+export type Restart = 'yes' | 'no' | 'elsewhere'
+
+/** Predicts the restart of the run for `time` from the progress after its interruption. A pause can still hold it back. */
+export function restartOf(time: number, situation: Omit<Situation, 'control'>): Restart {
+  const { unfinished } = situation.progress
+  if (unfinished?.time !== time || decideRestart(unfinished, situation).is === 'give-up') return 'no'
+  return situation.rules.restartInterrupted ? 'yes' : 'elsewhere'
+}
+
 const mayRestart = (situation: Situation): boolean =>
   situation.rules.restartInterrupted && situation.control.pausedAt === undefined && !isReplacedByRequest(situation)
 
@@ -85,7 +95,8 @@ const mayRestart = (situation: Situation): boolean =>
 const isReplacedByRequest = ({ progress: { unfinished }, control }: Situation): boolean =>
   unfinished !== undefined && unfinished.time === control.requestedAt
 
-function decideRestart(unfinished: Run, { progress: { run: latest }, rules, nowMs }: Situation): Decision {
+function decideRestart(unfinished: Run, { progress, rules, nowMs }: Omit<Situation, 'control'>): Decision {
+  const latest = progress.run
   if (unfinished.starts >= STARTS_MAX) return { is: 'give-up', run: unfinished, because: 'too-many-starts' }
   const lastSeenMs = latest?.time === unfinished.time ? latest.startedAt + (latest.durationMs ?? 0) : unfinished.time
   if (nowMs - lastSeenMs > Math.max(rules.maxLateMs, RESTART_LATE_MS_MIN))

@@ -4,12 +4,14 @@ import { describeDuration } from '../../core/durations.js'
 import type { Events, InterruptReason, SkipReason } from '../../core/events.js'
 import { telemetry } from '../../core/telemetry.js'
 import type { RunFields } from '../task.js'
-import type { GiveUp } from './decide.js'
+import type { GiveUp, Restart } from './decide.js'
 import type { RunRecord } from './progress.js'
 import { loggedRerunCommand } from './rerun-command.js'
 import { type NextTime, timesBetween } from './times.js'
 
 const SKIP_EVENTS_MAX = 100
+
+const REPEAT_CAUTION = 'A fence does not stop a repeat, so the work must be safe to repeat'
 
 type Explanation = readonly [why: string, nextStep: string]
 
@@ -38,17 +40,15 @@ export const INTERRUPT_REASONS: Record<InterruptReason, Explanation> = {
 export class Reports {
   readonly #events: Events
   readonly #prefix: string
-  readonly #restartsInterrupted: boolean
   readonly #key: string
   readonly #name: string
   readonly #entryId: string | undefined
   /** Skipped times up to this one have been reported. */
   #reportedUntil = Number.NEGATIVE_INFINITY
 
-  constructor({ events, prefix }: Context, key: string, restartsInterrupted = false, entryId?: string) {
+  constructor({ events, prefix }: Context, key: string, entryId?: string) {
     this.#entryId = entryId
     this.#prefix = prefix
-    this.#restartsInterrupted = restartsInterrupted
     this.#events = events
     this.#key = key
     this.#name = JSON.stringify(key)
@@ -57,6 +57,11 @@ export class Reports {
   /** The command that runs `time`, in backquotes, or where to find it. */
   commandFor(time: number): string {
     return loggedRerunCommand(this.#prefix + this.#key, time, '`')
+  }
+
+  /** Advises to repeat the run for `time`, which may have had its effect. The text continues a sentence. */
+  repeatAdvice(time: number): string {
+    return `repeat the run with ${this.commandFor(time)}. ${REPEAT_CAUTION}`
   }
 
   fieldsOf(time: number): RunFields {
@@ -82,10 +87,17 @@ export class Reports {
     )
   }
 
-  interrupted(time: number, holder: string, because: InterruptReason): void {
+  interrupted(time: number, holder: string, because: InterruptReason, restart: Restart): void {
     const key = this.#key
     const [why, remedy] = INTERRUPT_REASONS[because]
-    const nextStep = this.#restartsInterrupted ? remedy : `${remedy}. Repeat the run with ${this.commandFor(time)}`
+    // The process has not read the records during its run, so it cannot rule out a pause or a takeover.
+    const orRestarted = because === 'lease-ended' ? ' or another process has already restarted it' : ''
+    const outlooks: Record<Restart, string> = {
+      yes: `will start again in a process with this schedule, unless the schedule is paused${orRestarted}. ${REPEAT_CAUTION}`,
+      no: `will not start again by itself. If its work is incomplete, ${this.repeatAdvice(time)}`,
+      elsewhere: `starts again only if another process still has restartInterrupted. Otherwise, ${this.repeatAdvice(time)}`,
+    }
+    const nextStep = `${remedy}. The run ${outlooks[restart]}`
     const summary = `${this.#run(time)} was interrupted on ${holder}: ${why}`
     this.#events.report(
       { type: 'run-interrupted', key, ...this.fieldsOf(time), holder, because },
@@ -128,7 +140,7 @@ export class Reports {
         code: 'HOLDFAST_RUN_GIVEN_UP',
         key,
         summary: `${this.#run(time)} was abandoned: ${why}`,
-        nextStep: `If the next run does not make up for it, repeat it with ${this.commandFor(time)}`,
+        nextStep: `If the next run does not make up for it, ${this.repeatAdvice(time)}`,
       },
     )
   }

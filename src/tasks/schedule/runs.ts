@@ -3,7 +3,7 @@ import type { LeaseHandle } from '../../client/lease-handle.js'
 import { LeaseLostError, StoreError } from '../../core/errors.js'
 import { errorSummary } from '../health/stored-text.js'
 import type { BackgroundTask, Failure, TaskHost } from '../task.js'
-import type { RunDecision } from './decide.js'
+import { type RunDecision, restartOf } from './decide.js'
 import type { Permit } from './each/permits.js'
 import { type Job, sleepUntil } from './job.js'
 import { type PlannedAttempt, planAttempt } from './next-attempt.js'
@@ -149,24 +149,28 @@ export class Runs {
     // The report does not wait for the store, which may be down. A listener that requests a retry does.
     const { outcomeWrites } = this.#host
     outcomeWrites.set(this.#job.name, writing)
-    this.#reportEnd(start, ending, result.failure, plan)
+    if (result.failure !== undefined) this.#reportFailure(run, ending, result.failure, plan)
+    if (ending.outcome === 'interrupted') this.#reportInterrupted(start, ending, ended, rules)
     await writing.finally(() => outcomeWrites.delete(this.#job.name))
     return ending
   }
 
-  #reportEnd({ run, holder }: Start, { outcome, isShutdown }: Ending, failure?: Failure, plan?: PlannedAttempt): void {
+  #reportFailure(run: Run, { outcome }: Ending, { cause }: Failure, plan: PlannedAttempt | undefined): void {
     const { reports } = this.#job
-    if (failure !== undefined) {
-      const report = (retryInMs: number | undefined, nextStep?: string): void =>
-        this.#task.reportFailure(failure.cause, retryInMs, nextStep, reports.fieldsOf(run.time))
-      if (plan !== undefined) {
-        // A repeated warning is printed up to a minute later, so it gives a time and no delay.
-        const planned = `Attempt ${(run.attempt ?? 1) + 1} is planned for ${new Date(plan.atMs).toJSON()}`
-        report(plan.delayMs, `${planned}. Fix the cause if it lasts`)
-      } else if (outcome === 'interrupted') report(0)
-      else report(undefined, `Fix the cause and repeat the run with ${reports.commandFor(run.time)}`)
-    }
-    if (outcome === 'interrupted') reports.interrupted(run.time, holder, isShutdown ? 'shutdown' : 'lease-ended')
+    const report = (retryInMs: number | undefined, nextStep?: string): void =>
+      this.#task.reportFailure(cause, retryInMs, nextStep, reports.fieldsOf(run.time))
+    if (plan !== undefined) {
+      // A repeated warning is printed up to a minute later, so it gives a time and no delay.
+      const planned = `Attempt ${(run.attempt ?? 1) + 1} is planned for ${new Date(plan.atMs).toJSON()}`
+      report(plan.delayMs, `${planned}. Fix the cause if it lasts`)
+    } else if (outcome === 'interrupted') report(0)
+    else report(undefined, `You can ${reports.repeatAdvice(run.time)}. Fix the cause first`)
+  }
+
+  #reportInterrupted({ run, holder }: Start, { isShutdown }: Ending, progress: Progress, rules: Rules): void {
+    const { reports, calendar, entry } = this.#job
+    const restart = entry?.isRemoved ? 'no' : restartOf(run.time, { progress, rules, nowMs: calendar.now() })
+    reports.interrupted(run.time, holder, isShutdown ? 'shutdown' : 'lease-ended', restart)
   }
 
   /** This write is safe even if the lease is lost, because it fails if another process has written in the meantime. */

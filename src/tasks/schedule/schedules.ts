@@ -63,7 +63,7 @@ export class Schedules {
       addedMs: host.context.timeline.now(),
       calendar: host.calendar,
       wakes: this.#wakes,
-      reports: new Reports(host.context, name, settings.restartInterrupted, entry?.id),
+      reports: new Reports(host.context, name, entry?.id),
       entry,
       work,
     }

@@ -14,12 +14,12 @@ export interface ScheduleOptions extends LeaseOptions {
   maxLateMs?: number | undefined
   /**
    * Starts a run that throws again, after this policy's delay and only before the next scheduled time. The work must be
-   * safe to repeat. Default none.
+   * safe to repeat, even with a fence. Default none.
    */
   retryFailed?: RetryPolicy | undefined
   /**
    * Restarts a run that crashed or was aborted, up to three starts. Starts interrupted by `stop` or `close` do not
-   * count. Default: true with `retryFailed`, otherwise false.
+   * count. The work must be safe to repeat, even with a fence. Default: true with `retryFailed`, otherwise false.
    */
   restartInterrupted?: boolean | undefined
   /** If true, `stop` and `close` give a run 90 % of `drainMs` to finish before they abort its signal. Default false. */
