@@ -1,9 +1,18 @@
 // The promises of examples/nestjs.
 import assert from 'node:assert/strict'
+import { createLeases } from '../../src/index.js'
+import { postgresStore } from '../../src/stores/postgres/index.js'
 import { type Application, eventually, type Process } from './application.js'
 import { checkShutdown } from './shutdown.js'
 
 const LOGIN = { authorization: `Basic ${btoa('admin:secret')}` }
+
+/** The job's primary key hides a double run. This trigger also sees an insert that is skipped. There is one product. */
+const RECORD_STARTS = `
+  create table starts (night timestamptz);
+  create function record_start() returns trigger language plpgsql as
+    'begin insert into starts values (new.night); return new; end';
+  create trigger record_start before insert on price_history for each row execute function record_start()`
 
 const raise = (process: Process, key: string, login: object = LOGIN) =>
   process.request('POST /prices/tea/raise', { cents: 10 }, { ...login, 'idempotency-key': key })
@@ -11,6 +20,7 @@ const raise = (process: Process, key: string, login: object = LOGIN) =>
 export async function checkNestjs(app: Application): Promise<void> {
   const both = await app.startTwo({ HISTORY_CRON: '*/2 * * * * *', ADMIN_PASSWORD: 'secret' })
   const [one, two] = both
+  await app.pool.query(RECORD_STARTS)
 
   // The second process caches each price, and hears of the next.
   for (const cents of [350, 400]) {
@@ -23,6 +33,7 @@ export async function checkNestjs(app: Application): Promise<void> {
   const nights = () => app.count('select distinct night from price_history')
   await eventually('the job has run twice', async () => (await nights()) >= 2)
   assert.equal(await app.count("select from holdfast.holdfast_fence where resource = 'price-history'"), 1)
+  await checkRepeat(app)
   await checkPage(two)
   await checkIdempotency(one, two)
 
@@ -44,11 +55,22 @@ export async function checkNestjs(app: Application): Promise<void> {
   }
   await Promise.all(stopping)
   assert.equal(await nights(), nightsBefore + 1)
-  assert.equal(await app.count('select from price_history'), await nights(), 'a scheduled time ran twice')
+  assert.equal(await app.count('select from starts'), (await nights()) + 1, 'only the requested time may run twice')
 
   const write = { path: '/prices/tea/raise', ...LOGIN, body: { cents: 10 } }
   await checkShutdown(await app.start({ ADMIN_PASSWORD: 'secret' }), { read: '/prices/tea', write })
   await app.test()
+}
+
+/** A night that has committed runs again, as after a restart, and keeps its one row. */
+async function checkRepeat({ pool }: Application): Promise<void> {
+  const { night } = (await pool.query('select min(night) as night from price_history')).rows[0]
+  const rowsIn = async (table: string): Promise<number> =>
+    (await pool.query(`select from ${table} where night = $1`, [night])).rows.length
+  const leases = createLeases({ store: postgresStore(pool, { schema: 'holdfast' }) })
+  await leases.runNow('price-history', { scheduledFor: night }).finally(() => leases.close())
+  await eventually('the night has run again', async () => (await rowsIn('starts')) >= 2)
+  assert.equal(await rowsIn('price_history'), 1, 'a repeated run wrote its rows twice')
 }
 
 async function checkIdempotency(one: Process, two: Process): Promise<void> {

@@ -19,7 +19,8 @@ export class PriceHistoryJob {
   record(grant: Grant, night: Date) {
     return this.dataSource.transaction(async (tx) => {
       await this.holdfast.fence.admit(tx, grant)
-      await tx.query('insert into price_history select $1, product, cents from prices', [night])
+      // The table has `primary key (night, product)`, so a repeated run adds no second row.
+      await tx.query('insert into price_history select $1, product, cents from prices on conflict do nothing', [night])
     })
   }
 }
