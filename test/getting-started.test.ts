@@ -96,6 +96,15 @@ names.push(await getUser(process.pid))
 await closeHoldfast()
 console.log(...names)`
 
+/** A real `close` waits 10 seconds for Redis before it rejects. */
+const LOST_INVALIDATIONS = `
+import { cache, closeHoldfast } from './leases.mjs'
+
+await cache.close()
+cache.close = () => Promise.reject(new Error('undelivered'))
+await closeHoldfast()
+console.log('closed')`
+
 const CRON = `
 import { leases } from './leases.mjs'
 import './report.mjs'
@@ -110,10 +119,10 @@ function taskWith(call: string): string {
   return ts.transpile(task, { target: ts.ScriptTarget.ESNext })
 }
 
-/** Returns the output of a script, which must exit by itself with 0. */
-async function outputOf(child: ChildProcess): Promise<string> {
+/** Returns the output of a script, which must exit by itself with `exitCode`. */
+async function outputOf(child: ChildProcess, exitCode = 0): Promise<string> {
   const [output, [code]] = await Promise.all([text(child.stdout as NodeJS.ReadableStream), once(child, 'exit')])
-  expect(code).toBe(0)
+  expect(code).toBe(exitCode)
   return output
 }
 
@@ -204,6 +213,12 @@ describe.each(DATABASES)('with the set-up for %s', (database) => {
   if (hasCache(database))
     it('a renamed user is read with the new name, and the script ends after closeHoldfast', async () => {
       expect(await outputOf(start('rename'))).toBe('Ada Grace\n')
+    })
+
+  if (hasCache(database))
+    it('closeHoldfast finishes although the cache has lost invalidations, and the exit code is 1', async () => {
+      programs.write('lost', LOST_INVALIDATIONS)
+      expect(await outputOf(start('lost'), 1)).toBe('closed\n')
     })
 
   // Copies of earlier releases have paid orders under this key. With another key, a new copy would charge them again.

@@ -29,7 +29,12 @@ export class PricesService {
   }
 
   // Nest runs this hook after the jobs have ended, and before Holdfast's pool closes.
-  beforeApplicationShutdown = () => this.cache.close().catch(console.error)
+  async beforeApplicationShutdown() {
+    await this.cache.close().catch((error) => {
+      console.error(error)
+      process.exitCode = 1
+    })
+  }
 
   get(product: string) {
     return this.cached.get(product)
