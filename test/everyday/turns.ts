@@ -18,7 +18,7 @@ export function assertTurns({ lines, storeWasUnsafe }: Evidence, shortJobs: read
   }
 }
 
-const STRIKE_THE_STORE = [
+export const STRIKE_THE_STORE = [
   'server-restart',
   'planned-failover',
   'failover-at-one-address',

@@ -58,7 +58,7 @@ it('a claim without a response warns once its withdrawal is given up', async () 
 
 it('a 4xx in an outage is sent with a warning, and its retries get 409 and then 500', async () => {
   const { net, clock } = world
-  const handle = idempotent(net, { scope: () => 'ada', clock }, () => new Response(null, { status: 402 }))
+  const handle = idempotent(net, { scope: () => 'ada', clock })(() => new Response(null, { status: 402 }))
   const post = async (): Promise<number> => {
     const request = new Request('http://localhost/', { method: 'POST', headers: { 'idempotency-key': 'order-1' } })
     return (await clock.advanceUntil(handle(request))).status

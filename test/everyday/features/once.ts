@@ -1,6 +1,7 @@
 // A payment is charged once, and every caller gets the receipt of that charge.
 import { expect } from 'vitest'
 import type { Feature } from '../feature.js'
+import { STRIKE_THE_STORE } from '../turns.js'
 
 export default {
   runsIn: ({ store }) => ['postgres', 'redis', 'quorum', 'mongodb'].includes(store),
@@ -20,5 +21,11 @@ export default {
     expect(repeated).toBeLessThanOrEqual(event === 'server-restart' && store === 'redis' ? 2 : 0)
   },
 
-  warnings: ({ event }) => (event === 'migration' ? { may: ['HOLDFAST_TABLES_REPAIRED'] } : {}),
+  warnings: ({ event }) => ({
+    may: [
+      ...(event === 'migration' ? ['HOLDFAST_TABLES_REPAIRED'] : []),
+      // A claim that is granted too late is discarded, which needs the store too.
+      ...(STRIKE_THE_STORE.includes(event) ? ['HOLDFAST_KEY_NOT_FREED'] : []),
+    ],
+  }),
 } satisfies Feature
