@@ -55,13 +55,13 @@ export class Reports {
   }
 
   /** The command that runs `time`, in backquotes, or where to find it. */
-  commandFor(time: number): string {
+  #commandFor(time: number): string {
     return loggedRerunCommand(this.#prefix + this.#key, time, '`')
   }
 
   /** Advises to repeat the run for `time`, which may have had its effect. The text continues a sentence. */
   repeatAdvice(time: number): string {
-    return `repeat the run with ${this.commandFor(time)}. ${REPEAT_CAUTION}`
+    return `repeat the run with ${this.#commandFor(time)}. ${REPEAT_CAUTION}`
   }
 
   fieldsOf(time: number): RunFields {
@@ -80,7 +80,7 @@ export class Reports {
     const because = cause === 'no-permit' ? 'too-late' : cause
     if (cause === 'no-permit') telemetry.observer?.skippedForPermit?.(key)
     const [why, remedy] = SKIP_REASONS[cause]
-    const nextStep = `${remedy}. Make up for the run with ${this.commandFor(time)}`
+    const nextStep = `${remedy}. Make up for the run with ${this.#commandFor(time)}`
     this.#events.report(
       { type: 'run-skipped', key, scheduledFor: new Date(time), because },
       { code: 'HOLDFAST_RUN_SKIPPED', key, summary: `${this.#run(time)} was skipped: ${why}`, nextStep },
