@@ -31,7 +31,7 @@ export const SKIP_REASONS: Record<SkipCause, Explanation> = {
 export const INTERRUPT_REASONS: Record<InterruptReason, Explanation> = {
   shutdown: [
     'its process shut down',
-    'To let runs finish, use finishOnShutdown with a drainMs above their duration, or call markDone() at their end',
+    'To let runs finish, use finishOnShutdown with a drainMs above their duration, and raise any timeoutMs that you pass to shutdownOnSignals. Or call markDone() at their end',
   ],
   'lease-ended': ['its lease ended', 'Check whether the lease was revoked, was lost or reached maxHoldMs'],
   crash: ['its process died, or could not record the end', 'Check the log of that process'],
