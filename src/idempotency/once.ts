@@ -202,7 +202,10 @@ async function withdraw<T>(
 
 /** The caller gets another error, which does not say that the key may stay blocked. */
 function warnNotFreed<T>({ clock, key }: OnceSettings<T>, work: 'failed' | 'did not start', cause: unknown): void {
-  const check = work === 'failed' ? 'A fence does not stop a repeat, so check whether the work took effect before you' : 'To run the work,'
+  const check =
+    work === 'failed'
+      ? 'A fence does not stop a repeat, so check whether the work took effect before you'
+      : 'To run the work,'
   warn(clock, {
     code: 'HOLDFAST_KEY_NOT_FREED',
     key,

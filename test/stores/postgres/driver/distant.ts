@@ -1,7 +1,6 @@
 // A proxy that delivers the responses of Postgres one by one, as a distant server does, and can delay a login's response.
 import { once } from 'node:events'
 import { type AddressInfo, connect, createServer } from 'node:net'
-import { setImmediate as nextTurn } from 'node:timers/promises'
 import { onTestFinished } from 'vitest'
 
 /** Each response ends with ReadyForQuery: a Z, its length in four bytes, and the transaction's status. */
@@ -23,7 +22,7 @@ export async function distantPostgres(port: number) {
         delivered = delivered.then(async () => {
           client.write(response, 'latin1')
           // The client is in this process, so it reads the response and reacts during these turns of the event loop.
-          for (let turns = 0; turns < 10; turns++) await nextTurn()
+          for (let turns = 0; turns < 10; turns++) await new Promise(setImmediate)
         })
       }
     })
