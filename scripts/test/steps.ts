@@ -140,6 +140,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         needs: ['build'],
         ...tests(['simulations'], [ONE_PER_CORE]),
       },
+      { name: 'spec', about: 'the model of the cache', size: 'full', ...tests(['spec'], [ONE_PER_CORE]) },
     ],
     [
       {
@@ -212,7 +213,6 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
       },
     ],
   ],
-  [[{ name: 'spec', about: 'the model of the cache', size: 'soak', ...tests(['spec'], [ONE_PER_CORE]) }]],
 ]
 
 export const STEPS: readonly Step[] = STAGES.flat(2)

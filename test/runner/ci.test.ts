@@ -42,11 +42,11 @@ it.each<[string, string[][]]>([
   }
 })
 
-it('every test file belongs to a step that .ci/run runs whole, except the model of the cache, which is in the soak', () => {
+it('every test file belongs to a step that .ci/run runs whole', () => {
   const { plans } = runCi([])
   const steps = STEPS.filter(({ name }) => plans.some((plan) => plan.get(name)?.length === 0))
   const inCi = steps.flatMap(({ projects = [] }) => projects)
-  expect(testFiles().filter((file) => !inCi.includes(projectOf(file)) && !file.startsWith('spec/'))).toEqual([])
+  expect(testFiles().filter((file) => !inCi.includes(projectOf(file)))).toEqual([])
 })
 
 it.each([{ parts: [] }, { parts: ['default'] }])(

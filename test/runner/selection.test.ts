@@ -10,7 +10,7 @@ it.each([
   ['once', 'test/stores/redis/idempotency/records.test.ts', 'test/client/acquire.test.ts'],
   ['once', 'test/stores/postgres/restore.test.ts', 'test/core/fifo.test.ts'],
   ['lock', 'test/client/acquire.test.ts', 'test/core/clock.test.ts'],
-  ['cache', 'test/stores/redis/cache/store.test.ts', 'spec/cache/model.test.ts'],
+  ['cache', 'test/stores/redis/cache/store.test.ts', 'test/stores/etcd/leases/conformance.test.ts'],
   ['schedule', 'test/client/slow-answers.test.ts', 'test/client/acquire.test.ts'],
   ['election', 'test/tasks/election/elect.test.ts', 'test/tasks/schedule/cron.test.ts'],
   ['ui', 'test/cli/ui/server.test.ts', 'test/client/acquire.test.ts'],

@@ -1,7 +1,6 @@
 // Says which test files a word on the command line selects.
 import { relative, resolve } from 'node:path'
 import { loads, ROOT, testFiles } from './projects.js'
-import { sizeOf } from './sizes.js'
 
 /** The tests of an engine or a feature, besides those that have its name in their path. */
 interface Subject {
@@ -61,5 +60,5 @@ export function select(word: string): string[] {
   const words = delimited(relative(ROOT, resolve(ROOT, name)))
   const matches = (file: string) =>
     delimited(file).includes(words) || path?.test(file) || (code !== undefined && loads(file, code, TOOLS))
-  return testFiles().filter((file) => matches(file) && sizeOf(file) !== 'soak')
+  return testFiles().filter(matches)
 }

@@ -21,7 +21,7 @@ it.each(Object.entries(SIZES))('exactly one step runs the project %s, in the siz
 })
 
 it('a part of the soak runs each file that only the soak runs, or that does more in a soak', () => {
-  const inSoak = files.filter((file) => sizeOf(file) === 'soak' || readsSoak(file))
+  const inSoak = files.filter(readsSoak)
   expect(inSoak.filter((file) => soakPartOf(file) === undefined)).toEqual([])
 })
 

@@ -1,7 +1,7 @@
 // Says which test files belong to `npm test`, to the rest of the full run and to each part of the soak.
 import { loads, type Project, projectOf } from './projects.js'
 
-export type Size = 'default' | 'full' | 'soak'
+export type Size = 'default' | 'full'
 
 /** The smallest run that includes all tests of each project. */
 export const SIZES: Readonly<Record<Project, Size>> = {
@@ -14,7 +14,7 @@ export const SIZES: Readonly<Record<Project, Size>> = {
   crowds: 'full',
   everyday: 'full',
   simulations: 'full',
-  spec: 'soak',
+  spec: 'full',
 }
 
 export const sizeOf = (file: string): Size => SIZES[projectOf(file)]
