@@ -34,6 +34,8 @@ export class Withdrawals {
   readonly #jobs: readonly JobQueue[]
   /** For each claim, the nodes that have yet to confirm the withdrawal. */
   readonly #open = new SetMap<number>()
+  /** For each node, when a withdrawal last failed. */
+  readonly #failedAtMs: number[] = []
   #closed = false
 
   constructor(nodes: readonly Node[], clock: Clock, random: Random, timeoutMs: number) {
@@ -85,6 +87,10 @@ export class Withdrawals {
     const { key, claim, grant } = withdrawal
     this.#jobs[index]?.add(async () => {
       if (this.#closed) return
+      // On a hung node, each attempt takes a whole timeout. If every withdrawal had to fail by itself after its retry
+      // time, the queue would grow without limit.
+      if ((this.#failedAtMs[index] ?? Number.NEGATIVE_INFINITY) >= withdrawal.untilMs)
+        return this.done(idOf(key, claim), index)
       withdrawal.attempt++
       const reply = await this.#nodes[index]?.askInBackground<unknown>(
         'a withdrawal',
@@ -98,6 +104,7 @@ export class Withdrawals {
 
   #later(index: number, withdrawal: Withdrawal): void {
     withdrawal.grant = undefined
+    this.#failedAtMs[index] = this.#clock.monoMs()
     if (this.#closed || this.#clock.monoMs() >= withdrawal.untilMs) {
       this.done(idOf(withdrawal.key, withdrawal.claim), index)
       return
