@@ -53,7 +53,7 @@ const TOOLS = /^test\/(servers|runner)\//
 /** Puts a slash on both sides of each word of a path, so that `includes` finds only whole words. */
 const delimited = (path: string): string => `/${path.replaceAll(/[.-]/g, '/')}/`
 
-/** Returns the test files of an engine, a feature, a path or a word of a path, without those that only the soak runs. */
+/** Returns the test files of an engine, a feature, a path or a word of a path. */
 export function select(word: string): string[] {
   const name = SYNONYMS.get(word) ?? word
   const { code, path } = SUBJECTS[name] ?? {}

@@ -4,9 +4,10 @@ import { mkdirSync, symlinkSync } from 'node:fs'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { replicationFindings } from '../../../src/cli/stores/mysql/doctor-replication.js'
 import { readMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
+import { mysqlStore } from '../../../src/stores/mysql/index.js'
 import { isMysql, MysqlServer } from '../../servers/mysql.js'
 import { programPath } from '../../servers/programs.js'
-import { folderOf } from '../../stores/older-clients.js'
+import { folderOf, older } from '../../stores/older-clients.js'
 import { expectWarningOfClock } from '../doctor/clock-offset.js'
 import { letGo, type Place, place, waitUntil } from '../harness.js'
 import { inProcess } from '../in-process.js'
@@ -50,6 +51,12 @@ describe('on one server', () => {
     const url = `mysql://keyless:secret@127.0.0.1:${server.port}/test?sslmode=disable`
     const ls = (parameter: string) => at.holdfast('ls', '--store', url + parameter)
     expect(await ls('')).toMatchObject({ code: 69, stderr: expect.stringContaining('?allowPublicKeyRetrieval=true') })
+    const pool = older<typeof import('mysql2')>('mysql327').createPool(url.replace('?sslmode=disable', '')).promise()
+    await expect(
+      mysqlStore(pool)
+        .inspect('key')
+        .finally(() => pool.end()),
+    ).rejects.toThrow('the login needs TLS')
     expect(await ls('&allowPublicKeyRetrieval=true')).toMatchObject({ code: 0 })
   })
 

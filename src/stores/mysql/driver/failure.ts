@@ -16,6 +16,7 @@ const MISSING = 'tables or procedures are missing: run the SQL that `holdfast sc
 const OPEN_TRANSACTION =
   'a connection was returned to the pool with an open transaction: commit or roll back before you release it, or give Holdfast its own pool'
 const READ_ONLY = 'the server is a replica or read-only: connect to the primary'
+const NEEDS_TLS = 'the login needs TLS: set `ssl` on the pool, or on a trusted network `allowPublicKeyRetrieval`'
 
 /** What to do, by error number. */
 const ADVICE = new Map<number, string>([
@@ -168,5 +169,6 @@ export function timedOut(label: string, timeoutMs: number, sent: boolean): Store
 function adviceOnPool(error: unknown): string {
   if (isPoolEnded(error)) return 'the pool has been closed: close Holdfast before the pool'
   if (/no connections available|queue limit/i.test(messageOf(error))) return noFreeConnection('mysql2')
+  if (messageOf(error).includes('allowPublicKeyRetrieval')) return NEEDS_TLS
   return UNREACHABLE
 }
