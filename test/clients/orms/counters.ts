@@ -12,11 +12,25 @@ interface Counter {
 export const COLUMNS = { id: { type: 'integer', primary: true }, n: { type: 'integer' } } as const
 
 export const counters: Counters = {
-  async saveAll(url, ids, admit) {
-    const Counter = new EntitySchema<Counter>({ name: 'counters', columns: COLUMNS })
-    const db = await new DataSource({ type: 'mysql', url, entities: [Counter] }).initialize()
+  async saveAll(url, ids, { cascades }, admit) {
+    const Counter = new EntitySchema<Counter & { panel: object }>({
+      name: 'counters',
+      columns: COLUMNS,
+      relations: { panel: { type: 'many-to-one', target: 'panels' } },
+    })
+    const Panel = new EntitySchema<{ id: number; counters: Counter[] }>({
+      name: 'panels',
+      columns: { id: COLUMNS.id },
+      relations: { counters: { type: 'one-to-many', target: 'counters', inverseSide: 'panel', cascade: true } },
+    })
+    const db = await new DataSource({ type: 'mysql', url, entities: [Counter, Panel] }).initialize()
     const changed = ids.map((id) => ({ id, n: 1 }))
-    await db.transaction((tx) => admit(tx).then(() => tx.save(Counter, changed))).finally(() => db.destroy())
+    await db
+      .transaction(async (tx) => {
+        await admit(tx)
+        await (cascades ? tx.save(Panel, { id: 1, counters: changed }) : tx.save(Counter, changed))
+      })
+      .finally(() => db.destroy())
   },
 
   async readAgain(url, between, options) {

@@ -260,12 +260,17 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     return
   }
 
-  it("TypeORM's save of several entities commits those that are queued behind a deadlock", async () => {
-    await subject.rowsOf('create table counters (id int primary key, n int)')
-    await subject.rowsOf('insert into counters values (1, 0), (2, 0), (3, 0)')
+  it.each([
+    ['several entities', false],
+    ['one entity with cascades', true],
+  ])("TypeORM's save of %s commits the rows that are queued behind a deadlock", async (_, cascades) => {
+    await subject.rowsOf('drop table if exists counters, panels')
+    await subject.rowsOf('create table panels as select 1 as id')
+    await subject.rowsOf('create table counters (id int primary key, n int, panelId int default 1)')
+    await subject.rowsOf('insert into counters (id, n) values (1, 0), (2, 0), (3, 0)')
     const rival = await heavyRival('update counters set n = 9 where id = 2')
     const { saveAll } = await loadCounters()
-    const saving = saveAll(subject.place().url, [1, 2, 3], (tx) => fence.admit(tx as never, freshGrant()))
+    const saving = saveAll(subject.place().url, [1, 2, 3], { cascades }, (tx) => fence.admit(tx as never, freshGrant()))
     const failed = expect(saving).rejects.toSatisfy(isDeadlock)
     await statementWaits()
     await rival.query('update counters set n = 9 where id = 1')

@@ -61,8 +61,13 @@ export type WritingLibraries = Record<
 
 /** Entities of the table `counters (id, n)`, for the guides' statements about one ORM. */
 export interface Counters {
-  /** Sets `n` to 1 with one `save` of TypeORM, on MySQL. */
-  saveAll(url: string, ids: readonly number[], admit: (tx: OrmObject) => Promise<void>): Promise<void>
+  /** Sets `n` to 1 with one `save` of TypeORM, on MySQL. With `cascades`, it saves the counters' row of `panels`. */
+  saveAll(
+    url: string,
+    ids: readonly number[],
+    options: { cascades: boolean },
+    admit: (tx: OrmObject) => Promise<void>,
+  ): Promise<void>
   /** Loads counter 1 with MikroORM, calls `between`, and then reads `n` in a transaction with these options. */
   readAgain(url: string, between: () => Promise<unknown>, options: { clear?: boolean }): Promise<number>
 }
