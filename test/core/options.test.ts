@@ -179,7 +179,7 @@ it('every exported function that takes options is among those above', () => {
   const text = readFileSync(join(root, 'test/public-api.txt'), 'utf8')
   const exported = [...text.matchAll(/function (\w+)/g)].map(([, name]) => name as string)
   const without =
-    /^(sqliteCanLoseWrites|fastifyRun|findProblems|formatGrant|parseGrant|fingerprintOf|fingerprintOfJson|keyOf|redisConnection|\w+Transactions)$/
+    /^(sqliteCanLoseWrites|fastifyRun|findProblems|formatGrant|parseGrant|fingerprintOf|fingerprintOfJson|guardPrisma|keyOf|redisConnection|\w+Transactions)$/
   const ofTests = /^(checkConformance|runConformance|seededRandom|shrink|simulatePlan)$/
   expect(exported.filter((name) => !(name in calls) && !without.test(name) && !ofTests.test(name))).toEqual([])
 })
