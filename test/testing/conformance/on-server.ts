@@ -11,6 +11,7 @@ import {
   VirtualClock,
 } from '../../../src/testing/index.js'
 import { ownConformance } from './renewed-ttl.js'
+import { staggered } from './staggered.js'
 
 const UNHURRIED_TTL_MS = 30_000
 /** Cases that wait for nothing only queue behind each other's requests. With dozens at a time, a call can time out. */
@@ -57,8 +58,9 @@ export function conformanceOnServer({ name, create, cases = ownConformance, comp
   const waiting = cases.filter(waitOf).sort((a, b) => waitOf(b) - waitOf(a))
   const together = { ...common, name, describe: (_: string, declare: () => void) => declare() }
   describe.sequential(`${name}, cases that wait`, () => {
-    runConformance({ ...together, cases: waiting.filter((one) => !isBrief(one)), create })
-    runConformance({ ...together, cases: waiting.filter(isBrief), create: withDoubleTtl(create) })
+    const createInTurn = staggered(create)
+    runConformance({ ...together, cases: waiting.filter((one) => !isBrief(one)), create: createInTurn })
+    runConformance({ ...together, cases: waiting.filter(isBrief), create: withDoubleTtl(createInTurn) })
   })
   const others = cases.filter((one) => waitOf(one) === 0)
   for (let first = 0; first < others.length; first += UNHURRIED_AT_ONCE) {

@@ -1,0 +1,28 @@
+// Starts conformance cases one after the other, and lets them wait side by side. If dozens start in the same instant,
+// each request queues behind those of all other cases. On a busy machine, a call then times out or a lease expires.
+import type { ConformanceFactory } from '../../../src/testing/index.js'
+
+/** A case starts when the previous one has begun its first wait, or has ended. So a slow machine starts them slowly. */
+export function staggered(create: ConformanceFactory): ConformanceFactory {
+  let latest: Promise<void> = Promise.resolve()
+  return async () => {
+    const target = await create()
+    const previous = latest
+    let startNext = (): void => {}
+    latest = new Promise((resolve) => {
+      startNext = resolve
+    })
+    await previous
+    return {
+      ...target,
+      passMs(ms) {
+        startNext()
+        return target.passMs(ms)
+      },
+      close() {
+        startNext()
+        return target.close?.()
+      },
+    }
+  }
+}
