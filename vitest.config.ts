@@ -39,6 +39,9 @@ const mysql = project('stores', {
   env: { HOLDFAST_MYSQLD: findProgram('mysqld') ?? 'mysqld' },
 })
 
+/** Runs the files of a project one at a time, after those of the other projects. */
+const alone = { maxWorkers: 1, sequence: { groupOrder: 1 } }
+
 export default defineConfig({
   test: {
     projects: [
@@ -47,11 +50,12 @@ export default defineConfig({
       project('unit-isolated'),
       project('sql-fences'),
       project('essentials'),
+      project('essentials-alone', alone),
       project('simulations'),
       project('spec'),
       project('processes'),
       project('stores'),
-      project('crowds', { maxWorkers: 1, sequence: { groupOrder: 1 } }),
+      project('crowds', alone),
       project('everyday'),
       mysql,
     ],

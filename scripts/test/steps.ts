@@ -127,7 +127,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'every store and feature on a real server, and the command',
         size: 'full',
         needs: ['servers', 'build'],
-        ...tests(['essentials'], [FEW_SERVERS]),
+        ...tests(['essentials', 'essentials-alone'], [FEW_SERVERS]),
       },
     ],
   ],

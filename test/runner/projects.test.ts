@@ -9,6 +9,7 @@ it.each([
   ['test/tasks/schedule/cron.test.ts', 'unit-isolated'],
   ['test/tasks/schedule/cron-search.test.ts', 'unit-isolated'],
   ['test/stores/redis/leases/conformance.test.ts', 'essentials'],
+  ['test/everyday/rolling-deploy.test.ts', 'essentials-alone'],
   ['test/stores/redis/leases/store.test.ts', 'stores'],
   ['test/protocol/model/model.test.ts', 'simulations'],
   ['test/tasks/simulation.test.ts', 'simulations'],

@@ -8,6 +8,7 @@ const PROJECTS = [
   'unit-isolated',
   'sql-fences',
   'essentials',
+  'essentials-alone',
   'simulations',
   'processes',
   'stores',
@@ -83,7 +84,8 @@ export const isSimulation = (file: string): boolean =>
 
 export function projectOf(file: string): Project {
   if (SQL_FENCES.includes(file)) return 'sql-fences'
-  if (ESSENTIALS.includes(file)) return 'essentials'
+  // The busy processes of an everyday test would starve the conformance cases until their calls time out.
+  if (ESSENTIALS.includes(file)) return file.startsWith('test/everyday/') ? 'essentials-alone' : 'essentials'
   if (file.startsWith('spec/')) return 'spec'
   if (file.startsWith('test/everyday/')) return 'everyday'
   if (CROWDS.includes(file)) return 'crowds'

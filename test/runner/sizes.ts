@@ -9,6 +9,7 @@ export const SIZES: Readonly<Record<Project, Size>> = {
   'sql-fences': 'default',
   'unit-isolated': 'full',
   essentials: 'full',
+  'essentials-alone': 'full',
   stores: 'full',
   processes: 'full',
   crowds: 'full',
