@@ -100,7 +100,8 @@ export function warnIfUnsafe(isSafe: unknown): void {
     code: 'HOLDFAST_UNGUARDED_TRANSACTION',
     summary:
       'Holdfast cannot guard this transaction of postgres.js, and never ends it. If its connection closes, postgres.js 3 can commit its later statements without the fence',
-    nextStep: 'Upgrade to postgres.js 4, or pass the tx of sql.begin or of Drizzle before it opens a savepoint',
+    nextStep:
+      'Upgrade to postgres.js 4, or pass the unwrapped tx of sql.begin or of Drizzle before it opens a savepoint',
   })
 }
 
