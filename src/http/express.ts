@@ -39,8 +39,7 @@ export function expressIdempotent<Request extends ExpressRequest = ExpressReques
 ): (req: Request, res: ExpressResponse, next: (error?: unknown) => void) => Promise<void> {
   const gate = new Gate(records, options)
   return async (req, res, next) => {
-    // Earlier code that has sent an error or a redirect does not leave its body to the handler.
-    const progress: Progress = { isEnding: res.headersSent && res.statusCode >= 300 }
+    const progress: Progress = { isEnding: hasResponded(res) }
     try {
       await respond(req, res, next, progress)
     } catch (error) {
@@ -100,6 +99,14 @@ interface Progress {
   buffer?: BufferedResponse
   /** Whether the response's end is on its way to Node. An end that is still in the buffer does not count. */
   isEnding: boolean
+}
+
+/**
+ * Whether earlier code has sent a response with its own body, which may still be inside a middleware for compression or
+ * sessions. An error or a redirect does not leave its body to the handler, and `res.send` derives an ETag from its body.
+ */
+function hasResponded(res: ExpressResponse): boolean {
+  return res.headersSent && (res.statusCode >= 300 || res.getHeaders().etag !== undefined)
 }
 
 /**

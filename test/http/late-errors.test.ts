@@ -4,6 +4,7 @@ import { createServer } from 'node:http'
 import { type AddressInfo, connect } from 'node:net'
 import { Readable } from 'node:stream'
 import { text } from 'node:stream/consumers'
+import compression from 'compression'
 import express from 'express'
 import express4 from 'express4'
 import fastify, { type FastifyInstance } from 'fastify'
@@ -126,6 +127,17 @@ describe.each([
       void reported.promise.then(() => res.end('long'))
     })
     expect(await read()).toBe('too long')
+  })
+
+  it('a 200 that earlier code has sent arrives whole after an error, although it is still being compressed', async () => {
+    const [body, compress] = ['paid'.repeat(10_000), compression()]
+    const sendEarly: express.RequestHandler = (req, res, next) =>
+      compress(req, res, () => {
+        res.send(body)
+        next()
+      })
+    const { read } = await startBehind(sendEarly, { scope: fail })
+    expect(await read()).toBe(body)
   })
 
   it.each([
