@@ -68,10 +68,15 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     }
   }
 
-  const inFence = (writeOn: (tx: never) => Write | Promise<Write>) => (): Entrance => ({
-    fenced: (grant, work) =>
-      fence.transaction(subject.pool() as never, grant, async (tx) => work(await writeOn(tx), tx)),
+  const inFence = (writeOn: (tx: never) => Write) => (): Entrance => ({
+    fenced: (grant, work) => fence.transaction(subject.pool() as never, grant, (tx) => work(writeOn(tx), tx)),
   })
+
+  /** Loads the ORMs first. Inside the transaction, a slow import would exceed the fence's limit for idle time. */
+  const drizzleInFence = async (): Promise<Entrance> => {
+    const { drizzleOn } = await loadOrms()
+    return inFence((tx) => drizzleOn(engine, tx).write)()
+  }
 
   const driver = (): Entrance => ({
     async fenced(grant, work) {
@@ -92,7 +97,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   const rows: Record<string, Record<string, () => Entrance | Promise<Entrance>>> = {
     'fence.transaction, also with drizzle(tx)': {
       'fence.transaction': inFence((tx) => (id) => Object(tx).query(insert(id))),
-      'drizzle(tx) in fence.transaction': inFence(async (tx) => (await loadOrms()).drizzleOn(engine, tx).write),
+      'drizzle(tx) in fence.transaction': drizzleInFence,
       ...subject.postgresJs?.transaction,
     },
     'pg, mysql2': { 'the driver with admit': driver },
@@ -237,8 +242,9 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
 
   it('the transaction method of drizzle(tx) commits the fenced transaction early', async () => {
     const id = fresh()
+    const { drizzleOn } = await loadOrms()
     const running = fence.transaction(subject.pool() as never, freshGrant(), async (tx) => {
-      await (await loadOrms()).drizzleOn(engine, tx).transaction(async (_, write) => write(id))
+      await drizzleOn(engine, tx).transaction(async (_, write) => write(id))
       throw FAILURE
     })
     await expect(running).rejects.toBe(FAILURE)
