@@ -24,7 +24,13 @@ export interface Step {
 }
 
 /** The folders with a lock file whose packages only tests use. */
-const CLIENT_FOLDERS = ['test/clients', 'test/clients/orms', 'test/clients/prisma7', 'test/clients/oldest']
+const CLIENT_FOLDERS = [
+  'test/clients',
+  'test/clients/orms',
+  'test/clients/prisma7',
+  'test/clients/oldest',
+  'test/clients/latest',
+]
 
 /** Optimising SQLite takes the compiler minutes. Only the benchmarks need that, and CI does not measure them. */
 const UNOPTIMISED = { CFLAGS: '-O0', CXXFLAGS: '-O0' }
