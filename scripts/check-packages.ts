@@ -1,4 +1,4 @@
-// The packages as users get them: packed in a clean clone, installed by npm from a tarball and from git into projects of their own,
+// The packages as users get them: installed from a clean clone with the printed commands, and from git, into projects of their own,
 // compiled against with several versions of TypeScript and settings, and run: by Node, Jest and Bun.
 import { execFile, execFileSync } from 'node:child_process'
 import {
@@ -13,7 +13,7 @@ import {
   writeFileSync,
 } from 'node:fs'
 import { availableParallelism, tmpdir } from 'node:os'
-import { dirname, join, resolve } from 'node:path'
+import { delimiter, dirname, join, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { PostgresServer } from '../test/servers/postgres.js'
 import { RedisServer } from '../test/servers/redis.js'
@@ -48,6 +48,7 @@ const IMPORTED = [
 
 const JEST = ['jest@30.5.2', 'ts-jest@29.4.15', 'typescript@5.9.3']
 const NEWEST_NODE = 'node@26.10.0'
+const NEWEST_NPM = 'npm@12.2.3'
 const TRACER = join(clients, 'oldest/node_modules/@vercel/nft')
 const BUN = 'bun@1.5.0'
 
@@ -66,7 +67,7 @@ let underWay = 0
 const waiting: (() => void)[] = []
 try {
   const repository = cleanRepository()
-  await all([fromTarball(repository), fromGit(repository)])
+  await all([fromTarball(repository), fromGit(repository), withNewestNpm(repository)])
 } catch (error) {
   console.error(error instanceof Error ? error.message : error)
   process.exitCode = 1
@@ -101,12 +102,39 @@ async function fromGit(repository: string): Promise<void> {
   await quickStart('from git', NODE_22, user)
 }
 
-async function fromTarball(repository: string): Promise<void> {
-  const clone = join(work, 'clone')
+/** Runs the lines of a page's first `sh` block in `folder`. `PATH` decides which npm that is. */
+async function runPrinted(page: string, clone: string, folder: string, env: NodeJS.ProcessEnv): Promise<void> {
+  const [, block = ''] = /^```sh\n([\s\S]*?)^```/m.exec(readFileSync(join(clone, page), 'utf8')) ?? []
+  const npm = (await run('npm --version', 'npm', ['--version'], folder, env)).trim()
+  for (const line of block.trim().split('\n')) {
+    const command = line.replace(/ +#.*/, '')
+    await run(`npm ${npm}: ${command}`, 'sh', ['-c', command.replaceAll('/path/to/holdfast', clone)], folder, env)
+  }
+}
+
+/** Follows the README in a new project, and then the command's README. Returns the folder, which has both tarballs. */
+async function asPrinted(name: string, repository: string, env: NodeJS.ProcessEnv = {}): Promise<string> {
+  const [clone, user, prefix] = [join(work, `${name}-clone`), project(name), join(work, `${name}-global`)]
   execFileSync('git', ['clone', '--quiet', repository, clone])
-  await run('npm pack in a clone with nothing installed', 'npm', ['pack', '--pack-destination', work], clone)
-  await run('npm pack of @holdfast/cli', 'npm', ['pack', '--pack-destination', work], join(clone, 'packages/cli'))
-  const packed = (name: string) => join(work, `${name}-${manifest(root).version}.tgz`)
+  await runPrinted('README.md', clone, user, env)
+  await all([
+    quickStart(`installed by ${name}`, process.execPath, user),
+    runPrinted('packages/cli/README.md', clone, user, { ...env, npm_config_prefix: prefix }),
+  ])
+  showsUsage(await run('the global holdfast --help', join(prefix, 'bin/holdfast'), ['--help'], work))
+  return user
+}
+
+async function withNewestNpm(repository: string): Promise<void> {
+  const tools = project('tools')
+  // This npm does not run on Node 20.
+  await run('npm install of the newest npm', 'npm', ['install', NEWEST_NPM, ...versionsIn(clients, ['node'])], tools)
+  await asPrinted('newest-npm', repository, { PATH: join(tools, 'node_modules/.bin') + delimiter + process.env.PATH })
+}
+
+async function fromTarball(repository: string): Promise<void> {
+  const tarballs = await asPrinted('default-npm', repository)
+  const packed = (name: string) => join(tarballs, `${name}-${manifest(root).version}.tgz`)
 
   const user = project('user')
   const modules = join(user, 'node_modules')
@@ -282,19 +310,31 @@ function versionsIn(folder: string, names: readonly string[]): string[] {
   return names.map((name) => `${name}@${{ ...dependencies, ...devDependencies }[name]}`)
 }
 
-async function run(name: string, command: string, args: readonly string[], cwd: string): Promise<string> {
-  const { failed, output } = await start(name, command, args, cwd)
+async function run(
+  name: string,
+  command: string,
+  args: readonly string[],
+  cwd: string,
+  variables: NodeJS.ProcessEnv = {},
+): Promise<string> {
+  const { failed, output } = await start(name, command, args, cwd, variables)
   if (failed) throw new Error(`${name} failed\n${output}`)
   return output
 }
 
 /** Runs a command when a core is free, and says how long it took. */
-async function start(name: string, command: string, args: readonly string[], cwd: string) {
+async function start(
+  name: string,
+  command: string,
+  args: readonly string[],
+  cwd: string,
+  variables: NodeJS.ProcessEnv = {},
+) {
   if (underWay === availableParallelism()) await new Promise<void>((resolve) => waiting.push(resolve))
   else underWay++
   const startedAt = performance.now()
   // What is in npm's cache is not asked for again, and Bun sends no crash report.
-  const env = { ...process.env, npm_config_prefer_offline: 'true', DO_NOT_TRACK: '1' }
+  const env = { ...process.env, npm_config_prefer_offline: 'true', DO_NOT_TRACK: '1', ...variables }
   const outcome = await new Promise<{ failed: boolean; output: string }>((resolve) => {
     execFile(command, args, { cwd, env, maxBuffer: 2 ** 28 }, (error, stdout, stderr) =>
       resolve({ failed: error !== null, output: stdout + stderr }),
