@@ -101,7 +101,7 @@ export function warnIfUnsafe(isSafe: unknown): void {
     summary:
       'Holdfast cannot guard this transaction of postgres.js, and never ends it. If its connection closes, postgres.js 3 can commit its later statements without the fence',
     nextStep:
-      'Upgrade to postgres.js 4, or pass the unwrapped tx of sql.begin or of Drizzle before it opens a savepoint',
+      "Upgrade to the latest postgres.js 4, or pass the unwrapped tx of sql.begin or of Drizzle before it opens a savepoint. With Bun's SQL, which passes for postgres.js, use fence.transaction",
   })
 }
 

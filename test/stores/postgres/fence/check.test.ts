@@ -96,7 +96,7 @@ it('a transaction of postgres.js 3 that cannot be guarded gets no mark, and one 
   expect(await admit(reserved)).toBe(0)
   await reserved`commit`
   reserved.release()
-  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_UNGUARDED_TRANSACTION: .*Upgrade to postgres.js 4/)])
+  expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_UNGUARDED_TRANSACTION: .*the latest postgres.js 4.*Bun/)])
 })
 
 it.each([
