@@ -1,7 +1,9 @@
 // Fastify with other hooks around those of the `Idempotency-Key`, and handlers that go on after their answer.
+import { once } from 'node:events'
 import { Readable } from 'node:stream'
 import fastify, { type FastifyInstance, type FastifyReply } from 'fastify'
 import { afterEach, expect, it } from 'vitest'
+import { deferred } from '../../src/core/deferred.js'
 import { fastifyIdempotent, type IdempotentOptions } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { listen } from './servers.js'
@@ -132,4 +134,45 @@ it('a replay has the headers that earlier hooks set for the retry, and those tha
     const { headers } = await ask()
     expect([headers.get('x-request-id'), headers.get('cache-control')]).toEqual([id, 'no-store'])
   }
+})
+
+it('the tests use a Fastify before 5.12.9, which goes on to the handler after a disconnect', () => {
+  app = fastify()
+  const advice = 'With this Fastify, the tests of disconnects pass without the guard. Keep an older release for them'
+  expect(app.version.localeCompare('5.12.9', 'en', { numeric: true }), advice).toBeLessThan(0)
+})
+
+it.each([
+  { response: 'replay', options: {}, expected: 1 },
+  { response: 'rejection', options: { header: 'Other-Key' }, expected: 0 },
+])('a disconnect while an onSend hook holds a $response does not run the handler', async ({ options, expected }) => {
+  const [client, hookEnded] = [new AbortController(), deferred()]
+  let [charges, responses] = [0, 0]
+  const slowHook = async (_request: unknown, reply: FastifyReply) => {
+    if (++responses !== 2) return
+    client.abort()
+    await once(reply.raw, 'close')
+    await new Promise(setImmediate)
+    hookEnded.resolve()
+  }
+  const ask = await start(
+    () => ++charges,
+    options,
+    (on) => on.addHook('onSend', slowHook),
+  )
+  await ask()
+  await expect(ask(client.signal)).rejects.toThrow()
+  await hookEnded.promise
+  expect(charges).toBe(expected)
+})
+
+it('an earlier onSend hook gets a replay as a Buffer, so a hook that wraps only strings wraps the body once', async () => {
+  const wrap = async (_request: unknown, _reply: unknown, body: unknown) =>
+    typeof body === 'string' ? `[${body}]` : body
+  const ask = await start(
+    () => 'paid',
+    {},
+    (on) => on.addHook('onSend', wrap),
+  )
+  for (const _ of ['first', 'retry']) expect(await statusAndText(await ask())).toEqual([200, '[paid]'])
 })
