@@ -9,6 +9,7 @@ import {
   fastifyIdempotent,
   fenced,
   formatGrant,
+  type ResponseDecision,
 } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
@@ -22,6 +23,7 @@ beforeEach(() => {
 afterEach(() => void vi.restoreAllMocks())
 
 const KEY = { 'idempotency-key': 'k' }
+const WARNING_OF_408 = expect.stringMatching(/a 408 freed.*respond with 503.*decide.*'record' for 408/)
 /** Repeats of a warning are counted per clock, so each test has its own. */
 const options = () => ({ scope: () => 'ada', clock: new VirtualClock() })
 
@@ -126,6 +128,16 @@ describe.each(frameworks)('$name', ({ start }) => {
     expect(warnings).toEqual([])
   })
 
+  it("warns of a handler's own 408 but of no other 4xx, and its retry runs the handler", async () => {
+    const { send, close, shop } = await start(memoryRecords(), { clock: new VirtualClock() })
+    onTestFinished(close)
+    const post = (status: number) => send(`/payments?how=status-${status}`, { method: 'POST', headers: KEY })
+    await post(409)
+    expect(warnings).toEqual([])
+    for (const _ of ['first', 'retry']) await post(408)
+    expect([shop.effects, warnings]).toEqual([3, [WARNING_OF_408]])
+  })
+
   it('warns of a scope that was made from a missing user or an object', async () => {
     const { send } = await open()
     for (const scope of ['ada', 'annulled', 'jo.null@example.com', 'user:undefined', 'null', '[object Promise]']) {
@@ -150,6 +162,29 @@ it.each([
   onTestFinished(close)
   await send('/', { method: 'POST', headers: KEY })
   expect(warnings).toEqual(expected)
+})
+
+const recordTimeouts = ({ status }: { status: number }): ResponseDecision =>
+  [400, 422].includes(status) ? 'forget' : 'record'
+
+it.each([
+  { result: 'warns, and the retry charges again', status: 408, expected: [2, [WARNING_OF_408]] },
+  { result: 'is replayed', status: 503, expected: [1, []] },
+  { result: 'is replayed if decide records it', status: 408, decide: recordTimeouts, expected: [1, []] },
+])("a timeout middleware's $status $result", async ({ status, decide, expected }) => {
+  let charges = 0
+  const timeout: express.RequestHandler = (req, res, next) => {
+    req.once('timeout', () => res.sendStatus(status))
+    next()
+  }
+  const app = express().post('/', timeout, expressIdempotent(memoryRecords(), { ...options(), decide }), (req) => {
+    charges++
+    req.emit('timeout')
+  })
+  const { send, close } = await listen(createServer(app))
+  onTestFinished(close)
+  for (const _ of ['first', 'retry']) expect((await send('/', { method: 'POST', headers: KEY })).status).toBe(status)
+  expect([charges, warnings]).toEqual(expected)
 })
 
 it('fenced warns if admit returns false instead of throwing', async () => {
