@@ -1,6 +1,7 @@
 // A key that cannot be freed during an outage causes a warning, and its outcome stays unknown.
 import { beforeEach, expect, it } from 'vitest'
 import { idempotent } from '../../src/http/index.js'
+import { StoreError } from '../../src/index.js'
 import { printedWarnings } from '../core/printed.js'
 import { type Fate, KEY, setUp, type World } from './world.js'
 
@@ -27,6 +28,18 @@ it.each<[Fate, string]>([
   world.fate = () => 'passes'
   await world.clock.advance(TTL_MS)
   await expect(world.run(fail)).rejects.toMatchObject({ code: 'UNKNOWN_OUTCOME' })
+})
+
+it.each([
+  ['Bearer eyJh.eyJz-_.c2ln:order-1', 'Bearer ***:order-1'],
+  ['connect.sid=c2ln', 'connect.sid=***'],
+  ['ada@example.com:order-1', 'ada@example.com:order-1'],
+  ['password-reset:token:42', 'password-reset:token:42'],
+])('the warning prints the key %s as %s, also where the cause quotes it', async (key, shown) => {
+  world.net.finish = () => Promise.reject(new StoreError(`cannot write "${key}"`, { outcome: 'none' }))
+  await expect(world.clock.advanceUntil(world.run(fail, { key }))).rejects.toBe(FAILURE)
+  const expected = `"${shown}" failed, and the key could not be freed: cannot write "${shown}"`
+  expect(printed).toEqual([expect.stringContaining(expected)])
 })
 
 it('a key that the last attempt frees causes no warning', async () => {
