@@ -8,7 +8,7 @@ import { expect, it } from 'vitest'
 
 const root = fileURLToPath(new URL('..', import.meta.url))
 const read = (path: string) => readFileSync(join(root, path), 'utf8')
-const page = 'docs/reference/client.md'
+const PAGES = ['docs/reference/client.md', 'docs/reference/schedules.md']
 
 /**
  * `<!-- members: A B -C -->` starts a table of the members of the interfaces A and B, without those of C.
@@ -116,7 +116,7 @@ function method(name: string): string {
   return `${[`\`leases.${signatureOf(member)}\``, member.summary, member.errors].filter(Boolean).join('\n\n')}\n`
 }
 
-it('the reference matches the doc comments', async () => {
+it.each(PAGES)('%s matches the doc comments', async (page) => {
   const written = read(page).replaceAll(MARK, (_, kind: string, names: string) => {
     const text = kind === 'method' ? method(names) : table(names, kind === 'advanced members')
     return `<!-- ${kind}: ${names} -->\n\n${text}\n<!-- end -->`
@@ -125,12 +125,14 @@ it('the reference matches the doc comments', async () => {
 })
 
 it('every method of the client is described', () => {
-  const described = [...read(page).matchAll(MARK)].flatMap(([, kind, name]) => (kind === 'method' ? [name] : []))
+  const described = PAGES.flatMap((page) => [...read(page).matchAll(MARK)]).flatMap(([, kind, name]) =>
+    kind === 'method' ? [name] : [],
+  )
   expect(new Set(described)).toEqual(new Set(clientMethods.map(({ name }) => name)))
 })
 
 it('every value that holdfast exports is described', () => {
-  const pages = [page, 'docs/reference/errors.md', 'docs/reference/events.md', 'docs/internals/store-contract.md']
+  const pages = [...PAGES, 'docs/reference/errors.md', 'docs/reference/events.md', 'docs/internals/store-contract.md']
   const text = pages.map(read).join('\n')
   expect(exported).toContain('createLeases')
   expect(exported.filter((name) => !new RegExp(`\\b${name}\\b`).test(text))).toEqual([])
