@@ -1,5 +1,5 @@
 // Bundles page/ into src/ui/assets.ts: `npm run page`. That file is committed, so the sources of the library run and
-// build without a bundler. A test checks that it is up to date.
+// build without the page's packages. A test checks that it is up to date.
 import { readFileSync, writeFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { buildSync } from 'esbuild'
