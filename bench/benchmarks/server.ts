@@ -3,7 +3,7 @@ import { redisConnection, redisStore } from 'holdfast/redis'
 import { openOn } from '../cache-races/holdfast.js'
 import type { CacheLibrary } from '../cache-races/library.js'
 import { HOLDFAST, type Rates, ROUNDS_MANY } from '../harness/benchmark.js'
-import { acquiring } from '../measure/locks.js'
+import { acquiring, holdingWithSignal } from '../measure/locks.js'
 import { localRedis } from '../measure/redis.js'
 import { redisLocks } from '../measure/redis-locks.js'
 import { cacheHits, onRedis, served, turnsNote } from '../measure/served.js'
@@ -18,6 +18,8 @@ const lockOnConnection = acquiring(async (defer) => {
   defer(() => storeRedis.close())
   return redisStore(storeRedis)
 }, ON_CONNECTION)
+
+const lockWithSignal = holdingWithSignal(async (defer) => redisStore(await localRedis(defer)))
 
 const cacheOnConnection: CacheLibrary = {
   name: ON_CONNECTION,
@@ -34,7 +36,7 @@ export default {
   seconds: (2 * SLICE_MS) / 1_000,
   rounds: ROUNDS_MANY,
   comparisons: served(SLICE_MS, {
-    'A lock in Redis': onRedis((connect) => redisLocks(connect, [lockOnConnection]), localRedis),
+    'A lock in Redis': onRedis((connect) => redisLocks(connect, [lockWithSignal, lockOnConnection]), localRedis),
     'A cache hit in Redis': onRedis((connect) => cacheHits(connect, [cacheOnConnection]), localRedis),
     'A lock in Postgres': postgresLocks,
   }),

@@ -27,3 +27,12 @@ const noWork = () => {}
 
 export const holding = (openStore: OpenStore): RateSubject =>
   subject(`${HOLDFAST}, hold()`, openStore, (leases) => (worker, n) => leases.hold(keyOf('hold', worker, n), noWork))
+
+/** The `hold` of docs/getting-started.md. A lease creates its signal only when the work reads it. */
+export const holdingWithSignal = (openStore: OpenStore): RateSubject =>
+  subject(
+    `${HOLDFAST}, hold() with signal`,
+    openStore,
+    (leases) => (worker, n) =>
+      leases.hold(keyOf('signal', worker, n), { maxHoldMs: 600_000 }, ({ signal }) => signal.aborted),
+  )
