@@ -2,3 +2,9 @@
 
 /** This property only affects how an object is printed. Prisma adds it to results with computed fields. */
 export const INSPECT: unique symbol = Symbol.for('nodejs.util.inspect.custom')
+
+/** Returns the first symbol under which an object has data that `Object.entries` omits. */
+export const dataSymbolOf = (object: object): symbol | undefined =>
+  Object.getOwnPropertySymbols(object).find(
+    (symbol) => symbol !== INSPECT && Object.prototype.propertyIsEnumerable.call(object, symbol),
+  )

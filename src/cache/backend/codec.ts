@@ -3,7 +3,7 @@
 // lists a conversion, such as ["Date", "user", "createdAt"]: the type, then the path to that part. Decoding takes one
 // JSON.parse, and one assignment for each conversion.
 import { Buffer } from 'node:buffer'
-import { INSPECT } from '../../core/inspect-symbol.js'
+import { dataSymbolOf } from '../../core/inspect-symbol.js'
 import { isPlainObject } from '../../core/options.js'
 import { NotCacheableError } from '../errors.js'
 import type { CacheCodec, CacheTypes } from '../types.js'
@@ -158,8 +158,8 @@ class Encoder {
   }
 
   #object(value: object): string {
-    for (const symbol of Object.getOwnPropertySymbols(value)) {
-      if (symbol === INSPECT || !Object.prototype.propertyIsEnumerable.call(value, symbol)) continue
+    const symbol = dataSymbolOf(value)
+    if (symbol !== undefined) {
       this.#refuse(`it has a symbol as a property name; remove the property ${String(symbol)}, or pass a codec`)
     }
     const members = Object.entries(value).map(([name, item]) => `${JSON.stringify(name)}:${this.#member(name, item)}`)

@@ -12,7 +12,7 @@ interface Source<Key> {
   readonly stats: Record<'loads' | 'failedLoads' | 'discardedLoads' | 'loadMs', number>
   /** The metrics count a load when it has ended. */
   runningLoads: number
-  timeoutError(targets: readonly Target<Key>[], where?: 'transaction' | 'queue'): Error
+  timeoutError(targets: readonly Target<Key>[], where?: 'loader' | 'transaction' | 'queue'): Error
 }
 
 interface Turn {
@@ -63,15 +63,15 @@ export class Loads<Key extends CacheKey, Value> {
     })
   }
 
-  /** Needs no slot. The loads in the slots may be waiting for the connection or the locks of this transaction. */
-  runInTransaction(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Value[]> {
-    return this.#call(targets, loader, 'transaction')
+  /** Needs no slot. The loads in the slots may be waiting for the connection or the locks of the caller. */
+  runUnshared(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Value[]> {
+    return this.#call(targets, loader, this.#context.transactions.isInside ? 'transaction' : 'loader')
   }
 
   async #call(
     targets: readonly Target<Key>[],
     loader: Loader<Key, Value>,
-    where: 'transaction' | undefined,
+    where: 'loader' | 'transaction' | undefined,
   ): Promise<Value[]> {
     const { time, hasEventual, ambientTransactions } = this.#context
     const source = this.#source
