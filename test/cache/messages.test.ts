@@ -74,3 +74,20 @@ it('reads with one signal share a listener, so that Node prints no warning', asy
   controller.abort('gone')
   expect(await Promise.all(reads)).toEqual(range(12).map(() => 'gone'))
 })
+
+it('a loader that makes its key invalid still has its timeout and its failed revalidation reported', async () => {
+  const [printed, clock] = [printedWarnings(), new VirtualClock()]
+  const options = { ttlMs: 100, staleWhileRevalidateMs: 60_000 }
+  const pages = createCache({ clock }).namespace<{ org: number; maxPrice?: number }, string>('pages', options)
+  const read = (query: () => Promise<string>) =>
+    pages.get({ org: 7 }, (search) => {
+      search.maxPrice ??= Number.POSITIVE_INFINITY
+      return query()
+    })
+  await expect(clock.advanceUntil(read(() => new Promise(() => {})))).rejects.toThrow('loading a key of "pages" took')
+  await clock.advanceUntil(read(async () => 'page'))
+  await clock.advance(200)
+  expect(await clock.advanceUntil(read(() => Promise.reject(new Error('down'))))).toBe('page')
+  await clock.advance(1)
+  expect(printed).toEqual([expect.stringContaining('loading a key of "pages" failed')])
+})
