@@ -6,6 +6,8 @@
 // from which all tag versions come. If a tag's version was issued after that read, the tag may have been invalidated
 // during the load. Values with such a tag are not stored.
 
+import { chunks } from '../../core/lists.js'
+import { BATCH_MAX } from '../backend/batches.js'
 import { isSameCounter } from '../backend/contract.js'
 import { type Entry, formatEntry } from '../backend/entry.js'
 import type { Context } from '../context.js'
@@ -76,14 +78,18 @@ async function unchangedTags(
   staleMs: number,
 ): Promise<Map<string, number>> {
   const tags = [...new Set(loaded.flatMap((one) => one.tags))]
-  if (tags.length === 0) return new Map()
   const keepMs = Math.ceil(Math.max(...loaded.map(({ ttlMs }) => ttlMs))) + staleMs + TAG_EXTRA_MS
-  const names = tags.map(tagName)
-  const { counter, versions } = await connection.call((store) => store.tagVersions(names, keepMs, before))
-  if (counter < before || !isSameCounter(counter, before)) return new Map()
-  // The store can lose its counter and start a new counter at a lower value. A version above `counter` comes from such
-  // a lost counter. The check above shows that the counter was not lost during the load. So such a version was issued
-  // before the load, and its tag is unchanged too.
-  const pairs = tags.map((tag, i) => [tag, versions[i] as number] as const)
-  return new Map(pairs.filter(([, version]) => version <= before || version > counter))
+  const unchanged = new Map<string, number>()
+  for (const part of chunks(tags, BATCH_MAX)) {
+    const names = part.map(tagName)
+    const { counter, versions } = await connection.call((store) => store.tagVersions(names, keepMs, before))
+    if (counter < before || !isSameCounter(counter, before)) return new Map()
+    // The store can lose its counter and start a new counter at a lower value. A version above `counter` comes from
+    // such a lost counter. The check above shows that the counter was not lost during the load. So such a version was
+    // issued before the load, and its tag is unchanged too.
+    for (const [i, version] of versions.entries()) {
+      if (version <= before || version > counter) unchanged.set(part[i] as string, version)
+    }
+  }
+  return unchanged
 }

@@ -121,8 +121,9 @@ export class Lookup<Key extends CacheKey, Value> {
    */
   #judge({ key }: Target<Key>, entry: Entry, value: Value, storeNowMs: number): number {
     const source = this.#source
-    if (source.options.tags !== undefined && source.tagsOf(key, value).some((tag) => !entry.tags.includes(tag))) {
-      return Number.NaN
+    if (source.options.tags !== undefined) {
+      const stored = new Set(entry.tags)
+      if (source.tagsOf(key, value).some((tag) => !stored.has(tag))) return Number.NaN
     }
     const ttlMs = source.ttlOf(key, value)
     const excessMs = Math.max(0, entry.ttlMs - ttlMs)

@@ -169,6 +169,16 @@ describe('in Redis', () => {
     expect(await commandsOf(() => cache.invalidateTag('all'))).toEqual(['evalsha:calls=1'])
   })
 
+  it('a getMany with 150,000 tags is cached, although a client takes fewer arguments for one command', async () => {
+    const { cache, settings } = await setUp()
+    const tags = (_: unknown, id: number) => range(id === 0 ? 149_000 : 1_000).map((tag) => `${id}:${tag}`)
+    const rows = cache.namespace('tagged', { ...settings, loadTimeoutMs: 600_000, tags })
+    await rows.getMany([0, 1])
+    await cache.invalidateTag('1:999')
+    await rows.getMany([0, 1])
+    expect([rows.stats.hits, rows.stats.loads, cache.types()]).toEqual([1, 3, []])
+  })
+
   it('an entry is one key with an expiry and a header of at most 40 bytes', async () => {
     const { port, table, rows } = await setUp()
     await rows.get(1)
