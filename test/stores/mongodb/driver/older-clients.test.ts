@@ -1,10 +1,11 @@
-// Mongoose 6 and 7 and their drivers: a call works, or its error names the version that it needs.
+// Older releases of Mongoose and their drivers: a call works, or its error names the version that it needs.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { createLeases, StaleTokenError } from '../../../../src/index.js'
 import { mongodbFence, mongodbRecords, mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { MongodbServer } from '../../../servers/mongodb.js'
 import { applicationWith, older, runCommand } from '../../older-clients.js'
+import { updateOneCases } from '../fence/update-one-cases.js'
 
 const NEEDED = 'mongodb 6 or Mongoose 8'
 const grantOf = (token: number) => ({ key: 'prices', token, claim: `claim-${token}`, holder: 'test' })
@@ -63,6 +64,8 @@ describe.each([
     await expect(write(1)).rejects.toThrow(StaleTokenError)
   })
 })
+
+describe('the forms of updateOne with Mongoose 8.0', () => updateOneCases(older('mongoose'), () => server.url))
 
 it('with mongodb 5, doctor names the version that is needed', async () => {
   const application = applicationWith({ mongodb: 'mongoose7/node_modules/mongodb' })

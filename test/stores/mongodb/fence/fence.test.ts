@@ -1,6 +1,6 @@
 // The MongoDB fence on a replica set of one member.
 import type { ClientSession } from 'mongodb'
-import { Schema } from 'mongoose'
+import { Mongoose, Schema } from 'mongoose'
 import { describe, expect, it } from 'vitest'
 import { RESPONSE_CLOCK } from '../../../../src/fence/responses.js'
 import { StaleTokenError, systemClock } from '../../../../src/index.js'
@@ -11,6 +11,7 @@ import { VirtualClock } from '../../../../src/testing/clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { failCommand, fresh, grantOf, named, useMongodb } from '../harness.js'
 import { fenceCases } from './cases.js'
+import { updateOneCases } from './update-one-cases.js'
 
 const h = useMongodb()
 
@@ -98,6 +99,8 @@ it("the Db of a Mongoose connection is rejected, because models would write outs
   await open()
   expect(() => mongodbFence(connection.db as never)).toThrow('pass mongoose.connection')
 })
+
+describe('the forms of updateOne', () => updateOneCases(new Mongoose(), () => h.server.url))
 
 describe('updateOne', () => {
   const [old, next] = [grantOf('prices', 2 ** 51), grantOf('prices', 2 ** 51 + 1)]

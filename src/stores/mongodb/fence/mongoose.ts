@@ -1,0 +1,93 @@
+// Adapts the filter and the update of `fence.updateOne` to Mongoose, which silently drops the fields that it does not expect.
+import { InvalidArgumentError } from '../../../core/errors.js'
+import { isPlainObject } from '../../../core/options.js'
+import type { Document, MongodbSession } from '../driver/client.js'
+
+export interface Model {
+  readonly base: {
+    trusted(filter: object): object
+    readonly transactionAsyncLocalStorage?: { getStore(): { session?: MongodbSession } | undefined }
+  }
+  readonly schema: Schema
+}
+
+interface Schema {
+  readonly discriminators?: Readonly<Record<string, Schema>>
+  get(option: string): unknown
+  pathType(name: string): string
+  path(name: string): { instance: string; defaultValue?: unknown; options: { immutable?: unknown } } | undefined
+}
+
+/** Listed by name, because a document's own properties, such as `$isNew`, begin with `$` too. */
+const OPERATOR = /^\$(set|unset|inc|mul|min|max|rename|currentDate|push|pop|pull|pullAll|addToSet|bit)$/
+
+export const isPlain = (value: unknown): value is Document =>
+  typeof value === 'object' && value !== null && isPlainObject(value)
+
+const childrenOf = (schema: Schema): Schema[] => Object.values(schema.discriminators ?? {})
+
+const hasPath = (schema: Schema, name: string): boolean => ['real', 'nested'].includes(schema.pathType(name))
+
+/** Mongoose silently drops a field that its schema is missing or that is immutable, and a stale write would succeed. */
+function canStoreToken(schema: Schema, field: string): boolean {
+  const path = schema.path(field)
+  return ['Number', 'Double', 'BigInt'].includes(path?.instance ?? '') && !path?.options.immutable
+}
+
+export function checkModel(model: Model, field: string): Model {
+  // Private API of mongoose: a path's defaultValue, to find a default however it was declared.
+  if (model.schema.path(field)?.defaultValue !== undefined) {
+    const expected = `must have no default for the field ${field}: save() could replace a stored token with the default`
+    throw new InvalidArgumentError('model', model, expected)
+  }
+  if (canStoreToken(model.schema, field)) return model
+  throw new InvalidArgumentError(
+    'model',
+    model,
+    `must have a mutable field for the token: add { ${field}: Number } to its schema`,
+  )
+}
+
+/**
+ * Returns the conditions that can select a discriminator. They have to be repeated beside `$and`, because Mongoose looks
+ * for them only at the top level. Repeating others would do harm: MongoDB rejects a second `$text` or `$near`, and a hook
+ * that rebuilds the filter from a repeated `_id` would admit stale writes.
+ */
+export function discriminatorConditions(filter: object, { schema }: Model, field: string): Document {
+  const canSelectChild = childrenOf(schema).every((child) => canStoreToken(child, field))
+  const isRepeated = ([name, condition]: [string, unknown]): boolean => {
+    if (name === schema.get('discriminatorKey')) return canSelectChild && isEquality(condition)
+    // Without the discriminator key, Mongoose cannot cast a condition on a child's field.
+    if (!canSelectChild && !hasPath(schema, name.split('.')[0] as string)) return false
+    return isEquality(condition) ? name.includes('.') : '$elemMatch' in (condition as Document)
+  }
+  return Object.fromEntries(Object.entries(filter).filter(isRepeated))
+}
+
+const isEquality = (condition: unknown): boolean =>
+  !isPlain(condition) || '$eq' in condition || (Array.isArray(condition.$in) && condition.$in.length === 1)
+
+/** Whether `value` is a document, or a spread one. Parsed JSON can have the same names, but has no class instances. */
+export function isDocument(value: unknown): boolean {
+  // Private API of mongoose: a document's $__, to recognize it even after a spread.
+  const state: unknown = Object(value).$__
+  return typeof state === 'object' && state !== null && !Array.isArray(state) && !isPlainObject(state)
+}
+
+/** Mongoose replaces a spread document with its `_doc`, which would drop a token beside it. So this unwraps it first. */
+export function unwrapDocument(fields: Document, { schema }: Model): Document {
+  if (fields.$__ === undefined) return fields
+  // Private API of mongoose: a document's _doc, to find its fields after a spread.
+  const { $__: _state, _doc: stored, ...beside } = fields
+  // The `_doc` of a request body must not override the fields that the application has set.
+  if (!isDocument(fields)) return beside
+  const operator = Object.keys(beside).find((name) => OPERATOR.test(name))
+  if (operator !== undefined) {
+    const expected = 'must not have an operator beside a spread document: pass the document as $set'
+    throw new InvalidArgumentError('update', operator, expected)
+  }
+  // A document's other properties, such as a password that a virtual has kept, are not data.
+  const schemas = [schema, ...childrenOf(schema)]
+  const added = Object.entries(beside).filter(([name]) => schemas.some((one) => hasPath(one, name)))
+  return { ...(stored as Document), ...Object.fromEntries(added) }
+}
