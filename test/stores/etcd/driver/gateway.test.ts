@@ -5,7 +5,7 @@ import type { AddressInfo } from 'node:net'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import { createLeases } from '../../../../src/index.js'
-import { type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
+import { type EtcdStoreOptions, etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { Authority } from '../../../servers/certificates.js'
 import { EtcdServer } from '../../../servers/etcd.js'
 
@@ -115,6 +115,33 @@ describe('the JSON gateway of etcd', () => {
     await expect(client.acquire('k', { waitMs: HOUR_MS })).rejects.toMatchObject({ ...error, permanent: true })
     expect(fast.monoMs() - fromMs).toBeGreaterThan(14_000)
     await client.close()
+  })
+
+  describe.each(['store', 'fence'])('behind a proxy that fails a write of the %s', (user) => {
+    it.each([
+      [502, 'the next'],
+      [503, 'the next'],
+      [504, 'the next'],
+      [413, 'the same'],
+      [429, 'the same'],
+    ])('with %d gets that write once, and %s endpoint gets the following one', async (status, expected) => {
+      const writtenTo: string[] = []
+      const options: EtcdStoreOptions = {
+        endpoints: [server.url, `${proxy.url}/etcd`],
+        async fetch(url, init) {
+          const isFirstWrite = url.endsWith('/txn') && writtenTo.push(url) === 1
+          return isFirstWrite ? new Response('an error page', { status }) : globalThis.fetch(url, init)
+        },
+      }
+      const [store, fence] = [etcdStore(options), etcdFence(options)]
+      const grant = { ...ask(`${user} ${status}`), token: 1 }
+      const write = () => (user === 'store' ? store.acquire(grant) : fence.put(grant, 'total', '5'))
+      await expect(write()).rejects.toMatchObject({ outcome: 'unknown' })
+      expect(writtenTo).toHaveLength(1)
+      await write()
+      expect(writtenTo[1] === writtenTo[0] ? 'the same' : 'the next').toBe(expected)
+      await store.close()
+    })
   })
 
   it('that answers for a moment as if it were missing, as while a proxy reloads, ends no wait', async () => {
