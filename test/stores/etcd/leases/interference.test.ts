@@ -216,6 +216,72 @@ describe('a revocation', () => {
     expect(await store.revoke?.(lease.key)).toBeNull()
   })
 
+  /** A lease of an hour. The first read of its time returns a minute, as if a renewal came just after that read. */
+  async function renewedAfterRead() {
+    const opened = open()
+    const lease = fresh()
+    await opened.store.acquire(lease)
+    opened.on('/lease/timetolive', (send, body) => {
+      opened.on('/lease/timetolive')
+      return minuteLeft(send, body)
+    })
+    const remainingMs = async () => (await opened.store.inspect(lease.key))?.remainingMs
+    return { ...opened, lease, remainingMs }
+  }
+  const minuteLeft = spoilt((answer) => ({ ...answer, TTL: '60' }))
+
+  it('G1: keeps the time of a renewal that falls between its requests', async () => {
+    const { store, lease, remainingMs } = await renewedAfterRead()
+    await store.revoke(lease.key, {}, { timeoutMs: HOUR_MS })
+    expect(await remainingMs()).toBeGreaterThan(50 * MINUTE_MS)
+    expect(await remainingMs()).toBeLessThan(61 * MINUTE_MS)
+  })
+
+  it('G1: keeps the key for a TTL and its timeout if it is interrupted after its first write', async () => {
+    const { store, lease, on, remainingMs } = await renewedAfterRead()
+    on('/lease/grant', (send) => on('/lease/grant', broken) && send())
+    expect(await store.revoke(lease.key, {}, { timeoutMs: HOUR_MS })).toMatchObject({ claim: 'a', revoked: false })
+    expect(await remainingMs()).toBeGreaterThan(110 * MINUTE_MS)
+    expect(await store.renew([lease])).toEqual([{ is: 'lost', reason: 'revoked' }])
+  })
+
+  it.each([HOUR_MS, Number.POSITIVE_INFINITY])(
+    'with a timeout of %d ms, gives the lease no new TTL',
+    async (timeoutMs) => {
+      const { store, on } = open()
+      const lease = fresh()
+      await store.acquire(lease)
+      on('/lease/timetolive', minuteLeft)
+      await store.revoke(lease.key, {}, { timeoutMs })
+      on('/lease/timetolive')
+      expect((await store.inspect(lease.key))?.remainingMs).toBeLessThanOrEqual(61_000)
+    },
+  )
+
+  it('leaves the key to a holder that has acquired it between the two writes', async () => {
+    const { store, on, count } = open()
+    const lease = fresh()
+    await store.acquire(lease)
+    on('/lease/timetolive', async (send) => {
+      if (count('/lease/timetolive') === 2) {
+        await store.release(lease)
+        await store.acquire({ ...lease, claim: 'b' })
+      }
+      return send()
+    })
+    await store.revoke(lease.key)
+    expect(await store.inspect(lease.key)).toMatchObject({ claim: 'b', revoked: false })
+  })
+
+  it('of a lease of a year deletes the etcd lease of its first write', async () => {
+    const { store, count } = open()
+    const lease = fresh({ ttlMs: 365 * 24 * HOUR_MS })
+    await store.acquire(lease)
+    await store.revoke(lease.key)
+    expect(count('/lease/revoke')).toBe(1)
+    expect(await store.inspect(lease.key)).toMatchObject({ state: 'held', revoked: true })
+  })
+
   it('gives up if the key changes before each of its attempts', async () => {
     const { store, on, held } = open()
     const lease = fresh()
