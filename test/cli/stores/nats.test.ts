@@ -73,6 +73,21 @@ describe('nats:', () => {
     expect((await at.holdfast('revoke', 'k', '--wait')).stdout).toContain('k is not held by dead any more')
   })
 
+  it.concurrent('schedule names a deleted bucket in its errors, and does not create it again', async ({
+    expect,
+    onTestFinished,
+  }) => {
+    const connection = await connect({ servers: server.url })
+    onTestFinished(() => connection.close())
+    const worker = here('deleted', onTestFinished).start('schedule', 'mail', '--every', '1s', '--', 'echo', 'sent')
+    await waitUntil('a run', () => worker.stdout() !== '')
+    const bucket = await new Kvm(connection).open('deleted')
+    await bucket.destroy()
+    await waitUntil('the advice', () => worker.stderr().includes('the bucket still exists'), 50_000)
+    // A new bucket would have no pauses, so paused jobs would run during a restore.
+    await expect(bucket.status()).rejects.toThrow('stream not found')
+  }, 60_000)
+
   it('schedule runs a job, and ls hides its progress', async () => {
     const at = here('scheduled')
     at.start('schedule', 'k', '--every', '1s', '--', 'sh', '-c', 'echo x >> runs')

@@ -67,6 +67,6 @@ it('a call on a silent connection fails with the option that replaces such conne
   const store = await bench.store('silent', proxy.port)
   proxy.halfOpen('server')
   await expect(store.inspect('k')).rejects.toThrow(
-    'its own connection, with pingInterval: 3000 and maxReconnectAttempts: -1',
+    /the bucket still exists.*its own connection, with pingInterval: 3000 and maxReconnectAttempts: -1/,
   )
 })

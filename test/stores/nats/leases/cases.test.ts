@@ -147,7 +147,7 @@ it('a server that has lost its JetStream for a while is reported as such, never 
     expect((asked.reads + asked.writes - before) / waits.length).toBeLessThan(40)
     await expect(store.acquire({ key: 'not seen', claim: 'c', holder: 'h', ttlMs: TTL_MS })).rejects.toMatchObject({
       outcome: 'none',
-      message: expect.stringMatching(/JetStream is not responding/),
+      message: expect.stringMatching(/JetStream is not responding.*the bucket still exists/),
     })
     const answers: boolean[] = []
     for (let turn = 0; turn < 50; turn++) answers.push(await naive.turn()) // as often as it is called, without backoff
