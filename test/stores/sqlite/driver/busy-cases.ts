@@ -2,12 +2,47 @@
 // Later writes outside a transaction then succeed, but are silently rolled back when the connection closes.
 import assert from 'node:assert/strict'
 import { StoreError } from '../../../../src/core/errors.js'
-import { type Case, grantOf, longestBlockMs, request } from '../harness.js'
+import { onceInTransaction } from '../../../../src/idempotency/index.js'
+import { sqliteFence, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
+import { type Case, type Fixture, grantOf, longestBlockMs, request } from '../harness.js'
 
 /** A call on the fast path that gets BUSY until it times out. */
 const givenUp = (error: unknown) => error instanceof StoreError && error.outcome === 'none'
 
+/** The application has begun a transaction on `db`, while `other` has the write lock. The key `paid` has a result. */
+function lockedShop({ raw }: Fixture) {
+  const [db, other, fence, records] = [raw(), raw(), sqliteFence(), sqliteTransactionRecords()]
+  const calls = {
+    admit: (key: string) => fence.admit(db, grantOf(key, 'a')),
+    onceInTransaction: (key: string) => onceInTransaction(db, records, { key, fingerprint: 'f' }, () => 'receipt'),
+  }
+  db.exec('PRAGMA journal_mode = WAL; PRAGMA busy_timeout = 0; CREATE TABLE orders (id INTEGER)')
+  fence.transaction(db, grantOf('paid', 'a'), () => calls.onceInTransaction('paid'))
+  other.exec('BEGIN IMMEDIATE')
+  db.exec('BEGIN')
+  return { db, other, calls }
+}
+
 export const busyCases: Case[] = [
+  ...(['admit', 'onceInTransaction'] as const).map(
+    (call): Case => ({
+      name: `the application's writes are committed after ${call} has failed as busy`,
+      run(fixture) {
+        const { db, other, calls } = lockedShop(fixture)
+        assert.throws(() => calls[call]('new'), /locked/)
+        db.exec('ROLLBACK')
+        other.exec('COMMIT')
+        db.prepare('INSERT INTO orders VALUES (1)').run()
+        assert.equal(other.prepare('SELECT id FROM orders').all().length, 1)
+      },
+    }),
+  ),
+  {
+    name: 'onceInTransaction replays a result while another connection has the write lock',
+    run(fixture) {
+      assert.equal(lockedShop(fixture).calls.onceInTransaction('paid'), 'receipt')
+    },
+  },
   {
     name: 'G1 a release that follows an acquire refused as busy is committed, as others see and after closing',
     async run({ open, raw }) {

@@ -1,6 +1,7 @@
 // An SQLite that can lose committed writes copies its log back only while no other connection can write (version.ts
 // says why).
-import { statSync } from 'node:fs'
+import { statSync, symlinkSync } from 'node:fs'
+import { join } from 'node:path'
 import Libsql from 'libsql'
 import { expect, it } from 'vitest'
 import type { SqliteDatabaseClass } from '../../../../src/stores/sqlite/index.js'
@@ -53,7 +54,7 @@ it('checkpoints come while the write lock is held, and the log does not grow wit
     Libsql,
   ))
 
-it('the log that many short-lived clients leave is copied back too', () =>
+it.each(['leases.db', 'link.db'])('the log that short-lived clients leave is copied back through %s', (name) =>
   runCase(
     {
       name: 'short-lived clients',
@@ -66,9 +67,11 @@ it('the log that many short-lived clients leave is copied back too', () =>
           other.exec('INSERT INTO filler VALUES (hex(zeroblob(500000)))')
         }
         const seen: string[] = []
-        fixture.open({ Database: watched(fixture, seen) })
+        symlinkSync(fixture.path, join(fixture.folder, 'link.db'))
+        fixture.open({ path: join(fixture.folder, name), Database: watched(fixture, seen) })
         expect(seen).toEqual(['SQLITE_BUSY'])
       },
     },
     Libsql,
-  ))
+  ),
+)

@@ -102,6 +102,15 @@ const transactions: Case[] = [
     },
   },
   {
+    name: 'transaction rejects an async function without starting it',
+    run(fixture) {
+      let calls = 0
+      const transaction = () => sqliteFence().transaction(shop(fixture), grantOf('invoice', 'a'), async () => calls++)
+      assert.throws(transaction, /must not return a promise/)
+      assert.equal(calls, 0)
+    },
+  },
+  {
     name: 'transaction rolls back when its function throws or returns a promise',
     run(fixture) {
       const db = shop(fixture)
@@ -112,7 +121,7 @@ const transactions: Case[] = [
         throw new Error('mine')
       }
       assert.throws(() => fence.transaction(db, grantOf('invoice', 'a', 5), failing), /mine/)
-      const later = async () => write()
+      const later = () => Promise.resolve(write())
       assert.throws(() => fence.transaction(db, grantOf('invoice', 'a', 5), later), InvalidArgumentError)
       fence.transaction(db, grantOf('invoice', 'b', 4))
       assert.equal(db.prepare('SELECT text FROM invoice').all().length, 0)
