@@ -6,6 +6,7 @@ import { beforeAll, describe, it } from 'vitest'
 import type { SqliteDatabaseClass } from '../../../src/stores/sqlite/index.js'
 import { busyCases } from './driver/busy-cases.js'
 import { healingCases } from './driver/healing-cases.js'
+import { offsetCases } from './driver/offset-cases.js'
 import { checkClients, loadDriver, newerNode } from './drivers.js'
 import { fenceCases } from './fence/fence-cases.js'
 import { runCase } from './harness.js'
@@ -18,6 +19,7 @@ const suites = [
   ['refused as busy', busyCases],
   ['fence', fenceCases],
   ['healing', healingCases],
+  ['offset', offsetCases],
   ['pruning', pruningCases],
   ['fast path', fastPathCases],
 ] as const

@@ -3,6 +3,7 @@
 
 import { busyCases } from './driver/busy-cases.js'
 import { healingCases } from './driver/healing-cases.js'
+import { offsetCases } from './driver/offset-cases.js'
 import { type DriverName, loadDriver } from './drivers.js'
 import { fenceCases } from './fence/fence-cases.js'
 import { runCase } from './harness.js'
@@ -20,6 +21,7 @@ for (const [suite, cases] of [
   ['refused as busy', busyCases],
   ['fence', fenceCases],
   ['healing', healingCases],
+  ['offset', offsetCases],
   ['pruning', pruningCases],
   ['fast path', fastPathCases],
 ] as const) {

@@ -23,3 +23,13 @@ export function unpackShared(row: KeyState): KeyState {
   const holders = row.revoked ? shared.map((holder) => ({ ...holder, revoked: true })) : shared
   return { ...row, claim: '', expiresMs: 0, revoked: false, meta, shared: holders }
 }
+
+/** Takes the `meta` column of a shared key, and returns it with each holder's expiry `byMs` later. */
+export function extendShared(column: string, byMs: number): string {
+  try {
+    const { meta, shared } = JSON.parse(column) as Pick<KeyState, 'meta' | 'shared'>
+    return JSON.stringify({ meta, shared: shared.map((holder) => ({ ...holder, expiresMs: holder.expiresMs + byMs })) })
+  } catch {
+    return column // A damaged row must fail only the calls for its own key.
+  }
+}
