@@ -6,6 +6,7 @@ import type { Records } from '../idempotency/contract.js'
 import type { RunInfo } from '../idempotency/options.js'
 import { readBounded } from './byte-streams.js'
 import { Gate, type IdempotentOptions, type Incoming, TOO_LARGE } from './gate.js'
+import { uploadAborted } from './node-request.js'
 import { responseOf } from './problem.js'
 import type { Captured } from './stored-response.js'
 import { rejectUnread } from './unread-body.js'
@@ -102,10 +103,12 @@ export async function peekBody(request: Request, bytesMax: number): Promise<Uint
       'must be unread: use request.clone() in code that reads it earlier',
     )
   }
-  if (Number(request.headers.get('content-length') ?? 0) > bytesMax) return TOO_LARGE
+  const announced = Number(request.headers.get('content-length') ?? 0)
+  if (announced > bytesMax) return TOO_LARGE
   const clone = request.clone()
   if (request.body !== null) clonesByBody.set(request.body, clone)
   const { bytes, rest } = await readBounded(clone.body, bytesMax)
+  if (bytes.length < announced && request.signal.aborted) throw uploadAborted()
   if (rest === undefined) return bytes
   // The clone would otherwise buffer all that is read from the original. The upload itself goes on.
   rest.cancel().catch(() => {})

@@ -1,0 +1,128 @@
+// A body that no parser has read reaches the handler through HTTP/2 and `inject`, and also if it is empty.
+import { once } from 'node:events'
+import * as http from 'node:http'
+import * as http2 from 'node:http2'
+import type { AddressInfo } from 'node:net'
+import { text } from 'node:stream/consumers'
+import { getRequestListener } from '@hono/node-server'
+import express from 'express'
+import express4 from 'express4'
+import fastify from 'fastify'
+import { Hono } from 'hono'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { deferred } from '../../src/core/deferred.js'
+import { expressIdempotent, fastifyIdempotent, honoIdempotent } from '../../src/http/index.js'
+import { memoryRecords } from '../../src/stores/memory/index.js'
+import { waitUntil } from '../servers/waiting.js'
+import { listen } from './servers.js'
+
+const host = '127.0.0.1'
+const options = { scope: () => 'ada' }
+const HEADERS = { 'content-type': 'text/csv', 'idempotency-key': 'k' }
+
+interface Hooks {
+  login?(): Promise<unknown>
+  onResponse?(): void
+}
+
+function fastifyEcho({ login, onResponse }: Hooks = {}) {
+  const app = fastify({ http2: true })
+  app.addContentTypeParser('text/csv', (_request, _body, done) => done(null))
+  app.addHook('preHandler', async () => void (await login?.()))
+  app.addHook('onSend', async () => onResponse?.())
+  return app.post('/', fastifyIdempotent(memoryRecords(), options), ({ raw }) => text(raw))
+}
+
+async function fastifyServer(hooks: Hooks): Promise<http2.Http2Server> {
+  return (await fastifyEcho(hooks).ready()).server
+}
+
+async function honoServer({ login, onResponse }: Hooks): Promise<http2.Http2Server> {
+  const app = new Hono().onError((_error, c) => c.text('failed', 500))
+  app.use(async (_c, next) => {
+    await login?.()
+    await next()
+    onResponse?.()
+  })
+  app.post('/', honoIdempotent(memoryRecords(), options), async (c) => c.text(await c.req.text()))
+  return http2.createServer(getRequestListener(app.fetch))
+}
+
+it("an upload through Fastify's inject is handled and fingerprinted", async () => {
+  const app = fastifyEcho()
+  const post = (payload: string) => app.inject({ method: 'POST', url: '/', headers: HEADERS, payload })
+  expect([(await post('aaaa')).body, (await post('bbbb')).statusCode]).toEqual(['aaaa', 422])
+})
+
+it('an injected upload that is shorter than announced is handled, because it was not aborted', async () => {
+  const headers = { ...HEADERS, 'content-length': 8 }
+  expect((await fastifyEcho().inject({ method: 'POST', url: '/', headers, payload: 'aaaa' })).body).toBe('aaaa')
+})
+
+describe.each([
+  { name: 'Fastify', create: fastifyServer },
+  { name: 'Hono', create: honoServer },
+])('$name on HTTP/2', ({ create }) => {
+  async function start(hooks: Hooks = {}) {
+    const server = await create(hooks)
+    await once(server.listen(0, host), 'listening')
+    onTestFinished(() => void server.close())
+    function upload(bytes: number): http2.ClientHttp2Stream {
+      const session = http2.connect(`http://${host}:${(server.address() as AddressInfo).port}`).on('error', () => {})
+      onTestFinished(() => session.destroy())
+      return session.request({ ':method': 'POST', 'content-length': bytes, ...HEADERS }).on('error', () => {})
+    }
+    return { server, upload, post: (body: string) => text(upload(body.length).end(body)) }
+  }
+
+  it.each([4, 300_000])('an upload of %i bytes is handled and fingerprinted', async (bytes) => {
+    const { post } = await start()
+    expect(await post('a'.repeat(bytes))).toBe('a'.repeat(bytes))
+    expect(await post('b'.repeat(bytes))).toContain('KEY_REUSED')
+  })
+
+  it('an upload that breaks off does not take the key', async () => {
+    const responded = deferred()
+    const { server, upload, post } = await start({ onResponse: responded.resolve })
+    const first = upload(8)
+    first.write('aaaa')
+    await once(server, 'request')
+    await new Promise((resolve) => first.session?.ping(resolve))
+    first.session?.destroy()
+    await responded.promise
+    expect(await post('aaaabbbb')).toBe('aaaabbbb')
+  })
+
+  it('an upload that breaks off during the login does not take the key', async () => {
+    const [loggedIn, responded] = [deferred(), deferred()]
+    const { server, upload, post } = await start({ login: () => loggedIn.promise, onResponse: responded.resolve })
+    const first = upload(8)
+    first.write('aaaa')
+    const [request] = await once(server, 'request')
+    first.session?.destroy()
+    await once(request, 'close')
+    loggedIn.resolve()
+    await responded.promise
+    expect(await post('aaaabbbb')).toBe('aaaabbbb')
+  })
+})
+
+it.each([
+  { name: 'Express 4', create: express4 },
+  { name: 'Express 5', create: express },
+])('$name responds to an empty chunked body', async ({ create }) => {
+  const login: express.RequestHandler = (req, _res, next) =>
+    void waitUntil('the body has ended', () => req.complete).then(() => next())
+  const app = create().post(
+    '/',
+    login,
+    expressIdempotent(memoryRecords(), options),
+    (_req, res) => void res.end('paid'),
+  )
+  const server = http.createServer(app)
+  onTestFinished((await listen(server)).close)
+  const { port } = server.address() as AddressInfo
+  const request = http.request({ host, port, method: 'POST', headers: { ...HEADERS, 'transfer-encoding': 'chunked' } })
+  const [response] = await once(request.end(), 'response')
+  expect(await text(response)).toBe('paid')
+})
