@@ -1,8 +1,5 @@
 // Frameworks pass their own request objects, and further arguments such as a route's parameters.
 import { createServer } from 'node:http'
-import { setImmediate } from 'node:timers'
-import { setFlagsFromString } from 'node:v8'
-import { runInNewContext } from 'node:vm'
 import { getRequestListener } from '@hono/node-server'
 import { Hono } from 'hono'
 import { describe, expect, expectTypeOf, it, onTestFinished } from 'vitest'
@@ -15,6 +12,7 @@ import {
   idempotent,
 } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
+import { collectGarbage } from './garbage.js'
 import { listen } from './servers.js'
 
 const options = { scope: () => 'ada', bodyBytesMax: 1_000 }
@@ -30,17 +28,6 @@ function wrap(inner: Request, overrides: Partial<Request> = {}): Request {
       return typeof value === 'function' ? value.bind(inner) : value
     },
   })
-}
-
-setFlagsFromString('--expose-gc')
-const gc: () => void = runInNewContext('gc')
-
-/** Also lets the callbacks of a FinalizationRegistry run. */
-async function collectGarbage(): Promise<void> {
-  for (let round = 0; round < 3; round++) {
-    await new Promise((resolve) => setImmediate(resolve))
-    gc()
-  }
 }
 
 type Handler = (request: Request) => Promise<Response>
