@@ -12,9 +12,12 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { deferred } from '../../src/core/deferred.js'
 import { expressIdempotent, fastifyIdempotent, type IdempotentOptions } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
+import { VirtualClock } from '../../src/testing/index.js'
 import { listen } from './servers.js'
 
 const POST = { method: 'POST', headers: { 'idempotency-key': 'k' } }
+/** How long an unfinished response may take to end after an error. */
+const UNFINISHED_MS = 2_000
 const failure = new Error('it fails')
 const fail = () => {
   throw failure
@@ -85,19 +88,30 @@ describe.each([
     expect([await (await post()).text(), await reported]).toEqual(['too long', failure])
   })
 
-  /** Has only Express's own error handler, which closes the connection if the headers are sent. */
+  /** Passes errors on to Express's own error handler, which closes the connection if the headers are sent. */
   async function startBehind(
     earlier: express.RequestHandler,
     options: Partial<IdempotentOptions<unknown>>,
     handler: express.RequestHandler = (_req, res) => void res.end('paid'),
   ) {
-    const app = create()
-    app.post('/', earlier, expressIdempotent(memoryRecords(), { scope: () => 'a', ...options }), handler)
+    const [app, clock, reported, handled] = [create(), new VirtualClock(), deferred<unknown>(), [] as unknown[]]
+    const settings = { scope: () => 'a', clock, onError: reported.resolve, ...options }
+    app.post('/', earlier, expressIdempotent(memoryRecords(), settings), handler)
+    app.use((error: unknown, _req: unknown, _res: unknown, next: express.NextFunction) => {
+      handled.push(error)
+      next(error)
+    })
     app.get('/', (_req, res) => void res.end('next response'))
     const server = createServer(app)
     const { send, close } = await listen(server)
     onTestFinished(close)
-    return { read: async () => (await send('/', POST)).text(), port: (server.address() as AddressInfo).port }
+    return {
+      read: async () => (await send('/', POST)).text(),
+      port: (server.address() as AddressInfo).port,
+      clock,
+      handled,
+      reported: reported.promise,
+    }
   }
   const flush: express.RequestHandler = (_req, res, next) => {
     res.flushHeaders()
@@ -108,26 +122,64 @@ describe.each([
     ['an error of scope', { scope: fail }],
     ['an error of decide', { decide: fail }],
     ['a missing key', { header: 'Other-Key' }],
-  ])('%s after only the headers were sent closes the connection', async (_, options) => {
-    const { read } = await startBehind(flush, options)
-    await expect(read()).rejects.toThrow('terminated')
-  })
+  ])(
+    '%s after only the headers were sent goes to onError, and closes the connection after two seconds',
+    async (_, options) => {
+      const { read, clock, reported, handled } = await startBehind(flush, options)
+      const closed = expect(read()).rejects.toThrow('terminated')
+      const error = await reported
+      await clock.advance(UNFINISHED_MS - 1)
+      expect(handled).toEqual([])
+      await clock.advance(1)
+      await closed
+      expect(handled).toEqual([error])
+    },
+  )
 
-  it('a replay after only the headers were sent closes the connection', async () => {
-    const { read } = await startBehind(flush, {})
-    expect(await read()).toBe('paid')
-    await expect(read()).rejects.toThrow('terminated')
-  })
+  it.each([
+    [200, {}],
+    [200, { etag: '"1"' }],
+    [503, {}],
+  ])(
+    'a replay after only the status %i and the headers %j were sent closes the connection',
+    async (status, headers) => {
+      const { read, clock, reported } = await startBehind(
+        (req, res, next) => flush(req, res.status(status).set(headers), next),
+        {},
+      )
+      expect(await read()).toBe('paid')
+      const closed = expect(read()).rejects.toThrow('terminated')
+      await reported
+      await clock.advance(UNFINISHED_MS)
+      await closed
+    },
+  )
 
-  it('a streamed response that ends only after an error arrives whole', async () => {
-    const reported = deferred<unknown>()
-    const options = { responseBytesMax: 2, decide: fail, onError: reported.resolve }
-    const { read } = await startBehind(flush, options, (_req, res) => {
-      res.write('too ')
-      void reported.promise.then(() => res.end('long'))
-    })
-    expect(await read()).toBe('too long')
-  })
+  it.each([
+    { owner: 'earlier code', options: { scope: fail }, endsAfterMs: UNFINISHED_MS - 1 },
+    { owner: 'the handler', options: { responseBytesMax: 2, decide: fail }, endsAfterMs: 10 * UNFINISHED_MS },
+  ])(
+    'a response that $owner streams until $endsAfterMs ms after an error arrives whole',
+    async ({ owner, options, endsAfterMs }) => {
+      const begun = deferred<express.Response>()
+      const stream: express.RequestHandler = (_req, res, next) => {
+        res.write('too ')
+        begun.resolve(res)
+        if (owner === 'earlier code') next()
+      }
+      const { read, clock, reported, handled } = await startBehind(
+        owner === 'earlier code' ? stream : flush,
+        options,
+        stream,
+      )
+      const body = read()
+      const [res] = await Promise.all([begun.promise, reported])
+      await clock.advance(endsAfterMs)
+      res.end('long')
+      await clock.advance(UNFINISHED_MS)
+      expect([await body, handled]).toEqual(['too long', []])
+    },
+  )
 
   it('a 200 that earlier code has sent arrives whole after an error, although it is still being compressed', async () => {
     const [body, compress] = ['paid'.repeat(10_000), compression()]
@@ -143,6 +195,7 @@ describe.each([
   it.each([
     [200, 'before the middleware'],
     [503, 'during the middleware'],
+    [200, 'before the middleware, behind a slow wrapper,'],
     [503, 'before the middleware, behind a slow wrapper,'],
     [200, 'during the middleware, behind a slow wrapper,'],
   ])('a %i that has ended %s arrives whole after an error, and its connection stays usable', async (status, when) => {
@@ -155,10 +208,11 @@ describe.each([
       res.writeHead(status).end('timed out')
       if (when.includes('before')) next()
     }
-    const { port } = await startBehind(timeOut, { scope: fail, onError: reported.resolve })
+    const { port, clock } = await startBehind(timeOut, { scope: fail, onError: reported.resolve })
     const socket = connect(port, '127.0.0.1')
     socket.write('POST / HTTP/1.1\r\nHost: shop\r\nIdempotency-Key: k\r\n\r\n')
     await Promise.all([reported.promise, once(socket, 'readable')])
+    await clock.advance(UNFINISHED_MS)
     socket.write('GET / HTTP/1.1\r\nHost: shop\r\nConnection: close\r\n\r\n')
     expect(await text(socket)).toMatch(/timed out.*next response$/s)
   })

@@ -149,7 +149,10 @@ describe.each(frameworks)('$name', ({ start }) => {
 })
 
 it.each([
-  { status: 201, expected: [expect.stringContaining('before the handler')] },
+  {
+    status: 201,
+    expected: [expect.stringMatching(/runs the handler again.*connection is closed.*before the handler.*flushHeaders/)],
+  },
   { status: 503, expected: [] }, // as a timeout middleware responds
 ])('Express warns only of a success that was sent before the middleware: $status', async ({ status, expected }) => {
   const app = express()
