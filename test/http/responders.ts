@@ -1,0 +1,188 @@
+// The ways to respond in each framework. A server has the same handler twice: POST /plain, and POST /protected behind
+// the middleware.
+import { once } from 'node:events'
+import { createServer, type Server } from 'node:http'
+import { Readable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import { createGzip, gzipSync } from 'node:zlib'
+import { getRequestListener } from '@hono/node-server'
+import expressCompression from 'compression'
+import express from 'express'
+import express4 from 'express4'
+import fastify, { type FastifyReply, type onSendAsyncHookHandler } from 'fastify'
+import { type Context, Hono, type MiddlewareHandler } from 'hono'
+import { compress } from 'hono/compress'
+import { stream } from 'hono/streaming'
+import { expressIdempotent, fastifyIdempotent, honoIdempotent } from '../../src/http/index.js'
+import { memoryRecords } from '../../src/stores/memory/index.js'
+
+export const BYTES_MAX = 2_000
+const options = { scope: () => 'ada', responseBytesMax: BYTES_MAX }
+
+/** Where compression is, seen from the middleware. */
+export const COMPRESSIONS = ['off', 'nearer to the client', 'nearer to the handler'] as const
+type Compression = (typeof COMPRESSIONS)[number]
+
+/** The response that the handler sends. */
+export interface Plan {
+  readonly style: string
+  readonly status: number
+  readonly headers: Readonly<Record<string, string>>
+  readonly parts: readonly string[]
+}
+
+interface Responder {
+  readonly name: string
+  stylesWith(compression: Compression): string[]
+  /** The handler calls `next` once per run. */
+  create(compression: Compression, next: () => Plan): Promise<Server>
+}
+
+/** Lists each route's middlewares, from the client to the handler. */
+function routesOf<T>(compression: Compression, compressor: T, middleware: T): [string, T[]][] {
+  const plain = compression === 'off' ? [] : [compressor]
+  return [
+    ['/plain', plain],
+    ['/protected', compression === 'nearer to the client' ? [...plain, middleware] : [middleware, ...plain]],
+  ]
+}
+
+const buffersOf = (parts: readonly string[]): Buffer[] => parts.map((part) => Buffer.from(part))
+
+async function* slowly<T>(chunks: readonly T[]): AsyncGenerator<T> {
+  for (const chunk of chunks) {
+    await new Promise(setImmediate)
+    yield chunk
+  }
+}
+
+type ExpressStyles = Record<string, (res: express.Response, plan: Plan) => unknown>
+
+const EXPRESS: ExpressStyles = {
+  'a string': (res, { parts }) => res.send(parts.join('')),
+  'a buffer': (res, { parts }) => res.send(Buffer.from(parts.join(''))),
+  'an encoded string after writeHead': (res, { status, parts }) =>
+    res.writeHead(status, { link: ['</a>', '</b>'] }).end(Buffer.from(parts.join('')).toString('hex'), 'hex'),
+  'a series of writes after flushHeaders'(res, { parts }) {
+    res.flushHeaders()
+    for (const part of parts.slice(0, -1)) res.write(part)
+    res.end(parts.at(-1))
+  },
+  async 'a series of writes that awaits drain'(res, { parts }) {
+    for (const part of parts) if (!res.write(part)) await once(res, 'drain')
+    res.end()
+  },
+  'a pipe of strings': (res, { parts }) => Readable.from(parts).pipe(res),
+  'a slow pipeline of buffers': (res, { parts }) => pipeline(Readable.from(slowly(buffersOf(parts))), res),
+}
+
+/** The package `compression` drops callbacks, so these run only without it. */
+const EXPRESS_CALLBACKS: ExpressStyles = {
+  'a chain of callbacks'(res, { parts }) {
+    const write = (i: number): unknown =>
+      i < parts.length ? res.write(parts[i], () => write(i + 1)) : res.end(() => {})
+    write(0)
+  },
+  async 'a refilled buffer'(res, { parts }) {
+    const buffer = Buffer.alloc(Buffer.byteLength(parts.join('')))
+    for (const part of parts) await new Promise((resolve) => res.write(buffer.subarray(0, buffer.write(part)), resolve))
+    res.end()
+  },
+}
+
+function expressResponder(name: string, createApp: typeof express): Responder {
+  const styles = { ...EXPRESS, ...EXPRESS_CALLBACKS }
+  return {
+    name,
+    stylesWith: (compression) => Object.keys(compression === 'off' ? styles : EXPRESS),
+    async create(compression, next) {
+      const app = createApp()
+      const routes = routesOf<express.RequestHandler>(
+        compression,
+        expressCompression(),
+        expressIdempotent(memoryRecords(), options),
+      )
+      for (const [path, middlewares] of routes) {
+        app.post(path, ...middlewares, (_req, res) => {
+          const plan = next()
+          styles[plan.style]?.(res.status(plan.status).set(plan.headers), plan)
+        })
+      }
+      return createServer(app)
+    },
+  }
+}
+
+const FASTIFY: Record<string, (plan: Plan) => unknown> = {
+  'a string': ({ parts }) => parts.join(''),
+  'a buffer, or nothing,': ({ parts }) => (parts.length === 0 ? undefined : Buffer.from(parts.join(''))),
+  'a stream of strings': ({ parts }) => Readable.from(parts),
+  'a slow stream of buffers': ({ parts }) => Readable.from(slowly(buffersOf(parts))),
+  'a web stream': ({ parts }) => ReadableStream.from(buffersOf(parts)),
+  'a Response': ({ status, parts }) => new Response(parts.join('') || null, { status, headers: { link: '</a>' } }),
+}
+
+/** Like @fastify/compress, this leaves a body alone if it is already encoded. */
+async function gzipHook(_request: unknown, reply: FastifyReply, payload: unknown): Promise<unknown> {
+  if (!payload || payload instanceof Response || reply.statusCode === 204 || reply.hasHeader('content-encoding'))
+    return payload
+  reply.header('content-encoding', 'gzip')
+  if (typeof payload === 'string' || payload instanceof Uint8Array) return gzipSync(payload)
+  return Readable.from(payload as AsyncIterable<unknown>).pipe(createGzip())
+}
+
+const fastifyResponder: Responder = {
+  name: 'Fastify',
+  stylesWith: () => Object.keys(FASTIFY),
+  async create(compression, next) {
+    const [app, hooks] = [fastify(), fastifyIdempotent(memoryRecords(), options)]
+    for (const [path, onSend] of routesOf<onSendAsyncHookHandler>(compression, gzipHook, hooks.onSend)) {
+      app.post(path, { ...(path === '/protected' && hooks), onSend: onSend.reverse() }, async (_request, reply) => {
+        const plan = next()
+        return reply.code(plan.status).headers(plan.headers).send(FASTIFY[plan.style]?.(plan))
+      })
+    }
+    return (await app.ready()).server
+  },
+}
+
+const HONO: Record<string, (c: Context, plan: Plan) => Response> = {
+  'a string': (c, { parts }) => c.body(parts.join('')),
+  'a buffer': (c, { parts }) => c.body(Buffer.from(parts.join(''))),
+  'a stream of strings': (c, { parts }) => c.body(ReadableStream.from(parts)),
+  'a slow stream of buffers': (c, { parts }) => c.body(ReadableStream.from(slowly(buffersOf(parts)))),
+  "a stream of Hono's helper": (c, { parts }) =>
+    stream(c, async (writer) => {
+      for (const part of parts) await writer.write(part)
+    }),
+}
+
+const honoResponder: Responder = {
+  name: 'Hono',
+  stylesWith: () => Object.keys(HONO),
+  async create(compression, next) {
+    const app = new Hono()
+    for (const [path, middlewares] of routesOf<MiddlewareHandler>(
+      compression,
+      compress(),
+      honoIdempotent(memoryRecords(), options),
+    )) {
+      for (const middleware of middlewares) app.use(path, middleware)
+      app.post(path, (c) => {
+        const plan = next()
+        c.status(plan.status as never)
+        for (const [name, value] of Object.entries(plan.headers)) c.header(name, value)
+        return plan.status === 204 ? c.body(null) : HONO[plan.style]?.(c, plan)
+      })
+    }
+    return createServer(getRequestListener(app.fetch))
+  },
+}
+
+/** Hono is last, because its server replaces the global Response class. */
+export const responders: readonly Responder[] = [
+  expressResponder('Express 4', express4),
+  expressResponder('Express 5', express),
+  fastifyResponder,
+  honoResponder,
+]
