@@ -31,7 +31,7 @@ describe.each([
     const [app, reported, handled] = [create(), deferred<unknown>(), [] as unknown[]]
     const responses: express.Response[] = []
     app.use((req, res, next) => {
-      responses.push(res)
+      responses.push(res.set('link', ['</a>', '</b>']))
       next()
       if (req.headers['times-out']) res.status(503).end() // while the middleware waits for the store
     })
@@ -74,6 +74,13 @@ describe.each([
     const { timeOut } = await start((_req, res) => seen.resolve([res.headersSent, res.writableEnded]))
     await timeOut()
     expect(await seen.promise).toEqual([true, true])
+  })
+
+  it('an error before any header was sent goes to the error handler immediately, with only the earlier headers', async () => {
+    const options = { decide: fail, clock: new VirtualClock() }
+    const { post } = await start((_req, res) => void res.location('/orders/7').append('link', '</c>').end(), options)
+    const { status, headers } = await post()
+    expect([status, headers.get('link'), headers.get('location')]).toEqual([500, '</a>, </b>', null])
   })
 
   it('an error while the buffered response is sent goes to the error handler', async () => {
