@@ -8,6 +8,7 @@ import { Bench, fresh, grantOf } from '../harness.js'
 
 const bench = Bench.here()
 const fence = mysqlFence()
+const fail = () => Promise.reject(new Error('the work has failed'))
 
 beforeAll(async () => {
   await bench.shared.query('CREATE TABLE register (name VARCHAR(80), value TEXT, KEY (name))')
@@ -81,4 +82,39 @@ it('install and transaction accept a pool with callbacks, and the function gets 
 it('the function receives the connection of the library, with its type', () => {
   const run = (pool: Pool) => fence.transaction(pool, grantOf('k', 'a'), (tx) => tx)
   expectTypeOf<Awaited<ReturnType<typeof run>>>().toEqualTypeOf<PoolConnection>()
+})
+
+it('a statement that is cached for its connection works in later transactions, but not after a failed one', async () => {
+  const [pool, grant, name] = [bench.pool({ connectionLimit: 1 }), grantOf(fresh(), 'a'), fresh()]
+  const statements = new Map<number, Awaited<ReturnType<PoolConnection['prepare']>>>()
+  async function insert(tx: PoolConnection, value: string) {
+    const statement = statements.get(tx.threadId) ?? (await tx.prepare('INSERT INTO register VALUES (?, ?)'))
+    statements.set(tx.threadId, statement)
+    await statement.execute([name, value])
+  }
+  for (const value of ['a', 'b']) await fence.transaction(pool, grant, (tx) => insert(tx, value))
+  await expect(fence.transaction(pool, grant, (tx) => insert(tx, 'undone').then(fail))).rejects.toThrow('failed')
+  await expect([...statements.values()][0]?.execute([name, 'late'])).rejects.toThrow('closed')
+  await fence.transaction(pool, grant, (tx) => insert(tx, 'c'))
+  await insert(await pool.getConnection(), 'd')
+  const [rows] = await bench.shared.query<RowDataPacket[]>('SELECT value FROM register WHERE name = ?', [name])
+  expect([rows.map(({ value }) => value).sort(), statements.size]).toEqual([['a', 'b', 'c', 'd'], 2])
+})
+
+it('prepared statements can be closed after their transaction has failed', async () => {
+  const statements: { close(): Promise<void> }[] = []
+  const failing = fence.transaction(bench.shared, grantOf(fresh(), 'a'), async (tx) => {
+    statements.push(await tx.prepare('SELECT 1'), await tx.prepare('SELECT 2'))
+    await fail()
+  })
+  await expect(failing).rejects.toThrow('failed')
+  for (const statement of statements) await statement.close()
+})
+
+it('a late prepare is rejected, and a failed transaction that has used only execute keeps its connection', async () => {
+  const [pool, grant] = [bench.pool({ connectionLimit: 1 }), grantOf(fresh(), 'a')]
+  const ended = await fence.transaction(pool, grant, (tx) => tx)
+  await expect(ended.prepare('SELECT 1')).rejects.toThrow('the fenced transaction has ended')
+  await expect(fence.transaction(pool, grant, (tx) => tx.execute('SELECT 1').then(fail))).rejects.toThrow('failed')
+  expect(await fence.transaction(pool, grant, (tx) => tx.threadId)).toBe(ended.threadId)
 })
