@@ -6,6 +6,7 @@ import { postgresChanges, postgresJournal } from '../../../../src/stores/postgre
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { PgpoolII, PostgresServer, waitUntil } from '../../../servers/postgres.js'
 import { pgPool } from '../clients.js'
+import { borrowedClientCases } from './borrowed-cases.js'
 
 const SCOPE = { namespace: 'n', prefix: '', meets: [] }
 const entry = (name: string, value: string) => ({ name, text: JSON.stringify([name, value]), needs: [] })
@@ -99,3 +100,5 @@ it('behind Pgpool-II, each transaction of a saver sets its limits on the primary
     })
   }
 })
+
+borrowedClientCases(() => poolAt(primary.url))
