@@ -1,15 +1,27 @@
 // What drivers and ORMs do on Postgres with a statement whose fenced transaction was rolled back.
-import type pg from 'pg'
+import { drizzle } from 'drizzle-orm/node-postgres'
+import knex from 'knex'
+import pg from 'pg'
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { beforeAll, expect, it } from 'vitest'
-import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
+import { createCache } from '../../../../src/cache/index.js'
+import { executorOf } from '../../../../src/stores/postgres/driver/application.js'
+import {
+  type PostgresClient,
+  postgresFence,
+  postgresJournal,
+  postgresRecords,
+  postgresStore,
+} from '../../../../src/stores/postgres/index.js'
+import { FAILURE, spyOnWarnings } from '../../shared/sql/late-columns.js'
 import { type Entrance, lateStatementCases, type Subject } from '../../shared/sql/late-statements.js'
-import { insert } from '../../shared/sql/lock-waits.js'
+import { freshGrant, insert } from '../../shared/sql/lock-waits.js'
 import { loadCounters } from '../../shared/sql/opened-orm.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
 import { prismaGuardCases } from '../../shared/sql/prisma-guard-cases.js'
-import { Bench, grantOf } from '../harness.js'
+import { clientKinds } from '../clients.js'
+import { Bench, fresh, grantOf } from '../harness.js'
 
 const bench = Bench.here()
 const fence = postgresFence()
@@ -23,7 +35,7 @@ beforeAll(async () => {
 /** Both ways to fence a transaction of postgres.js. */
 function onPostgresJs(way: 'transaction' | 'admit') {
   const open = (connect: typeof postgres) => (): Entrance => {
-    const sql = connect(bench.server.url)
+    const sql = connect(bench.server.url, { onnotice() {} })
     return {
       fenced(grant, work) {
         const use = (tx: postgres.TransactionSql) => work((id) => tx.unsafe(insert(id)), tx)
@@ -39,12 +51,41 @@ function onPostgresJs(way: 'transaction' | 'admit') {
   }
 }
 
+/** Runs the work as the journal's first `save` or `delete`. For `save`, it rejects with the cause of `save-failed`. */
+const inJournal =
+  (call: 'save' | 'delete', client: PostgresClient): Entrance['fenced'] =>
+  async (_, work) => {
+    let calls = 0
+    async function write(tx: unknown) {
+      if (calls++ > 0) return
+      await executorOf(tx).query('set local lock_timeout = 0')
+      return work((id) => executorOf(tx).query(insert(id)), tx)
+    }
+    const failures: unknown[] = []
+    const cache = createCache({ onEvent: (event) => event.type === 'save-failed' && failures.push(event.cause) })
+    const writeBehind = postgresJournal<number, number>(client, { save: write, delete: write, saveTimeoutMs: 600_000 })
+    const values = cache.namespace(fresh(), { load: (_: number) => 0, writeBehind })
+    await (call === 'save' ? values.set(1, 1) : values.delete(1)).finally(() => cache.close())
+    if (failures.length > 0) throw failures[0]
+  }
+
+const journal: Subject['journal'] = {}
+for (const call of ['save', 'delete'] as const) {
+  for (const { name, open } of clientKinds) {
+    journal[`the journal's ${call} on ${name === 'postgres.js' ? 'postgres.js 3' : name}`] = () => {
+      const { client, close } = open(bench.server.url)
+      return { fenced: inJournal(call, client), close }
+    }
+  }
+}
+
 const subject: Subject = {
   place,
   fence,
   pool: () => bench.pool(),
   connect: () => bench.session(),
   postgresJs: { transaction: onPostgresJs('transaction'), admit: onPostgresJs('admit') },
+  journal,
   rowsOf: (sql) => bench.server.sql(sql),
 }
 
@@ -82,3 +123,48 @@ it("MikroORM's transaction returns an entity that the request loaded before it, 
   expect(await readAgain(bench.server.url, increment, {})).toBe(0)
   expect(await readAgain(bench.server.url, increment, { clear: true })).toBe(2)
 })
+
+it.each<[string, (tx: pg.PoolClient, fail: (error: unknown) => void) => unknown]>([
+  ['Knex', (tx, fail) => knex({ client: 'pg' }).raw('select 1').connection(tx).catch(fail)],
+  ['a callback after values', (tx, fail) => tx.query('select $1', [1], fail)],
+  ['a callback in the config', (tx, callback) => tx.query({ text: 'select 1', callback } as pg.QueryConfig)],
+  ['a submittable, such as a cursor', (tx, fail) => tx.query(new pg.Query('select 1')).on('error', fail)],
+])('with pg, a late statement through %s gets the error, and leaves no unhandled rejection', async (_, send) => {
+  const tx = await fence.transaction(bench.pool(), freshGrant(), (tx) => tx)
+  await expect(new Promise((_, reject) => send(tx, reject))).rejects.toThrow('the fenced transaction has ended')
+})
+
+it("with pg, a function that goes on after Drizzle's own transaction is warned of, and stores all its writes", async () => {
+  const [ids, warn] = [[fresh(), fresh()], spyOnWarnings()]
+  await fence.transaction(bench.pool(), freshGrant(), async (tx) => {
+    for (const id of ids) await drizzle(tx).transaction((inner) => inner.execute(insert(id)))
+  })
+  expect(await bench.server.sql('select from notes where id = any($1)', [ids])).toHaveLength(2)
+  expect(warn.mock.lastCall?.[1].nextStep).toContain('savepoint')
+})
+
+it('with pg, savepoints, other notices, a failed commit and a commit outside the fence cause no warning', async () => {
+  const [pool, warn] = [bench.pool({ max: 1 }), spyOnWarnings()]
+  const run = (sql: string) => fence.transaction(pool, freshGrant(), (tx) => tx.query(sql))
+  await run('create table deferred (id int unique deferrable initially deferred)')
+  await expect(run('insert into deferred values (1), (1)')).rejects.toThrow('duplicate key')
+  await run('savepoint a; rollback to savepoint a; drop table if exists absent')
+  await pool.query('commit')
+  expect(warn).not.toHaveBeenCalled()
+})
+
+it('with pg, a failed fence.transaction keeps its connection', async () => {
+  const pool = bench.pool({ max: 1 })
+  await expect(fence.transaction(pool, freshGrant(), () => Promise.reject(FAILURE))).rejects.toBe(FAILURE)
+  expect(pool.totalCount).toBe(1)
+})
+
+it.each(clientKinds)(
+  'with $name, an ordinary promise in a returned array does not delay the commit',
+  async ({ open }) => {
+    const { client } = bench.closing(open(bench.server.url))
+    const work = async () => [new Promise(() => {})]
+    expect(await fence.transaction(client, freshGrant(), work)).toHaveLength(1)
+    await inJournal('delete', client)(freshGrant(), work)
+  },
+)

@@ -2,7 +2,8 @@
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { FenceWaits } from '../../../../src/fence/waits.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
-import { GUIDE, lateTable, type Outcome, outcomeOf } from './late-table.js'
+import { callbackCases, FAILURE } from './late-columns.js'
+import { CALLBACK_CELLS, GUIDE, lateTable, type Outcome, outcomeOf } from './late-table.js'
 import { fresh, freshGrant, insert, isDeadlock, lockWaits, type Server } from './lock-waits.js'
 import {
   loadCounters,
@@ -31,9 +32,9 @@ export interface Subject extends Server {
   /** A pool of pg or mysql2. */
   pool(): unknown
   readonly postgresJs?: Record<'transaction' | 'admit', Record<string, () => Entrance>>
+  /** The journal's `save` and `delete`, which borrow a connection as `fence.transaction` does. */
+  readonly journal?: Record<string, () => Entrance>
 }
-
-const FAILURE = new Error('another branch has failed')
 
 /** Runs `write` immediately, although the statements of some ORMs wait for their `then`. */
 const send = (write: Write, id: string) => Promise.resolve(write(id))
@@ -96,9 +97,12 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   // The ambient libraries come last, because they patch the classes of their ORMs.
   const rows: Record<string, Record<string, () => Entrance | Promise<Entrance>>> = {
     'fence.transaction, also with drizzle(tx)': {
-      'fence.transaction': inFence((tx) => (id) => Object(tx).query(insert(id))),
+      [`fence.transaction on ${engine === 'mysql' ? 'mysql2' : 'pg'}`]: inFence(
+        (tx) => (id) => Object(tx).query(insert(id)),
+      ),
       'drizzle(tx) in fence.transaction': drizzleInFence,
       ...subject.postgresJs?.transaction,
+      ...subject.journal,
     },
     'pg, mysql2': { 'the driver with admit': driver },
     Prisma: { 'Prisma 6': orm('Prisma'), 'Prisma 7': orm('Prisma 7') },
@@ -183,6 +187,12 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     }
   })
 
+  it('every callback with further columns has a test', () => {
+    const drivers = engine === 'mysql' ? / on mysql2/ : / on (pg|postgres)/
+    const callbacks = Object.keys(CALLBACK_CELLS).filter((name) => drivers.test(name))
+    expect(Object.values(rows).flatMap(Object.keys)).toEqual(expect.arrayContaining(callbacks))
+  })
+
   for (const [row, entrances] of Object.entries(rows)) {
     describe.each(Object.entries(entrances))('%s', (name, open) => {
       const cells = table.get(row)
@@ -198,9 +208,13 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
           expect(outcomes).toEqual(['rejects', 'rejects'])
           outcomes.push(await during(entrance, (_, tx, id) => upsert(tx, id)))
         }
+        // The journal closes a connection of pg, which a statement behind the rollback may reach first.
+        if (/journal.* on pg/.test(name)) expect(outcomes.shift()).not.toBe('commits')
         if (cells?.branch === 'commits') expect(outcomes).toContain('commits')
         else expect(new Set(outcomes)).toEqual(new Set([cells?.branch]))
       })
+
+      callbackCases(name, (work) => entrance.fenced(freshGrant(), async (_, tx) => work(tx)), has)
 
       if (engine === 'mysql') {
         // The table gives the worst outcome of a row, and this Prisma client has the guard.
@@ -265,6 +279,15 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     })
     return
   }
+
+  it('prepared statements of mysql2 that are queued behind the rollback settle, and store nothing', async () => {
+    const entrance = inFence((tx) => (id) => Object(tx).query(insert(id)))()
+    const outcome = await during(entrance, async (_, tx, id) => {
+      const statement = await Object(tx).prepare('insert into notes values (?)')
+      await Promise.allSettled([id, id, id].map((one) => statement.execute([one])))
+    })
+    expect(outcome).toBe('rolls back')
+  })
 
   it.each([
     ['several entities', false],

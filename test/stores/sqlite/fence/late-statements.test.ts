@@ -1,0 +1,24 @@
+// What SQLite's drivers do with a statement outside its fenced transaction. better-sqlite3 is in clients/node_modules.
+import { afterAll, beforeAll, describe } from 'vitest'
+import { type SqliteDatabaseClass, sqliteFence } from '../../../../src/stores/sqlite/index.js'
+import { callbackCases } from '../../shared/sql/late-columns.js'
+import { freshGrant } from '../../shared/sql/lock-waits.js'
+import { type DriverName, loadDriver } from '../drivers.js'
+
+const drivers: DriverName[] = ['libsql', '@photostructure/sqlite', 'better-sqlite3']
+if (process.versions.sqlite !== undefined) drivers.push('node:sqlite')
+
+describe.each(drivers)('%s', (name) => {
+  let db: InstanceType<SqliteDatabaseClass>
+  beforeAll(async () => {
+    db = new (await loadDriver(name))(':memory:')
+    db.exec('create table notes (id text primary key)')
+  })
+  afterAll(() => void db.close())
+
+  callbackCases(
+    'fence.transaction on SQLite',
+    (work) => sqliteFence().transaction(db, freshGrant(), work),
+    async (id) => db.prepare('select 1 from notes where id = ?').get(id) !== undefined,
+  )
+})
