@@ -1,0 +1,162 @@
+// Tasks on a quorum whose nodes have different records, because writes reached only some of them. In virtual time.
+import { describe, expect, it } from 'vitest'
+import { type ClientOptions, StoreError } from '../../src/index.js'
+import { gate } from '../client/world.js'
+import { untilAborted } from './cluster.js'
+import { MINUTE, SECOND, sinceMidnight } from './health/world.js'
+import { ALL, SplitQuorum } from './split-quorum.js'
+
+function setUp(size: number, options: Partial<ClientOptions> = {}) {
+  const world = new SplitQuorum(size)
+  const minutes: number[] = []
+  const worker = (onRun?: () => void) => {
+    const link = world.join(options)
+    link.leases.schedule('mail', MINUTE, ({ scheduledFor }) => {
+      minutes.push(sinceMidnight(scheduledFor) / MINUTE)
+      onRun?.()
+    })
+    return link
+  }
+  return { world, minutes, worker }
+}
+
+describe('a schedule', () => {
+  it.each([
+    [5, ['234', '123', '012']],
+    [4, ['123', '012', '013']],
+  ])('on %i nodes, no time runs twice after writes that reach the nodes %j', async (size, plan) => {
+    const { world, minutes, worker } = setUp(size)
+    world.outage = { fail: new StoreError('the node is down', { outcome: 'unknown' }), delayBeforeMs: 5 }
+    const links = [worker(), worker()]
+    await world.advance(1.5 * MINUTE)
+    const left = [...plan]
+    for (const link of links) {
+      link.onWrite = () => {
+        link.reached = left.shift() ?? link.reached
+        world.clock.setTimer(8 * SECOND, () => (link.reached = ALL))
+      }
+    }
+    await world.advance(4 * MINUTE)
+    expect(minutes).toEqual([...new Set(minutes)])
+    expect(minutes).toContain(5)
+  })
+
+  it.each([3, 4, 5])('if %i nodes disagree, a worker names the command that restarts the schedule', async (size) => {
+    const { world, minutes, worker } = setUp(size, { prefix: 'app:' })
+    worker()
+    await world.advance(1.5 * MINUTE)
+    await world.disagreeAbout('app:mail#last')
+    await world.advance(2 * MINUTE)
+    expect(minutes).toEqual([1])
+    const message = expect.stringContaining("holdfast revoke 'app:mail#last' --force")
+    expect(world.advice[0]).toMatchObject({ code: 'STORE_ERROR', outcome: 'none', permanent: true, message })
+    await world.revoke('app:mail#last')
+    await world.advance(2 * MINUTE)
+    expect(minutes.slice(-2)).toEqual([4, 5])
+  })
+
+  it.each([
+    ['app:', "'app:mail#ctrl'"],
+    ['redis://app:secret@host/', 'KEY'],
+  ])('with the prefix %s, pause advises to revoke %s once the claims are ten seconds old', async (prefix, word) => {
+    const { world, worker } = setUp(3, { prefix })
+    const { leases } = worker()
+    await world.finish(leases.runNow('mail'))
+    await world.advance(SECOND)
+    await world.disagreeAbout(`${prefix}mail#ctrl`)
+    await expect(world.finish(leases.pause('mail'))).rejects.toThrow('Try again')
+    await world.advance(10 * SECOND)
+    const { message } = await world.finish(leases.pause('mail').catch((error) => error))
+    expect(message).toContain(`holdfast revoke ${word} --force`)
+    expect(message).not.toContain('secret')
+    await world.revoke(`${prefix}mail#ctrl`)
+    expect(await world.finish(leases.pause('mail'))).toBe(true)
+  })
+
+  it.each([3, 5])('on %i healthy nodes, no loser of a race is told to revoke a record', async (size) => {
+    const { world, worker } = setUp(size, { ttlMs: 30 * SECOND })
+    world.lagMs = 30
+    const links = Array.from({ length: 4 }, () => worker())
+    for (const action of ['runNow', 'pause', 'resume'] as const) {
+      await world.advance(15 * SECOND)
+      await world.finish(Promise.all(links.map(({ leases }) => leases[action]('mail'))))
+    }
+    expect([world.lostWrites > 0, world.advice]).toEqual([true, []])
+  })
+
+  it('a first write that arrives long after that of a rival is only a lost race', async () => {
+    const { world, worker } = setUp(3)
+    const { leases } = worker()
+    await world.advance(SECOND)
+    const slow = world.join({ ttlMs: 10 * MINUTE, callTimeoutMs: MINUTE })
+    slow.onWrite = () => new Promise<void>((resolve) => world.clock.setTimer(15 * SECOND, resolve))
+    expect(await world.finish(Promise.all([slow.leases.pause('mail'), leases.pause('mail')]))).toEqual([false, true])
+  })
+
+  it("a frozen worker's outdated write with the highest token repeats no run", async () => {
+    const { world, minutes, worker } = setUp(3)
+    const thawed = gate()
+    const frozen = worker(() => void Object.assign(frozen, { reached: '', onWrite: () => thawed.promise }))
+    await world.until(() => minutes.length === 1)
+    const second = worker(() => {
+      second.onWrite = () => world.dieAfter(second, '1')
+    })
+    second.reached = '12'
+    await world.until(() => minutes.length === 2)
+    await world.advance(100)
+    world.dieAfter(frozen, '0')
+    thawed.open()
+    await world.advance(4 * SECOND)
+    const records = await Promise.all(world.nodes.map((node) => node.inspect('mail#last')))
+    expect(new Set(records.map((record) => record?.claim)).size).toBe(3)
+    worker()
+    await world.advance(15 * SECOND)
+    expect(minutes).toEqual([1, 2])
+  })
+
+  it('a schedule recovers by itself from a missed write and one that a majority has rejected', async () => {
+    const { world, minutes, worker } = setUp(3)
+    world.outage = { dropBefore: 'error', delayBeforeMs: 5 }
+    const link = worker()
+    await world.advance(1.5 * MINUTE)
+    link.reached = '12'
+    await world.advance(MINUTE)
+    link.onWrite = () => Object.assign(link, { reached: '1', onWrite: undefined })
+    await world.advance(MINUTE)
+    link.reached = ALL
+    await world.advance(2 * MINUTE)
+    expect(minutes.slice(-2)).toEqual([4, 5])
+  })
+})
+
+describe.each([3, 5])('on %i nodes', (size) => {
+  it('leaders follow each other through a network split, although the nodes disagree about past terms', async () => {
+    const world = new SplitQuorum(size)
+    const links = [world.join(), world.join()]
+    const terms: { token: number; leaders: number }[] = []
+    const tasks = links.map(({ leases }) =>
+      leases.elect('mailer', (lease) => {
+        terms.push({ token: lease.token, leaders: tasks.filter((task) => task.lease?.held).length })
+        return untilAborted(lease)
+      }),
+    )
+    await world.advance(SECOND)
+    await world.disagreeAbout('mailer#terms')
+    await world.advance(11 * SECOND)
+    const majority = Math.ceil(size / 2)
+    for (const count of [2, 3]) {
+      for (const [index, link] of links.entries())
+        link.reached = tasks[index]?.lease?.held ? ALL.slice(majority) : ALL.slice(0, majority)
+      await world.until(() => terms.length === count)
+    }
+    for (const link of links) link.reached = ALL
+    await world.finish(Promise.all(tasks.map((task) => task.stop())))
+    const tokens = terms.map(({ token }) => token)
+    expect(tokens).toEqual([...new Set(tokens)].sort((a, b) => a - b))
+    expect([terms.map(({ leaders }) => leaders), world.advice]).toEqual([[1, 1, 1], []])
+  })
+
+  it('partitions are rejected, so the nodes can never disagree about a plan', () => {
+    expect(() => new SplitQuorum(size).join().leases.partition('orders', { count: 2 })).toThrow('must support limit')
+  })
+})
