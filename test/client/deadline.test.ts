@@ -295,3 +295,37 @@ describe('how a lease is lost', () => {
     expect(await holder('k')).toBe('process-1')
   })
 })
+
+describe('a lease that is lost between its grant and the work', () => {
+  it.each(['hold', 'tryHold', 'coalesce'] as const)('%s skips the work, and has no outcome', async (method) => {
+    const { clock, client } = setUp()
+    const leases = client(manual)
+    const started: string[] = []
+    const call = (key: string): Promise<unknown> =>
+      leases[method as 'hold'](key, () => {
+        started.push(key)
+        clock.block(1_000)
+      })
+    const [, second] = [track(call('a')), track(call('b'))]
+    await clock.advance(100)
+    expect(started).toEqual(['a'])
+    expect(second.error()).toMatchObject({ code: 'LEASE_LOST', reason: 'deadline' })
+    expect(Object(second.error()).outcome).toBeUndefined()
+  })
+
+  it('the other keys of a list are freed despite minHoldMs', async () => {
+    const { clock, memory, client, holder, sleep } = setUp()
+    // The replies for the first keys arrive together, as in a batch. The second keys thus have a later deadline.
+    const batch = sleep(500)
+    const leases = client({
+      ...manual,
+      store: { ...memory, acquire: (request) => memory.acquire(request).finally(() => batch) },
+    })
+    let runs = 0
+    track(leases.hold(['a', 'b'], () => clock.block(600)))
+    const second = track(leases.hold(['c', 'd'], { minHoldMs: 60_000 }, () => runs++))
+    await clock.advanceUntil(() => second.is() !== 'waiting')
+    expect(second.error()).toMatchObject({ code: 'LEASE_LOST', key: 'c' })
+    expect([runs, await holder('d')]).toEqual([0, undefined])
+  })
+})
