@@ -1,4 +1,5 @@
 // `coalesce`: callers share the result of one run. A caller that arrives during a run gets the next one.
+import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it } from 'vitest'
 import { LeaseHeldError, noRetry } from '../../src/index.js'
 import { gate, setUp, track } from './world.js'
@@ -132,3 +133,25 @@ describe('coalesce', () => {
     expect([asked.error(), reason]).toEqual([why, why])
   })
 })
+
+it.each([
+  ['coalesce', false],
+  ['hold', false],
+  ['hold', true],
+] as const)(
+  'behind %s (local handover: %s), the work runs in the async context of a caller that waits',
+  async (method, localHandover) => {
+    const { clock, client, sleep } = setUp({ localHandover })
+    const leases = client()
+    const requests = new AsyncLocalStorage<string>()
+    const work = () => sleep(100).then(() => requests.getStore())
+    void requests.run('earlier', () => leases[method as 'hold']('k', work))
+    if (!localHandover) await clock.settle()
+    const controller = new AbortController()
+    track(requests.run('aborted', () => leases.coalesce('k', { signal: controller.signal }, work)))
+    const seen = requests.run('waiting', () => leases.coalesce('k', work))
+    controller.abort()
+    expect(await clock.advanceUntil(seen)).toBe('waiting')
+    requests.disable()
+  },
+)
