@@ -172,3 +172,13 @@ describe('minHoldMs', () => {
     expect(await holder('k')).toBeUndefined()
   })
 })
+
+it('the key is free after minHoldMs, although a restart of the store has extended the lease', async () => {
+  const { clock, memory, client, holder } = setUp()
+  const hour = 3_600_000
+  const { key, claim } = await clock.advanceUntil(client().hold('k', { minHoldMs: 23 * hour }, ({ grant }) => grant))
+  await clock.advance(12 * hour)
+  await memory.renew([{ key, claim, ttlMs: 23 * hour }])
+  await clock.advance(12 * hour)
+  expect(await holder('k')).toBeUndefined()
+})
