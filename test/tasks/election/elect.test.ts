@@ -3,6 +3,7 @@ import { beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { ClosedError, DrainTimeoutError, noRetry, StoreError } from '../../../src/index.js'
 import { isLeaderClaim } from '../../../src/protocol/claims.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
+import { printedWarnings } from '../../core/printed.js'
 import { Cluster, untilAborted } from '../cluster.js'
 
 let cluster: Cluster
@@ -202,4 +203,12 @@ it('a leader that gets its lease from another candidate of its client is marked 
   await cluster.until(() => claims.length >= 6)
   expect(claims.filter((claim) => !isLeaderClaim(claim))).toEqual([])
   await cluster.finish(Promise.all(candidates.map((task) => task.stop())))
+})
+
+it('a candidate leads again after an error whose stack is an array', async () => {
+  const printed = printedWarnings()
+  const work = vi.fn(() => Promise.reject(Object.assign(new Error('broken'), { stack: ['frame'] })))
+  cluster.start({ onEvent: undefined }).leases.elect('mailer', work)
+  await cluster.until(() => work.mock.calls.length === 2)
+  expect(printed).toEqual([expect.stringContaining('failed: broken')])
 })
