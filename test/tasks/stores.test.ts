@@ -27,6 +27,7 @@ import { postgresStore } from '../../src/stores/postgres/index.js'
 import { quorumStore } from '../../src/stores/quorum/index.js'
 import { redisStore } from '../../src/stores/redis/index.js'
 import { sqliteStore } from '../../src/stores/sqlite/index.js'
+import { encodePlan } from '../../src/tasks/partitions/plan.js'
 import { createUi, findProblems } from '../../src/ui/index.js'
 import { EtcdServer } from '../servers/etcd.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
@@ -407,5 +408,23 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
       await all[0]?.stop()
       await waitUntil('the move', () => shares() === '0,6,6')
       expect(new Set(all.flatMap(({ owned }) => owned)).size).toBe(12)
+    })
+
+  // Pruning takes the records of the other tests too, so this one runs after them.
+  if (!['kubernetes', 'quorum'].includes(name))
+    it('the record of a forgotten task can be pruned', { concurrent: false }, async () => {
+      const key = 'app/old#plan'
+      await firstStore.acquire({
+        key,
+        claim: 'old',
+        holder: 'old',
+        ttlMs: 10 * 365 * 86_400_000,
+        meta: encodePlan([1]),
+      })
+      expect(await clients[0]?.forget('old')).toBe(true)
+      await waitUntil('the record is gone', async () => {
+        await Object(firstStore).prune({ olderThanMs: 0 })
+        return (await firstStore.inspect(key)) === null
+      })
     })
 })
