@@ -2,6 +2,7 @@
 import { describeCauses, messageOf, NO_MESSAGE } from '../../core/causes.js'
 import { utf8Bytes } from '../../core/keys.js'
 import { hideSecrets, metaText } from '../../core/secrets.js'
+import type { Json } from '../../protocol/contract.js'
 
 /** How many runs, terms or failing partitions a record keeps. */
 export const ENTRIES_MAX = 10
@@ -69,6 +70,21 @@ function fieldsOf(thrown: unknown): string {
   } catch {
     return NO_MESSAGE
   }
+}
+
+/**
+ * Replaces the characters outside ASCII in the errors that a record quotes. Returns undefined if there are none.
+ *
+ * An escape of JSON would keep the text. But earlier versions would read it as the character, and could then never write
+ * the record again.
+ */
+export function withAsciiErrors(record: Json): Json | undefined {
+  const text = JSON.stringify(record, (name, value: unknown) =>
+    (name === 'error' || name === 'listProblem') && typeof value === 'string'
+      ? value.replace(/\P{ASCII}/gu, '?')
+      : value,
+  )
+  return text === JSON.stringify(record) ? undefined : JSON.parse(text)
 }
 
 /** Builds a record from the first `ENTRIES_MAX` entries, or from fewer if it would not fit in a `meta`. */
