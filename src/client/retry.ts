@@ -29,6 +29,15 @@ export interface Situation {
 /** Returns the delay in ms before the next attempt, or null to stop retrying. */
 export type RetryPolicy = (situation: Situation) => number | null
 
+/** Calls the policy of the option `option`, and checks its result. */
+export function askPolicy(option: string, policy: RetryPolicy, situation: Situation): number | null {
+  const delayMs: unknown = policy(situation)
+  if (delayMs === null || (typeof delayMs === 'number' && delayMs >= 0)) return delayMs
+  // An async policy gets the error below. Its own rejection must not end the process.
+  Promise.resolve(delayMs).catch(() => {})
+  throw new InvalidArgumentError(option, delayMs, 'must return a number of ms (0 or more), or null to stop')
+}
+
 /** Makes a single attempt. */
 export const noRetry: RetryPolicy = () => null
 

@@ -1,13 +1,13 @@
 // One call that waits for a lease: its options, its timeout and abort signal, and the state of its retry policy.
 
-import { InvalidArgumentError, StoreError } from '../core/errors.js'
+import { StoreError } from '../core/errors.js'
 import type { Place } from '../core/fifo.js'
 import type { Alarm } from '../core/timers.js'
 import type { Refused } from '../protocol/contract.js'
 import type { Context } from './context.js'
 import type { LeaseHandle } from './lease-handle.js'
 import type { LeaseSettings } from './options.js'
-import type { RetryPolicy } from './retry.js'
+import { askPolicy, type RetryPolicy } from './retry.js'
 
 /** Why an attempt did not get the lease: the key is taken, or the store failed. */
 export type Refusal = (Pick<Refused, 'is' | 'holder' | 'remainingMs'> & Pick<Taken, 'own'>) | Failure
@@ -91,7 +91,7 @@ export class Waiter {
     // store's queue. Such a request does not count as an attempt, so the rest of the delay is returned.
     if (this.#nextAttemptMs - nowMs >= 1) return this.#nextAttemptMs - nowMs
     const held = refusal.is === 'held' ? refusal : undefined
-    const delayMs: unknown = (this.settings.retry ?? byDefault)({
+    const delayMs = askPolicy('retry', this.settings.retry ?? byDefault, {
       attempt: ++this.#attempts,
       elapsedMs: nowMs - this.startedMs,
       holder: held?.holder,
@@ -100,8 +100,6 @@ export class Waiter {
       random: this.#context.random.unit(),
     })
     if (delayMs === null) return null
-    if (typeof delayMs !== 'number' || !(delayMs >= 0))
-      throw new InvalidArgumentError('retry', delayMs, 'must return a number of ms (0 or more), or null to stop')
     this.#nextAttemptMs = nowMs + delayMs
     return delayMs
   }

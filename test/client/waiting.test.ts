@@ -1,4 +1,5 @@
 // Waiting and retry policies. A lost wake-up only costs time (G8).
+import { runInNewContext } from 'node:vm'
 import { describe, expect, it } from 'vitest'
 import { defaultRetry } from '../../src/client/retry.js'
 import {
@@ -437,4 +438,19 @@ describe('the policies by themselves', () => {
     expect(thrown).toBeInstanceOf(InvalidArgumentError)
     expect(thrown).toMatchObject({ option })
   })
+})
+
+// Vitest fails the run at an unhandled rejection.
+it.each([
+  ['an async policy', () => Promise.reject(new Error('broken'))],
+  ['an async policy of another realm', runInNewContext('async () => { throw new Error("broken") }')],
+])('%s that throws is an invalid option, and no unhandled rejection', async (_, retry) => {
+  const { clock, client, eventsOf } = setUp()
+  const holder = client()
+  await holder.acquire('k')
+  const calls = [holder, client()].map((leases) => track(leases.acquire('k', { retry })))
+  holder.schedule('job', 1_000, { retryFailed: retry }, () => Promise.reject(new Error('failed')))
+  await clock.advance(1_500)
+  expect(calls.map((call) => call.error())).toMatchObject([{ option: 'retry' }, { option: 'retry' }])
+  expect(eventsOf('callback-failed')).toMatchObject([{ cause: { option: 'retryFailed' } }])
 })

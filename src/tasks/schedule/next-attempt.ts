@@ -1,5 +1,5 @@
 // Asks the policy of `retryFailed` when a failed run is to start again.
-import { InvalidArgumentError } from '../../core/errors.js'
+import { askPolicy } from '../../client/retry.js'
 import type { TaskHost } from '../task.js'
 import type { Job } from './job.js'
 import type { Start } from './run-progress.js'
@@ -20,7 +20,7 @@ export function planAttempt(
   if (retryFailed === undefined || entry?.isRemoved) return undefined
   const nowMs = calendar.now()
   try {
-    const delayMs: unknown = retryFailed({
+    const delayMs = askPolicy('retryFailed', retryFailed, {
       attempt: run.attempt ?? 1,
       elapsedMs: nowMs - run.time,
       cause,
@@ -30,10 +30,6 @@ export function planAttempt(
       error: undefined,
     })
     if (delayMs === null) return undefined
-    // An async policy is reported below. Its own rejection must not end the process.
-    if (delayMs instanceof Promise) delayMs.catch(() => {})
-    if (typeof delayMs !== 'number' || !(delayMs >= 0))
-      throw new InvalidArgumentError('retryFailed', delayMs, 'must return a number of ms (0 or more), or null to stop')
     // `minHoldMs` keeps the lease, so the attempt cannot start earlier.
     const atMs = Math.ceil(Math.max(nowMs + delayMs, startedAt + minHoldMs))
     return atMs < nextMs ? { atMs, delayMs: atMs - nowMs } : undefined
