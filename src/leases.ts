@@ -262,14 +262,14 @@ class ClientWithTasks extends Client implements OperatorClient {
     return infoOf(context, key, await awaitRecord(context, context.prefix + key, settings(undefined)))
   }
 
-  override async inspect(key: string): Promise<LeaseInfo> {
+  async inspect(key: string): Promise<LeaseInfo> {
     const { context, checkKey, settings } = this.#host
     checkKey(key)
     if (context.closed) throw new ClosedError()
     return inspectWithSchedule(context, key, settings(undefined))
   }
 
-  override async *list(options: ListLeasesOptions = {}): AsyncIterable<LeaseInfo> {
+  async *list(options: ListLeasesOptions = {}): AsyncIterable<LeaseInfo> {
     const { context, settings } = this.#host
     if (context.closed) throw new ClosedError()
     const records = listRecords(context, options, settings(undefined).callTimeoutMs)

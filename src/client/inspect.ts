@@ -131,10 +131,6 @@ export async function awaitRecord(context: Context, fullKey: string, times: Call
 /** A store may have to read all of its keys before it yields the first one, which takes longer than other calls. */
 const LIST_TIMEOUT_MS_MIN = 60_000
 
-export async function* list(context: Context, options: ListLeasesOptions, timeoutMs: number): AsyncIterable<LeaseInfo> {
-  for await (const record of listRecords(context, options, timeoutMs)) yield infoOf(context, record.key, record)
-}
-
 /** Yields the records of the keys that are held or waited for, with the client's prefix removed from each key. */
 export async function* listRecords(
   context: Context,

@@ -1,6 +1,5 @@
 // `inspect` and `list` show the store's records without the client's prefix and without claims.
 import { expect, it } from 'vitest'
-import { Client } from '../../src/client/create-leases.js'
 import type { LeaseInfo } from '../../src/index.js'
 import { setUp, track } from './world.js'
 
@@ -87,18 +86,5 @@ it('inspect, list and revoke refuse wrong arguments, and a client that has close
   await leases.close()
   await expect(leases.inspect('k')).rejects.toMatchObject({ code: 'CLOSED' })
   await expect(leases.revoke('k')).rejects.toMatchObject({ code: 'CLOSED' })
-  await expect(keysOf(leases.list())).rejects.toMatchObject({ code: 'CLOSED' })
-})
-
-it('the client without tasks inspects and lists its keys until it has closed', async () => {
-  const { clock, memory } = setUp()
-  const leases = new Client({ store: memory, clock, holder: 'a', prefix: 'app/' })
-  const lease = await leases.acquire('k')
-  expect(await leases.inspect('k')).toMatchObject({ key: 'k', holders: [{ holder: 'a', token: lease.token }] })
-  expect(await keysOf(leases.list())).toEqual(['k'])
-  await expect(leases.inspect('')).rejects.toMatchObject({ option: 'key' })
-  await lease.release()
-  await leases.close()
-  await expect(leases.inspect('k')).rejects.toMatchObject({ code: 'CLOSED' })
   await expect(keysOf(leases.list())).rejects.toMatchObject({ code: 'CLOSED' })
 })

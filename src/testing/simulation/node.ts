@@ -1,7 +1,7 @@
 // A `Node` is one simulated process, from its start until it crashes or closes. It has a client, runs the callers that
 // use the client, and records in the history what those callers see. It is unrelated to the nodes of a quorum.
 
-import { Client, type LockClient } from '../../client/create-leases.js'
+import { Client } from '../../client/create-leases.js'
 import type { Lease, LeaseSet } from '../../client/lease.js'
 import type { AcquireOptions } from '../../client/options.js'
 import { ClosedError, LeaseHeldError, LeaseLostError, StoreError } from '../../core/errors.js'
@@ -38,7 +38,7 @@ type HeldTask = { readonly lease: Lease; readonly task: Task; readonly call: str
 
 export class Node {
   readonly process: SimulatedProcess
-  readonly leases: LockClient
+  readonly leases: Client
   readonly store: LeaseStore
   /** The leases whose work runs, by claim. */
   readonly held = new Map<string, HeldTask>()
