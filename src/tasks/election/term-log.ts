@@ -5,6 +5,7 @@ import type { Lease } from '../../client/lease.js'
 import { LeaseLostError } from '../../core/errors.js'
 import type { CallTimes } from '../../core/repeats.js'
 import { sleep } from '../../core/sleep.js'
+import { waitAtMost } from '../../core/time-limit.js'
 import type { Json, LeaseRecord } from '../../protocol/contract.js'
 import { CasRegister, fitsStore, type RegisterVersion } from '../cas-register.js'
 import type { TermEnding } from '../health/facts.js'
@@ -72,10 +73,7 @@ export class TermLog {
 
   /** Waits a moment for the writes in progress, because a process may exit right after `stop`. */
   async settled(): Promise<void> {
-    if (this.#writing === undefined) return
-    const written = new AbortController()
-    void this.#writing.then(() => written.abort())
-    await sleep(this.#host.context.alarms, RECORDS_WAIT_MS, { signal: written.signal })
+    if (this.#writing !== undefined) await waitAtMost(this.#host.context.alarms, RECORDS_WAIT_MS, this.#writing)
   }
 
   #termsOf(value: Json): Terms {

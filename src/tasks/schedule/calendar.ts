@@ -4,7 +4,7 @@
 
 import type { Context } from '../../client/context.js'
 import { askPatiently, type CallTimes, Repeats } from '../../core/repeats.js'
-import { sleep } from '../../core/sleep.js'
+import { waitAtMost } from '../../core/time-limit.js'
 
 /**
  * Up to this difference between the two clocks, schedules use the machine's clock. A run then starts at the time that
@@ -59,11 +59,7 @@ export class Calendar {
         this.#measuring = undefined
       })
     if (this.#skippedMs === undefined || timeline.skippedMs - this.#skippedMs > TOLERANCE_MS) await this.#measuring
-    else if (this.skewMs() !== 0) {
-      const measured = new AbortController()
-      void this.#measuring.then(() => measured.abort())
-      await sleep(alarms, CORRECTION_WAIT_MS, { signal: measured.signal })
-    }
+    else if (this.skewMs() !== 0) await waitAtMost(alarms, CORRECTION_WAIT_MS, this.#measuring)
   }
 
   async #read(key: string, times: CallTimes): Promise<void> {
