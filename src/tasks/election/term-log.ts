@@ -105,10 +105,8 @@ export class TermLog {
     if (this.#register === undefined) return
     this.#changes.push(change)
     if (this.#writing !== undefined) return
-    const { recordWrites } = this.#host.context
-    const writing = this.#writeAll(this.#register).then(() => void recordWrites.delete(writing))
-    this.#writing = writing
-    recordWrites.add(writing)
+    this.#writing = this.#writeAll(this.#register)
+    this.#host.context.trackWrite(this.#writing)
   }
 
   async #writeAll(register: CasRegister): Promise<void> {

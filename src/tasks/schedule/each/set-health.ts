@@ -90,10 +90,8 @@ export class SetHealth implements Readable {
   }
 
   #storeIfDue(): void {
-    const { recordWrites, timeline } = this.#host.context
-    if (!this.#isBroken || timeline.now() < this.#storeAtMs) return
-    const storing = this.#store().finally(() => recordWrites.delete(storing))
-    recordWrites.add(storing)
+    const { context } = this.#host
+    if (this.#isBroken && context.timeline.now() >= this.#storeAtMs) context.trackWrite(this.#store())
   }
 
   async #store(): Promise<void> {

@@ -40,13 +40,10 @@ export class Sweeper {
 
   /** Call it after each successful read of the list. The work is done in the background. */
   sweep(listed: ReadonlyMap<string, unknown>, removed: readonly string[]): void {
-    const { recordWrites } = this.#host.context
     this.#listed = listed
     for (const name of removed) this.#unlisted.set(name, 'removed')
     this.#isDue = true
-    if (this.#isRunning) return
-    const running = this.#run().finally(() => recordWrites.delete(running))
-    recordWrites.add(running)
+    if (!this.#isRunning) this.#host.context.trackWrite(this.#run())
   }
 
   async #run(): Promise<void> {
