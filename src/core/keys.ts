@@ -5,6 +5,10 @@ import { InvalidArgumentError } from './errors.js'
 /** The longest key, prefix included, in bytes of UTF-8. */
 export const KEY_BYTES_MAX = 512
 
+/** The longest key on this store, whose own limit can be lower. */
+export const keyBytesMaxOf = (store: { readonly capabilities: { readonly keyBytesMax: number } }): number =>
+  Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
+
 /** The permits of a set of schedules have the key `NAME#permits`. The names of its entries have a colon in that place. */
 export const PERMITS_SUFFIX = '#permits'
 

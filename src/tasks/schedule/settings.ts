@@ -2,7 +2,7 @@
 import { TASK_OPTIONS } from '../../client/options.js'
 import { checkBoolean, checkDuration } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
-import { checkKey, KEY_BYTES_MAX } from '../../core/keys.js'
+import { checkKey, keyBytesMaxOf } from '../../core/keys.js'
 import type { TaskHost } from '../task.js'
 import { isCron, sharedCron } from './cron.js'
 import { descriptionOf } from './description.js'
@@ -26,7 +26,7 @@ export type Timing = Omit<Times, 'addedMs'>
 /** The name must leave room for the suffixes of the schedule's records. */
 export function checkName({ context: { prefix, store }, checkKey: checkWholeKey }: TaskHost, name: string): void {
   checkWholeKey(name)
-  checkKey('key', prefix + name, Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax) - PROGRESS_SUFFIX.length)
+  checkKey('key', prefix + name, keyBytesMaxOf(store) - PROGRESS_SUFFIX.length)
 }
 
 export function timingOf(when: Schedule): Timing {
