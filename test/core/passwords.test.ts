@@ -23,6 +23,9 @@ it.each([
   ['nats://tulip@db', 'nats://***@db'],
   ['redis+sentinel://db/x?sentinelPassword=tulip&db=1', 'redis+sentinel://db/x?sentinelPassword=***&db=1'],
   ["host=db password='red tulip' user=app", 'host=db password=*** user=app'],
+  ['Command failed: PGPASSWORD="red tulip" pg_dump', 'Command failed: PGPASSWORD="***" pg_dump'],
+  ['MYSQL_PWD="tu\\"lip" mysqldump --password="tulip"', 'MYSQL_PWD="***" mysqldump --password="***"'],
+  ['{"db":{"dsn":"password="},"password":"tulip"}', '{"db":{"dsn":"password="},"password":"***"}'],
   ['{"password": "tulip"}', '{"password": "***"}'],
   [
     "ERR unknown command 'auth', with args beginning with: 'tulip' ",
@@ -37,6 +40,8 @@ it.each([
   'cannot reach postgres://app@db:5432/shop: ask admin@example.com',
   '"cache://users:list" is held by me@host',
   'redis://[::1]:6379/0',
+  '["password=",""]',
+  'the URL ends with "password=". Set "user" too',
   'GET http://localhost:8080/users/@me failed',
   'write postgres://USER:PASSWORD@HOST/DATABASE, redis://user:password@host:6379/0 or nats://TOKEN@HOST',
 ])('text without a password stays as it is: %s', (text) => {
