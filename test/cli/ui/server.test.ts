@@ -54,3 +54,16 @@ it('a wrong port, and a store for the demo, are refused', async () => {
   })
   expect(await at.holdfast('ui', '--demo', '--store', 'sqlite:a.db')).toMatchObject({ code: 64 })
 })
+
+it('actions reach a SQLite file that was created after the page had started', async () => {
+  const at = place()
+  const ui = at.start('ui', '--actions', '--port', '0')
+  const port = await waitUntil('it listens', () => /localhost:(\d+)/.exec(ui.stdout())?.[1])
+  at.start('schedule', 'mail', '--every', '1s', '--', 'sh', '-c', 'echo x >> sent')
+  await waitUntil('a run', () => at.lines('sent').length > 0)
+  const isPausedAfter = async (action: string) => {
+    await fetch(`http://127.0.0.1:${port}/?key=mail`, { method: 'POST', headers: { 'x-holdfast-action': action } })
+    return Boolean(JSON.parse((await at.holdfast('show', 'mail', '--json')).stdout).scheduleDetails.pausedAt)
+  }
+  expect([await isPausedAfter('pause'), await isPausedAfter('resume')]).toEqual([true, false])
+})
