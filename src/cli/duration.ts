@@ -28,16 +28,25 @@ export function parseDuration(option: string, text: string): number {
     throw usageError(`${option} must be a duration such as 500ms, 30s, 1h30m or 1d; got ${quote(text)}`)
   let sum = 0
   let previousMs = Number.POSITIVE_INFINITY
-  for (const [, digits, unit = ''] of parts) {
+  for (const [, digits = '', unit = ''] of parts) {
     const unitMs = UNITS.find(([names]) => names.test(unit))?.[1]
     if (unitMs === undefined) throw usageError(`${option} has the unknown unit ${quote(unit)}: use ms, s, m, h, d or w`)
     if (unitMs >= previousMs)
       throw usageError(`${option} must use each unit once, largest first, as in 1h30m; got ${quote(text)}`)
     previousMs = unitMs
-    // Rounding removes the error of binary fractions: 1.1 * 3_600_000 is not a whole number.
-    sum += Number((Number(digits) * unitMs).toFixed(6))
+    sum += product(digits, unitMs)
   }
   if (!Number.isSafeInteger(sum))
     throw usageError(`${option} must be a whole number of milliseconds; got ${quote(text)}`)
   return sum
+}
+
+/**
+ * Multiplies whole numbers, because binary fractions are inexact: 1.1 * 3_600_000 is not a whole number. The result is
+ * rounded to nanoseconds, for a computed duration such as `0.3333333333333333h`.
+ */
+function product(decimal: string, unitMs: number): number {
+  const [whole = '', fraction = ''] = decimal.split('.')
+  const ms = Number(`${BigInt(whole + fraction) * BigInt(unitMs)}e-${fraction.length}`)
+  return Number(ms.toFixed(6))
 }

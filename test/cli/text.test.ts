@@ -30,6 +30,9 @@ describe('durations', () => {
     ['0s', 0],
     ['1.1h', 3_960_000],
     ['0.001s', 1],
+    ['90.46d', 7_815_744_000],
+    ['P90.46DT1S', 7_815_745_000],
+    ['0.3333333333333333h', 1_200_000],
     ['0', 0],
     ['1d', 86_400_000],
     ['2w', 1_209_600_000],
@@ -67,6 +70,13 @@ describe('durations', () => {
     '٣s',
   ])('refuses %j', (text) => {
     expect(thrownBy(() => parseDuration('--x', text))).toEqual(usage(/^--x /))
+  })
+
+  it('reads every number of days and weeks with two decimals up to 200 exactly', () => {
+    const isExact = (hundredths: number) =>
+      parseDuration('--x', `${hundredths / 100}d`) === hundredths * 864_000 &&
+      parseDuration('--x', `${hundredths / 100}w`) === hundredths * 6_048_000
+    expect([...Array(20_000).keys()].filter((hundredths) => !isExact(hundredths))).toEqual([])
   })
 
   it('writes them as options would, and roughly', () => {
