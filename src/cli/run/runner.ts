@@ -96,12 +96,18 @@ export function startError({ why, message }: NotStarted, { key, file }: Job): Cl
       EXIT.lost,
       `the lease on ${quote(key)} was lost before COMMAND could start: try again, or raise --ttl`,
     )
+  const exists = pathsOf(file).some(existsSync)
   // The search for a missing command also fails with EACCES if a folder of the PATH cannot be read.
-  const isMissing = message === 'EACCES' && !file.includes('/') && !pathsOf(file).some(existsSync)
+  const isMissing = message === 'EACCES' && !file.includes('/') && !exists
   if (why === 'not executable' && !isMissing)
     return new CliError(
       EXIT.notExecutable,
       `${quote(file)} cannot be executed: ${message}; check that it is an executable file`,
+    )
+  if (exists)
+    return new CliError(
+      EXIT.notFound,
+      `the interpreter of ${quote(file)} was not found: check its #! line, which must name an installed program and must not end with CRLF`,
     )
   const suggestion = /\s/.test(file)
     ? `; to run a shell command, write sh -c ${quote(file)}`

@@ -1,8 +1,8 @@
 // The command under cron and in containers: no HOME, no writable folder, a full disk.
-import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync } from 'node:fs'
+import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { programPath, requires } from '../../servers/programs.js'
-import { hold, MAIN, type Place, place } from '../harness.js'
+import { hold, MAIN, type Place, place, waitUntil } from '../harness.js'
 
 const NODE = process.execPath
 
@@ -76,4 +76,37 @@ it('output that cannot be written is an error in one line', async () => {
     code: 70,
     stderr: expect.stringMatching(/holdfast: the output cannot be written: ENOSPC.*\n/),
   })
+})
+
+it.each([
+  ['./my job', '#!/missing/bash\n'],
+  ['job', '#!/bin/sh\r\n'],
+])('if the interpreter of %s is missing (%j), the message names the #! line', async (command, text) => {
+  const at = place()
+  at.env.PATH += `:${at.folder}`
+  writeFileSync(at.file(command), text, { mode: 0o755 })
+  expect(await at.holdfast('run', 'k', '--', command)).toMatchObject({
+    code: 127,
+    stderr: expect.stringMatching(/interpreter .* #! line.*CRLF/),
+  })
+})
+
+it("a daemon does not inherit a script's copy of its output pipe, so the pipeline ends with the script", async () => {
+  requires('linux')
+  const at = place()
+  const daemon = 'setsid sleep 600 </dev/null >/dev/null 2>&1 &'
+  const script = `{ exec 5>&1; "${NODE}" "${MAIN}" run k -- sh -c '${daemon}' && echo ran; } | cat; echo ended`
+  const pipeline = at.spawn('sh', ['-c', script])
+  await waitUntil('the pipeline has ended', () => pipeline.stdout() === 'ran\nended\n')
+})
+
+it('COMMAND gets its grace period with a TTL that is longer than the timers of Node can wait', async () => {
+  const at = place()
+  const command = at.script(
+    'job',
+    "trap 'sleep 0.2; echo cleaned; exit' TERM; echo ready; while :; do sleep 0.05; done",
+  )
+  const { code, stdout } = await at.holdfast('run', 'k', '--ttl', '40d', '--timeout', '500ms', '--', ...command)
+  // On a stalled machine, SIGTERM can arrive before the shell has set its trap.
+  expect([code, stdout]).toEqual([124, expect.stringMatching(/^$|cleaned/)])
 })
