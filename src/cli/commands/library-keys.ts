@@ -5,10 +5,11 @@
 import { storedNumber } from '../../client/task-kinds.js'
 import { KEY_BYTES_MAX } from '../../core/keys.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
+import type { HolderRecord } from '../../protocol/contract.js'
 import { TERMS_SUFFIX } from '../../tasks/election/terms.js'
 import { permitKeysOf, type Records } from '../../tasks/health/records.js'
 import { HEALTH_SUFFIX } from '../../tasks/health/set-record.js'
-import { PARTITIONS_MAX } from '../../tasks/partitions/plan.js'
+import { decodePlan, PARTITIONS_MAX, type Plan } from '../../tasks/partitions/plan.js'
 import { CONTROL_SUFFIX, unlessDenied } from '../../tasks/schedule/control.js'
 import { PROGRESS_SUFFIX } from '../../tasks/schedule/progress.js'
 import { holdersOf } from './records.js'
@@ -33,12 +34,21 @@ export async function readRecords(store: LeaseStore, name: string): Promise<Reco
   return (key) => records.get(key)
 }
 
-/** The field names are those of `show --json`. */
+/** The partitions of one process. With the `holder` null, the partitions without an owner. */
+interface Share {
+  readonly holder: string | null
+  /** The token of the process's lease on NAME#members, by which the plan names it. */
+  readonly member?: number
+  readonly partitions: number[]
+}
+
+/** `members` and `partitions` are the fields of `show --json`. */
 export interface PartitionOwners {
   /** The processes that share the partitions, oldest first. */
   readonly members: readonly string[]
   /** `holder` and `token` are null while a partition has no owner. */
   readonly partitions: readonly { partition: number; holder: string | null; token: number | null }[]
+  readonly shares: readonly Share[]
 }
 
 /**
@@ -48,14 +58,28 @@ export interface PartitionOwners {
  */
 export async function readPartitions(store: LeaseStore, name: string): Promise<PartitionOwners | undefined> {
   if (!store.capabilities.limit || Buffer.byteLength(`${name}#members`) > KEY_BYTES_MAX) return undefined
-  const count = storedNumber(await store.inspect(`${name}#plan`), 'count')
+  const planRecord = await store.inspect(`${name}#plan`)
+  const count = storedNumber(planRecord, 'count')
   if (count === undefined || count > PARTITIONS_MAX) return undefined
-  const members = holdersOf(await store.inspect(`${name}#members`)).map(({ holder }) => holder)
+  const members = holdersOf(await store.inspect(`${name}#members`))
   const byKey = new Map<string, LeaseRecord>()
   for await (const record of store.list({ prefix: `${name}#` })) byKey.set(record.key, record)
   const partitions = Array.from({ length: count }, (_, partition) => {
     const [owner] = holdersOf(byKey.get(`${name}#${partition}`) ?? null)
     return { partition, holder: owner?.holder ?? null, token: owner?.token ?? null }
   })
-  return { members, partitions }
+  const shares = sharesOf(members, partitions, decodePlan(planRecord?.meta ?? null))
+  return { members: members.map(({ holder }) => holder), partitions, shares }
+}
+
+/** Containers can have the same host name and pid. The plan decides between processes with the same name. */
+function sharesOf(members: readonly HolderRecord[], partitions: PartitionOwners['partitions'], plan: Plan): Share[] {
+  const shares = members.map(({ holder, token }): Share => ({ holder, member: token, partitions: [] }))
+  for (const { partition, holder } of partitions) {
+    const namesakes = shares.filter((share) => share.holder === holder)
+    const share = namesakes.find(({ member }) => member === plan[partition]) ?? namesakes[0]
+    if (share === undefined) shares.push({ holder, partitions: [partition] })
+    else share.partitions.push(partition)
+  }
+  return shares
 }

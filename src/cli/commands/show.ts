@@ -36,8 +36,9 @@ export function addShow(program: Command): void {
         `the store has no record of the key ${quote(key)}: check the store URL, and the name with holdfast ls --all`,
       )
     if (options.json) {
+      const { members, partitions } = owners ?? {}
       process.stdout.write(
-        jsonText({ key, ...(record && recordAsJson(record)), ...owners, ...schedule, ...set, terms }),
+        jsonText({ key, ...(record && recordAsJson(record)), members, partitions, ...schedule, ...set, terms }),
       )
       return
     }
@@ -105,11 +106,10 @@ function sharedHolderLine({ holder, token, limit, heldMs, remainingMs, meta }: H
   return ['holder', `${shownName(holder)} (token ${token}, limit ${limit}, ${times}${more})`]
 }
 
-function partitionLines({ members, partitions }: PartitionOwners): Line[] {
-  const owners = new Set([...members, ...partitions.map(({ holder }) => holder)])
-  const lines = [...owners].map((owner): Line => {
-    const numbers = partitions.flatMap(({ partition, holder }) => (holder === owner ? [partition] : [])).join(', ')
-    return owner === null ? ['no owner', numbers] : ['owner', `${shownName(owner)}: ${numbers || 'none'}`]
+function partitionLines({ partitions, shares }: PartitionOwners): Line[] {
+  const lines = shares.map(({ holder, partitions: owned }): Line => {
+    const numbers = owned.join(', ')
+    return holder === null ? ['no owner', numbers] : ['owner', `${shownName(holder)}: ${numbers || 'none'}`]
   })
   return [['partitions', String(partitions.length)], ...lines]
 }

@@ -55,3 +55,12 @@ it('show says which process owns which partitions, and which have no owner', asy
     'key          orders\npartitions   4\nno owner     0, 1, 2, 3\n',
   )
 })
+
+it('show keeps two owners of partitions apart although they have the same name, as containers can', async () => {
+  const at = place()
+  const both = [1, 2].map(() => client(at, 'app:1').partition('orders', { count: 4, settleMs: 0 }))
+  await waitUntil('each owns two', () => both.every(({ owned }) => owned.length === 2))
+  const { stdout } = await at.holdfast('show', 'orders')
+  for (const { owned } of both) expect(stdout).toContain(`owner        app:1: ${owned.join(', ')}\n`)
+  await Promise.all(both.map((one) => one.stop()))
+})
