@@ -5,7 +5,7 @@ import { fileURLToPath, pathToFileURL } from 'node:url'
 import { describe, expect, it } from 'vitest'
 import { importClient } from '../../src/cli/clients.js'
 import { freePort } from '../servers/ports.js'
-import { type Place, place } from './harness.js'
+import { type Place, place, preload, waitUntil } from './harness.js'
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 
@@ -131,5 +131,20 @@ describe('the installed command', () => {
       bin: { holdfast: string }
     }
     expect(await look(at, `node_modules/@holdfast/cli/${bin.holdfast}`)).toBe('found')
+  })
+
+  it('of @holdfast/cli shares its SQLite driver with the processes of ui --demo, if Node has none', async () => {
+    const at = place()
+    installHoldfast(at.file('global/node_modules'))
+    const own = 'global/node_modules/@holdfast/cli'
+    cpSync(join(ROOT, 'packages/cli'), at.file(own), { recursive: true })
+    link(at, `${own}/node_modules/@photostructure/sqlite`, join(ROOT, 'node_modules/@photostructure/sqlite'))
+    preload(at, "require('node:module').isBuiltin = () => false")
+    const demo = at.spawn(process.execPath, [at.file(`${own}/holdfast.js`), 'ui', '--demo', '--port', '0'])
+    const port = await waitUntil('it listens', () => /localhost:(\d+)/.exec(demo.stdout())?.[1])
+    const list = async () => (await fetch(`http://127.0.0.1:${port}/?data=list`)).text()
+    await waitUntil('a lock or an error', async () => demo.stderr() !== '' || (await list()).includes('invoice:42'))
+    demo.kill('SIGINT')
+    expect(await demo.ended).toMatchObject({ code: 0, stderr: '' })
   })
 })

@@ -1,9 +1,10 @@
 // The command on other systems, which are simulated by changing what Node reports.
+import { existsSync } from 'node:fs'
 import { homedir } from 'node:os'
-import { join } from 'node:path'
+import { dirname, join, resolve } from 'node:path'
 import { expect, it, vi } from 'vitest'
-import { defaultPath } from '../../src/cli/stores/sqlite/url.js'
-import { place, preload } from './harness.js'
+import { defaultPath, sqlitePath } from '../../src/cli/stores/sqlite/url.js'
+import { place, preload, waitUntil } from './harness.js'
 
 it.each([
   ['run k -- true', 'running a command needs process groups'],
@@ -35,4 +36,28 @@ it('a user without a home directory is asked to choose a store', async () => {
     code: 69,
     stderr: 'holdfast: this user has no home directory for leases: choose a store with --store or HOLDFAST_STORE\n',
   })
+})
+
+it('outside Windows, a drive letter and a backslash are ordinary parts of a file name', () => {
+  expect(['file:///C:/a.db', 'sqlite:~\\a.db'].map(sqlitePath)).toEqual(['/C:/a.db', resolve('~\\a.db')])
+})
+
+it.each(['demo', 'ui --demo'])('without a usable temporary folder, %s names TMPDIR', async (words) => {
+  const at = place()
+  at.env.TMPDIR = at.file('missing')
+  expect(await at.holdfast(...words.split(' '))).toMatchObject({
+    code: 70,
+    stderr: expect.stringMatching(/^holdfast: .*missing" \(ENOENT\): set TMPDIR to a writable folder\n$/),
+  })
+})
+
+it('if ui --demo cannot delete its open file, as on Windows, it exits with 0 and the folder disappears', async () => {
+  const at = place()
+  const failing = "() => { throw Object.assign(new Error('EBUSY'), { code: 'EBUSY' }) }"
+  preload(at, `if (process.argv.includes('--demo')) require('node:fs').rmSync = ${failing}`)
+  const demo = at.start('ui', '--demo', '--port', '0')
+  const file = await waitUntil('it listens', () => /^sqlite:(.*)\n/.exec(demo.stdout())?.[1])
+  demo.kill('SIGINT')
+  expect(await demo.ended).toMatchObject({ code: 0, stderr: '' })
+  await waitUntil('the folder is deleted', () => !existsSync(dirname(file)))
 })

@@ -2,10 +2,9 @@
 // resumes, it writes to two stored values, called registers. The plain register accepts the late write, and loses the
 // next holder's data. The fenced register refuses the late write.
 import { randomBytes } from 'node:crypto'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { CliError, EXIT } from '../exit.js'
+import { createTemporaryFolder, deleteTemporaryFolder } from '../temporary-folder.js'
 import { roughDuration } from '../text.js'
 import { Child } from './child.js'
 import type { Register, Reply } from './messages.js'
@@ -26,7 +25,7 @@ const REAL_TTL_MS = 3_000
 const REAL_WAIT_MS = 60_000
 
 export async function runDemo(target: DemoStore, narrator: Narrator): Promise<void> {
-  const folder = mkdtempSync(join(tmpdir(), 'holdfast-demo-'))
+  const folder = createTemporaryFolder('holdfast-demo-')
   const real = target.storeUrl !== null
   const socket = join(folder, 'db.sock')
   const key = real ? `holdfast-demo-${randomBytes(4).toString('hex')}` : 'report'
@@ -54,7 +53,7 @@ export async function runDemo(target: DemoStore, narrator: Narrator): Promise<vo
   } finally {
     await Promise.all(children.map((child) => (child === db ? child.leave() : child.end())))
     process.off('exit', killAll)
-    rmSync(folder, { recursive: true, force: true })
+    deleteTemporaryFolder(folder)
   }
 }
 

@@ -1,10 +1,13 @@
-// One process of `holdfast ui --demo`. It takes two arguments: the URL of the store, and a name such as `web-1`.
+// One process of `holdfast ui --demo`. Its arguments are the URL of the store, a name such as `web-1`, and the scripts
+// beside which the main process looks for a SQLite driver.
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { createLeases, type Lease } from '../../index.js'
+import { lookBeside } from '../clients.js'
 import { connect } from '../connect.js'
 
-const [url = '', name = ''] = process.argv.slice(2)
+const [url = '', name = '', ...scripts] = process.argv.slice(2)
+for (const script of scripts) lookBeside(script)
 process.on('disconnect', () => process.exit())
 process.removeAllListeners('warning') // The demo causes failures on purpose, and the dashboard shows them.
 

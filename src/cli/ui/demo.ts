@@ -2,12 +2,12 @@
 // becomes leader.
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
-import { mkdtempSync, rmSync } from 'node:fs'
-import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { THRESHOLDS, type Thresholds } from '../../tasks/health/problems.js'
+import { scriptsBeside } from '../clients.js'
 import { cliFile } from '../files.js'
 import { sqliteUrl } from '../stores/sqlite/url.js'
+import { createTemporaryFolder, deleteTemporaryFolder } from '../temporary-folder.js'
 
 export const DEMO_THRESHOLDS: Thresholds = { ...THRESHOLDS, stuckMs: 4_000, noLeaderMs: 5_000 }
 
@@ -19,7 +19,7 @@ const LATER_TERM_MS = 45_000
 const RESTART_MS = 4_000
 
 export class Demo {
-  readonly #folder = mkdtempSync(join(tmpdir(), 'holdfast-ui-'))
+  readonly #folder = createTemporaryFolder('holdfast-ui-')
   readonly url: string = sqliteUrl(join(this.#folder, 'leases.db'))
   readonly #children = new Set<ChildProcess>()
   #terms = 0
@@ -34,12 +34,12 @@ export class Demo {
   async stop(): Promise<void> {
     this.#isStopped = true
     await Promise.all(Array.from(this.#children, (child) => child.kill('SIGKILL') && once(child, 'exit')))
-    rmSync(this.#folder, { recursive: true, force: true, maxRetries: 3 })
+    deleteTemporaryFolder(this.#folder)
   }
 
   #fork(name: string): void {
     if (this.#isStopped) return
-    const child = fork(PROGRAM, [this.url, name], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] })
+    const child = fork(PROGRAM, [this.url, name, ...scriptsBeside()], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] })
     this.#children.add(child)
     // A child sends a message only when it has become the leader.
     child.once('message', () => setTimeout(() => child.kill('SIGKILL'), this.#terms++ ? LATER_TERM_MS : FIRST_TERM_MS))
