@@ -55,7 +55,8 @@ export class PostgresServer {
     this.port = port
     this.folder = folder
     this.#hasClock = clock
-    const env = clock ? serverClock(folder) : {}
+    // On macOS, Postgres is reported not to start without a valid locale.
+    const env = { LC_ALL: 'C', ...(clock && serverClock(folder)) }
     this.#process = new ServerProcess({
       program: programPath('postgres'),
       args: ['-D', join(folder, 'data')],
