@@ -1,9 +1,11 @@
-// Older releases of Mongoose and their drivers: a call works, or its error names the version that it needs.
+// Other releases of Mongoose and of the driver: a call works, or its error names the version that it needs.
+import { createRequire } from 'node:module'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { createLeases, StaleTokenError } from '../../../../src/index.js'
 import { mongodbFence, mongodbRecords, mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { MongodbServer } from '../../../servers/mongodb.js'
+import { waitUntil } from '../../../servers/waiting.js'
 import { applicationWith, older, runCommand } from '../../older-clients.js'
 import { updateOneCases } from '../fence/update-one-cases.js'
 
@@ -66,6 +68,33 @@ describe.each([
 })
 
 describe('the forms of updateOne with Mongoose 8.0', () => updateOneCases(older('mongoose'), () => server.url))
+
+it.for([
+  [6, '../../../clients/oldest/'],
+  [7, './'],
+  [8, '../../../clients/latest/'],
+] as const)(
+  'with mongodb %d, both indexes for pruning are created, within a time limit',
+  async ([major, folder], { onTestFinished }) => {
+    const load = createRequire(new URL(folder, import.meta.url))
+    expect(Number.parseInt(load('mongodb/package.json').version, 10)).toBe(major)
+    const { MongoClient }: typeof import('mongodb') = load('mongodb')
+    const client = new MongoClient(server.url, { monitorCommands: true, w: 0 })
+    onTestFinished(() => client.close())
+    const builds: object[] = []
+    client.on('commandStarted', ({ commandName, command }) => commandName === 'createIndexes' && builds.push(command))
+    const db = client.db(`indexes${major}`)
+    const [store, records] = [mongodbStore(db), mongodbRecords(db)]
+    await once(records, { key: 'order-1', fingerprint: 'f' }, () => 1)
+    await store.acquire({ key: 'prices', claim: 'a', holder: 'test', ttlMs: 60_000 })
+    await store.prune()
+    await Promise.all([store.close(), records.close()])
+    await waitUntil('the index of the records', () => db.collection('holdfast_records').indexExists('keepMs_1'))
+    await waitUntil('the index of the leases', () => db.collection('holdfast_leases').indexExists('stamp_1'))
+    for (const build of builds)
+      expect(build).toMatchObject({ maxTimeMS: expect.any(Number), writeConcern: { w: 'majority' } })
+  },
+)
 
 it('with mongodb 5, doctor names the version that is needed', async () => {
   const application = applicationWith({ mongodb: 'mongoose7/node_modules/mongodb' })
