@@ -1,6 +1,6 @@
 // Without the option `Database`, the SQLite store uses the driver of Node itself, or else one that is installed.
 import { spawnSync } from 'node:child_process'
-import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
+import { mkdirSync, mkdtempSync, realpathSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -69,6 +69,21 @@ it('a driver that cannot be loaded is named, unless another one works', () => {
     'reinstall @photostructure/sqlite, which cannot be loaded (built for another Node)',
   )
   expect(withoutSqlite(withOther, '-e', program()).stdout).toBe('granted\n')
+})
+
+it.each(['data/leases.db', 'link.db'])("libsql opens the linked path %s under Node's permission model", (path) => {
+  const [folder, target] = [project(), project()]
+  symlinkSync(target, join(folder, 'data'))
+  symlinkSync(write(target, 'leases.db', ''), join(folder, 'link.db'))
+  const readable = [folder, inRepository(''), realpathSync(inRepository('node_modules'))]
+  const flags = ['--permission', '--allow-addons', ...readable.map((one) => `--allow-fs-read=${one}`)]
+  const opening = `
+    const { sqliteStore } = require(${JSON.stringify(inRepository('dist/stores/sqlite/index.js'))})
+    const Database = require(${JSON.stringify(inRepository('node_modules/libsql'))})
+    sqliteStore({ path: '${path}', Database }).inspect('k').then(console.log)
+  `
+  const { stdout, stderr } = run(folder, ...flags, '-e', opening)
+  expect(stdout, stderr).toBe('null\n')
 })
 
 it('a bundler leaves the drivers out, and the bundle finds the installed one', () => {
