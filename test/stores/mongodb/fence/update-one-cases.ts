@@ -8,7 +8,7 @@ import { fresh, grantOf } from '../harness.js'
 const [older, newer] = [grantOf('orders', 2 ** 51), grantOf('orders', 2 ** 51 + 1)]
 const paid = () => ({ $set: { status: 'paid' } })
 /** A request body with the names that a spread document has. */
-const BODY = { $__: { strictMode: true }, _doc: { status: 'refunded' } }
+const BODY = { $__: { strictMode: true }, _doc: { status: 'refunded', count: 9 } }
 
 const STORED = {
   kind: 'Gift',
