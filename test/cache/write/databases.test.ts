@@ -16,6 +16,7 @@ import { MysqlServer } from '../../servers/mysql.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
 import { waitUntil } from '../../servers/waiting.js'
+import { LATEST_FOLDER } from '../../stores/shared/sql/opened-orm.js'
 import { Gate, LONG_MS, openCache, range } from '../helpers.js'
 
 const SELECT = 'select id, n from counters'
@@ -67,7 +68,7 @@ async function byHand(client: { query(text: string): Promise<unknown>; release()
   }
 }
 
-const drivers: Record<string, () => Driver> = {
+const drivers: Record<string, () => Driver | Promise<Driver>> = {
   pg(pool = newPool()) {
     return {
       read: async () => (await pool.query(SELECT)).rows[0],
@@ -126,6 +127,16 @@ drivers.Prisma = () => {
   }
 }
 
+drivers['Prisma 8'] = async () => {
+  const db = (await import(new URL('prisma8.ts', LATEST_FOLDER).href)).connect({ url: database.url })
+  const increment = db.raw.sql([INCREMENT]).affectedCount().build()
+  return {
+    read: async () => await db.query(db.raw.sql([SELECT]).returnsRow({ n: 'pg/int4@1' }).build()),
+    change: (inside) => db.transaction((tx: typeof db) => tx.execute(increment).then(inside)),
+    close: () => db.close(),
+  }
+}
+
 function setUp(consistency: 'read-after-write' | 'strong', load: () => Promise<unknown>) {
   const clock = new VirtualClock()
   const cache = openCache({ clock, store: redisCacheStore(redis, { prefix: randomUUID() }) })
@@ -164,8 +175,8 @@ const levels = ['read-after-write', 'strong'] as const
 
 describe.each(Object.entries(drivers))('with %s', (_, connect) => {
   let driver: Driver
-  beforeAll(() => {
-    driver = connect()
+  beforeAll(async () => {
+    driver = await connect()
   }, 600_000)
   afterAll(() => driver.close())
 

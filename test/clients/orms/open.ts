@@ -232,6 +232,11 @@ async function mikroOrm({ engine, url, poolSize }: Place): Promise<Opened> {
 export const openers: Openers = {
   Prisma: prisma6,
   'Prisma 7': prisma7,
+  // Few test files use the newest majors, so these are imported on demand.
+  'Prisma 8': async (place) => (await import('../latest/prisma8.js')).open(place),
+  'Drizzle 1': async (place) => (await import('../latest/drizzle1.js')).open(place),
+  'Drizzle 1 on postgres.js': async (place) => (await import('../latest/drizzle1.js')).openOnPostgresJs(place),
+  synchronousDrizzle1: async (path) => (await import('../latest/drizzle1.js')).openSynchronously(path),
   Drizzle: drizzle,
   'Drizzle on postgres.js': ({ url, poolSize }) => drizzleOnPostgresJs(postgres(url, maxOf(poolSize))),
   // Drizzle's types come from the package named postgres, which is version 3 here.
@@ -264,11 +269,11 @@ export const openers: Openers = {
   },
   drizzleOn(engine, connection) {
     if (engine === 'postgres') {
-      const db = drizzlePg(connection as pg.PoolClient)
+      const db = drizzlePg({ client: connection as pg.PoolClient })
       const write = (id: string) => db.insert(pgNotes).values({ id })
       return { write, transaction: (work) => db.transaction((tx) => work(tx, write)) }
     }
-    const db = drizzleMysql(connection as PoolConnection)
+    const db = drizzleMysql({ client: connection as PoolConnection })
     const write = (id: string) => db.insert(mysqlNotes).values({ id })
     return { write, transaction: (work) => db.transaction((tx) => work(tx, write)) }
   },

@@ -14,7 +14,7 @@ import type { Entrance } from './traffic.js'
 const CLIENTS = {
   postgres: {
     drivers: ['pg', 'postgres.js 3', 'postgres.js 4'],
-    orms: [...ORMS, 'Prisma 7', 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'],
+    orms: [...ORMS, 'Prisma 7', 'Prisma 8', 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'],
   },
   mysql: { drivers: ['mysql2'], orms: [...ORMS, 'Prisma 7'] },
 } as const

@@ -92,6 +92,6 @@ export async function openClient(name: ClientName, engine: Engine, url: string):
     savepoint: orm.savepoint as Client['savepoint'],
     run: async (tx, text) => ormOf(tx)?.send(tx, { engine, text, values: [], returnsRows: false }),
     close: orm.close,
-    prisma: name.startsWith('Prisma') ? orm.db : undefined,
+    prisma: '$transaction' in orm.db ? orm.db : undefined,
   }
 }

@@ -122,10 +122,25 @@ async function send(tx: unknown, { text, values }: Statement, returnsRows: boole
   const orm = ormOf(tx)
   if (orm !== undefined) return orm.send(tx, { engine: 'postgres', text, values, returnsRows })
   const client = Object(tx) as PostgresTransaction
-  if ('query' in client && typeof client.query === 'function') return (await client.query(text, [...values])).rows
+  if ('query' in client && typeof client.query === 'function') {
+    const result = client.query(text, [...values])
+    try {
+      return (await result).rows
+    } catch (error) {
+      // The objects of Prisma 8's `db.runtime()` pass for a wrapper of pg. Their `query` takes no string, and streams.
+      throw error instanceof TypeError && Symbol.asyncIterator in Object(result) ? ofPrismaRuntime(tx) : error
+    }
+  }
   if ('unsafe' in client && typeof client.unsafe === 'function') return client.unsafe(text, values as never[])
   throw unsupported(tx)
 }
+
+const ofPrismaRuntime = (tx: unknown): InvalidArgumentError =>
+  new InvalidArgumentError(
+    'tx',
+    tx,
+    'must have a query method that takes SQL. With Prisma 8, pass the tx of db.transaction(async (tx) => …), not an object of db.runtime()',
+  )
 
 const unsupported = (tx: unknown): InvalidArgumentError =>
   new InvalidArgumentError(

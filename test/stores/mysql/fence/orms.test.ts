@@ -20,7 +20,9 @@ const place = (): Place => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${be
 const has = async (id: string) =>
   (await bench.shared.query<RowDataPacket[]>('SELECT 1 FROM notes WHERE id = ?', [id]))[0].length > 0
 
-ormCases(ORMS, {
+const NAMES = [...ORMS, 'Drizzle 1'] as const
+
+ormCases(NAMES, {
   place,
   fence: (table) => mysqlFence({ table }),
   records: (table) => mysqlRecords(bench.pool(), { table }),
@@ -35,7 +37,7 @@ async function openKnex() {
   return orm
 }
 
-it.each(ORMS)('fence.install through %s adds the marker to the table of a migration', async (name) => {
+it.each(NAMES)('fence.install through %s adds the marker to the table of a migration', async (name) => {
   const orm = await (await loadOrms())[name](place())
   onTestFinished(async () => void (await orm.close()))
   const fence = mysqlFence({ table: 'migrated' })
@@ -155,7 +157,7 @@ describe('every entrance', () => {
     },
     mysql2: driver,
     ...Object.fromEntries(
-      ORMS.map((name) => [name, async () => (await (await loadOrms())[name](place())) as unknown as Client]),
+      NAMES.map((name) => [name, async () => (await (await loadOrms())[name](place())) as unknown as Client]),
     ),
   })
   afterAll(() => Promise.all([close(), admin.end()]))

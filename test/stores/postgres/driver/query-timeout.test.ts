@@ -9,7 +9,7 @@ import { outlastingQueryTimeout } from '../../../../src/stores/postgres/driver/q
 import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { loadOrms, type Opened, ORMS, ORMS_FOLDER } from '../../shared/sql/opened-orm.js'
+import { LATEST_FOLDER, loadOrms, type Opened, ORMS, ORMS_FOLDER, type OrmName } from '../../shared/sql/opened-orm.js'
 import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS } from '../harness.js'
 
 const bench = Bench.here()
@@ -23,7 +23,9 @@ beforeAll(async () => {
 
 /** pg reads this default when it creates a client, so it also reaches the pools that an ORM hides. */
 const TIMEOUT_MS = HOUR_MS + 1
-for (const { defaults } of [pg, createRequire(ORMS_FOLDER)('pg')]) defaults.query_timeout = TIMEOUT_MS
+for (const { defaults } of [pg, createRequire(ORMS_FOLDER)('pg'), createRequire(LATEST_FOLDER)('pg')]) {
+  defaults.query_timeout = TIMEOUT_MS
+}
 
 /** Returns a function that waits for a pending statement, and lets it time out. */
 function controlTimeouts(): () => Promise<void> {
@@ -42,7 +44,7 @@ function controlTimeouts(): () => Promise<void> {
   }
 }
 
-async function open(name: 'pg' | (typeof ORMS)[number]): Promise<Pick<Opened, 'transaction'>> {
+async function open(name: 'pg' | OrmName): Promise<Pick<Opened, 'transaction'>> {
   if (name !== 'pg') {
     const orm = await (await loadOrms())[name]({ engine: 'postgres', url: bench.server.url })
     onTestFinished(async () => void (await orm.close()))
@@ -93,7 +95,7 @@ const untilWaiting = () => waitUntil('the wait for the lock', () => count("wait_
 const untilRolledBack = () =>
   waitUntil('no open transaction', async () => (await count("state like 'idle in%' or wait_event_type = 'Lock'")) === 0)
 
-describe.each(['pg', ...ORMS] as const)('through %s', (name) => {
+describe.each(['pg', ...ORMS, 'Prisma 8', 'Drizzle 1'] as const)('through %s', (name) => {
   it.each(Object.keys(WAITS))(
     '%s rejects only once its connection can roll back, and names the option',
     async (call) => {
@@ -111,7 +113,7 @@ describe.each(['pg', ...ORMS] as const)('through %s', (name) => {
   )
 })
 
-it.each(['pg', 'Drizzle', 'TypeORM', 'Knex'] as const)(
+it.each(['pg', 'Drizzle', 'Drizzle 1', 'TypeORM', 'Knex'] as const)(
   'through %s, a connection that is still busy 25 seconds after the timeout is closed',
   async (name) => {
     const [client, clock, other] = [await open(name), skippingClock(), await bench.session()]

@@ -7,10 +7,12 @@ import { executorOf } from '../../../../src/stores/postgres/driver/application.j
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
 import { type Client, type Engine, entranceCases } from '../../../fence/entrance-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { loadOrms, ONLY_ON_POSTGRES, ORMS } from '../../shared/sql/opened-orm.js'
+import { LATEST, loadOrms, ONLY_ON_POSTGRES, ORMS } from '../../shared/sql/opened-orm.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
 import { pgPool } from '../clients.js'
 import { Bench, grantOf } from '../harness.js'
+import { prisma8Cases } from './prisma8-cases.js'
+import { rareStatementCases } from './rare-statement-cases.js'
 
 // The pools of all entrances are open together, with up to ten connections each.
 const bench = Bench.here({ settings: ['max_connections = 600'] })
@@ -19,7 +21,7 @@ beforeAll(() => bench.server.sql('create table notes (id text primary key)'))
 const place = () => ({ engine: 'postgres', url: bench.server.url }) as const
 const has = async (id: string) => (await bench.server.sql('select from notes where id = $1', [id])).length > 0
 
-ormCases([...ORMS, ...ONLY_ON_POSTGRES], {
+ormCases([...ORMS, ...ONLY_ON_POSTGRES, ...LATEST], {
   place,
   fence: (table) => postgresFence({ table }),
   records: (table) => bench.closing(postgresRecords(bench.pool(), { table })),
@@ -27,6 +29,8 @@ ormCases([...ORMS, ...ONLY_ON_POSTGRES], {
   leases: () => bench.closing(postgresStore(bench.pool())),
   has,
 })
+rareStatementCases([...ORMS, 'Prisma 7', ...LATEST], bench)
+prisma8Cases(bench, has)
 
 it('a Prisma extension that opens a transaction for each statement is rejected, with what to pass', async () => {
   const orm = await (await loadOrms()).prismaWithTenant(place())
@@ -116,7 +120,7 @@ describe('every entrance', () => {
     'postgres.js 3': () => onPostgresJs(postgres(bench.server.url)),
     'postgres.js 4': () => onPostgresJs(postgres4(bench.server.url) as never),
     ...Object.fromEntries(
-      ([...ORMS, 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'] as const).map((name) => [
+      ([...ORMS, ...LATEST, 'Drizzle on postgres.js', 'Drizzle on postgres.js 4'] as const).map((name) => [
         name,
         async () => (await (await loadOrms())[name](place())) as unknown as Client,
       ]),

@@ -96,7 +96,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
 
   // The ambient libraries come last, because they patch the classes of their ORMs.
   const rows: Record<string, Record<string, () => Entrance | Promise<Entrance>>> = {
-    'fence.transaction, also with drizzle(tx)': {
+    'fence.transaction, also with drizzle({ client })': {
       [`fence.transaction on ${engine === 'mysql' ? 'mysql2' : 'pg'}`]: inFence(
         (tx) => (id) => Object(tx).query(insert(id)),
       ),
@@ -105,8 +105,9 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
       ...subject.journal,
     },
     'pg, mysql2': { 'the driver with admit': driver },
-    Prisma: { 'Prisma 6': orm('Prisma'), 'Prisma 7': orm('Prisma 7') },
-    'Prisma without guardPrisma': {
+    'Prisma 8': engine === 'postgres' ? { 'Prisma 8': orm('Prisma 8') } : {},
+    'Prisma 6 and 7': { 'Prisma 6': orm('Prisma'), 'Prisma 7': orm('Prisma 7') },
+    'Prisma 6 and 7 without guardPrisma': {
       'unguarded Prisma 6': orm('Prisma', true),
       'unguarded Prisma 7': orm('Prisma 7', true),
     },
@@ -114,7 +115,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
       engine === 'postgres'
         ? { ...subject.postgresJs?.admit, 'Drizzle on postgres.js 4': orm('Drizzle on postgres.js 4') }
         : {},
-    Drizzle: { Drizzle: orm('Drizzle') },
+    Drizzle: { Drizzle: orm('Drizzle'), 'Drizzle 1': orm('Drizzle 1') },
     TypeORM: { TypeORM: orm('TypeORM') },
     'Sequelize, Knex': { Sequelize: orm('Sequelize'), Knex: orm('Knex') },
     'Kysely, MikroORM': { Kysely: orm('Kysely'), MikroORM: orm('MikroORM'), "MikroORM's orm.em": ambient('MikroORM') },
@@ -156,6 +157,22 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     })
     await expect(running).rejects.toBe(FAILURE)
     return outcomeOf(late, () => has(id))
+  }
+
+  /** One branch fails some microtasks after the other has begun a write. Tries each delay until that write commits. */
+  async function justBefore(entrance: Entrance): Promise<Outcome> {
+    for (let microtasks = 0; microtasks < 300; microtasks++) {
+      const id = fresh()
+      let late = Promise.resolve<unknown>(undefined)
+      const running = entrance.fenced(freshGrant(), async (write) => {
+        late = send(write, id).catch(() => {})
+        for (let n = 0; n < microtasks; n++) await undefined
+        throw FAILURE
+      })
+      await expect(running).rejects.toBe(FAILURE)
+      if ((await outcomeOf(late, () => has(id))) === 'commits') return 'commits'
+    }
+    return 'rejects'
   }
 
   /** A write waits for a lock, with another write queued behind it, and then deadlocks. Nothing catches the error. */
@@ -204,9 +221,13 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
 
       it(`${name} ${cells?.branch} a write of a branch that outlives the transaction`, async () => {
         const outcomes = [await during(entrance, twoWrites), await afterwards(entrance)]
-        if (row.startsWith('Prisma')) {
+        if (row.startsWith('Prisma 6')) {
           expect(outcomes).toEqual(['rejects', 'rejects'])
           outcomes.push(await during(entrance, (_, tx, id) => upsert(tx, id)))
+        }
+        if (row === 'Prisma 8') {
+          expect(outcomes).toEqual(['rejects', 'rejects'])
+          outcomes.push(await justBefore(entrance))
         }
         // The journal closes a connection of pg, which a statement behind the rollback may reach first.
         if (/journal.* on pg/.test(name)) expect(outcomes.shift()).not.toBe('commits')
@@ -233,7 +254,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
         })
       }
 
-      if (row.startsWith('Prisma')) {
+      if (row.startsWith('Prisma 6')) {
         it(`${name} ${cells?.branch} the rest of a call that its timeout interrupts`, async () => {
           const timers = vi.spyOn(globalThis, 'setTimeout')
           onTestFinished(() => timers.mockRestore())

@@ -10,8 +10,10 @@ export const ONLY_ON_POSTGRES = [
   'Drizzle on postgres.js 4',
   'TypeORM with a QueryRunner',
 ] as const
+/** The newest majors on Postgres, which are installed in test/clients/latest. Drizzle 1 also opens MySQL. */
+export const LATEST = ['Prisma 8', 'Drizzle 1', 'Drizzle 1 on postgres.js'] as const
 /** `Prisma` is version 6. Version 7 is installed with the adapters for Postgres and MySQL. */
-export type OrmName = (typeof ORMS | typeof ONLY_ON_POSTGRES)[number] | 'Prisma 7'
+export type OrmName = (typeof ORMS | typeof ONLY_ON_POSTGRES | typeof LATEST)[number] | 'Prisma 7'
 
 export interface Place {
   readonly engine: Engine
@@ -42,6 +44,7 @@ export type Openers = Record<OrmName, (place: Place) => Opened | Promise<Opened>
   /** Prisma with an extension for row-level security, which runs each statement in a transaction of its own. */
   prismaWithTenant(place: Place): Opened
   synchronousDrizzle(path: string): OpenedSynchronously
+  synchronousDrizzle1(path: string): Promise<OpenedSynchronously>
   /** Drizzle on the `tx` of `fence.transaction`, with pg or mysql2. */
   drizzleOn(engine: Engine, tx: never): Pick<Opened, 'transaction'> & { write(id: string): PromiseLike<unknown> }
 }
@@ -75,6 +78,7 @@ export interface Counters {
 export const PRISMA_TIMEOUT_MS = 179_000
 
 export const ORMS_FOLDER = new URL('../../../clients/orms/', import.meta.url)
+export const LATEST_FOLDER = new URL('../latest/', ORMS_FOLDER)
 
 export const loadOrms = async (): Promise<Openers> => (await import(new URL('open.ts', ORMS_FOLDER).href)).openers
 

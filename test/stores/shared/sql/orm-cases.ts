@@ -43,7 +43,7 @@ export const reasonOf = async (call: () => unknown): Promise<Error> => {
 
 export function ormCases(names: readonly OrmName[], subject: Subject): void {
   describe.each(names.map((name, i) => ({ name, i })))('$name', ({ name, i }) => {
-    const [product = ''] = name.split(' ')
+    const product = name === 'Prisma 8' ? name : name.split(' ')[0]
     const id = (what: string) => `${what} ${i}`
     // The key has what a careless replacement of placeholders would change.
     const grant = (key: string, claim: string, token: number) => ({

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { DatabaseSync } from '@photostructure/sqlite'
-import { afterAll, describe, expect, it, onTestFinished } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { sqliteFence, sqliteStore, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
@@ -25,7 +25,8 @@ function sql(text: string, ...values: string[]): unknown[] {
   }
 }
 const has = (id: string) => sql('SELECT 1 FROM notes WHERE id = ?', id).length > 0
-sql('CREATE TABLE notes (id TEXT PRIMARY KEY)')
+const createNotes = () => sql('CREATE TABLE notes (id TEXT PRIMARY KEY)')
+createNotes()
 
 ormCases(ORMS, {
   place: () => ({ engine: 'sqlite', url: path }),
@@ -35,9 +36,17 @@ ormCases(ORMS, {
   has: async (id) => has(id),
 })
 
-describe('Drizzle on a synchronous driver', () => {
+describe.each([
+  ['Drizzle', 'synchronousDrizzle'],
+  ['Drizzle 1', 'synchronousDrizzle1'],
+] as const)('%s on a synchronous driver', (_, opener) => {
+  beforeAll(() => {
+    rmSync(path)
+    createNotes()
+  })
+
   async function open() {
-    const orm = (await loadOrms()).synchronousDrizzle(path)
+    const orm = await (await loadOrms())[opener](path)
     onTestFinished(() => void orm.close())
     return orm
   }

@@ -1,0 +1,39 @@
+// Opens Drizzle 1 on a database with the table `notes`. No transaction is cast, so compiling this file checks their types.
+import { sql } from 'drizzle-orm'
+import { drizzle as drizzleSqlite } from 'drizzle-orm/better-sqlite3'
+import { drizzle as drizzleMysql } from 'drizzle-orm/mysql2'
+import { drizzle as drizzlePg } from 'drizzle-orm/node-postgres'
+import { drizzle as drizzlePostgresJs } from 'drizzle-orm/postgres-js'
+import { createPool } from 'mysql2/promise'
+import type { Opened, OpenedSynchronously, Place } from '../../stores/shared/sql/opened-orm.js'
+
+const insert = (id: string) => sql`insert into notes (id) values (${id})`
+
+export function open({ engine, url }: Place): Opened {
+  const db = engine === 'postgres' ? drizzlePg(url) : drizzleMysql({ client: createPool(url) })
+  return opened(db)
+}
+
+export const openOnPostgresJs = ({ url }: Place): Opened => opened(drizzlePostgresJs(url))
+
+type Executing = Opened['db'] & { execute(query: ReturnType<typeof insert>): PromiseLike<unknown> }
+type Database = Executing & {
+  transaction<T>(work: (tx: Executing) => Promise<T>): Promise<T>
+  readonly $client: { end(): unknown }
+}
+
+const opened = (db: Database): Opened => ({
+  db,
+  transaction: (work) => db.transaction((tx) => work(tx, (id) => tx.execute(insert(id)))),
+  close: () => db.$client.end(),
+})
+
+export function openSynchronously(path: string): OpenedSynchronously {
+  const db = drizzleSqlite(path)
+  return {
+    db,
+    // Drizzle's types reject a result that could be a promise, as a type parameter could.
+    transaction: (work) => db.transaction((tx) => ({ result: work(tx, (id) => tx.run(insert(id))) })).result,
+    close: () => db.$client.close(),
+  }
+}
