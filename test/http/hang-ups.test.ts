@@ -116,7 +116,8 @@ async function fastifyServer(): Promise<Server> {
   app.addContentTypeParser('text/csv', (_request, _body, done) => done(null))
   const hooks = { preHandler: [at('login'), preHandler], onSend: [onSend, at('sending')] }
   app.post('/:response', hooks, (request) => orderIn(request).charge(request.url))
-  return (await app.ready()).server
+  await app.ready()
+  return app.server
 }
 
 async function honoServer(): Promise<Server> {

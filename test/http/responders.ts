@@ -142,7 +142,8 @@ const fastifyResponder: Responder = {
         return reply.code(plan.status).headers(plan.headers).send(FASTIFY[plan.style]?.(plan))
       })
     }
-    return (await app.ready()).server
+    await app.ready()
+    return app.server
   },
 }
 
@@ -172,7 +173,7 @@ const honoResponder: Responder = {
         const plan = next()
         c.status(plan.status as never)
         for (const [name, value] of Object.entries(plan.headers)) c.header(name, value)
-        return plan.status === 204 ? c.body(null) : HONO[plan.style]?.(c, plan)
+        return plan.status === 204 ? c.body(null) : (HONO[plan.style]?.(c, plan) ?? c.notFound())
       })
     }
     return createServer(getRequestListener(app.fetch))

@@ -34,7 +34,9 @@ function fastifyEcho({ login, onResponse }: Hooks = {}) {
 }
 
 async function fastifyServer(hooks: Hooks): Promise<http2.Http2Server> {
-  return (await fastifyEcho(hooks).ready()).server
+  const app = fastifyEcho(hooks)
+  await app.ready()
+  return app.server
 }
 
 async function honoServer({ login, onResponse }: Hooks): Promise<http2.Http2Server> {
