@@ -56,7 +56,7 @@ const RULES = ['test/tidy.test.ts', 'test/runner/sizes.test.ts', 'test/runner/ci
 /** The simulations that have no folder of their own. */
 const LONE_SIMULATIONS = ['test/tasks/simulation.test.ts', 'test/stores/quorum/leases/lag-simulation.test.ts']
 /** Code that starts processes or threads, or loads a package of test/clients. */
-const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/node_modules/
+const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/(latest\/)?node_modules/
 /** Code that changes or counts the state of its process, such as the warnings that were printed or the loaded modules. */
 const GLOBAL_STATE =
   /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel|hono\/node-server/
