@@ -3,17 +3,26 @@
 import { mkdirSync, rmSync, symlinkSync } from 'node:fs'
 import { join } from 'node:path'
 import { checkComments } from './examples/comments.js'
-import { out, root, SET_UP_PAGE } from './examples/found.js'
+import { LATEST_MODULES, out, root, SET_UP_PAGE } from './examples/found.js'
 import { checkPages } from './examples/pages.js'
 import { startServers } from './examples/servers.js'
 import { checkStrictTypes } from './examples/strict.js'
 
 rmSync(out, { recursive: true, force: true })
-for (const name of ['comments', 'pages', 'node_modules']) mkdirSync(join(out, name), { recursive: true })
+for (const name of ['comments', 'pages', 'node_modules/@prisma']) mkdirSync(join(out, name), { recursive: true })
 symlinkSync(join(root, 'test/clients/node_modules/@kubernetes'), join(out, 'node_modules/@kubernetes'))
-for (const name of ['@mikro-orm', '@prisma', 'node-cron', 'sequelize', 'typeorm', 'typeorm-transactional']) {
+for (const name of [
+  '@mikro-orm',
+  '@prisma/adapter-pg',
+  '@prisma/client',
+  'node-cron',
+  'sequelize',
+  'typeorm',
+  'typeorm-transactional',
+]) {
   symlinkSync(join(root, 'test/clients/orms/node_modules', name), join(out, 'node_modules', name))
 }
+symlinkSync(join(LATEST_MODULES, '@prisma/orm-postgres'), join(out, 'node_modules/@prisma/orm-postgres'))
 
 const [filter = ''] = process.argv.slice(2)
 if (SET_UP_PAGE.includes(filter)) checkStrictTypes()

@@ -22,6 +22,7 @@ import { fileURLToPath } from 'node:url'
 
 export const root = resolve(dirname(fileURLToPath(import.meta.url)), '../..')
 export const out = join(root, '.cache/examples')
+export const LATEST_MODULES = join(root, 'test/clients/latest/node_modules')
 export const SET_UP_PAGE = 'docs/getting-started.md'
 
 export interface Example {

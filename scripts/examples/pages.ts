@@ -1,25 +1,30 @@
 // Compiles and runs the examples of the docs. Each is a program of its own, and runs in an empty folder on real
 // databases, under the newest Node of the tests. Only the reader's own functions come from elsewhere: reader.mts.
-import { copyFileSync, mkdirSync, writeFileSync } from 'node:fs'
+import { copyFileSync, mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { freePort } from '../../test/servers/ports.js'
 import { compileFolder } from './compiler.js'
-import { type Example, ofPages, out, root, SET_UP_PAGE, slugOf } from './found.js'
+import { type Example, LATEST_MODULES, ofPages, out, root, SET_UP_PAGE, slugOf } from './found.js'
 import { Program } from './program.js'
 import type { Servers } from './servers.js'
 import { type Database, modulesOf } from './set-up.js'
 
 const AT_ONCE = 4
 const folder = join(out, 'pages')
+/** Readers have either of two majors of these packages, so their examples run with both. */
+const TWO_MAJORS = ['drizzle-orm']
 
 /** The examples of a page, with one set-up. */
 interface Run {
   readonly page: string
   readonly database: Database
+  /** Runs only the examples that import this package, with its version in test/clients/latest. */
+  readonly latest?: string
 }
 
-const folderOf = ({ page, database }: Run): string => slugOf(`${page}-${database}`)
-const examplesOf = ({ page }: Run): Example[] => ofPages.filter(({ from }) => from === page)
+const folderOf = ({ page, database, latest }: Run): string => slugOf(`${page}-${latest ?? database}`)
+const examplesOf = ({ page, latest }: Run): Example[] =>
+  ofPages.filter(({ from, code }) => from === page && (latest === undefined || code.includes(` from '${latest}'`)))
 
 /** The examples of getting started are parts of a longer program, which closes Holdfast at its end. */
 const cleanUpOf = ({ from, cleanUp }: Example): string =>
@@ -38,11 +43,13 @@ export async function checkPages(servers: Servers, filter: string): Promise<stri
       database,
     })),
   )
+  const withLatest = runs.flatMap((run) => TWO_MAJORS.map((latest) => ({ ...run, latest })))
+  runs.push(...withLatest.filter((run) => examplesOf(run).length > 0))
   compile(runs)
 
   const failures: string[] = []
   const checkPage = async (run: Run) => {
-    const { page, database } = run
+    const { page, database, latest } = run
     const env = { ...(await servers.environmentOf(page, folderOf(run))), PORT: String(await freePort()) }
     let server: Program | undefined
     for (const example of examplesOf(run)) {
@@ -57,7 +64,11 @@ export async function checkPages(servers: Servers, filter: string): Promise<stri
       if (isServer) server = program
       if (untilSignal) program.stopAfterOutput()
       const passed = isServer ? program.listens(Number(env.PORT)) : program.succeeds()
-      await passed.catch((error) => failures.push(`${page} (${name}, on ${database}): ${error.message}`))
+      await passed.catch((error) =>
+        failures.push(
+          `${page} (${name}, on ${latest === undefined ? database : `the latest ${latest}`}): ${error.message}`,
+        ),
+      )
     }
     await server?.kill()
   }
@@ -70,13 +81,23 @@ export async function checkPages(servers: Servers, filter: string): Promise<stri
   return failures
 }
 
+/** Puts the package beside the sources of a run, and beside their compiled files. */
+function linkLatest(name: string, runFolder: string): void {
+  for (const parent of [folder, join(folder, 'js')]) {
+    const modules = join(parent, runFolder, 'node_modules')
+    mkdirSync(modules, { recursive: true })
+    symlinkSync(join(LATEST_MODULES, name), join(modules, name))
+  }
+}
+
 function compile(runs: readonly Run[]): void {
   copyFileSync(join(root, 'scripts/examples/reader.mts'), join(folder, 'reader.mts'))
   for (const run of runs) {
     mkdirSync(join(folder, folderOf(run)))
+    if (run.latest !== undefined) linkLatest(run.latest, folderOf(run))
     const write = (file: string, code: string) =>
       writeFileSync(join(folder, folderOf(run), file), `${code}\nexport {}\n`)
-    for (const example of examplesOf(run)) {
+    for (const example of examplesOf({ page: run.page, database: run.database })) {
       const { name, code, language } = example
       write(`${name}.m${language}`, code)
       write(`${entryOf(example)}.m${language}`, `${code}\n${cleanUpOf(example)}`)
