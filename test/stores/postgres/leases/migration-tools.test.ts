@@ -1,4 +1,4 @@
-// The real migration tools of ORMs, with the settings that docs/guides/orms.md gives for Holdfast's tables.
+// The real migration tools of ORMs, with the settings that the guides give for Holdfast's tables.
 import pg from 'pg'
 import { expect, it, onTestFinished } from 'vitest'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'v
 import { FenceWaits } from '../../../../src/fence/waits.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { callbackCases, FAILURE } from './late-columns.js'
-import { CALLBACK_CELLS, GUIDE, lateTable, type Outcome, outcomeOf } from './late-table.js'
+import { CALLBACK_CELLS, lateTable, type Outcome, outcomeOf, readGuide } from './late-table.js'
 import { fresh, freshGrant, insert, isDeadlock, lockWaits, type Server } from './lock-waits.js'
 import {
   loadCounters,
@@ -270,7 +270,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   }
 
   it("the timeout of the guide's Prisma example outlasts the wait for a frozen holder", () => {
-    expect(Number(/\btimeout: ([\d_]+)/.exec(GUIDE)?.[1]?.replaceAll('_', ''))).toBeGreaterThan(
+    expect(Number(/\btimeout: ([\d_]+)/.exec(readGuide('prisma.md'))?.[1]?.replaceAll('_', ''))).toBeGreaterThan(
       new FenceWaits().idleLimitMs,
     )
   })

@@ -12,11 +12,12 @@ export interface Row {
   readonly advice: string
 }
 
-export const GUIDE: string = readFileSync(new URL('../../../../docs/guides/orms.md', import.meta.url), 'utf8')
+export const readGuide = (page: string): string =>
+  readFileSync(new URL(`../../../../docs/guides/${page}`, import.meta.url), 'utf8')
 
 /** The rows by the text of their first cell, without Markdown. */
 export function lateTable(): Map<string, Row> {
-  const [, section = ''] = GUIDE.split('## Writes after a rollback')
+  const [, section = ''] = readGuide('orms.md').split('## Writes after a rollback')
   const [, , ...lines] = /^\|.*(\n\|.*)+/m.exec(section)?.[0].split('\n') ?? []
   const rows = lines.map((line) => line.replaceAll(/[`*]/g, '').split(/ *\| */))
   return new Map(

@@ -1,4 +1,4 @@
-// The migration tools of ORMs, with the settings that docs/guides/orms.md gives for the tables in a SQLite database.
+// The migration tools of ORMs, with the settings that the guides give for the tables in a SQLite database.
 import { mkdtempSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
