@@ -1,22 +1,24 @@
 // Settings of the server that change what an ordinary statement does.
 import { expect, it } from 'vitest'
+import type { ChangeDatabase } from '../../../src/cache/follow/types.js'
 import { StaleTokenError } from '../../../src/core/errors.js'
 import { once } from '../../../src/idempotency/index.js'
-import { mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
+import { mysqlChanges, mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
+import { range } from '../../cache/helpers.js'
 import { A_WEEK, grantAt, OLD } from '../../fence/prune-cases.js'
 import { Bench, fresh, granted, grantOf } from './harness.js'
 
 const bench = Bench.here()
 
-/** A pool whose only connection has the setting. */
-async function poolWith(setting: string) {
+/** A pool of one connection. Its replacements get the setting too, because Holdfast closes a connection after some statements. */
+function poolWith(setting: string) {
   const pool = bench.pool({ connectionLimit: 1 })
-  await pool.query(`SET SESSION ${setting}`)
+  pool.pool.on('connection', (connection) => connection.query(`SET SESSION ${setting}`))
   return pool
 }
 
 it.each(['CHAIN', 'RELEASE'])('with completion_type %s, a fence leaves its connection as it was', async (type) => {
-  const [pool, table] = [await poolWith(`completion_type = '${type}'`), fresh('fence')]
+  const [pool, table] = [poolWith(`completion_type = '${type}'`), fresh('fence')]
   const session = async () => (await pool.query('SELECT CONNECTION_ID(), @@completion_type'))[0]
   const before = await session()
   const fence = mysqlFence({ table })
@@ -30,7 +32,7 @@ it.each(['CHAIN', 'RELEASE'])('with completion_type %s, a fence leaves its conne
 it('with sql_safe_updates, leases and records are written and pruned', async () => {
   const table = fresh('leases')
   await Promise.all([bench.store({ table }).install(), mysqlRecords(bench.shared).install()])
-  const pool = await poolWith('sql_safe_updates = 1')
+  const pool = poolWith('sql_safe_updates = 1')
   const store = bench.store({ table }, pool)
   await store.release(grantOf('used', 'a', await granted(store, 'used', 'a')))
   await bench.shared.query(`INSERT INTO ${table} (lease_key, expires_us) VALUES ('unused', 1)`)
@@ -43,4 +45,18 @@ it('with sql_safe_updates, leases and records are written and pruned', async () 
   await records.prune()
   expect((await pool.query('SELECT 1 FROM holdfast_record'))[0]).toEqual([])
   await records.close?.()
+})
+
+it('with sql_safe_updates, changes move from the inbox to the log, and the log is pruned', async () => {
+  const countOf = async (rows: string) => Object((await bench.shared.query(`SELECT 1 FROM ${rows}`))[0]).length
+  await bench.shared.query('CREATE TABLE items (id INT)')
+  const log = await (mysqlChanges(poolWith('sql_safe_updates = 1')) as ChangeDatabase).open(['items'])
+  for (const count of [1, 2, 500]) {
+    const position = await log.end()
+    await bench.shared.query('INSERT INTO items VALUES ?', [range(count).map((id) => [id])])
+    expect(await log.read(position)).toMatchObject({ changes: { length: count } })
+  }
+  await bench.shared.query('UPDATE holdfast_changes_log SET at_us = 1 WHERE number > 0')
+  await log.maintain()
+  expect([await countOf('holdfast_changes'), await countOf('holdfast_changes_log WHERE number > 0')]).toEqual([0, 1])
 })

@@ -2,9 +2,10 @@
 import type { Pool, PoolConnection, RowDataPacket } from 'mysql2/promise'
 import { beforeAll, expect, expectTypeOf, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
-import { mysqlFence } from '../../../../src/stores/mysql/index.js'
+import { onceInTransaction } from '../../../../src/idempotency/index.js'
+import { mysqlFence, mysqlRecords } from '../../../../src/stores/mysql/index.js'
 import { transactionCases } from '../../../fence/transaction-cases.js'
-import { Bench, fresh, grantOf } from '../harness.js'
+import { Bench, fresh, granted, grantOf } from '../harness.js'
 
 const bench = Bench.here()
 const fence = mysqlFence()
@@ -117,4 +118,19 @@ it('a late prepare is rejected, and a failed transaction that has used only exec
   await expect(ended.prepare('SELECT 1')).rejects.toThrow('the fenced transaction has ended')
   await expect(fence.transaction(pool, grant, (tx) => tx.execute('SELECT 1').then(fail))).rejects.toThrow('failed')
   expect(await fence.transaction(pool, grant, (tx) => tx.threadId)).toBe(ended.threadId)
+})
+
+it("onceInTransaction, admit and whileHeld leave the application's LAST_INSERT_ID() unchanged", async () => {
+  const [key, records] = [fresh(), mysqlRecords(bench.shared)]
+  const grant = grantOf(key, 'a', await granted(bench.store(), key, 'a'))
+  await records.install()
+  const [rows] = await fence.transaction(bench.shared, grantOf(fresh(), 'a'), async (tx) => {
+    await tx.query('SELECT LAST_INSERT_ID(7)')
+    await fence.admit(tx, grant)
+    await fence.whileHeld(tx, grant)
+    for (const _ of ['runs', 'replays']) await onceInTransaction(tx, records, { key, fingerprint: 'f' }, () => 1)
+    return tx.query('SELECT LAST_INSERT_ID() AS id')
+  })
+  await records.close()
+  expect(rows).toEqual([{ id: 7 }])
 })
