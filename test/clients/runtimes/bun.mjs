@@ -1,8 +1,9 @@
-// A Redis lock, the cache in Redis and a Postgres fence, for Bun.
+// A Redis lock, the cache in Redis and a Postgres fence, for Bun and its own SQL client.
 import assert from 'node:assert/strict'
+import { SQL } from 'bun'
 import { createLeases, LeaseHeldError, StaleTokenError } from 'holdfast'
 import { createCache } from 'holdfast/cache'
-import { postgresFence } from 'holdfast/postgres'
+import { postgresFence, postgresJournal, postgresStore } from 'holdfast/postgres'
 import { redisCacheStore, redisStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
 import pg from 'pg'
@@ -37,6 +38,19 @@ await here.update('tea', () => write(second, 2))
 await assert.rejects(write(first, 3), StaleTokenError)
 assert.equal(await there.get('tea'), 2)
 
+// Bun's SQL passes for postgres.js. The store creates its tables only if it can read the error's SQLSTATE.
+const sql = new SQL(connectionString)
+const onBunSql = createLeases({ store: postgresStore(sql) })
+await sql`create table notes (id int)`
+const insertTwo = (tx) => [tx`insert into notes values (1)`, tx`insert into notes values (2)`]
+await onBunSql.hold('notes', ({ grant }) => fence.transaction(sql, grant, insertTwo))
+assert.equal((await sql`select id from notes`).length, 2)
+
+const saving = createCache()
+await saving.namespace('notes', { load, writeBehind: postgresJournal(sql, { save: insertTwo }) }).set('tea', 1)
+await saving.close()
+assert.equal((await sql`select id from notes`).length, 4)
+
 await second.release()
-await Promise.all([one, two, ...caches].map((client) => client.close()))
-await Promise.all([redis.quit(), pool.end()])
+await Promise.all([one, two, onBunSql, ...caches].map((client) => client.close()))
+await Promise.all([redis.quit(), pool.end(), sql.end()])
