@@ -1,16 +1,19 @@
 // What only the check on Postgres has: the guard for postgres.js 3, snapshots, and waits for leases and records.
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { EventEmitter, once } from 'node:events'
+import type { Duplex } from 'node:stream'
 import { drizzle } from 'drizzle-orm/postgres-js'
 import type pg from 'pg'
 import postgres from 'postgres'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
+import { deferred } from '../../../../src/core/deferred.js'
 import { IDLE_LIMIT } from '../../../../src/fence/waits.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { type FenceEvent, postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { printedWarnings } from '../../../core/printed.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { Bench, fresh, granted, grantOf } from '../harness.js'
+import { clientKinds } from '../clients.js'
+import { Bench, errorOf, fresh, granted, grantOf } from '../harness.js'
 
 const bench = Bench.here()
 const fence = postgresFence()
@@ -154,7 +157,7 @@ it('long waits of whileHeld and onceInTransaction are reported', async () => {
   for (const tx of [first, second]) await tx.query('rollback')
 })
 
-it('a holder that froze between the messages of one statement is ended too', async () => {
+it.concurrent('a holder that froze between the messages of one statement is ended too', async () => {
   const [key, old, events] = [fresh(), await bench.session(), [] as FenceEvent[]]
   await old.query('begin')
   await fence.admit(old, grantOf(key, 'a', 1))
@@ -168,7 +171,61 @@ it('a holder that froze between the messages of one statement is ended too', asy
   expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
 })
 
-it.runIf(process.env.HOLDFAST_SOAK === '1')(
+/** Its result is more than the buffers of both sockets hold. */
+const LARGE = "select repeat('x', 1000000) from generate_series(1, 30)"
+
+/** Starts a fenced transaction with token 1 that stops reading the result of `sql`. `resume` returns its outcome. */
+async function pausedReader(key: string, sql: string): Promise<{ resume(): Promise<string> }> {
+  const paused = deferred<{ pid: number; stream: Duplex }>()
+  const reading = fence.transaction(bench.pool(), grantOf(key, 'a', 1), async (tx) => {
+    const { pid } = (await tx.query('select pg_backend_pid() as pid')).rows[0]
+    paused.resolve({ pid, stream: Object(tx).connection.stream.pause() })
+    await tx.query(sql)
+  })
+  const outcome = reading.then(
+    () => 'committed',
+    () => 'failed',
+  )
+  const { pid, stream } = await paused.promise
+  const sending = "select from pg_stat_activity where pid = $1 and wait_event = 'ClientWrite'"
+  await waitUntil('full buffers', async () => (await bench.server.sql(sending, [pid])).length > 0)
+  return {
+    resume() {
+      stream.resume()
+      return outcome
+    },
+  }
+}
+
+it.concurrent('a holder that froze while it received a large result is ended', async () => {
+  const [key, events] = [fresh(), [] as FenceEvent[]]
+  const reader = await pausedReader(key, LARGE)
+  const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: 500 }
+  await postgresFence(options).transaction(bench.pool(), grantOf(key, 'b', 2))
+  expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
+  expect(await reader.resume()).toBe('failed')
+})
+
+it.concurrent.each([
+  ["the current holder's result", 1, LARGE],
+  ["an earlier holder's COPY", 2, `/* export */ COPY (${LARGE}) TO\n STDOUT`],
+  ['a COPY whose text pg_stat_activity truncates', 2, `\n COPY (${LARGE}${' '.repeat(1_024)}) TO STDOUT`],
+])('a waiter does not end a paused reader of %s', async (_, token, sql) => {
+  const [key, options] = [fresh(), { onEvent() {}, [IDLE_LIMIT]: 1 }]
+  const reader = await pausedReader(key, sql)
+  const pool = bench.pool({ options: '-c lock_timeout=2s' })
+  const waited = await errorOf(postgresFence(options).transaction(pool, grantOf(key, 'a', token)))
+  expect([waited, await reader.resume()]).toMatchObject([{ code: '55P03' }, 'committed'])
+})
+
+it.concurrent('fence.transaction sets no tcp_user_timeout, which would close a current holder that pauses its reading', async () => {
+  const { rows } = await fence.transaction(bench.pool(), grantOf(fresh(), 'a'), (tx) =>
+    tx.query('show tcp_user_timeout'),
+  )
+  expect(rows).toEqual([{ tcp_user_timeout: '0' }])
+})
+
+it.runIf(process.env.HOLDFAST_SOAK === '1').concurrent(
   'with the real idle limit, a frozen holder is ended after 30 s',
   { timeout: 150_000 },
   async () => {
@@ -193,3 +250,24 @@ it('onceInTransaction in repeated fenced transactions leaks no listeners on thei
   const first = await countListeners()
   expect(await countListeners()).toBe(first)
 })
+
+it.each(clientKinds)(
+  'with $name, concurrent calls of onceInTransaction in one transaction each run once',
+  async (kind) => {
+    const { client } = bench.closing(kind.open(bench.server.url))
+    const records = bench.closing(postgresRecords(client, { table: fresh('records') }))
+    const ran: string[] = []
+    const run = (tx: unknown, key: string) =>
+      onceInTransaction(tx as never, records, { key, fingerprint: 'f' }, () => ran.push(key) && key)
+    // The first transaction also creates the table.
+    for (const keys of [
+      ['a', 'b'],
+      ['a', 'b', 'c', 'd'],
+    ]) {
+      const runAll = (tx: unknown) => Promise.all(keys.map((key) => run(tx, key)))
+      expect(await fence.transaction(client, grantOf(fresh(), 'a'), runAll)).toEqual(keys)
+    }
+    await expect(run(client, 'e')).rejects.toThrow('must be an open transaction')
+    expect([ran.sort(), await records.inspect('e')]).toEqual([['a', 'b', 'c', 'd'], null])
+  },
+)
