@@ -22,7 +22,7 @@ export function clientOf(server: KubernetesAddress, token: string, agent?: Agent
   const watch = new Watch(config)
   if (agent === undefined) return { api: config.makeApiClient(CoordinationV1Api), watch }
   const pre = async (request: RequestContext) => {
-    request.setAgent(agent)
+    request.setAgent?.(agent) // Version 2 of the client takes no agent.
     return request
   }
   const configuration = createConfiguration({
