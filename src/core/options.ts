@@ -30,7 +30,7 @@ export function checkOptions<Options extends object, const Names extends readonl
 /** Whether an object was written as `{ ... }`, in this realm or in another, such as a test runner's sandbox. */
 export function isPlainObject(value: object): boolean {
   const prototype: unknown = Object.getPrototypeOf(value)
-  return prototype === null || Object.getPrototypeOf(prototype) === null
+  return prototype === Object.prototype || prototype === null || Object.getPrototypeOf(prototype) === null
 }
 
 /**

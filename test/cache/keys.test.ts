@@ -44,6 +44,12 @@ it('no key has a brace or a space in its name, which would break hash tags and m
 it('the names of strings, numbers and flat objects are those that earlier releases use', () => {
   const keys = [42, 'a b', 2n, {}, { org: 7, id: 'x&y' }, { org: 7, id: undefined }]
   expect(keys.map(keyText)).toEqual(['42', 'a%20;b', '2', '&', 'id=x%26;y&org=7', 'org=7'])
+  expect(
+    [
+      { a1: 1, a: 2 },
+      { b: 3, a: 2, a1: 1 },
+    ].map(keyText),
+  ).toEqual(['a1=1&a=2', 'a1=1&a=2&b=3'])
 })
 
 it('a key that contains itself is refused', () => {
