@@ -3,7 +3,7 @@
 // intended owners in NAME#plan, and every process that takes part holds a lease on NAME#members.
 
 import { storedNumber } from '../../client/task-kinds.js'
-import { KEY_BYTES_MAX } from '../../core/keys.js'
+import { KEY_BYTES_MAX, keyBytesMaxOf } from '../../core/keys.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
 import type { HolderRecord } from '../../protocol/contract.js'
 import { TERMS_SUFFIX } from '../../tasks/election/terms.js'
@@ -14,8 +14,7 @@ import { CONTROL_SUFFIX, unlessDenied } from '../../tasks/schedule/control.js'
 import { PROGRESS_SUFFIX } from '../../tasks/schedule/progress.js'
 import { holdersOf } from './records.js'
 
-export const fitsStore = (store: LeaseStore, key: string): boolean =>
-  Buffer.byteLength(key) <= Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
+export const fitsStore = (store: LeaseStore, key: string): boolean => Buffer.byteLength(key) <= keyBytesMaxOf(store)
 
 /** Reads the key `name`, the records that a schedule, a set or an election of this name keeps, and its set's permits. */
 export async function readRecords(store: LeaseStore, name: string): Promise<Records> {
