@@ -82,7 +82,7 @@ it('get has the type of its loader in a namespace without a type, and an interfa
   expect([name, await counts.get({ org: 7 })]).toEqual(['user 1', 7])
 })
 
-const OR = Symbol.for('or')
+const OR: symbol = Symbol.for('or')
 const described = (key: CacheKey): string => inspect(key, { depth: null, sorted: true })
 
 /** Few names and values, so that many keys differ only in their symbols. */
@@ -154,7 +154,7 @@ it('two instances of `types` whose encoded forms differ only in symbols do not s
 
 it('set passes the symbols of its key to save, and does not cache the row for the key without them', async () => {
   const saved: CacheKey[] = []
-  const rows = openCache().namespace('rows', {
+  const rows = openCache().namespace<CacheKey, { owner: string; version: number }>('rows', {
     load: (_: CacheKey) => ({ owner: 'everyone', version: 1 }),
     save: async (key, row) => {
       saved.push(key)
