@@ -1,9 +1,10 @@
 // Tasks on a quorum whose nodes have different records, because writes reached only some of them. In virtual time.
 import { describe, expect, it } from 'vitest'
 import { type ClientOptions, StoreError } from '../../src/index.js'
+import { merge } from '../../src/stores/quorum/leases/inspect.js'
 import { gate } from '../client/world.js'
 import { untilAborted } from './cluster.js'
-import { MINUTE, SECOND, sinceMidnight } from './health/world.js'
+import { DAY, MINUTE, SECOND, sinceMidnight } from './health/world.js'
 import { ALL, SplitQuorum } from './split-quorum.js'
 
 function setUp(size: number, options: Partial<ClientOptions> = {}) {
@@ -46,7 +47,10 @@ describe('a schedule', () => {
     worker()
     await world.advance(1.5 * MINUTE)
     await world.disagreeAbout('app:mail#last')
-    await world.advance(2 * MINUTE)
+    await world.until(() => world.lostWrites === 1)
+    await world.advance(100)
+    expect(world.advice, 'the first write frees a node, which may be enough').toEqual([])
+    await world.advance(1.5 * MINUTE)
     expect(minutes).toEqual([1])
     const message = expect.stringContaining("holdfast revoke 'app:mail#last' --force")
     expect(world.advice[0]).toMatchObject({ code: 'STORE_ERROR', outcome: 'none', permanent: true, message })
@@ -91,6 +95,35 @@ describe('a schedule', () => {
     const slow = world.join({ ttlMs: 10 * MINUTE, callTimeoutMs: MINUTE })
     slow.onWrite = () => new Promise<void>((resolve) => world.clock.setTimer(15 * SECOND, resolve))
     expect(await world.finish(Promise.all([slow.leases.pause('mail'), leases.pause('mail')]))).toEqual([false, true])
+  })
+
+  it('a pause succeeds after a refusal by a short lock of the same key', async () => {
+    const { world, worker } = setUp(3)
+    worker()
+    await world.advance(SECOND)
+    const operator = world.join()
+    operator.onWrite = async () => {
+      operator.onWrite = undefined
+      for (const [index, node] of world.nodes.entries())
+        await node.acquire({ key: 'mail#ctrl', claim: `lock-${index}`, holder: 'other', ttlMs: 100 })
+    }
+    expect(await world.finish(operator.leases.pause('mail'))).toBe(true)
+  })
+
+  it('without a majority, a record has the data of the highest token, and the most frequent claim', async () => {
+    const { nodes } = new SplitQuorum(5)
+    const records = []
+    for (const [index, node] of nodes.entries()) {
+      const version = Math.max(1, index)
+      const request = { key: 'k', claim: `v${version}`, holder: 'a', ttlMs: 3_650 * DAY, meta: version }
+      await node.acquire({ ...request, tokenFloor: 2 ** 52 + version })
+      records.push(await node.inspect('k'))
+    }
+    expect(merge('k', records, 3)).toMatchObject({ state: 'free', claim: 'v1', meta: 4 })
+    const released = records.map((record) => record && { ...record, state: 'free' as const })
+    expect(merge('k', released, 2)?.meta, 'enough nodes agree').toBe(1)
+    const locks = records.map((record) => record && { ...record, ttlMs: MINUTE })
+    expect(merge('k', locks, 3)?.meta, 'an ordinary lock').toBe(1)
   })
 
   it("a frozen worker's outdated write with the highest token repeats no run", async () => {

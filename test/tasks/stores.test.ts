@@ -410,8 +410,9 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
       expect(new Set(all.flatMap(({ owned }) => owned)).size).toBe(12)
     })
 
-  // Pruning takes the records of the other tests too, so this one runs after them.
-  if (!['kubernetes', 'quorum'].includes(name))
+  // Pruning takes the records of the other tests too, so this one runs after them. etcd prunes a key only once the
+  // marker of its release has expired, and the other two stores have no `prune`.
+  if (!['etcd', 'kubernetes', 'quorum'].includes(name))
     it('the record of a forgotten task can be pruned', { concurrent: false }, async () => {
       const key = 'app/old#plan'
       await firstStore.acquire({

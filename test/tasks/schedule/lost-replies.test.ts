@@ -8,10 +8,11 @@ import { DAY, MINUTE, SECOND, World } from '../health/world.js'
 const PAST = new Date(MIDNIGHT - DAY)
 
 class Scene extends World {
-  readonly worker = this.start().leases as OperatorClient
+  readonly node = this.start()
+  readonly worker = this.node.leases as OperatorClient
   runs = 0
   fails = false
-  readonly task = this.worker.schedule('job', DAY, () => {
+  readonly job = this.worker.schedule('job', DAY, () => {
     this.runs++
     if (this.fails) throw new Error('broken')
   })
@@ -100,7 +101,7 @@ const CASES: Record<string, Case> = {
     check: async (scene, _, other) => expect([await scene.isPaused(), scene.runs]).toEqual([true, other ? 1 : 0]),
   },
   'forget deletes the records, at the latest when it is repeated': {
-    prepare: (scene) => scene.finish(scene.task.stop()),
+    prepare: (scene) => scene.finish(scene.job.stop()),
     act: (operator) => operator.forget('job'),
     async check(scene, result) {
       if (result instanceof StoreError) await scene.act('forget')
@@ -141,4 +142,27 @@ it('runNow writes a lost request again, although its time has had a requested ru
   await scene.act('pause')
   await scene.advance(MINUTE)
   expect([await requested, scene.runs]).toEqual([true, 1])
+})
+
+it('pause writes again if the store has lost the record since the first write', async () => {
+  const scene = new Scene()
+  await scene.advance(SECOND)
+  for (const action of ['pause', 'resume'] as const) await scene.act(action)
+  const { leases, network } = scene.start()
+  network.next('acquire', { dropAfter: true })
+  const paused = (leases as OperatorClient).pause('job')
+  await scene.advance(100)
+  await scene.store.revoke('job#ctrl', { force: true })
+  expect([await scene.finish(paused), await scene.isPaused()]).toEqual([true, true])
+})
+
+it("runNow returns false if another operator's request for that time is pending while its run starts", async () => {
+  const scene = new Scene()
+  await scene.advance(SECOND)
+  const { leases, network } = scene.start()
+  network.next('acquire', { delayBeforeMs: 100 })
+  // The worker writes the request, takes the lease, records the start, and is slow to remove the request.
+  scene.node.network.next('acquire', {}, {}, {}, { delayBeforeMs: 500 })
+  const calls = [leases as OperatorClient, scene.worker].map((each) => each.runNow('job', { scheduledFor: PAST }))
+  expect(await scene.finish(Promise.all(calls))).toEqual([false, true])
 })
