@@ -168,3 +168,16 @@ it.each(clientKinds)(
     await inJournal('delete', client)(freshGrant(), work)
   },
 )
+
+it("with pg, the journal's locks are free once a delete has rejected, although a statement was still running", async () => {
+  const observer = await bench.session()
+  let pid: unknown
+  const deleting = inJournal('delete', bench.pool())(freshGrant(), async (_, tx) => {
+    const { query } = executorOf(tx)
+    pid = (await query('select pg_backend_pid()')).rows[0]?.[0]
+    await Promise.all([query('select pg_sleep(0.3)'), Promise.reject(FAILURE)])
+  })
+  await expect(deleting).rejects.toBe(FAILURE)
+  const { rows } = await observer.query("select from pg_locks where locktype = 'advisory' and pid = $1", [pid])
+  expect(rows).toEqual([])
+})

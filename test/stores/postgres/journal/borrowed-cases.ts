@@ -84,7 +84,9 @@ export function borrowedClientCases(newPool: () => pg.Pool): void {
 
   it('a save works on a wrapped connection that cannot remove a listener', async () => {
     const pool = newPool().on('connect', (client) => Object.assign(client, { off: undefined }))
-    expect(await savedBy(pool, (tx, insert) => tx.query(insert))).toEqual([1, 2])
+    const clients = new Set<pg.PoolClient>()
+    await savedBy(pool, async (tx) => clients.add(tx))
+    expect([...clients].map((client) => client.listenerCount('notice'))).toEqual([0])
   })
 
   it('a save that fails after its own transaction loses its value, and causes a warning', async () => {
