@@ -80,7 +80,7 @@ it('behind Pgpool-II with a cache and a standby for SELECTs, the journal reads f
   ])
 })
 
-it('behind Pgpool-II, each transaction of a saver sets its limits on the primary', async () => {
+it('behind Pgpool-II, each transaction of a saver sets its limits on the primary, also after a failure', async () => {
   const pgpool = await PgpoolII.start(primary, standby)
   onTestFinished(() => pgpool.stop())
   const journal = journalOn(poolAt(pgpool.url))
@@ -92,6 +92,7 @@ it('behind Pgpool-II, each transaction of a saver sets its limits on the primary
     wait: true,
     signal: new AbortController().signal,
   }
+  await expect(journal.take(request, () => Promise.reject(new Error('a failed save')))).rejects.toThrow('a failed save')
   // The DELETE makes Pgpool-II send the query to the primary.
   const query = "with w as (delete from items where false) select current_setting('statement_timeout') as timeout"
   for (const _ of [1, 2]) {
