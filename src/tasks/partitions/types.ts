@@ -54,7 +54,7 @@ export interface Partitions {
    */
   run<T>(id: string | number, work: (lease: PartitionLease) => T | PromiseLike<T>): Promise<T>
   /**
-   * Hands all partitions over to other processes. While the next owners get ready, `run` accepts calls for up to two
+   * Hands all partitions over to other processes. While the next owners get ready, `run` accepts calls for up to three
    * seconds.
    *
    * Defaults, unless the client sets others: `drainMs` 10,000.
