@@ -72,7 +72,14 @@ export async function createDatabase(
   const client = new pg.Client(url)
   await client.connect()
   await client.query(`${sqlOf(page)};${PRICES}`).finally(() => client.end())
-  return { PGHOST: '127.0.0.1', PGPORT: String(postgres.port), PGUSER: 'postgres', PGDATABASE: name, DATABASE_URL: url }
+  return {
+    PGHOST: '127.0.0.1',
+    PGPORT: String(postgres.port),
+    PGUSER: 'postgres',
+    PGDATABASE: name,
+    DATABASE_URL: url,
+    DIRECT_URL: url,
+  }
 }
 
 /** Writes a service account and a kubeconfig. Returns the environment variables that lead to them. */
