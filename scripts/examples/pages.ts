@@ -12,7 +12,7 @@ import { type Database, modulesOf } from './set-up.js'
 const AT_ONCE = 4
 const folder = join(out, 'pages')
 /** Readers have either of two majors of these packages, so their examples run with both. */
-const TWO_MAJORS = ['drizzle-orm']
+const TWO_MAJORS = ['drizzle-orm', 'hono']
 
 /** The examples of a page, with one set-up. */
 interface Run {

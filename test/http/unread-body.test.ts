@@ -107,9 +107,19 @@ describe.each<[string, number, object, () => RequestListener | Promise<RequestLi
 describe.each<[string, string, object, (app: Hono) => Hono]>([
   ['honoIdempotent', 'KEY_MISSING', {}, (app) => app.post('/', honoIdempotent(memoryRecords(), options), ok)],
   ['honoIdempotent', 'BODY_TOO_LARGE', KEY, (app) => app.post('/', honoIdempotent(memoryRecords(), options), ok)],
-  ['idempotent', 'KEY_MISSING', {}, (app) => app.mount('/', idempotent(memoryRecords(), options)(ok))],
-  ['idempotent', 'BODY_TOO_LARGE', KEY, (app) => app.mount('/', idempotent(memoryRecords(), options)(ok))],
-  ['fenced', 'GRANT_MISSING', {}, (app) => app.mount('/', fenced({ key: () => 'order', admit() {} })(ok))],
+  ['idempotent', 'KEY_MISSING', {}, (app) => app.all('/', (c) => idempotent(memoryRecords(), options)(ok)(c.req.raw))],
+  [
+    'idempotent',
+    'BODY_TOO_LARGE',
+    KEY,
+    (app) => app.all('/', (c) => idempotent(memoryRecords(), options)(ok)(c.req.raw)),
+  ],
+  [
+    'fenced',
+    'GRANT_MISSING',
+    {},
+    (app) => app.all('/', (c) => fenced({ key: () => 'order', admit() {} })(ok)(c.req.raw)),
+  ],
 ])('a middleware wraps the rejection of %s with %s in an envelope', (_, code, key, addRoute) => {
   it.each([
     ['an announced', { 'content-length': MIB }],
