@@ -88,6 +88,8 @@ export function unwrapDocument(fields: Document, { schema }: Model): Document {
   }
   // A document's other properties, such as a password that a virtual has kept, are not data.
   const schemas = [schema, ...childrenOf(schema)]
-  const added = Object.entries(beside).filter(([name]) => schemas.some((one) => hasPath(one, name)))
+  // Fields before the spread, as in `{ ...defaults, ...doc }`, must not replace the document's.
+  const later = Object.entries(fields).slice(Object.keys(fields).indexOf('_doc') + 1)
+  const added = later.filter(([name]) => schemas.some((one) => hasPath(one, name)))
   return { ...(stored as Document), ...Object.fromEntries(added) }
 }
