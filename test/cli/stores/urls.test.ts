@@ -164,6 +164,7 @@ describe('is refused with 64, with the part and what to do:', () => {
     ],
     ['quorum:redis://:x,secret=y@a', /^node 1 of the quorum: URL .* as %2C/],
     ['quorum:redis://:x,secret=y,z@a', /^node 1 of the quorum: URL .* as %2C/],
+    ['quorum:redis://a?password=x,secret=y', /^node 1 of the quorum: URL .* as %2C/],
     ['quorum:nodeTimeoutMs=0,redis://:secret@a', /^the option nodeTimeoutMs/],
     ['quorum:redis://:secret@a,redis://:secret@a', /^node 1 of the quorum: URL is the same as node 0/],
     ['quorum:redis://:secret@a,quorum:redis://b', /^node 1 of the quorum: URL is a quorum itself/],
