@@ -128,3 +128,33 @@ it.each([
   const [response] = await once(request.end(), 'response')
   expect(await text(response)).toBe('paid')
 })
+
+it('an upload that Node has discarded after an early response does not take the key', async () => {
+  const finished = deferred()
+  const bodies: string[] = []
+  const slowLogin: express.RequestHandler = (req, res, next) => {
+    if (req.headers['x-times-out'] === undefined) return next()
+    req.once('end', () => next())
+    res.status(503).end()
+  }
+  const idempotent = expressIdempotent(memoryRecords(), { ...options, onError: () => finished.resolve() })
+  const app = express().post('/', slowLogin, idempotent, async (req, res) => {
+    bodies.push(await text(req))
+    res.end()
+    finished.resolve()
+  })
+  const server = http.createServer(app)
+  onTestFinished((await listen(server)).close)
+  const { port } = server.address() as AddressInfo
+  const post = (headers = {}) =>
+    http.request({ host, port, method: 'POST', headers: { ...HEADERS, 'content-length': 4, ...headers } })
+
+  const first = post({ 'x-times-out': 'yes' })
+  first.flushHeaders()
+  const [early] = await once(first, 'response')
+  first.end('aaaa')
+  early.resume()
+  await finished.promise
+  const [retry] = await once(post().end('aaaa'), 'response')
+  expect([retry.resume().statusCode, bodies]).toEqual([200, ['aaaa']])
+})
