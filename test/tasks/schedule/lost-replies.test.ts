@@ -1,6 +1,6 @@
 // Each action of an operator happens once, whichever of its replies is lost. In virtual time.
 import { describe, expect, it } from 'vitest'
-import { type OperatorClient, StoreError } from '../../../src/index.js'
+import { createLeases, type OperatorClient, StoreError } from '../../../src/index.js'
 import type { Fault } from '../../../src/testing/index.js'
 import { MIDNIGHT, untilAborted } from '../cluster.js'
 import { DAY, MINUTE, SECOND, World } from '../health/world.js'
@@ -165,4 +165,15 @@ it("runNow returns false if another operator's request for that time is pending 
   scene.node.network.next('acquire', {}, {}, {}, { delayBeforeMs: 500 })
   const calls = [leases as OperatorClient, scene.worker].map((each) => each.runNow('job', { scheduledFor: PAST }))
   expect(await scene.finish(Promise.all(calls))).toEqual([false, true])
+})
+
+it('pause works after an earlier resume if its first read misses the record, as on a quorum during a write', async () => {
+  const scene = new Scene()
+  await scene.advance(SECOND)
+  for (const action of ['pause', 'resume'] as const) await scene.act(action)
+  await scene.advance(SECOND)
+  let reads = 0
+  const inspect = async (key: string) => (key === 'job#ctrl' && ++reads === 1 ? null : scene.store.inspect(key))
+  const operator = createLeases({ store: { ...scene.store, inspect }, clock: scene.clock })
+  expect([await scene.finish(operator.pause('job')), await scene.isPaused()]).toEqual([true, true])
 })
