@@ -131,7 +131,8 @@ export const wasReleasedBy = (snapshot: Snapshot, claim: string): boolean =>
  */
 function ttlOf({ held, grant }: Snapshot, left: TimeLeft | undefined): number {
   const grantedMs = grant?.value.ttlMs ?? 0
-  if (left === undefined || held?.revoked === true) return grantedMs
+  // An etcd lease has a ttl of 0 if it was deleted after the key was read, as by the next write of a schedule's record.
+  if (left === undefined || left.ttlMs === 0 || held?.revoked === true) return grantedMs
   const seconds = secondsOf(grantedMs)
   const isAsGranted = left.ttlMs >= seconds * 1_000 && left.ttlMs <= (seconds + spareSeconds(seconds)) * 1_000
   return isAsGranted ? grantedMs : left.ttlMs

@@ -348,3 +348,16 @@ it('G2: a revision beyond 2^53 - 1 is not rounded to a token', async () => {
   on('/kv/txn', huge)
   await expect(store.acquire(fresh())).rejects.toThrow('exceeds the largest token')
 })
+
+it("inspect reports the granted TTL if a schedule's record is replaced between its two requests", async () => {
+  const { store, on, count } = open()
+  const record = fresh({ ttlMs: 10 * 365 * 24 * HOUR_MS })
+  await store.acquire(record)
+  on('/lease/timetolive', async (send, body) => {
+    on('/lease/timetolive')
+    await post('/lease/revoke', JSON.parse(body)) // as the next writer does
+    return send()
+  })
+  expect(await store.inspect(record.key)).toMatchObject({ claim: 'a', ttlMs: record.ttlMs })
+  expect(count('/lease/timetolive')).toBe(1)
+})
