@@ -1,4 +1,5 @@
 // Adapts the filter and the update of `fence.updateOne` to Mongoose, which silently drops the fields that it does not expect.
+import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { isPlainObject } from '../../../core/options.js'
 import type { Document, MongodbSession } from '../driver/client.js'
@@ -16,6 +17,13 @@ interface Schema {
   get(option: string): unknown
   pathType(name: string): string
   path(name: string): { instance: string; defaultValue?: unknown; options: { immutable?: unknown } } | undefined
+}
+
+/** A document that has not been spread, and so still has its methods. */
+interface WholeDocument {
+  // Private API of mongoose: a document's toBSON, which returns the fields that the driver would store.
+  toBSON(): Document
+  isModified(path: string): boolean
 }
 
 /** Listed by name, because a document's own properties, such as `$isNew`, begin with `$` too. */
@@ -68,10 +76,25 @@ const isEquality = (condition: unknown): boolean =>
   !isPlain(condition) || '$eq' in condition || (Array.isArray(condition.$in) && condition.$in.length === 1)
 
 /** Whether `value` is a document, or a spread one. Parsed JSON can have the same names, but has no class instances. */
-export function isDocument(value: unknown): boolean {
+function isDocument(value: unknown): boolean {
   // Private API of mongoose: a document's $__, to recognize it even after a spread.
   const state: unknown = Object(value).$__
   return typeof state === 'object' && state !== null && !Array.isArray(state) && !isPlainObject(state)
+}
+
+export const isWholeDocument = (value: unknown): value is WholeDocument =>
+  isDocument(value) && hasMethods(Object(value), 'toBSON')
+
+/**
+ * Returns a document's fields, including an object that the application has emptied, which `toBSON` omits. Mongoose also
+ * has an empty object in place of nested fields that were not loaded. That one is left out, because it would erase them.
+ */
+export function loadedFields(document: WholeDocument, model: Model): Document {
+  const filled = document.toBSON()
+  const schemas = [model.schema, ...childrenOf(model.schema)]
+  const isLoaded = (name: string): boolean =>
+    schemas.every((one) => one.pathType(name) !== 'nested') || name in filled || document.isModified(name)
+  return Object.fromEntries(Object.entries(unwrapDocument({ ...document }, model)).filter(([name]) => isLoaded(name)))
 }
 
 /** Mongoose replaces a spread document with its `_doc`, which would drop a token beside it. So this unwraps it first. */

@@ -18,6 +18,7 @@ const STORED = {
   count: 1,
   address: { city: 'Bonn' },
   delivery: { day: 'Monday' },
+  extras: { ribbon: 'red' },
   labels: { size: 'S' },
   box: { size: 2 },
   payment: { kind: 'Card' },
@@ -49,6 +50,11 @@ const FORMS: Record<string, Form> = {
   'a Map as $set': { update: () => ({ $set: new Map([['status', 'paid']]) }), plain: paid },
   'a document as $set': { update: (order) => ({ $set: order }) },
   'a partly loaded document as $set': { select: 'status', update: (order) => ({ $set: order, $inc: { count: 1 } }) },
+  'a document as $set whose nested fields were not loaded': {
+    filter: { kind: 'Gift' },
+    select: '-address.city -box.size',
+    update: (order) => ({ $set: order }),
+  },
   'a filter with $text': { filter: { $text: { $search: 'urgent' } } },
   'a filter with $near': { filter: { place: { $near: [0, 0] } } },
   'a discriminator': { filter: { kind: 'Gift' }, update: setting('greeting') },
@@ -92,6 +98,19 @@ const FORMS_OF_MODELS: Record<string, Form> = {
     update: (order) => ({ $set: Object.assign(order, { delivery: {} }) }),
     plain: () => ({ status: 'paid', delivery: {} }),
   },
+  'a document as $set whose untyped object was emptied in place': {
+    update: (order) => {
+      delete Object(order).extras.ribbon
+      return { $set: order }
+    },
+    plain: () => ({ status: 'paid', extras: {} }),
+  },
+  'a document as $set whose nested field was changed without being marked': {
+    update: (order) => {
+      Object(order).set('address.city', 'Rome').unmarkModified('address.city')
+      return { $set: order }
+    },
+  },
   'JSON that resembles a document': { update: () => ({ ...BODY, status: 'paid' }), plain: paid },
   'such JSON as $set': { update: () => ({ $set: { ...BODY, status: 'paid' } }), plain: paid },
   'such JSON with an array': {
@@ -127,6 +146,7 @@ export function updateOneCases(odm: Mongoose, url: () => string): void {
       count: Number,
       address: { city: String },
       delivery: { day: String },
+      extras: Object,
       labels: { type: Map, of: String },
       payment: payment(),
       refunds: [payment()],
