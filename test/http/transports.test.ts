@@ -129,7 +129,10 @@ it.each([
   expect(await text(response)).toBe('paid')
 })
 
-it('an upload that Node has discarded after an early response does not take the key', async () => {
+it.each([
+  ['a length', { 'content-length': 4 }],
+  ['chunks', { 'transfer-encoding': 'chunked' }],
+])('an upload with %s that Node has discarded after an early response does not take the key', async (_, framing) => {
   const finished = deferred()
   const bodies: string[] = []
   const slowLogin: express.RequestHandler = (req, res, next) => {
@@ -147,7 +150,7 @@ it('an upload that Node has discarded after an early response does not take the 
   onTestFinished((await listen(server)).close)
   const { port } = server.address() as AddressInfo
   const post = (headers = {}) =>
-    http.request({ host, port, method: 'POST', headers: { ...HEADERS, 'content-length': 4, ...headers } })
+    http.request({ host, port, method: 'POST', headers: { ...HEADERS, ...framing, ...headers } })
 
   const first = post({ 'x-times-out': 'yes' })
   first.flushHeaders()
