@@ -71,7 +71,8 @@ const releaseOf = ({ name, installed = name }: Client): string =>
 
 it('the docs name the oldest releases that are tested', () => {
   const page = readFileSync(join(ROOT, 'docs/supported-versions.md'), 'utf8')
-  const named = [...page.matchAll(/^\| `(.+?)`.*?\| (.+?) \|/gm)].map(([, name, version]) => `${name} ${version}`)
+  const section = page.split(/^#+ /m).find((text) => text.startsWith('Clients\n')) ?? ''
+  const named = [...section.matchAll(/^\| `(.+?)`.*?\| (.+?) \|/gm)].map(([, name, version]) => `${name} ${version}`)
   expect(named).toEqual(CLIENTS.map(releaseOf))
 })
 
