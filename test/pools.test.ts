@@ -23,12 +23,15 @@ function expanded(options: string, text: string): string {
   return [options, ...names.map((name) => new RegExp(`const ${name} = .*`).exec(text)?.[0])].join()
 }
 
+/** What precedes a pool that Holdfast gets as its first argument, or as the option `{ listen }`. */
+const HOLDFAST_ARGUMENT = /postgres(Store|Records|Changes|Journal)\((this\.|\w+, \{ )?/.source
+
 // The lines of an excerpt are in its application.
 const pools = [...ofPages, ...ofApplications, ...ofComments].flatMap(({ from, code }) =>
   [...code.matchAll(/(?:(\w+) = |(\w+)\()?new (?:pg\.)?Pool\(([^)]*)\)/g)].map(([, name, callee, options = '']) => ({
     place: `${from}: ${name ?? callee}`,
     options: expanded(options, code + read(from)),
-    isForHoldfast: new RegExp(`postgres(Store|Records|Changes|Journal)\\((this\\.)?${name ?? 'new'}\\b`).test(code),
+    isForHoldfast: new RegExp(`${HOLDFAST_ARGUMENT}${name ?? 'new'}\\b`).test(code),
   })),
 )
 
