@@ -108,7 +108,9 @@ export async function peekBody(request: Request, bytesMax: number): Promise<Uint
   const clone = request.clone()
   if (request.body !== null) clonesByBody.set(request.body, clone)
   const { bytes, rest } = await readBounded(clone.body, bytesMax)
-  if (bytes.length < announced && request.signal.aborted) throw uploadAborted()
+  // If the client has already hung up, the server can pass an empty body in place of the upload, also of a chunked one.
+  const isIncomplete = bytes.length < announced || (bytes.length === 0 && request.headers.has('transfer-encoding'))
+  if (isIncomplete && request.signal.aborted) throw uploadAborted()
   if (rest === undefined) return bytes
   // The clone would otherwise buffer all that is read from the original. The upload itself goes on.
   rest.cancel().catch(() => {})

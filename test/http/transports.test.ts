@@ -39,7 +39,7 @@ async function fastifyServer(hooks: Hooks): Promise<http2.Http2Server> {
   return app.server
 }
 
-async function honoServer({ login, onResponse }: Hooks): Promise<http2.Http2Server> {
+function honoEcho({ login, onResponse }: Hooks) {
   const app = new Hono().onError((_error, c) => c.text('failed', 500))
   app.use(async (_c, next) => {
     await login?.()
@@ -47,8 +47,10 @@ async function honoServer({ login, onResponse }: Hooks): Promise<http2.Http2Serv
     onResponse?.()
   })
   app.post('/', honoIdempotent(memoryRecords(), options), async (c) => c.text(await c.req.text()))
-  return http2.createServer(getRequestListener(app.fetch))
+  return getRequestListener(app.fetch)
 }
+
+const honoServer = async (hooks: Hooks): Promise<http2.Http2Server> => http2.createServer(honoEcho(hooks))
 
 it("an upload through Fastify's inject is handled and fingerprinted", async () => {
   const app = fastifyEcho()
@@ -109,6 +111,50 @@ describe.each([
   })
 })
 
+describe('Hono on HTTP/1', () => {
+  const CHUNKED = { 'transfer-encoding': 'chunked' }
+
+  async function start(headers: object, hooks: Hooks = {}) {
+    const server = http.createServer(honoEcho(hooks))
+    onTestFinished((await listen(server)).close)
+    const { port } = server.address() as AddressInfo
+    const upload = () => http.request({ host, port, method: 'POST', headers: { ...HEADERS, ...headers } })
+    const post = async (body: string): Promise<http.IncomingMessage> => (await once(upload().end(body), 'response'))[0]
+    return { server, upload, post }
+  }
+
+  async function retryAfterHangUp(headers: object, sent: string, body: string): Promise<http.IncomingMessage> {
+    const [loggedIn, responded] = [deferred(), deferred()]
+    const hooks = { login: () => loggedIn.promise, onResponse: responded.resolve }
+    const { server, upload, post } = await start(headers, hooks)
+    const first = upload().on('error', () => {})
+    first.write(sent)
+    const [, response] = await once(server, 'request')
+    first.destroy()
+    await once(response, 'close')
+    loggedIn.resolve()
+    await responded.promise
+    return await post(body)
+  }
+
+  it.each([
+    ['a length', { 'content-length': 8 }],
+    ['chunks', CHUNKED],
+  ])('an upload with %s that breaks off during the login does not take the key', async (_, framing) => {
+    expect(await text(await retryAfterHangUp(framing, 'aaaa', 'aaaabbbb'))).toBe('aaaabbbb')
+  })
+
+  it('a request without a body is handled although its client hangs up during the login', async () => {
+    const retry = await retryAfterHangUp({ 'content-length': 0 }, '', '')
+    expect(retry.resume().headers['idempotency-replayed']).toBe('true')
+  })
+
+  it('an empty chunked body is handled', async () => {
+    const { post } = await start(CHUNKED)
+    expect((await post('')).resume().statusCode).toBe(200)
+  })
+})
+
 it.each([
   { name: 'Express 4', create: express4 },
   { name: 'Express 5', create: express },
@@ -130,14 +176,18 @@ it.each([
 })
 
 it.each([
-  ['a length', { 'content-length': 4 }],
-  ['chunks', { 'transfer-encoding': 'chunked' }],
-])('an upload with %s that Node has discarded after an early response does not take the key', async (_, framing) => {
+  ['a length', { 'content-length': 4 }, {}],
+  ["a length, but without Node's private mark,", { 'content-length': 4 }, { _dumped: undefined }],
+  ['chunks', { 'transfer-encoding': 'chunked' }, {}],
+])('an upload with %s that is discarded after an early response does not take the key', async (_, framing, hidden) => {
   const finished = deferred()
   const bodies: string[] = []
   const slowLogin: express.RequestHandler = (req, res, next) => {
     if (req.headers['x-times-out'] === undefined) return next()
-    req.once('end', () => next())
+    req.once('end', () => {
+      Object.assign(req, hidden)
+      next()
+    })
     res.status(503).end()
   }
   const idempotent = expressIdempotent(memoryRecords(), { ...options, onError: () => finished.resolve() })
