@@ -50,7 +50,8 @@ export async function checkPages(servers: Servers, filter: string): Promise<stri
   const failures: string[] = []
   const checkPage = async (run: Run) => {
     const { page, database, latest } = run
-    const env = { ...(await servers.environmentOf(page, folderOf(run))), PORT: String(await freePort()) }
+    const ports = { PORT: String(await freePort()), OTEL_EXPORTER_PROMETHEUS_PORT: String(await freePort()) }
+    const env = { ...(await servers.environmentOf(page, folderOf(run))), ...ports }
     let server: Program | undefined
     for (const example of examplesOf(run)) {
       const { name, isServer, untilSignal } = example
