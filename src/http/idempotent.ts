@@ -108,14 +108,16 @@ export async function peekBody(request: Request, bytesMax: number): Promise<Uint
   const clone = request.clone()
   if (request.body !== null) clonesByBody.set(request.body, clone)
   const { bytes, rest } = await readBounded(clone.body, bytesMax)
-  // If the client has already hung up, the server can pass an empty body in place of the upload, also of a chunked one.
-  const isIncomplete = bytes.length < announced || (bytes.length === 0 && request.headers.has('transfer-encoding'))
-  if (isIncomplete && request.signal.aborted) throw uploadAborted()
+  if ((bytes.length < announced || isBodyMissing(request, bytes)) && request.signal.aborted) throw uploadAborted()
   if (rest === undefined) return bytes
   // The clone would otherwise buffer all that is read from the original. The upload itself goes on.
   rest.cancel().catch(() => {})
   return TOO_LARGE
 }
+
+/** Once the client has hung up or has its response, a server can pass an empty body in place of the announced one. */
+export const isBodyMissing = ({ headers }: Request, bytes: Uint8Array): boolean =>
+  bytes.length === 0 && (headers.has('transfer-encoding') || Number(headers.get('content-length')) > 0)
 
 export function incomingOf(
   request: Request,

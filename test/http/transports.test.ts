@@ -8,10 +8,11 @@ import { getRequestListener } from '@hono/node-server'
 import express from 'express'
 import express4 from 'express4'
 import fastify from 'fastify'
-import { Hono } from 'hono'
+import { Hono, type MiddlewareHandler } from 'hono'
+import { timeout } from 'hono/timeout'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { deferred } from '../../src/core/deferred.js'
-import { expressIdempotent, fastifyIdempotent, honoIdempotent } from '../../src/http/index.js'
+import { expressIdempotent, fastifyIdempotent, honoIdempotent, idempotent } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { waitUntil } from '../servers/waiting.js'
 import { listen } from './servers.js'
@@ -23,6 +24,8 @@ const HEADERS = { 'content-type': 'text/csv', 'idempotency-key': 'k' }
 interface Hooks {
   login?(): Promise<unknown>
   onResponse?(): void
+  /** Only in Hono. */
+  afterLogin?: MiddlewareHandler
 }
 
 function fastifyEcho({ login, onResponse }: Hooks = {}) {
@@ -39,16 +42,20 @@ async function fastifyServer(hooks: Hooks): Promise<http2.Http2Server> {
   return app.server
 }
 
-function honoEcho({ login, onResponse }: Hooks) {
+function honoEcho({ login, onResponse, afterLogin }: Hooks) {
   const app = new Hono().onError((_error, c) => c.text('failed', 500))
+  app.use((c, next) => (c.req.header('x-times-out') ? timeout(1)(c, next) : next()))
   app.use(async (_c, next) => {
     await login?.()
     await next()
     onResponse?.()
   })
+  if (afterLogin) app.use(afterLogin)
   app.post('/', honoIdempotent(memoryRecords(), options), async (c) => c.text(await c.req.text()))
   return getRequestListener(app.fetch)
 }
+
+const readBody: MiddlewareHandler = (c, next) => c.req.text().then(next)
 
 const honoServer = async (hooks: Hooks): Promise<http2.Http2Server> => http2.createServer(honoEcho(hooks))
 
@@ -66,6 +73,7 @@ it('an injected upload that is shorter than announced is handled, because it was
 describe.each([
   { name: 'Fastify', create: fastifyServer },
   { name: 'Hono', create: honoServer },
+  { name: 'Hono after a validator', create: (hooks: Hooks) => honoServer({ ...hooks, afterLogin: readBody }) },
 ])('$name on HTTP/2', ({ create }) => {
   async function start(hooks: Hooks = {}) {
     const server = await create(hooks)
@@ -118,7 +126,8 @@ describe('Hono on HTTP/1', () => {
     const server = http.createServer(honoEcho(hooks))
     onTestFinished((await listen(server)).close)
     const { port } = server.address() as AddressInfo
-    const upload = () => http.request({ host, port, method: 'POST', headers: { ...HEADERS, ...headers } })
+    const upload = (further = {}) =>
+      http.request({ host, port, method: 'POST', headers: { ...HEADERS, ...headers, ...further } })
     const post = async (body: string): Promise<http.IncomingMessage> => (await once(upload().end(body), 'response'))[0]
     return { server, upload, post }
   }
@@ -144,6 +153,33 @@ describe('Hono on HTTP/1', () => {
     expect(await text(await retryAfterHangUp(framing, 'aaaa', 'aaaabbbb'))).toBe('aaaabbbb')
   })
 
+  it.each([
+    ['a length', { 'content-length': 4 }],
+    ['chunks', CHUNKED],
+  ])('an upload with %s that is discarded after a timeout in the login does not take the key', async (_, framing) => {
+    const [loggedIn, finished] = [deferred(), deferred()]
+    const { server, upload, post } = await start(framing, {
+      login: () => loggedIn.promise,
+      onResponse: finished.resolve,
+    })
+    const first = upload({ 'x-times-out': 'yes' }).end('aaaa')
+    const [request] = await once(server, 'request')
+    const [[early]] = await Promise.all([once(first, 'response'), once(request, 'close')])
+    early.resume()
+    loggedIn.resolve()
+    await finished.promise
+    expect(await text(await post('aaaa'))).toBe('aaaa')
+  })
+
+  it('a request whose body earlier code has removed is handled while its client waits', async () => {
+    const afterLogin: MiddlewareHandler = (c, next) => {
+      c.req.raw = new Request(c.req.raw, { body: '' })
+      return next()
+    }
+    const { post } = await start({}, { afterLogin })
+    expect((await post('aaaa')).resume().statusCode).toBe(200)
+  })
+
   it('a request without a body is handled although its client hangs up during the login', async () => {
     const retry = await retryAfterHangUp({ 'content-length': 0 }, '', '')
     expect(retry.resume().headers['idempotency-replayed']).toBe('true')
@@ -153,6 +189,17 @@ describe('Hono on HTTP/1', () => {
     const { post } = await start(CHUNKED)
     expect((await post('')).resume().statusCode).toBe(200)
   })
+})
+
+it.each([
+  ['is shorter than announced', { 'content-length': '8' }, 'aaaa'],
+  ['has lost its chunks', { 'transfer-encoding': 'chunked' }, ''],
+])('an aborted web-standard request that %s does not take the key', async (_, framing, received) => {
+  const handler = idempotent(memoryRecords(), options)(async (request) => new Response(await request.text()))
+  const post = (init: RequestInit) =>
+    handler(new Request(`http://${host}/`, { method: 'POST', headers: { ...HEADERS, ...framing }, ...init }))
+  await expect(post({ body: received, signal: AbortSignal.abort() })).rejects.toThrow('aborted')
+  expect(await (await post({ body: 'aaaabbbb' })).text()).toBe('aaaabbbb')
 })
 
 it.each([
@@ -190,8 +237,8 @@ it.each([
     })
     res.status(503).end()
   }
-  const idempotent = expressIdempotent(memoryRecords(), { ...options, onError: () => finished.resolve() })
-  const app = express().post('/', slowLogin, idempotent, async (req, res) => {
+  const middleware = expressIdempotent(memoryRecords(), { ...options, onError: () => finished.resolve() })
+  const app = express().post('/', slowLogin, middleware, async (req, res) => {
     bodies.push(await text(req))
     res.end()
     finished.resolve()
