@@ -1,7 +1,7 @@
 // `coalesce`: callers share the result of one run. A caller that arrives during a run gets the next one.
-import { AsyncLocalStorage } from 'node:async_hooks'
 import { describe, expect, it } from 'vitest'
 import { LeaseHeldError, noRetry } from '../../src/index.js'
+import { asyncStorage } from '../async-storage.js'
 import { gate, setUp, track } from './world.js'
 
 describe('coalesce', () => {
@@ -143,7 +143,7 @@ it.each([
   async (method, localHandover) => {
     const { clock, client, sleep } = setUp({ localHandover })
     const leases = client()
-    const requests = new AsyncLocalStorage<string>()
+    const requests = asyncStorage<string>()
     const work = () => sleep(100).then(() => requests.getStore())
     void requests.run('earlier', () => leases[method as 'hold']('k', work))
     if (!localHandover) await clock.settle()

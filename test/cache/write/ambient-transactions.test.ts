@@ -8,6 +8,7 @@ import {
   type NamespaceOptions,
 } from '../../../src/cache/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
+import { asyncStorage } from '../../async-storage.js'
 import { Gate, openCache, type Row, Table, versionOf } from '../helpers.js'
 
 const UNCOMMITTED = 99
@@ -20,14 +21,14 @@ interface Connection {
 function setUp(options: NamespaceOptions<number, Row> = {}, changed: Partial<AmbientTransactions> = {}) {
   const clock = new VirtualClock()
   const table = new Table()
-  const storage = new AsyncLocalStorage<Connection>()
+  const storage = asyncStorage<Connection>()
   const ambientTransactions: AmbientTransactions<Connection> = {
     current: () => storage.getStore(),
     onEnd: (connection, end) => void Object.assign(connection, { end }),
     ...changed,
   }
   const cache = openCache({ clock, ambientTransactions })
-  const inside = new AsyncLocalStorage<true>()
+  const inside = asyncStorage<true>()
   const load = async (id: number) => {
     const row = await table.load(id)
     return { ...(row as Row), ...(inside.getStore() && { version: UNCOMMITTED }) }
@@ -65,7 +66,7 @@ const ENTRANCES: Record<string, (world: World, work: () => Promise<unknown>) => 
 
 /** Rows that only a query with the tenant in its async context can see. */
 function tenantRows(cache: World['cache'], options: NamespaceOptions<number, string[]> = {}, name = 'blocked') {
-  const tenant = new AsyncLocalStorage<string>()
+  const tenant = asyncStorage<string>()
   const countries = ['XX']
   const load = async (_: number) => (tenant.getStore() === undefined ? [] : [...countries])
   const blocked = cache.namespace(name, { load, ...options })
@@ -337,7 +338,7 @@ it.each([
 it.each(['before', 'during'])(
   'if a request begins a transaction %s its shared load, it keeps its tenant, and shares and caches nothing',
   async (when) => {
-    const request = new AsyncLocalStorage<{ transaction?: object }>()
+    const request = asyncStorage<{ transaction?: object }>()
     const current = () => request.getStore()?.transaction
     const gate = new Gate()
     const load = (_: number) =>
@@ -374,7 +375,7 @@ it.each([{ hitsInTransactions: true }, { verifyRate: 1 }])(
 )
 
 it("a shared load keeps its request's async context", async () => {
-  const tenant = new AsyncLocalStorage<string>()
+  const tenant = asyncStorage<string>()
   const tenants = setUp().cache.namespace('tenants', { load: (_: number) => tenant.getStore() })
   expect(await tenant.run('a', () => tenants.get(1))).toBe('a')
 })

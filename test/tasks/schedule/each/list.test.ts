@@ -1,7 +1,7 @@
 // How `scheduleEach` follows its list, in virtual time.
-import { AsyncLocalStorage } from 'node:async_hooks'
 import { beforeEach, describe, expect, it } from 'vitest'
 import { ClosedError, fixed, scheduleEach } from '../../../../src/index.js'
+import { asyncStorage } from '../../../async-storage.js'
 import { MINUTE, SECOND } from '../../health/world.js'
 import { AT_10, Tenants } from './tenants.js'
 
@@ -214,7 +214,7 @@ describe('the list', () => {
   })
 
   it('passes no async context from refresh to the runs', async () => {
-    const request = new AsyncLocalStorage<string>()
+    const request = asyncStorage<string>()
     const contexts: unknown[] = []
     const { refresh } = scheduleEach(world.start().leases, 'sync', { list: () => world.rows, limit: 1 }, () =>
       contexts.push(request.getStore()),

@@ -1,0 +1,10 @@
+// An AsyncLocalStorage that ends with its test.
+import { AsyncLocalStorage } from 'node:async_hooks'
+import { onTestFinished } from 'vitest'
+
+/** Before Node 24, each storage that stays enabled slows every promise of the later files in a shared worker. */
+export function asyncStorage<Store>(): AsyncLocalStorage<Store> {
+  const storage = new AsyncLocalStorage<Store>()
+  onTestFinished(() => storage.disable())
+  return storage
+}
