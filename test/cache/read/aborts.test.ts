@@ -1,4 +1,4 @@
-// A load ends with an AbortError if its caller hangs up, and also if the loader has a timeout of its own. Other reads
+// A load ends with an AbortError if its caller hangs up, and also if the loader has its own timeout. Other reads
 // of the key must outlast a hang-up, but must not queue behind timeouts. `loadTimeoutMs` has its default of 5 seconds.
 import { beforeEach, describe, expect, it } from 'vitest'
 import { LoadTimeoutError, type NamespaceOptions } from '../../../src/cache/index.js'
