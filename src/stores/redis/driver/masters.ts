@@ -11,11 +11,10 @@ import { hasHashTag } from './slot.js'
 /** Like `Driver.masters`, but includes each master that can have keys with `prefix`. `what` names the scan in errors. */
 export async function currentMasters(server: Server, what: string, prefix: string): ReturnType<Driver['masters']> {
   const { driver } = server
-  if (driver.cluster) {
-    const tags = hasHashTag(prefix) ? [''] : shardTags(await driver.send(prefix, ['cluster', 'slots']), prefix)
-    await Promise.all(tags.map((tag) => timeMsOf(server, prefix + tag, what).catch(ignoreForbidden)))
-  }
-  return driver.masters()
+  if (!driver.cluster) return driver.masters()
+  const tags = hasHashTag(prefix) ? [''] : shardTags(await driver.send(prefix, ['cluster', 'slots']), prefix)
+  await Promise.all(tags.map((tag) => timeMsOf(server, prefix + tag, what).catch(ignoreForbidden)))
+  return driver.masters(tags.length)
 }
 
 /** A login that may use only some keys of the prefix can still scan the masters that its client knows. */

@@ -73,8 +73,8 @@ export class ReplacingDriver<Client extends OwnedClient> implements Driver {
     return this.#driver.confirmer(database)
   }
 
-  async masters(): ReturnType<Driver['masters']> {
-    return (await this.#driver.masters()).map((send) => (command) => this.clients.watch(send(command)))
+  async masters(expected?: number): ReturnType<Driver['masters']> {
+    return (await this.#driver.masters(expected)).map((send) => (command) => this.clients.watch(send(command)))
   }
 
   subscriber(sharded: boolean, events: SubscriberEvents): Subscriber {

@@ -46,8 +46,8 @@ async function countListed(store: LeaseStore, prefix: string): Promise<number> {
   return count
 }
 
-/** Makes a master close its connections, and waits until the client has dropped that master. */
-async function dropMaster(client: RedisClient, port: number): Promise<void> {
+/** Makes a node close its connections, and waits until the client has dropped that node. */
+async function dropNode(client: RedisClient, port: number): Promise<void> {
   const node = (client as Cluster).nodes().find(({ options }) => options.port === port)
   await node?.ping() // ioredis connects to a node at its first command
   await cli(port, 'client', 'kill', 'type', 'normal')
@@ -61,7 +61,7 @@ describe.each(['ioredis 6', 'ioredis 5'].map(clientKind))('$name', (kind) => {
       const [client, prefix] = [await connect(kind), form.replace('NAME', fresh())]
       await acquireAll(client, prefix)
       for (const port of cluster.ports) {
-        await dropMaster(client, port)
+        await dropNode(client, port)
         expect(await countListed(redisStore(client), prefix)).toBe(COUNT)
       }
     },
@@ -76,7 +76,7 @@ describe.each(['ioredis 6', 'ioredis 5'].map(clientKind))('$name', (kind) => {
       await fence.run(grantAt(key, OLD), { script: 'return 1' })
     }
     for (const prune of [() => store.prune({ olderThanMs: 0 }), () => fence.prune(A_WEEK)]) {
-      await dropMaster(client, cluster.ports[0] as number)
+      await dropNode(client, cluster.ports[0] as number)
       expect(await prune()).toBe(COUNT)
     }
   })
@@ -91,7 +91,7 @@ it('a login that may use only some keys of a Cluster lists them, whatever the pr
   expect(await Promise.all(counts)).toEqual([COUNT, COUNT, COUNT, 2 * COUNT])
 })
 
-describe('a client that reads from replicas', () => {
+describe('a client that knows the replicas', () => {
   /** Returns the prefix of new leases. A Cluster announces a replica only after its first write. */
   async function replicatedLeases(): Promise<string> {
     const prefix = `${fresh()}:`
@@ -109,8 +109,25 @@ describe('a client that reads from replicas', () => {
     const prefix = await replicatedLeases()
     const client = ioredisWith({ scaleReads: 'slave' })
     await client.ping()
-    await dropMaster(client, cluster.ports[1] as number)
+    await dropNode(client, cluster.ports[1] as number)
     expect(await countListed(redisStore(client), prefix)).toBe(COUNT)
+  })
+
+  it('ioredis 5 lists a shard although only the connection to its replica is left', async () => {
+    const prefix = `{${await replicatedLeases()}}`
+    // Only the first master is sure to announce the replicas.
+    const { client, close } = await clientKind('ioredis 5').cluster({ ports: cluster.ports.slice(0, 1) })
+    onTestFinished(close)
+    const store = redisStore(client)
+    await acquireAll(client, prefix)
+    expect(await countListed(store, prefix)).toBe(COUNT)
+    const owner = await cluster.ownerOf(slotOf(prefix))
+    const ownReplicas = await cli(cluster.ports[0] as number, 'cluster', 'replicas', owner.id)
+    for (const { port } of [...cluster.nodes, ...cluster.replicas]) {
+      if (!ownReplicas.includes(`:${port}@`)) await dropNode(client, port)
+    }
+    expect((client as Cluster).nodes()).toHaveLength(1)
+    expect(await countListed(store, prefix)).toBe(COUNT)
   })
 
   it('node-redis with useReplicas lists while the replicas hang', async () => {
@@ -149,7 +166,7 @@ it('a listing includes a shard that is newer than its client, and fails while th
 
   const impatient = ioredisWith({ maxRedirections: 1 })
   await impatient.ping()
-  await dropMaster(impatient, added.port)
+  await dropNode(impatient, added.port)
   await added.kill()
   await expect(countListed(redisStore(impatient), '{new:')).rejects.toThrow('a listing')
 })
