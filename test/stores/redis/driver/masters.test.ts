@@ -1,5 +1,6 @@
 // Listings and pruning on a real Cluster, through clients whose list of masters is out of date.
 import { Cluster } from 'ioredis'
+import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
@@ -7,6 +8,7 @@ import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
 import { type RedisClient, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
 import { A_WEEK, grantAt, OLD } from '../../../fence/prune-cases.js'
 import { cli, RedisCluster, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { older } from '../../older-clients.js'
 import { clientKind, clientKinds } from '../clients.js'
 import { fresh, granted, grantOf } from '../harness.js'
 
@@ -113,21 +115,33 @@ describe('a client that knows the replicas', () => {
     expect(await countListed(redisStore(client), prefix)).toBe(COUNT)
   })
 
-  it('ioredis 5 lists a shard although only the connection to its replica is left', async () => {
+  /** Returns a function that counts one shard's leases, through a client that has dropped all nodes but its replica. */
+  async function withOnlyTheReplica(Client: typeof Cluster): Promise<() => Promise<number>> {
     const prefix = `{${await replicatedLeases()}}`
-    // Only the first master is sure to announce the replicas.
-    const { client, close } = await clientKind('ioredis 5').cluster({ ports: cluster.ports.slice(0, 1) })
-    onTestFinished(close)
+    const first = cluster.ports[0] as number // only this master is sure to announce the replicas
+    const client = new Client([{ host: HOST, port: first }]).on('error', () => {})
+    onTestFinished(() => client.disconnect())
     const store = redisStore(client)
     await acquireAll(client, prefix)
     expect(await countListed(store, prefix)).toBe(COUNT)
-    const owner = await cluster.ownerOf(slotOf(prefix))
-    const ownReplicas = await cli(cluster.ports[0] as number, 'cluster', 'replicas', owner.id)
+    const ownReplicas = await cli(first, 'cluster', 'replicas', (await cluster.ownerOf(slotOf(prefix))).id)
     for (const { port } of [...cluster.nodes, ...cluster.replicas]) {
       if (!ownReplicas.includes(`:${port}@`)) await dropNode(client, port)
     }
-    expect((client as Cluster).nodes()).toHaveLength(1)
-    expect(await countListed(store, prefix)).toBe(COUNT)
+    expect(client.nodes()).toHaveLength(1)
+    return () => countListed(store, prefix)
+  }
+
+  it('ioredis 5 lists a shard although only the connection to its replica is left', async () => {
+    const count = await withOnlyTheReplica(Cluster5 as never)
+    expect(await Promise.all([count(), count(), count()])).toEqual([COUNT, COUNT, COUNT])
+  })
+
+  it('with the oldest ioredis, concurrent listings of such a shard are complete or fail', async () => {
+    const count = await withOnlyTheReplica(older<typeof import('ioredis')>('ioredis').Cluster)
+    const results = await Promise.all([count(), count(), count()].map((listing) => listing.catch(String)))
+    for (const result of results) expect(result).toBeOneOf([COUNT, expect.stringContaining('knows no primary')])
+    expect(await count()).toBe(COUNT)
   })
 
   it('node-redis with useReplicas lists while the replicas hang', async () => {
