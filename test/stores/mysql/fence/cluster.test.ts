@@ -101,6 +101,8 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   }
 
   const ORMS: OrmName[] = SOAK ? ['TypeORM', 'Prisma'] : []
+  // On a busy machine, importing the ORMs would use up half of the first test's time.
+  if (SOAK) beforeAll(loadOrms)
 
   describe.each<readonly [string, (node: NodeIndex) => Fenced | Promise<Fenced>]>([
     ['transaction', transacting],
