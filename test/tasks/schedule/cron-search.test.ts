@@ -47,6 +47,21 @@ it('nextTimes rejects a string of over 10,000 characters', () => {
 
 const NEAREST_WEEKDAYS = Array.from({ length: 31 }, (_, day) => `${day + 1}W`).join()
 
+function cpuMsOf(work: () => void): number {
+  const before = process.cpuUsage()
+  work()
+  return process.cpuUsage(before).user / 1_000
+}
+
+/**
+ * The slowest search that a pattern can need: croner tries 31 nearest weekdays in the 28 years that contain every
+ * calendar. A machine's speed changes this time and that of `nextTimes` alike. The searches that Holdfast avoids cover
+ * 400 years.
+ */
+const SLOWEST_SEARCH_MS = cpuMsOf(() =>
+  new Cron(`0 0 0 ${NEAREST_WEEKDAYS} * +0,6 2001-2028`, { utcOffset: 0 }).nextRun(new Date(0)),
+)
+
 it.each([
   ['every second of a skipped hour', '* * 2 * 3 0L', 'Europe/Berlin', /daylight saving/],
   ['every second of two skipped hours', '* * 1,2 * 3 0L', 'Antarctica/Troll', /daylight saving/],
@@ -55,14 +70,15 @@ it.each([
   ['nearest weekdays on a weekend', `0 0 ${NEAREST_WEEKDAYS} * +0,6`, 'UTC', /no date matches it/],
   ['a long list of names', `0 0 * * ${'sun-sun,'.repeat(1_200)}!`, 'UTC', /the weekday must be/],
   ['a megabyte of text', `0 0 * * ${'sun-sun,'.repeat(125_000)}1`, 'UTC', /too long/],
-])('nextTimes needs less than 250 ms of CPU time for %s', (_, cron, timezone, expected) => {
-  const before = process.cpuUsage()
+])('nextTimes costs less than three searches of 28 years for %s', (_, cron, timezone, expected) => {
   let result: unknown
-  try {
-    result = nextTimes({ cron, timezone }, { after: new Date('2030-01-01') })[0]?.toISOString()
-  } catch (error) {
-    result = String(error)
-  }
-  expect(process.cpuUsage(before).user / 1_000).toBeLessThan(250)
+  const cpuMs = cpuMsOf(() => {
+    try {
+      result = nextTimes({ cron, timezone }, { after: new Date('2030-01-01') })[0]?.toISOString()
+    } catch (error) {
+      result = String(error)
+    }
+  })
+  expect(cpuMs).toBeLessThan(3 * SLOWEST_SEARCH_MS)
   expect(result).toMatch(expected)
 })
