@@ -27,6 +27,9 @@ export type EventName =
 /** The events after which the open connections to the store's server are useless, while new ones work. */
 export const STALE_CONNECTIONS: readonly EventName[] = ['failover-at-one-address', 'silent-connection']
 
+/** The events that kill a process in the middle of its work. */
+export const KILL_A_PROCESS: readonly EventName[] = ['crash-loop', 'hung-work']
+
 export type StoreKind = 'postgres' | 'redis' | 'quorum' | 'mysql' | 'mongodb' | 'etcd' | 'nats' | 'kubernetes'
 
 /** A line of the application's log. `done` means that a job has done a piece of work. */

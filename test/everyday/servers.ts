@@ -10,7 +10,7 @@ import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import { type Scene, STALE_CONNECTIONS, type StoreKind } from './feature.js'
+import { KILL_A_PROCESS, type Scene, STALE_CONNECTIONS, type StoreKind } from './feature.js'
 
 export interface Server {
   readonly port: number
@@ -63,7 +63,9 @@ async function startOtherStore({ store, event }: Scene): Promise<readonly Server
   if (store === 'mongodb') {
     // The tests start each election themselves, so that a stalled machine starts none.
     const members = hasSeveral || event.includes('failover') ? [{}, {}, {}] : [{}]
-    return MongodbServer.replicaSet(members, { electionTimeoutMs: 120_000 })
+    // By default, a killed process's transaction blocks its fence for longer than the next holder's `maxHoldMs`.
+    const args = KILL_A_PROCESS.includes(event) ? ['--setParameter', 'transactionLifetimeLimitSeconds=20'] : []
+    return MongodbServer.replicaSet(members, { args, electionTimeoutMs: 120_000 })
   }
   return store === 'mysql' ? [await startMysql()] : undefined
 }

@@ -1,6 +1,6 @@
 // A fence admits no token after a higher one.
 import { expect } from 'vitest'
-import type { Feature } from '../feature.js'
+import { type Feature, KILL_A_PROCESS } from '../feature.js'
 import lock from './lock.js'
 
 export default {
@@ -25,8 +25,8 @@ export default {
       // The server keeps the open transaction of a silent connection, until the next holder or a time limit ends it.
       ...(scene.event === 'silent-connection' ? ['HOLDFAST_FENCE_BLOCKED', 'HOLDFAST_TRANSACTION_ENDED'] : []),
       ...(scene.event === 'silent-connection' ? ['HOLDFAST_COMMIT_OVERDUE', 'HOLDFAST_FENCE_OVERDUE'] : []),
-      // MongoDB keeps the open transaction of a killed process for a minute or more.
-      ...(scene.event === 'crash-loop' && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
+      // MongoDB keeps the open transaction of a killed process until its time limit.
+      ...(KILL_A_PROCESS.includes(scene.event) && scene.store === 'mongodb' ? ['HOLDFAST_FENCE_BLOCKED'] : []),
     ],
   }),
 } satisfies Feature
