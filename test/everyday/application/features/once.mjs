@@ -13,12 +13,12 @@ function recordsOf({ settings, pool, storeRedis, mongodb }) {
   return settings.store === 'redis' ? redisRecords(storeRedis) : postgresRecords(pool)
 }
 
-async function pay({ settings, log, now, stopping }, records, finish = () => pause(20)) {
+async function pay({ settings, log, now, stopping }, records) {
   const key = `${settings.tenant}/payment-${Math.floor(now() / PERIOD_MS)}`
   const options = { key, fingerprint: 'the same', ttlMs: settings.ttlMs * settings.release, signal: stopping }
   const receipt = await once(records, options, async () => {
     log('charged', { job: 'payments', key })
-    await finish()
+    await (settings.hangs ? hang() : pause(20))
     return settings.name
   })
   log('done', { job: 'payments', key, receipt })
@@ -26,7 +26,6 @@ async function pay({ settings, log, now, stopping }, records, finish = () => pau
 
 export async function run(app) {
   const records = recordsOf(app)
-  if (app.settings.hangs) await pay(app, records, hang)
   await repeat(app, 'payments', () => pay(app, records), PERIOD_MS)
   await records.close()
 }
