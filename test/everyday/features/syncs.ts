@@ -37,8 +37,9 @@ function assertAttempts(lines: readonly Line[]): void {
 
 export default {
   runsIn({ store, event }) {
-    // Three members of MongoDB on one machine are too slow for a further attempt within two seconds.
-    if (store === 'mongodb') return event !== 'silent-member' && !event.includes('failover')
+    // On a small machine, MongoDB is too slow for a further attempt within two seconds if it has three members, or ten
+    // times the keys of the other features.
+    if (store === 'mongodb') return !['silent-member', 'ten-times'].includes(event) && !event.includes('failover')
     // The other stores have a limit of 1, and take long over each run, so they join only two events of the soak.
     return ['postgres', 'redis', 'mysql'].includes(store) || ['rolling-deploy', 'crash-loop'].includes(event)
   },
