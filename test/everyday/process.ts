@@ -7,7 +7,7 @@ import { expect } from 'vitest'
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
 import { fastStart } from '../runner/fast-start.js'
 import { waitUntil } from '../servers/waiting.js'
-import type { Line, StoreKind } from './feature.js'
+import { type Line, now, type StoreKind } from './feature.js'
 import { type Server, type Servers, urlOf } from './servers.js'
 
 /** Long enough for a busy machine. A test that passes never waits this long. */
@@ -52,6 +52,8 @@ export class Process {
   readonly settings: Launch
   readonly lines: Line[] = []
   stderr = ''
+  /** The first line of each warning in `stderr`, and when it arrived. */
+  readonly headings: { readonly text: string; readonly at: number }[] = []
   /** Whether the machine has kept this process from running for half a second. */
   hasStalled = false
   wasKilled = false
@@ -83,6 +85,9 @@ export class Process {
     const child = fork(new URL('application/main.mjs', import.meta.url), [argument], options)
     this.#child = child
     child.stderr?.on('data', (text) => (this.stderr += text))
+    createInterface(child.stderr as Readable).on('line', (text) => {
+      if (text.startsWith('(node:')) this.headings.push({ text, at: now() })
+    })
     createInterface(child.stdout as Readable).on('line', (text) => {
       const line = { ...JSON.parse(text), process: name, tenant }
       if (line.type === 'stalled') this.hasStalled = true

@@ -47,6 +47,9 @@ const TASK_TIMED_OUT = /^\S+ \[HOLDFAST_WORK_FAILED\] .* failed: the store did n
 /** With `reconnectOnError`, ioredis adds a listener to its socket for each rejected command, and Node warns about that. */
 const IOREDIS_RECONNECTS = /^\S+ MaxListenersExceededWarning: .* close listeners added to \[Socket\]/
 
+/** Holdfast prints a warning again after a minute without repeats. The first one can reach a busy test late. */
+const NO_REPEAT_MS = 50_000
+
 /** Three members of MongoDB on one machine are slow. With this ttl, calls have their default timeout. */
 export const ON_REPLICA_SET = { ttlMs: 16_000 }
 
@@ -238,8 +241,8 @@ export class Stage {
     await Promise.all(this.#toStop.map((server) => server.stop()))
   }
 
-  /** A process prints only warnings that a feature expects, and none of them twice. */
-  #assertQuiet({ stderr }: Process): void {
+  /** A process prints only warnings that a feature expects, and none of them twice within a minute. */
+  #assertQuiet({ stderr, headings }: Process): void {
     const expected = this.#features.flatMap(([, feature]) => Object.values(feature.warnings(this.scene)).flat())
     if (this.hasStalled) expected.push(...ABOUT_DELAYS)
     const isNoise = (text: string) => this.scene.event === 'failover-at-one-address' && IOREDIS_RECONNECTS.test(text)
@@ -248,8 +251,10 @@ export class Stage {
       expected.includes(/^\S+ \[(\w+)\] /.exec(text)?.[1] ?? '') || (this.hasStalled && TASK_TIMED_OUT.test(text))
     const unexpected = printed.filter((text) => !isExpected(text))
     expect(unexpected).toEqual([])
-    const headings = printed.map((text) => text.split('\n')[0]).filter((line) => !line?.includes('in the last minute'))
-    expect(headings).toEqual([...new Set(headings)])
+    const repeated = headings.filter(({ text, at }, index) =>
+      headings.slice(0, index).some((earlier) => earlier.text === text && at - earlier.at < NO_REPEAT_MS),
+    )
+    expect(repeated.filter(({ text }) => !isNoise(text))).toEqual([])
   }
 
   async #until(what: string, missing: () => string[]): Promise<void> {
