@@ -42,6 +42,9 @@ const ONE_PER_CORE = `--maxWorkers=${availableParallelism()}`
 /** More servers that start at once would make the short leases of the conformance cases expire. */
 const FEW_SERVERS = `--maxWorkers=${availableParallelism() + 2}`
 
+/** The soak's everyday tests add MongoDB. On two cores, a second test file makes its commands take several seconds. */
+const EVERYDAY_WORKERS = process.argv.includes('--soak') ? '--maxWorkers=1' : ONE_PER_CORE
+
 /** The steps of `npm test -- quick`, which need no server. */
 export const QUICK: readonly string[] = ['lint', 'unit', 'unit-isolated']
 
@@ -220,7 +223,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'deploys, restarts and migrations of one application with all features',
         size: 'full',
         needs: ['programs', 'build'],
-        ...tests(['everyday'], [ONE_PER_CORE]),
+        ...tests(['everyday'], [EVERYDAY_WORKERS]),
       },
     ],
   ],
