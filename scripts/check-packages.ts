@@ -1,5 +1,6 @@
-// The packages as users get them: installed from a clean clone with the printed commands, and from git, into projects of their own,
+// The packages as users get them: installed from a clean clone with the printed commands into projects of their own,
 // compiled against with several versions of TypeScript and settings, and run: by Node, Jest and Bun.
+// With the argument `git`, it checks only the installation from git, which the soak's part `releases` does.
 import { execFile, execFileSync } from 'node:child_process'
 import {
   cpSync,
@@ -67,7 +68,8 @@ let underWay = 0
 const waiting: (() => void)[] = []
 try {
   const repository = cleanRepository()
-  await all([fromTarball(repository), fromGit(repository), withNewestNpm(repository)])
+  if (process.argv[2] === 'git') await fromGit(repository)
+  else await all([fromTarball(repository), withNewestNpm(repository)])
 } catch (error) {
   console.error(error instanceof Error ? error.message : error)
   process.exitCode = 1
@@ -99,7 +101,7 @@ async function fromGit(repository: string): Promise<void> {
   await run('npm install from git', 'npm', ['install', ...packages], user)
   cpSync(join(programs, 'job.ts'), join(user, 'job.mts'))
   await run('the main job, from git', bin('tsx'), ['job.mts'], user)
-  await quickStart('from git', NODE_22, user)
+  await quickStart('from git', process.execPath, user)
 }
 
 /** Runs the lines of a page's first `sh` block in `folder`. `PATH` decides which npm that is. */
@@ -113,12 +115,12 @@ async function runPrinted(page: string, clone: string, folder: string, env: Node
 }
 
 /** Follows the README in a new project, and then the command's README. Returns the folder, which has both tarballs. */
-async function asPrinted(name: string, repository: string, env: NodeJS.ProcessEnv = {}): Promise<string> {
+async function asPrinted(name: string, repository: string, node: string, env: NodeJS.ProcessEnv = {}): Promise<string> {
   const [clone, user, prefix] = [join(work, `${name}-clone`), project(name), join(work, `${name}-global`)]
   execFileSync('git', ['clone', '--quiet', repository, clone])
   await runPrinted('README.md', clone, user, env)
   await all([
-    quickStart(`installed by ${name}`, process.execPath, user),
+    quickStart(`installed by ${name}`, node, user),
     runPrinted('packages/cli/README.md', clone, user, { ...env, npm_config_prefix: prefix }),
   ])
   showsUsage(await run('the global holdfast --help', join(prefix, 'bin/holdfast'), ['--help'], work))
@@ -129,11 +131,13 @@ async function withNewestNpm(repository: string): Promise<void> {
   const tools = project('tools')
   // This npm does not run on Node 20.
   await run('npm install of the newest npm', 'npm', ['install', NEWEST_NPM, ...versionsIn(clients, ['node'])], tools)
-  await asPrinted('newest-npm', repository, { PATH: join(tools, 'node_modules/.bin') + delimiter + process.env.PATH })
+  await asPrinted('newest-npm', repository, NODE_22, {
+    PATH: join(tools, 'node_modules/.bin') + delimiter + process.env.PATH,
+  })
 }
 
 async function fromTarball(repository: string): Promise<void> {
-  const tarballs = await asPrinted('default-npm', repository)
+  const tarballs = await asPrinted('default-npm', repository, process.execPath)
   const packed = (name: string) => join(tarballs, `${name}-${manifest(root).version}.tgz`)
 
   const user = project('user')

@@ -34,7 +34,10 @@ export const SOAK_PARTS = {
     about: 'simulations and property tests with many more seeds, and the mutants of the cache and of tasks',
     path: /simulation|parsers|\/(plan|limit|indexed)\.|sqlite\/drivers/,
   },
-  releases: { about: 'earlier releases beside this version, on every store', path: /^test\/everyday\/releases\// },
+  releases: {
+    about: 'earlier releases beside this version on every store, and the installation from git',
+    path: /^test\/everyday\/releases\//,
+  },
   everyday: { about: 'the everyday events on the stores that the full run leaves out', path: /^test\/everyday\// },
   faults: {
     about: 'killed and frozen processes and closed connections, for minutes',
