@@ -8,11 +8,11 @@ export interface RecordsTarget {
   readonly records: Records
   /** Another handle, as another process has. */
   readonly other: Records
-  /** A time within which even a loaded machine manages a call. It must be short only if `passMs` really waits. */
+  /** The shortest ttl of the cases. On a real server, it must be longer than a test can take. */
   readonly unitMs: number
   /** Whether the server forgets by itself, so that there is nothing to prune. */
   readonly prunesItself?: boolean
-  /** Lets time pass on the clock that decides. */
+  /** Advances a virtual clock, or moves the instants that a real server has stored back. It never sleeps. */
   passMs(ms: number): Promise<void>
   close(): Promise<void>
 }

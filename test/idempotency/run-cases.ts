@@ -2,15 +2,11 @@
 import { describe, it } from 'vitest'
 import { type RecordsTarget, recordCases } from './record-cases.js'
 
-export function runRecordCases(
-  name: string,
-  create: () => Promise<RecordsTarget> | RecordsTarget,
-  /** On a real clock cases wait side by side; their keys are the same, so each needs data of its own. */
-  { concurrent = false } = {},
-): void {
+/** The cases use the same keys, so each target needs data of its own. */
+export function runRecordCases(name: string, create: () => Promise<RecordsTarget> | RecordsTarget): void {
   describe(`records: ${name}`, () => {
     for (const { id, about, run } of recordCases) {
-      ;(concurrent ? it.concurrent : it)(`${id}: ${about}`, async () => {
+      it(`${id}: ${about}`, async () => {
         const target = await create()
         try {
           await run(target)

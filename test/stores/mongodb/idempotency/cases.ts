@@ -1,24 +1,30 @@
 // The tests of idempotency records, which run on one member and on three.
-import type { ClientSession } from 'mongodb'
+import type { ClientSession, Db } from 'mongodb'
+import { expect, it } from 'vitest'
 import { mongodbRecords } from '../../../../src/stores/mongodb/index.js'
+import { asks, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
 import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
 import { pass } from '../../../servers/waiting.js'
+import { lenientClock } from '../../shared/sql/timing.js'
 import { fresh, type Harness, named } from '../harness.js'
 
 export function recordsCases(h: Harness): void {
-  runRecordCases(
-    'mongodb',
-    async () => {
-      const collection = fresh()
-      const open = () => mongodbRecords(h.db, { collection })
-      await h.db.collection(collection).createIndex({ keepMs: 1 }) // outside the times that a case measures
-      const [records, other] = [open(), open()]
-      const close = async () => void (await Promise.all([records.close(), other.close()]))
-      return { records, other, unitMs: 3_000, passMs: pass, close }
-    },
-    { concurrent: true },
-  )
+  runRecordCases('mongodb', () => {
+    const collection = fresh()
+    const open = () => mongodbRecords(h.db, { collection, clock: lenientClock() })
+    const [records, other] = [open(), open()]
+    const close = async () => void (await Promise.all([records.close(), other.close()]))
+    return { records, other, unitMs: 300_000, passMs: (ms) => age(h.db, collection, ms), close }
+  })
+
+  it("a run expires by the server's clock, although nothing is written meanwhile", async () => {
+    const records = mongodbRecords(h.db, { collection: fresh() })
+    h.defer(() => records.close())
+    await ran(records, asks({ ttlMs: 500 }))
+    await pass(1_000)
+    expect(await records.begin(asks())).toMatchObject({ is: 'unknown' })
+  })
 
   runTransactionCases<ClientSession>('mongodb', async () => {
     const accounts = named(h.db, fresh())
@@ -34,4 +40,17 @@ export function recordsCases(h: Harness): void {
       close: () => outside.endSession().then(() => records.close()),
     }
   })
+}
+
+/** Moves the expiries of all records back, as if this time had passed. */
+async function age(db: Db, collection: string, ms: number): Promise<void> {
+  for (const { _id, state } of await named(db, collection)
+    .find({ state: { $type: 'string' } })
+    .toArray()) {
+    const record = JSON.parse(state)
+    record.keepMs -= ms
+    if (record.state === 'running') record.runEndsMs -= ms
+    const aged = { state: JSON.stringify(record), keepMs: record.keepMs }
+    await named(db, collection).updateOne({ _id }, { $set: aged }, { writeConcern: { w: 'majority' } })
+  }
 }

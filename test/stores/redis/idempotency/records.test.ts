@@ -1,50 +1,62 @@
-// Records in Redis under all cases, on a real server's clock, with each kind of client; and what only Redis can do to
-// them.
+// Records in Redis under all cases, with each kind of client; and what only Redis can do to them.
 import { Redis } from 'ioredis'
-import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { redisRecords } from '../../../../src/stores/redis/index.js'
 import { goldenRecords, readsGolden } from '../../../idempotency/golden.js'
 import { sameAsProtocol } from '../../../idempotency/histories.js'
 import { asks, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
-import { cli, pass, RedisCluster, RedisServer } from '../../../servers/redis.js'
+import { cli, RedisCluster, RedisServer } from '../../../servers/redis.js'
 import { type Connected, clientKind, repeatingClient } from '../clients.js'
 
-vi.setConfig({ maxConcurrency: 40 })
+/** A record begins with a marker, its state, and the expiries of the run and the record in µs. */
+const AGE = `for _, key in ipairs(redis.call('KEYS', ARGV[1] .. '*')) do
+  local v = redis.call('GET', key)
+  if v then
+    local mark, state, expires, keep = struct.unpack('>BBdd', v)
+    local left = redis.call('PTTL', key) - ARGV[2]
+    if left <= 0 then redis.call('DEL', key)
+    else redis.call('SET', key, struct.pack('>BBdd', mark, state, expires - ARGV[2] * 1000, keep - ARGV[2] * 1000) .. v:sub(19), 'PX', left)
+    end
+  end
+end`
 
-function withCases(
+/** Moves the expiries of the records with this prefix back, as if this time had passed. */
+async function age(servers: RedisServer | RedisCluster, prefix: string, ms: number): Promise<void> {
+  for (const port of servers instanceof RedisCluster ? servers.ports : [servers.port]) {
+    await cli(port, 'eval', AGE, '0', prefix, `${ms}`)
+  }
+}
+
+function withCases<Servers extends RedisServer | RedisCluster>(
   name: string,
-  start: () => Promise<{ stop(): Promise<void> }>,
-  connect: (servers: never) => Promise<Connected>,
+  start: () => Promise<Servers>,
+  connect: (servers: Servers) => Promise<Connected>,
 ) {
-  describe.concurrent(name, () => {
-    let servers: { stop(): Promise<void> }
+  describe(name, () => {
+    let servers: Servers
     let connected: Connected
     let cases = 0
     beforeAll(async () => {
       servers = await start()
-      connected = await connect(servers as never)
+      connected = await connect(servers)
     })
     afterAll(async () => {
       await connected?.close()
       await servers?.stop()
     })
-    runRecordCases(
-      name,
-      () => {
-        const prefix = `case ${cases++}:`
-        const open = () => redisRecords(connected.client, { prefix })
-        return {
-          records: open(),
-          other: open(),
-          unitMs: 2_500,
-          prunesItself: true,
-          passMs: pass,
-          close: async () => {},
-        }
-      },
-      { concurrent: true },
-    )
+    runRecordCases(name, () => {
+      const prefix = `case ${cases++}:`
+      const open = () => redisRecords(connected.client, { prefix })
+      return {
+        records: open(),
+        other: open(),
+        unitMs: 120_000,
+        prunesItself: true,
+        passMs: (ms) => age(servers, prefix, ms),
+        close: async () => {},
+      }
+    })
   })
 }
 
@@ -52,18 +64,18 @@ for (const kind of ['ioredis 6', 'node-redis 6']) {
   withCases(
     `redis, ${kind}`,
     () => RedisServer.start(),
-    ({ port }: RedisServer) => clientKind(kind).standalone(port),
+    ({ port }) => clientKind(kind).standalone(port),
   )
 }
 withCases(
   'redis, each command sent twice',
   () => RedisServer.start(),
-  ({ port }: RedisServer) => repeatingClient(port),
+  ({ port }) => repeatingClient(port),
 )
 withCases(
   'redis cluster, ioredis 6',
   () => RedisCluster.start(),
-  (cluster: RedisCluster) => clientKind('ioredis 6').cluster(cluster),
+  (cluster) => clientKind('ioredis 6').cluster(cluster),
 )
 
 describe('redis records', () => {
@@ -79,23 +91,8 @@ describe('redis records', () => {
   })
 
   it('Redis records match the protocol on random histories', async () => {
-    const client = new Redis(server.port)
-    /** A record begins with a marker, its state, and the expiries of the run and the record in µs. */
-    const age = `for _, key in ipairs(KEYS) do
-      local v = redis.call('GET', key)
-      if v then
-        local mark, state, expires, keep = struct.unpack('>BBdd', v)
-        local left = redis.call('PTTL', key) - ARGV[1]
-        if left <= 0 then redis.call('DEL', key)
-        else redis.call('SET', key, struct.pack('>BBdd', mark, state, expires - ARGV[1] * 1000, keep - ARGV[1] * 1000) .. v:sub(19), 'PX', left)
-        end
-      end
-    end`
-    const passes = async (keys: readonly string[], ms: number) => {
-      await client.eval(age, keys.length, ...keys.map((key) => `holdfast-record:${key}`), ms)
-    }
-    await sameAsProtocol(redisRecords(connected.client), passes, 150)
-    client.disconnect()
+    const prefix = 'history:'
+    await sameAsProtocol(redisRecords(connected.client, { prefix }), (_, ms) => age(server, prefix, ms), 150)
   })
 
   it('read what version 1 wrote (golden)', async () => {
