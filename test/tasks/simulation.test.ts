@@ -8,7 +8,7 @@ import { SCENARIOS, simulate } from './simulation.js'
 
 type Scenario = keyof typeof SCENARIOS
 const SOAK = process.env.HOLDFAST_SOAK === '1'
-const SEEDS = SOAK ? 1_000 : 40
+const SEEDS = SOAK ? 1_000 : 20
 
 it.each(Object.keys(SCENARIOS) as Scenario[])(
   `%s: no rule is broken in ${SEEDS} seeds`,

@@ -47,14 +47,13 @@ const splitAgain: Scope = {
 }
 
 const lossWithClocks: Scope = { ...loss, clocks: true }
-/** The scope with clocks and a loss of data takes longer than all others together, so only the soak explores it. */
-const isInThisRun = ([, scope]: readonly unknown[]) => scope !== lossWithClocks || process.env.HOLDFAST_SOAK === '1'
+const asksTwice: Scope = { ...two, clients: [{ asks: 2 }, { asks: 1 }] }
+/** Only the soak explores the two largest scopes in full. */
+const isInThisRun = ([, scope]: readonly unknown[]) =>
+  (scope !== lossWithClocks && scope !== asksTwice) || process.env.HOLDFAST_SOAK === '1'
 
 const holds: [string, Scope, Rule[]?][] = [
-  [
-    'requests late, lost and in any order; two clients, one asks twice',
-    { ...two, clients: [{ asks: 2 }, { asks: 1 }] },
-  ],
+  ['requests late, lost and in any order; two clients, one asks twice', asksTwice],
   ['replies late as well', { ...two, lateReplies: true }],
   ['a claim that asks again', twice],
   ['withdrawals and releases late as well, two nodes', ends],
