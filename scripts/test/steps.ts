@@ -45,6 +45,12 @@ const FEW_SERVERS = `--maxWorkers=${availableParallelism() + 2}`
 /** The soak's everyday tests add MongoDB. On two cores, a second test file makes its commands take several seconds. */
 const EVERYDAY_WORKERS = process.argv.includes('--soak') ? '--maxWorkers=1' : ONE_PER_CORE
 
+/**
+ * The type checker takes a whole core and has no time limit. With the lowest priority, it runs while the tests beside it
+ * wait for their servers, and lets none of their leases expire.
+ */
+const WHEN_IDLE = ['nice', '-n', '19']
+
 /** The steps of `npm test -- quick`, which need no server. */
 export const QUICK: readonly string[] = ['lint', 'unit', 'unit-isolated']
 
@@ -55,14 +61,14 @@ function tests(projects: string[], options: string[] = []): Pick<Step, 'projects
   return { projects, run: (job, files) => job.test([...args, ...files]) }
 }
 
-/** The type checker takes a whole core, so it runs beside tests in virtual time, where no lease expires by chance. */
 function typesOf(...projects: string[]): Pick<Step, 'run'> {
   return {
     async run(job) {
       for (const project of projects) {
-        // The build has other options and runs at the same time, so its build info cannot be shared.
+        // The build has other options, so its build info cannot be shared.
         const buildInfo = `.cache/types/${project}.tsbuildinfo`
-        await job.check(['npx', 'tsc', '-p', project, '--noEmit', '--incremental', '--tsBuildInfoFile', buildInfo])
+        const options = ['-p', project, '--noEmit', '--incremental', '--tsBuildInfoFile', buildInfo]
+        await job.check([...WHEN_IDLE, 'npx', 'tsc', ...options])
       }
     },
   }
@@ -111,12 +117,6 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         size: 'default',
         ...checks('npx', 'biome', 'check', '--error-on-warnings', '.'),
       },
-      {
-        name: 'source-types',
-        about: 'types of the library and the page',
-        size: 'full',
-        ...typesOf('tsconfig.build.json', 'page'),
-      },
     ],
   ],
   [
@@ -144,6 +144,14 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         ...tests(['essentials', 'essentials-alone'], [FEW_SERVERS]),
       },
     ],
+    [
+      {
+        name: 'source-types',
+        about: 'types of the library and the page',
+        size: 'full',
+        ...typesOf('tsconfig.build.json', 'page'),
+      },
+    ],
   ],
   [
     [
@@ -154,7 +162,6 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         needs: ['build'],
         ...tests(['simulations'], [ONE_PER_CORE]),
       },
-      { name: 'spec', about: 'the model of the cache', size: 'full', ...tests(['spec'], [ONE_PER_CORE]) },
     ],
     [
       {
@@ -163,20 +170,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         needs: ['programs'],
         run: installClients,
       },
-      {
-        name: 'types',
-        about: 'types of tests, benchmarks and scripts',
-        size: 'full',
-        needs: ['build', 'clients'],
-        ...typesOf('tsconfig.check.json', 'test/clients/orms'),
-      },
-      {
-        name: 'api',
-        about: 'compares the public types with test/api-report.txt',
-        size: 'full',
-        needs: ['build'],
-        ...checks('npx', 'tsx', 'scripts/api-report.ts'),
-      },
+      { name: 'spec', about: 'the model of the cache', size: 'full', ...tests(['spec'], [ONE_PER_CORE]) },
     ],
   ],
   [
@@ -224,6 +218,22 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         size: 'full',
         needs: ['programs', 'build'],
         ...tests(['everyday'], [EVERYDAY_WORKERS]),
+      },
+    ],
+    [
+      {
+        name: 'types',
+        about: 'types of tests, benchmarks and scripts',
+        size: 'full',
+        needs: ['build', 'clients'],
+        ...typesOf('tsconfig.check.json', 'test/clients/orms'),
+      },
+      {
+        name: 'api',
+        about: 'compares the public types with test/api-report.txt',
+        size: 'full',
+        needs: ['build'],
+        ...checks(...WHEN_IDLE, 'npx', 'tsx', 'scripts/api-report.ts'),
       },
     ],
   ],
