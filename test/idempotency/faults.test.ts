@@ -219,7 +219,7 @@ describe.each(Object.keys(stores))('on %s', (name) => {
       await opened.server.kill()
       return 'paid'
     }
-    const first = await errorOf(once(opened.records, { key, fingerprint, ttlMs: 1_000, waitMs: 30_000 }, pay))
+    const first = await errorOf(once(opened.records, { key, fingerprint, ttlMs: 8_000, waitMs: 30_000 }, pay))
     expect(first).toMatchObject({ code: 'NOT_RECORDED', outcome: { value: 'paid' } })
     await opened.server.start()
     await settled(key)

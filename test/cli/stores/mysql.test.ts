@@ -154,7 +154,7 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
       '--sync-binlog=0',
       '--innodb-rollback-on-timeout',
     ]
-    other = await MysqlServer.start({ stepped: true, args: [...args, '--max-statement-time=0.9'] })
+    other = await MysqlServer.start({ stepped: true, args })
   })
   afterAll(() => other.stop())
 
@@ -176,7 +176,6 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
       sync_binlog: 'warning: 0',
       replicas: 'warning: asynchronous, if there are any',
       innodb_rollback_on_timeout: 'note: ON',
-      max_statement_time: 'warning: 0.9 s',
       'rights of this user': 'problem: not enough',
     })
     expectWarningOfClock(found.clock, 3_000)
@@ -188,13 +187,16 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
       'rpl_semi_sync_master_enabled = ON',
     ])
       await pool.query(`SET GLOBAL ${set}`)
-    await pool.end()
     expect(await doctor()).toMatchObject({
       binlog_format: 'ok: MIXED',
       sync_binlog: 'ok: 1',
       replicas: 'note: semi-synchronous, 0 connected', // and after those 100 ms it goes on without
       'rights of this user': 'ok: as needed',
     })
+    await pool.query('SET GLOBAL max_statement_time = 0.9')
+    await pool.end()
+    // After a stall, this timeout can cancel doctor's own statements.
+    await expect.poll(async () => (await doctor()).max_statement_time).toBe('warning: 0.9 s')
   })
 })
 

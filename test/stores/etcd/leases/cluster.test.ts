@@ -75,6 +75,7 @@ describe('etcd, three members', () => {
       token: lease.token,
     })
     await lease.release()
+    await waitUntil('the release', async () => (await back.inspect('survives'))?.state !== 'held')
     const next = await ask('c')
     expect(next).toMatchObject({ is: 'granted' })
     expect(next.token).toBeGreaterThan(lease.token)

@@ -272,12 +272,12 @@ describe('etcd behind a proxy', () => {
     const client = createLeases({ store: far, closeStore: false })
     const key = fresh()
     await far.acquire(request(key, 'holder'))
-    const waiting = client.acquire(key, { ttlMs: 4_000, renewEveryMs: 1_000, waitMs: 60_000 })
+    const waiting = client.acquire(key, { ttlMs: 6_000, renewEveryMs: 1_000, callTimeoutMs: 4_300, waitMs: 60_000 })
     await waitUntil('a queue entry', async () => (await far.inspect(key))?.waiters.length === 1)
     const line = { key: btoa(`holdfast/h/${key}\0`), range_end: btoa(`holdfast/h/${key}\x01`) }
     await post(server.url, '/v3/kv/deleterange', line)
     await waitUntil('the place again', async () => (await far.inspect(key))?.waiters.length === 1)
-    await pass(8_000) // two ttls of the waiter
+    await pass(12_000) // two ttls of the waiter
     await far.release(grant(key, 'holder'))
     const lease = await waiting
     await lease.renew()

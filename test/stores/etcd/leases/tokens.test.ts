@@ -68,7 +68,11 @@ describe.concurrent('etcd with users', () => {
     }
     // etcd deletes expired tokens once a second, so each renewal finds its token gone.
     const renewEveryMs = 1_000 * TOKEN_S + 1_500
-    return { store, seen, client: createLeases({ store, ttlMs: 600_000, renewEveryMs, onEvent }) }
+    return {
+      store,
+      seen,
+      client: createLeases({ store, ttlMs: 600_000, callTimeoutMs: 30_000, renewEveryMs, onEvent }),
+    }
   }
 
   it.each([

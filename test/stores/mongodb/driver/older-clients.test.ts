@@ -87,10 +87,11 @@ it.for([
     const [store, records] = [mongodbStore(db), mongodbRecords(db)]
     await once(records, { key: 'order-1', fingerprint: 'f' }, () => 1)
     await store.acquire({ key: 'prices', claim: 'a', holder: 'test', ttlMs: 60_000 })
-    await store.prune()
+    await waitUntil('the index of the leases', () =>
+      store.prune().then(() => db.collection('holdfast_leases').indexExists('stamp_1')),
+    )
     await Promise.all([store.close(), records.close()])
     await waitUntil('the index of the records', () => db.collection('holdfast_records').indexExists('keepMs_1'))
-    await waitUntil('the index of the leases', () => db.collection('holdfast_leases').indexExists('stamp_1'))
     for (const build of builds)
       expect(build).toMatchObject({ maxTimeMS: expect.any(Number), writeConcern: { w: 'majority' } })
   },

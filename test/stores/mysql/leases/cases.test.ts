@@ -307,7 +307,8 @@ describe('sessions', () => {
     const leases = createLeases({ store: bench.store({}, pool), closeStore: false })
     const key = fresh()
     const lease = await leases.acquire(key, { ttlMs: 60_000, renewEveryMs: 3_000 })
-    const session = await select(pool, 'CONNECTION_ID()')
+    // The server may have ended the first session already.
+    const session = await waitUntil('a session', () => select(pool, 'CONNECTION_ID()').catch(() => undefined))
     const isOpen = () =>
       select(bench.shared, 'EXISTS (SELECT 1 FROM information_schema.processlist WHERE id = ?)', [session])
     await waitUntil('the end of the session', async () => (await isOpen()) === 0)

@@ -44,7 +44,7 @@ describe.concurrent('between a server and its clients', () => {
     const near = client(await bench.store(mine, proxy.port)).leases
     const far = await bench.store(mine)
     const naive = naiveElector(await bench.bucket(plain, {}, proxy.port), 'a', NAIVE_MS)
-    await (await near.acquire('k')).release() // and so it knows what stands there
+    await (await near.acquire('k', { callTimeoutMs: 20_000 })).release() // and so it knows what stands there
     proxy.swallowReplies()
     const lost = near.acquire('k', { waitMs: 0 }).catch((error) => error)
     const turn = naive.turn()

@@ -438,7 +438,7 @@ describe('claims', () => {
     const open = await bench.server.sql("select pid from pg_stat_activity where state like 'idle in transaction%'")
     expect(open).toEqual([])
     expect(pool.totalCount).toBeLessThanOrEqual(5)
-    expect(pool.idleCount).toBe(pool.totalCount)
+    await untilIdle(pool) // A pruning pass may still have a connection.
     await store.close()
     await pool.end()
   })

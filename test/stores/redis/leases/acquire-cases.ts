@@ -135,12 +135,13 @@ export const acquireCases: ServerCase[] = [
     naive: /went on sleeping after the release/,
     async run(stage) {
       const messages = await stage.proxy()
-      messages.slow(500)
+      messages.hang()
       const lease = await (await stage.client()).acquire('k', { ttlMs: 60_000 })
       const client = await stage.client({ listenPort: messages.port })
       const waiting = client.acquire('k', { waitMs: 50_000, wait: 'for a message' })
       await comes('the waiter never subscribed', () => messages.counts.accepted > 0)
       await lease.release()
+      messages.heal()
       await outcome(waiting, stage.soonMs, 'went on sleeping after the release')
     },
   },

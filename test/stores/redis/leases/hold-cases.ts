@@ -139,7 +139,7 @@ export const holdCases: ServerCase[] = [
     title: 'when the lease is lost before the work returns, the error carries the value of the work',
     naive: /the value of the work is lost/,
     async run(stage) {
-      const client = await stage.client()
+      const client = await stage.client({ callTimeoutMs: 10_000 }) // Only the release's reply reveals the loss.
       const held = client.hold('k', { ttlMs: 30_000 }, async () => {
         await cli(stage.server.port, 'del', stage.keyOf('k'))
         return 42
