@@ -170,7 +170,7 @@ export class EtcdCluster {
       'a leader',
       async () => {
         for (const node of this.nodes) {
-          const status = await post(node.url, '/v3/maintenance/status', {}, 3_000).catch(() => undefined)
+          const status = await post(node.url, '/v3/maintenance/status', {}).catch(() => undefined)
           if (status?.leader === undefined) continue
           if (status.leader === (status.header as { member_id?: string } | undefined)?.member_id) return node
         }
@@ -196,13 +196,8 @@ async function members(count: number): Promise<Member[]> {
 }
 
 /** One request to a gateway, as a person with curl would send it. */
-export async function post(
-  url: string,
-  path: string,
-  body: unknown,
-  timeoutMs = 30_000,
-): Promise<Record<string, unknown>> {
-  const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(timeoutMs) }
+export async function post(url: string, path: string, body: unknown): Promise<Record<string, unknown>> {
+  const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(3_000) }
   const response = await fetch(url + path, init)
   const answer = (await response.json()) as Record<string, unknown>
   if (response.status !== 200) throw new Error(JSON.stringify(answer))

@@ -8,8 +8,7 @@ type Answer = {
   kvs?: { key: string; value: string; lease?: string; mod_revision: string }[]
 }
 
-const ask = (url: string, path: string, body: unknown, timeoutMs?: number) =>
-  post(url, path, body, timeoutMs) as Promise<Answer>
+const ask = (url: string, path: string, body: unknown) => post(url, path, body) as Promise<Answer>
 
 /** An etcd lease as many make it: the ttl as a whole number, whichever way it is cut. */
 export async function naiveLease(url: string, ttlMs: number): Promise<string> {
@@ -39,7 +38,7 @@ export function naiveLock(url: string, name: string, who: string, ttlMs: number)
   const key = btoa(`lock/${name}`)
   let actsAsHolder = false
   let lease = ''
-  const look = async (timeoutMs?: number) => (await ask(url, '/v3/kv/range', { key }, timeoutMs)).kvs?.[0]
+  const look = async () => (await ask(url, '/v3/kv/range', { key })).kvs?.[0]
   return {
     get actsAsHolder() {
       return actsAsHolder
@@ -60,7 +59,7 @@ export function naiveLock(url: string, name: string, who: string, ttlMs: number)
 
     async renew(): Promise<boolean> {
       try {
-        const seen = await look(3_000) // Its reply may never come.
+        const seen = await look()
         const over = { key, target: 'MOD', mod_revision: seen?.mod_revision ?? '0' }
         const write = { compare: [over], success: [{ request_put: { key, value: btoa(who), lease } }] }
         actsAsHolder = (await ask(url, '/v3/kv/txn', write)).succeeded === true
