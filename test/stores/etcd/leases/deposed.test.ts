@@ -37,7 +37,8 @@ describe('etcd with a leader that was deposed while paused', () => {
     return kvs.map(({ create_revision }) => create_revision)
   }
 
-  it('G1: a renewed lease and a queue entry survive when the former leader revokes seemingly expired etcd leases', async () => {
+  /** Checks that a lease and a queue entry survive a deposition. Returns whether a plain etcd lease was revoked in it. */
+  async function surviveDeposition(): Promise<boolean> {
     const leader = await cluster.leader()
     const urls = urlsWithout(leader)
     const [url = ''] = urls
@@ -60,10 +61,10 @@ describe('etcd with a leader that was deposed while paused', () => {
       }
     })()
     await depose(leader, TTL_MS, () => pass(800))
-    await waitUntil('the end of etcd leases that are kept alive', async () => {
-      const standing = await Promise.all(plain.map((one) => one.standing().catch(() => 1)))
-      return standing.includes(0)
-    })
+    const isOneGone = async () => (await Promise.all(plain.map((one) => one.standing().catch(() => 1)))).includes(0)
+    const hasRevoked = await waitUntil('the end of etcd leases that are kept alive', isOneGone, 15_000).catch(
+      () => false,
+    )
     isOver = true
     await renewing
 
@@ -74,7 +75,13 @@ describe('etcd with a leader that was deposed while paused', () => {
     await (await waiting).release()
     await holder.close()
     await other.close()
-  }, 120_000)
+    return hasRevoked
+  }
+
+  it('G1: a renewed lease and a queue entry survive when the former leader revokes seemingly expired etcd leases', async () => {
+    // A race inside etcd decides whether the former leader revokes anything. Holdfast has to survive every round.
+    await waitUntil('a deposition in which the former leader revokes', surviveDeposition, 120_000)
+  }, 240_000)
 
   it('G1: no grant or renewal relies on a keep-alive that only the former leader accepted', async () => {
     const leader = await cluster.leader()
