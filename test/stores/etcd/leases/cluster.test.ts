@@ -74,8 +74,9 @@ describe('etcd, three members', () => {
       is: 'held',
       token: lease.token,
     })
-    await lease.release()
-    await waitUntil('the release', async () => (await back.inspect('survives'))?.state !== 'held')
+    // After a confirmed release, the member must know of it at once. An unconfirmed one may still be on its way.
+    if ((await lease.release()).is === 'unknown')
+      await waitUntil('the release', async () => (await back.inspect('survives'))?.state !== 'held')
     const next = await ask('c')
     expect(next).toMatchObject({ is: 'granted' })
     expect(next.token).toBeGreaterThan(lease.token)

@@ -79,7 +79,7 @@ describe('etcd with a leader that was deposed while paused', () => {
   }
 
   it('G1: a renewed lease and a queue entry survive when the former leader revokes seemingly expired etcd leases', async () => {
-    // A race inside etcd decides whether the former leader revokes anything. Holdfast has to survive every round.
+    // The former leader does not always revoke anything. Holdfast has to survive every round.
     await waitUntil('a deposition in which the former leader revokes', surviveDeposition, 120_000)
   }, 240_000)
 

@@ -44,13 +44,12 @@ export function recordsCases(h: Harness): void {
 
 /** Moves the expiries of all records back, as if this time had passed. */
 async function age(db: Db, collection: string, ms: number): Promise<void> {
-  for (const { _id, state } of await named(db, collection)
-    .find({ state: { $type: 'string' } })
-    .toArray()) {
+  const records = named(db, collection)
+  for (const { _id, state } of await records.find({ state: { $type: 'string' } }).toArray()) {
     const record = JSON.parse(state)
     record.keepMs -= ms
     if (record.state === 'running') record.runEndsMs -= ms
     const aged = { state: JSON.stringify(record), keepMs: record.keepMs }
-    await named(db, collection).updateOne({ _id }, { $set: aged }, { writeConcern: { w: 'majority' } })
+    await records.updateOne({ _id }, { $set: aged }, { writeConcern: { w: 'majority' } })
   }
 }
