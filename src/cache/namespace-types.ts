@@ -58,7 +58,7 @@ export interface NamespaceOptions<Key, Value> {
   readonly shapeVersion?: number | string
   /**
    * Lets reads inside `transaction` and `update` use cached values, except values that the transaction has invalidated.
-   * After the transaction, the namespace's loader fills a missing entry if it gives the same value. Default false.
+   * After the transaction, a key that missed is loaded again, and cached if both loads agree. Default false.
    */
   readonly hitsInTransactions?: boolean
   /** The fraction of hits, from 0 to 1, that are reloaded to detect missing invalidations. Default: the cache's. */

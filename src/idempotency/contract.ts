@@ -107,7 +107,7 @@ export interface Records {
   extend(run: RunId, ttlMs: number, retentionMs: number, call?: CallOptions): Promise<'extended' | 'lost'>
   /**
    * Records the outcome of a run, even an expired one. Returns `lost`, and changes nothing, if another run has taken
-   * over. It is safe to repeat.
+   * over. It is idempotent.
    */
   finish(run: RunId, end: End, retentionMs: number, call?: CallOptions): Promise<'recorded' | 'lost'>
   /**

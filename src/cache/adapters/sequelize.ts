@@ -46,6 +46,7 @@ export function sequelizeTransactions(namespace: ClsNamespace): AmbientTransacti
       const { forceCleanup, rollback } = transaction
       let isCommitted = true
       // Private API of sequelize: transaction.forceCleanup (written), the only sign that the commit has failed.
+      // Before Sequelize 6.20.1, a failed commit looks successful, so its invalidations are not repeated.
       transaction.forceCleanup = () => {
         isCommitted = false
         return forceCleanup.call(transaction)

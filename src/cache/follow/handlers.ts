@@ -124,6 +124,7 @@ export class Handlers {
   /**
    * With the default replica identity, Postgres sends only the primary key of a deleted row, and Debezium fills the
    * other columns with placeholders. The returned row calls `onGuess` when the handler reads a possible placeholder.
+   * A column's default, such as `status: 'new'`, is not recognized, so the handler can then invalidate the wrong key.
    */
   #watched(table: string, row: ChangedRow, of: RowChange['oldRowOf'], onGuess: (column: string) => void): ChangedRow {
     if (of === undefined) return row
@@ -171,6 +172,7 @@ export class Handlers {
    * Handles a message that lacks the old row. A cache key may depend on a column's old value, such as the previous
    * email address. That key is unknown, so the namespaces that the handler has touched are cleared. A tag can be in any
    * namespace. After a tag, or if nothing was touched, this method throws, which clears the whole cache.
+   * A namespace behind a condition that no row has met yet, as in `if (row.email) byEmail.invalidate(…)`, stays stale.
    */
   async #clearTouched(table: string, advice: string): Promise<void> {
     const { transactions, events } = this.#context
