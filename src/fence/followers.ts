@@ -1,4 +1,7 @@
 // Lets one transaction check its grants against the fence, while other transactions with the same grants wait for it.
+//
+// Only an arriving call schedules another check. A fixed number of workers makes no call while all of them wait, so two
+// hung checks then block the rest. If those checks hang while connecting, pg's `connectionTimeoutMillis` ends them.
 import type { Clock, Timer } from '../core/clock.js'
 
 /** A check can hang on a silent connection. So after this time, a follower starts a second check. */

@@ -1,5 +1,8 @@
 // Warns if the application's function begins or ends a transaction on the connection of pg that it has borrowed.
 // Rejecting its further statements would be worse, because the first half of its writes is already committed.
+//
+// The warning relies on the server's notices, so `client_min_messages = error` hides it. It also misses a `commit` that
+// is followed by `begin` or by an error, unless the function sent its own `begin` first.
 import { systemClock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 
