@@ -15,11 +15,11 @@ const LATEST_CHECK_MS = Date.UTC(9900, 0)
 
 /** Options of `nextTimes`. */
 export interface NextTimesOptions {
-  /** How many times to return, up to 1,000. Default 1. */
+  /** How many dates to return, up to 1,000. Default 1. */
   count?: number | undefined
-  /** Only later times are returned. Default: the present. */
+  /** Returns only dates after this one. Default: the current time. */
   after?: Date | undefined
-  /** Also rejects a pattern or time zone that `schedule` only warns of, such as `BST`. Default false. */
+  /** Also rejects a pattern or time zone that `schedule` only warns about, such as `BST`. Default false. */
   strict?: boolean | undefined
 }
 

@@ -12,7 +12,7 @@ import { retryableOf } from './history.js'
 export interface RunNowOptions {
   /** Repeats the latest of the last ten runs that has not succeeded, with its own `scheduledFor`. Default false. */
   retry?: boolean | undefined
-  /** The past time to run: a `Date`, or an ISO 8601 string with a zone. Default: the time of the request. */
+  /** The run to backfill: a past `Date`, or an ISO 8601 string with a zone. Default: the time of the request. */
   scheduledFor?: Date | string | undefined
 }
 

@@ -13,22 +13,22 @@ export interface ScheduleOptions extends LeaseOptions {
    */
   maxLateMs?: number | undefined
   /**
-   * Starts a run that throws again, after this policy's delay and only before the next scheduled time. The work must be
-   * safe to repeat, even with a fence. Default none.
+   * A policy for retrying a run that throws. Retries stop when the next run is due. The job must be idempotent, even if
+   * its writes are fenced. Default none.
    */
   retryFailed?: RetryPolicy | undefined
   /**
-   * Restarts a run that crashed or was aborted, up to three starts. Starts interrupted by `stop` or `close` do not
-   * count. The work must be safe to repeat, even with a fence. Default: true with `retryFailed`, otherwise false.
+   * Restarts a run that crashed or was aborted, at most twice. Restarts after `stop` or `close` do not count. The job
+   * must be idempotent, even if its writes are fenced. Default: true with `retryFailed`, otherwise false.
    */
   restartInterrupted?: boolean | undefined
-  /** If true, `stop` and `close` give a run 90 % of `drainMs` to finish before they abort its signal. Default false. */
+  /** Gives a run 90% of the client's `drainMs` to finish before `stop` or `close` aborts its signal. Default false. */
   finishOnShutdown?: boolean | undefined
 }
 
 /** The lease of a scheduled run. */
 export interface ScheduledRun extends Lease {
-  /** The time for which this run was scheduled. A restart or a further attempt has the same time. */
+  /** The time for which this run was scheduled. Retries and restarts keep it. */
   readonly scheduledFor: Date
 }
 
@@ -38,7 +38,7 @@ export interface ScheduledRun extends Lease {
  */
 export interface CurrentRun extends ScheduledRun {
   /**
-   * 1 at first, and one higher in each further attempt of `retryFailed`. A restart after a crash or a shutdown keeps the
+   * Starts at 1, and increases with each retry under `retryFailed`. A restart after a crash or a shutdown keeps the
    * number. It is always set, and optional only so that a test double can omit it.
    */
   readonly attempt?: number

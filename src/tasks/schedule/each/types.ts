@@ -30,7 +30,7 @@ export interface IntervalEntry<Id extends EntryId = EntryId> extends Omit<Schedu
 export interface ScheduleEachOptions<Id extends EntryId = EntryId, Entry = ScheduleEntry<Id>> extends ScheduleOptions {
   /** Returns all entries, at most 20,000. Each process calls it every 10 seconds, and waits up to 30 seconds for it. */
   list: () => readonly Entry[] | PromiseLike<readonly Entry[]>
-  /** How many runs may work at once across all processes, up to 1,000. Further runs wait. Default: no limit. */
+  /** The maximum number of concurrent runs across all processes, up to 1,000. Other runs wait. Default: no limit. */
   limit?: number | undefined
 }
 
@@ -43,14 +43,14 @@ export interface EntryRun<Id extends EntryId = EntryId> extends CurrentRun {
 /** The schedules of one `scheduleEach` call. `leases.close()` stops them too. */
 export interface ScheduleSet {
   /**
-   * Reads the list in this process immediately, and resolves when its schedules match it. Working runs are not awaited.
+   * Calls `list` immediately, and resolves once this process has applied it, without waiting for runs in progress.
    *
-   * @throws the error of `list`, if the read fails.
+   * @throws the error from `list` if it fails.
    * @throws `ClosedError` after `stop` or `close`.
    */
   refresh(): Promise<void>
   /**
-   * Stops reading the list, and stops each schedule like `task.stop()`. The records stay.
+   * Stops reading the list, and stops each schedule like `task.stop()`. Their stored state is kept.
    *
    * @throws `DrainTimeoutError` if a run has not returned after `drainMs`.
    */
