@@ -246,6 +246,9 @@ export class Node {
   /**
    * Returns the set in which requests wait for this check. On a hung server the check never settles, so its promise
    * would keep every attached request in memory. A request can leave the set at its timeout.
+   *
+   * A hung Redis server still gets up to one `INFO` per request timeout. Its client keeps those commands in memory
+   * until the server responds or the connection closes.
    */
   #startIdCheck(call: CallOptions): Set<UnsentRequest> {
     const waiting = new Set<UnsentRequest>()

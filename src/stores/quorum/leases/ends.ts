@@ -79,6 +79,7 @@ export function withdraw(quorum: Quorum, key: string, claim: string, call?: Call
   })
 }
 
+/** A revocation names no claim. If it reaches a node late, it applies to the key's next holder on that node. */
 export async function revoke(
   quorum: Quorum,
   key: string,

@@ -22,7 +22,9 @@ export interface RedisConnection {
  * a failover behind one address, and after 5 seconds without a response.
  *
  * `create` is called immediately, and again for each replacement. It must return a new client of ioredis or node-redis.
- * Holdfast connects that client, listens to its errors, and closes it.
+ * Holdfast connects that client, quotes its last error in timeouts, and closes it. With `lazyConnect` or node-redis,
+ * the client connects at the first command. A replacement takes over once it has responded, and the old client is
+ * closed 5 seconds later.
  *
  * Throws InvalidArgumentError when `create` is not a function, or returns a client that is already in use.
  *
