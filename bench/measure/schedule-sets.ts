@@ -87,6 +87,10 @@ async function healthOf(way: Way, { processes }: Site): Promise<Sample> {
   }
 }
 
+/**
+ * Before its job starts, each run reads its records, commits its lease and its start, and checks for a pause. It holds
+ * a permit meanwhile, so the total time exceeds the ideal.
+ */
 export async function dueAtOnce(way: Way, defer: Defer, setupMs = SETUP_MS): Promise<Sample> {
   const site = await openSite(way, 2, defer)
   const { processes } = site

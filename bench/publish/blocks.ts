@@ -1,13 +1,14 @@
 // The generated parts of a page. Each stands between `<!--bench:NAME-->` and `<!--/bench-->`.
+// `NAME:2` selects the second table of a benchmark, so that each table can follow its own explanation.
 import { groupBy } from '../../src/core/lists.js'
 import type { Result } from '../harness/result.js'
-import { table } from '../harness/table.js'
 import { CHART_TITLE, chart } from './chart.js'
 import { comparison } from './comparison.js'
 import { headlines } from './headlines.js'
+import { pageTables } from './page-tables.js'
 
 export const CHART_FILE = 'benchmarks.svg'
-const BLOCK = /(<!--bench:([a-z-]+)-->\n)[\s\S]*?(<!--\/bench-->)/g
+const BLOCK = /(<!--bench:([a-z-]+(?::\d)?)-->\n)[\s\S]*?(<!--\/bench-->)/g
 const NO_RESULT = 'Not measured.'
 
 export const blockNames = (text: string): string[] => [...text.matchAll(BLOCK)].map(([, , name = '']) => name)
@@ -21,8 +22,10 @@ function block(name: string, results: readonly Result[]): string | undefined {
   if (name === 'chart') return chart(results) && `![${CHART_TITLE}](${CHART_FILE})`
   if (name === 'machine') return machines(results)
   if (name === 'headlines') return headlines(results)
-  const result = results.find(({ bench }) => bench === name)
-  return result && table(result)
+  const [bench, part] = name.split(':')
+  const result = results.find((at) => at.bench === bench)
+  const parts = result && pageTables(result)
+  return part === undefined ? parts?.join('\n\n') : parts?.[Number(part) - 1]
 }
 
 /** The hardware and dates of most results, and of each exception. */
@@ -31,9 +34,9 @@ function machines(results: readonly Result[]): string | undefined {
   const [most, ...others] = groups.map(([hardware, group]) => {
     const days = group.map(({ when }) => when.slice(0, 10)).sort()
     const dates = days[0] === days.at(-1) ? `on ${days[0]}` : `from ${days[0]} to ${days.at(-1)}`
-    return { benches: group.map(({ bench }) => `\`${bench}\``).join(', '), place: `${dates}, with ${hardware}` }
+    return { benches: group.map(({ bench }) => `\`${bench}\``).join(' and '), place: `${dates}, with ${hardware}` }
   })
-  const exceptions = others.map(({ benches, place }) => ` ${benches}: ${place}.`)
+  const exceptions = others.map(({ benches, place }) => ` The results of ${benches} were measured ${place}.`)
   return most && `Measured ${most.place}.${exceptions.join('')}`
 }
 

@@ -58,7 +58,8 @@ describe('the benchmarks', () => {
   it('all load, and each has one table on the benchmarks page', async () => {
     for (const name of await names()) await expect(load(name)).resolves.toHaveProperty('title')
     const page = await readFile(new URL(`../../${PAGE}`, import.meta.url), 'utf8')
-    expect(blockNames(page).sort()).toEqual([...(await names()), 'chart', 'machine'].sort())
+    const firstTables = blockNames(page).flatMap((name) => /^([a-z-]+)(:1)?$/.exec(name)?.[1] ?? [])
+    expect(firstTables.sort()).toEqual([...(await names()), 'chart', 'machine'].sort())
   })
 
   it("have 21 rounds for the README's table, which has at most six rows", async () => {

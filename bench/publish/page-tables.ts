@@ -1,0 +1,41 @@
+// The tables of the benchmarks page: those of the terminal, with labels for readers who do not know the benchmarks.
+import { MANY, ONE, REQUESTS } from '../harness/benchmark.js'
+import type { Figure, Measured } from '../harness/result.js'
+import { table } from '../harness/table.js'
+
+/** Headers that need more than a capital letter. The stored results identify their figures by the names on the left. */
+const HEADERS: Readonly<Record<string, string>> = {
+  [ONE.title]: '1 caller',
+  [MANY.title]: `${MANY.inFlight} callers`,
+  [REQUESTS.title]: 'Throughput',
+  'p99, ms': 'p99 latency, ms',
+  'commands each': 'Commands per acquisition',
+  'server CPU each, µs': 'Server CPU per acquisition, µs',
+  lost: 'Leases lost',
+  'release to grant, ms': 'Handover time, ms',
+  'heap of a process, MB': 'Heap per process, MB',
+  'leases that a leader lost': 'Leases lost',
+  'one process that starts and rests': 'List size',
+  'start, s': 'Startup, s',
+  'commands sent a minute': 'Idle commands/min',
+  'longest delay at rest, ms': 'Longest delay, ms',
+  'saved to their rows/s': 'Saved/s',
+}
+/** Names of packages, methods and percentiles keep their case. */
+const NAME = /^(better-sqlite3|admit|transaction|set|p99)\b/
+
+const header = (title: string): string =>
+  HEADERS[title] ?? (NAME.test(title) ? title : title.charAt(0).toUpperCase() + title.slice(1))
+
+const labelled = (figure: Figure): Figure => ({
+  ...figure,
+  column: header(figure.column),
+  ...(figure.table !== undefined && { table: header(figure.table) }),
+})
+
+/** Returns the tables and then the notes. */
+export function pageTables(measured: Measured): string[] {
+  const text = table({ ...measured, figures: measured.figures.map(labelled) })
+  // A terminal needs a word to mark a winner. On a page, bold is enough, and "0.99× faster" reads as a contradiction.
+  return text.replaceAll(/ (faster|better)\*\*/g, (mark) => '**'.padEnd(mark.length)).split('\n\n')
+}
