@@ -27,7 +27,7 @@ import type { Task, TaskHost } from './tasks/task.js'
 export interface LeaseClient extends LockClient {
   /**
    * Runs `work` in one process at a time. When `work` returns, another process can take over. This process stays a
-   * candidate until you stop the returned `Task`. Errors of `work` are reported as the event `work-failed`.
+   * candidate until you stop the returned `Task`. Errors from `work` are reported as `work-failed` events.
    *
    * Defaults, unless the client sets others: `ttlMs` 30,000. A crashed leader is replaced after about that time.
    *
@@ -46,7 +46,7 @@ export interface LeaseClient extends LockClient {
   elect(name: string, work: LeaderWork): Task
   /**
    * Runs `work` in one process at a time. When `work` returns, another process can take over. This process stays a
-   * candidate until you stop the returned `Task`. Errors of `work` are reported as the event `work-failed`.
+   * candidate until you stop the returned `Task`. Errors from `work` are reported as `work-failed` events.
    *
    * Defaults, unless the client sets others: `ttlMs` 30,000. A crashed leader is replaced after about that time.
    *
@@ -65,8 +65,8 @@ export interface LeaseClient extends LockClient {
   elect(name: string, options: LeaseOptions, work: LeaderWork): Task
   /**
    * Runs `work` once for each scheduled time, in one of the processes that have this schedule. `when` is a cron pattern
-   * in UTC, `{ cron, timezone }`, or an interval in ms. A run that throws is reported as the event `work-failed`, and
-   * starts again only with `retryFailed`.
+   * in UTC, `{ cron, timezone }`, or an interval in ms. A run that throws is reported as a `work-failed` event, and
+   * is only retried if you set `retryFailed`.
    *
    * Defaults: `maxLateMs` 3,600,000, so a missed run starts up to an hour late. `finishOnShutdown` false, and
    * without `retryFailed` also `restartInterrupted`, so a shutdown aborts a run for good.
@@ -81,8 +81,8 @@ export interface LeaseClient extends LockClient {
   schedule(name: string, when: Schedule, work: (run: CurrentRun) => unknown): Task
   /**
    * Runs `work` once for each scheduled time, in one of the processes that have this schedule. `when` is a cron pattern
-   * in UTC, `{ cron, timezone }`, or an interval in ms. A run that throws is reported as the event `work-failed`, and
-   * starts again only with `retryFailed`.
+   * in UTC, `{ cron, timezone }`, or an interval in ms. A run that throws is reported as a `work-failed` event, and
+   * is only retried if you set `retryFailed`.
    *
    * Defaults: `maxLateMs` 3,600,000, so a missed run starts up to an hour late. `finishOnShutdown` false, and
    * without `retryFailed` also `restartInterrupted`, so a shutdown aborts a run for good.
@@ -121,9 +121,9 @@ export interface LeaseClient extends LockClient {
 export interface OperatorClient extends LeaseClient {
   // One signature keeps wrappers of this method compiling. `valueOf` lets the index of `names.map(runNow)` fit too.
   /**
-   * Requests one extra run of a schedule, even during a pause. A process starts it within 30 seconds, or after the run
-   * in progress. It runs for `scheduledFor`, or with `retry` for the latest run that has not succeeded, and the schedule
-   * does not move. Returns false if a request is already pending, or if there is nothing to retry.
+   * Requests one extra run of a schedule, even if it is paused. The run starts within 30 seconds, or after the run in
+   * progress, and does not shift the schedule. Pass `scheduledFor` to backfill a particular run, or `retry` to repeat
+   * the latest run that has not succeeded. Returns false if a request is already pending, or there is nothing to retry.
    *
    * Defaults: without either option, the run is for the time of the request.
    *
@@ -140,7 +140,7 @@ export interface OperatorClient extends LeaseClient {
     options?: { retry?: boolean | undefined; scheduledFor?: Date | string | undefined; valueOf?: unknown },
   ): Promise<boolean>
   /**
-   * Keeps all processes from starting the scheduled runs until `resume`. A run in progress goes on.
+   * Pauses a schedule in all processes until you call `resume`. A run in progress continues.
    *
    * @throws `InvalidArgumentError` if no schedule of this name has been started on the store.
    * @throws `StoreError` if the store fails.
@@ -152,7 +152,7 @@ export interface OperatorClient extends LeaseClient {
    */
   pause(name: string): Promise<boolean>
   /**
-   * Ends a pause. The times that passed during the pause are not made up for.
+   * Resumes a paused schedule. Runs that were due during the pause are not backfilled.
    *
    * @throws `InvalidArgumentError` if no schedule of this name has been started on the store.
    * @throws `StoreError` if the store fails.

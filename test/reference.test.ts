@@ -87,7 +87,7 @@ function options(members: readonly Member[]): string {
       /^(.*?) ?(?:Default:?|By default) (.*?)\.?$/.exec(summary) ?? []
     return `| \`${name}\` | ${cell(about)} | ${cell(byDefault)} |\n`
   })
-  return `| option | meaning | default |\n| --- | --- | --- |\n${rows.join('')}`
+  return `| Option | Description | Default |\n| --- | --- | --- |\n${rows.join('')}`
 }
 
 const signatureOf = ({ name, parameters }: Member) =>
@@ -97,7 +97,7 @@ function properties(members: readonly Member[]): string {
   const rows = members.map((member) => {
     return `| \`${signatureOf(member)}\` | ${cell(`${member.summary} ${member.errors}`.trim())} |\n`
   })
-  return `| member | meaning |\n| --- | --- |\n${rows.join('')}`
+  return `| Member | Description |\n| --- | --- |\n${rows.join('')}`
 }
 
 function table(names: string, isAdvanced: boolean): string {

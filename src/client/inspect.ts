@@ -52,7 +52,7 @@ export interface ScheduleDetails {
   readonly requestedAt: Date | undefined
   /** If that request is a retry, the scheduled time that it repeats. */
   readonly retryFor?: Date | undefined
-  /** Set while a further attempt of `retryFailed` is planned. */
+  /** Set while a retry is planned under `retryFailed`. */
   readonly nextAttemptAt?: Date | undefined
 }
 
@@ -79,7 +79,7 @@ export interface RecordedRun extends LastRun {
   readonly requested: boolean
   /** True if the run was requested for a past time that had not succeeded. */
   readonly retry?: boolean
-  /** For a further attempt of `retryFailed`, its number. The first attempt has none. */
+  /** For a retry under `retryFailed`, the attempt number. The first attempt has none. */
   readonly attempt?: number
 }
 

@@ -41,7 +41,7 @@ export interface Lease {
   readonly token: number
   /** Plain data that identifies this lease to a fence. Its key includes the client's prefix. */
   readonly grant: Grant
-  /** True while the lease is valid by the local clock. No I/O. */
+  /** True while the lease is valid according to the local clock. Does not contact the store. */
   readonly held: boolean
   /** How long the lease stays valid without another renewal. 0 once it has ended. */
   readonly remainingMs: number
@@ -78,7 +78,7 @@ export interface Lease {
    */
   renew(): Promise<void>
   /**
-   * Releases the lease. Has a timeout, never rejects, and is safe to repeat.
+   * Releases the lease. The call has a timeout, never rejects, and is idempotent.
    *
    * @example
    * ```ts

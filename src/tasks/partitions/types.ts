@@ -13,8 +13,8 @@ export interface PartitionOptions extends LeaseOptions {
    */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
   /**
-   * Partitions are rebalanced once no process has joined or left for this long. Rebalancing waits at most six times
-   * `settleMs`. Default 10,000.
+   * Partitions are rebalanced once no process has joined or left for this long. Constant changes delay rebalancing by
+   * at most six times `settleMs`. Default 10,000.
    */
   settleMs?: number | undefined
   /**
