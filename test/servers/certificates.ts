@@ -1,10 +1,11 @@
 // Certificates for the tests of TLS: an authority of their own, and a `fetch` that brings a client's certificate.
 import { execFileSync } from 'node:child_process'
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { chmodSync, chownSync, copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { Agent, request } from 'node:https'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { EtcdFetch } from '../../src/stores/etcd/index.js'
+import { serverUser } from './folders.js'
 import { programPath } from './programs.js'
 
 const openssl = (...args: string[]) => execFileSync(programPath('openssl'), args, { stdio: 'ignore' })
@@ -40,6 +41,19 @@ export class Authority {
       '-out',
       certificate as string,
     )
+  }
+
+  /** Issues a server's certificate into `folder`. Postgres requires a key that only its own user can read. */
+  issueInto(folder: string): { cert: string; key: string } {
+    this.issue('server')
+    const copy = (name: string): string => {
+      const [file, user] = [join(folder, name), serverUser()]
+      copyFileSync(this.file(name), file)
+      chmodSync(file, 0o600)
+      if (user?.uid !== undefined) chownSync(file, user.uid, 0)
+      return file
+    }
+    return { cert: copy('server.pem'), key: copy('server.key') }
   }
 
   /** What etcd is started with, so that it serves TLS alone and demands certificates of its clients. */
