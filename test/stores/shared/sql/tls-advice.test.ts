@@ -1,0 +1,90 @@
+// The advice of the SQL stores when TLS is why a connection fails.
+import { writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { createPool } from 'mysql2/promise'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import type { LeaseStore } from '../../../../src/index.js'
+import { mysqlStore } from '../../../../src/stores/mysql/index.js'
+import { postgresStore } from '../../../../src/stores/postgres/index.js'
+import { adviceOnConnection } from '../../../../src/stores/shared/sql/failure.js'
+import { Authority } from '../../../servers/certificates.js'
+import { removeFolder, serverFolder, serverUser } from '../../../servers/folders.js'
+import { MysqlServer } from '../../../servers/mysql.js'
+import { PostgresServer } from '../../../servers/postgres.js'
+import { clientKinds } from '../../postgres/clients.js'
+import { errorOf, request } from '../../postgres/harness.js'
+
+const UNTRUSTED = { outcome: 'none', permanent: false, message: expect.stringContaining('NODE_EXTRA_CA_CERTS') }
+
+let authority: Authority
+let folder: string
+let postgres: PostgresServer
+let mysql: MysqlServer
+
+beforeAll(async () => {
+  authority = new Authority()
+  folder = serverFolder('tls', serverUser())
+  const { cert, key } = authority.issueInto(folder)
+  const hba = join(folder, 'pg_hba.conf')
+  writeFileSync(hba, 'local all all trust\nhost all postgres all trust\nhostssl all app all trust\n')
+  const settings = ['ssl = on', `ssl_cert_file = '${cert}'`, `ssl_key_file = '${key}'`, `hba_file = '${hba}'`]
+  postgres = await PostgresServer.start({ settings })
+  mysql = await MysqlServer.start({ args: [`--ssl-cert=${cert}`, `--ssl-key=${key}`] })
+  const pool = mysql.pool()
+  await pool.query('SET GLOBAL require_secure_transport = ON').finally(() => pool.end())
+})
+
+afterAll(async () => {
+  await Promise.all([postgres?.stop(), mysql?.stop()])
+  authority.remove()
+  removeFolder(folder)
+})
+
+const failureOf = (store: LeaseStore) =>
+  errorOf(store.acquire(request('report', 'a'), { timeoutMs: 60_000 })).finally(() => store.close())
+
+describe.each(clientKinds)('Postgres through $name', ({ open }) => {
+  function failureAt(url: string) {
+    const { client, close } = open(url)
+    onTestFinished(async () => void (await close()))
+    return failureOf(postgresStore(client))
+  }
+
+  it('an unknown authority gives a temporary error that says how to trust it', async () => {
+    expect(await failureAt(`${postgres.url}?sslmode=verify-full`)).toMatchObject(UNTRUSTED)
+  })
+
+  it('a plain connection of a role that needs TLS gives an error that names TLS', async () => {
+    expect(String(await failureAt(`${postgres.url.replace('postgres@', 'app@')}?sslmode=disable`))).toContain(
+      'require TLS',
+    )
+  })
+})
+
+describe('MySQL', () => {
+  function failureWith(options: object) {
+    const pool = createPool({ host: '127.0.0.1', port: mysql.port, user: 'root', database: 'test', ...options })
+    onTestFinished(() => pool.end())
+    return failureOf(mysqlStore(pool))
+  }
+
+  it('an unknown authority gives a temporary error that says how to trust it', async () => {
+    expect(await failureWith({ ssl: {} })).toMatchObject(UNTRUSTED)
+  })
+
+  it('require_secure_transport gives an error that names TLS', async () => {
+    expect(String(await failureWith({}))).toContain('requires TLS')
+  })
+})
+
+it.each([
+  ['self-signed certificate', 'NODE_EXTRA_CA_CERTS'],
+  ['certificate has expired', 'NODE_EXTRA_CA_CERTS'],
+  ['unable to verify the first certificate; if the root CA is installed locally, try', 'NODE_EXTRA_CA_CERTS'],
+  ["Hostname/IP does not match certificate's altnames", 'NODE_EXTRA_CA_CERTS'],
+  ['Connections using insecure transport are prohibited while --require_secure_transport=ON.', 'requires TLS'],
+  ['getaddrinfo ENOTFOUND certificates-db', 'the address is correct'],
+  ['getaddrinfo ENOTFOUND db-certificate', 'the address is correct'],
+])('the advice for "%s" mentions %s', (message, advice) => {
+  expect(adviceOnConnection(message)).toContain(advice)
+})
