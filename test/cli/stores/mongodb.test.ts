@@ -30,6 +30,7 @@ describe('a mongodb: URL', () => {
   it.each([
     [`mongodb://me:${PASSWORD}@db`, 'must name one database'],
     [`mongodb+srv://me:${PASSWORD}@a.example.test/?w=1`, 'must name one database'],
+    [`mongodb+srv://me:${PASSWORD}@a.example.test/?appName=Cluster0`, 'write /test'],
     [`mongodb://me:12/${PASSWORD}@db/x`, 'as %2F'],
     [`mongodb://me:12/x?${PASSWORD}@db/x`, 'as %2F'],
     [`mongodb://me:a@${PASSWORD}@db/x`, 'write @ as %40'],
