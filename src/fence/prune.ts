@@ -1,6 +1,7 @@
 // The rule by which every fence prunes: it deletes the resources whose stored token was issued more than `olderThanMs`
 // ago. Most tokens are timestamps, so a fenced write needs to store no time. Each earlier holder had lost its lease when
 // the stored token was issued, so only a holder that is at least `olderThanMs` late can write after the deletion.
+// If a pruned token is still in use, its holder's next write stores it again.
 import { checkDuration } from '../core/checks.js'
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'

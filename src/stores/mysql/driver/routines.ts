@@ -28,6 +28,7 @@ const withVersionedCode = (sql: string): string => sql.replaceAll(/\/\*!\d*(.*?)
 
 async function missingAmong(executor: Executor, database: string | undefined, names: string[]): Promise<string[]> {
   const existing = await namesIn(executor, 'routines', database, '')
+  // Procedure names ignore case, so two stores whose table names differ only in case share their leases.
   return names.filter((name) => !existing.includes(name.toLowerCase()))
 }
 

@@ -1,4 +1,5 @@
 // The check of a grant that `admit` and `fence.transaction` share. It locks the resource, and then compares the tokens.
+// At READ COMMITTED, an uncontended check of a new token takes one statement with pg 8.21 or later, and otherwise two.
 import { BoundedMap } from '../../../core/bounded-map.js'
 import { systemClock } from '../../../core/clock.js'
 import type { Responses } from '../../../fence/responses.js'

@@ -121,7 +121,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
     },
     'pg, mysql2': { 'the driver with admit': driver },
     'Prisma 8': engine === 'postgres' ? { 'Prisma 8': orm('Prisma 8') } : {},
-    'Prisma 6 and 7': { 'Prisma 6': orm('Prisma'), 'Prisma 7': orm('Prisma 7') },
+    'Prisma 6 and 7 with guardPrisma': { 'Prisma 6': orm('Prisma'), 'Prisma 7': orm('Prisma 7') },
     'Prisma 6 and 7 without guardPrisma': {
       'unguarded Prisma 6': orm('Prisma', true),
       'unguarded Prisma 7': orm('Prisma 7', true),
@@ -215,7 +215,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
   it('every row of the table has a test, and has advice if a statement can commit', () => {
     expect([...table.keys()].sort()).toEqual([...Object.keys(rows), 'Mongoose'].sort())
     for (const [name, { branch, deadlock, advice }] of table) {
-      if ([branch, deadlock].includes('commits')) expect(advice, name).not.toBe('')
+      if ([branch, deadlock].includes('commits')) expect(advice, name).not.toMatch(/^(Nothing)?$/)
     }
   })
 
