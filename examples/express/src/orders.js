@@ -5,7 +5,7 @@ import { charge, ship } from './provider.js'
 
 /** Returns the order, or null if the product is sold out. A retry gets the same order. */
 export function placeOrder(requestKey, customer, product) {
-  // The middleware's record has requestKey itself, so this record needs a key that is derived from it.
+  // Each step needs its own key, because the middleware stores the response under requestKey.
   const key = keyOf('checkout', 'order', fingerprintOf(requestKey))
   return changeProduct(product, (tx) =>
     onceInTransaction(tx, records, { key, fingerprint: fingerprintOf({ product }) }, () =>
@@ -23,7 +23,7 @@ async function reserveStock(tx, customer, product) {
   return { id, customer, product, cents } // recorded as JSON, so it cannot contain a Date or a Decimal
 }
 
-/** Returns 'paid' or 'declined'. Each step is safe to repeat, and the provider is called outside the lock. */
+/** Returns 'paid' or 'declined'. Each step is idempotent, and the provider is called outside the lock. */
 export async function completeOrder(order) {
   const payment = { key: keyOf('checkout', 'payment', order.id), fingerprint: fingerprintOf(order.cents) }
   const status = await once(records, { ...payment, onFailure: () => 'unknown', onUnknown: 'run' }, () => charge(order))
