@@ -13,7 +13,7 @@ export class Holdfast {
 
   onModuleInit = () => this.fence.install(this.pool)
 
-  // For tests, which only call app.close(). After a signal, the jobs have already ended.
+  // Stops the jobs when a test calls app.close().
   onModuleDestroy = () => this.leases.close().catch(console.error)
 
   async onApplicationShutdown() {
