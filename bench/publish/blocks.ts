@@ -36,7 +36,7 @@ function machines(results: readonly Result[]): string | undefined {
     const dates = days[0] === days.at(-1) ? `on ${days[0]}` : `from ${days[0]} to ${days.at(-1)}`
     return { benches: group.map(({ bench }) => `\`${bench}\``).join(' and '), place: `${dates}, with ${hardware}` }
   })
-  const exceptions = others.map(({ benches, place }) => ` The results of ${benches} were measured ${place}.`)
+  const exceptions = others.map(({ benches, place }) => ` The benchmarks named ${benches} ran ${place}.`)
   return most && `Measured ${most.place}.${exceptions.join('')}`
 }
 

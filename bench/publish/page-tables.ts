@@ -19,6 +19,10 @@ const HEADERS: Readonly<Record<string, string>> = {
   'start, s': 'Startup, s',
   'commands sent a minute': 'Idle commands/min',
   'longest delay at rest, ms': 'Longest delay, ms',
+  'admit, lock': 'admit, new token',
+  'admit, leader': 'admit, repeated token',
+  'transaction, lock': 'transaction, new token',
+  'transaction, leader': 'transaction, repeated token',
   'saved to their rows/s': 'Saved/s',
 }
 /** Names of packages, methods and percentiles keep their case. */
@@ -33,9 +37,16 @@ const labelled = (figure: Figure): Figure => ({
   ...(figure.table !== undefined && { table: header(figure.table) }),
 })
 
+/** The page's section on the method says this once, for all tables. */
+const METHOD_NOTE = /^(Brackets give .*|Turns last \d+ ms\. ?)/gm
+
 /** Returns the tables and then the notes. */
 export function pageTables(measured: Measured): string[] {
   const text = table({ ...measured, figures: measured.figures.map(labelled) })
   // A terminal needs a word to mark a winner. On a page, bold is enough, and "0.99× faster" reads as a contradiction.
-  return text.replaceAll(/ (faster|better)\*\*/g, (mark) => '**'.padEnd(mark.length)).split('\n\n')
+  return text
+    .replaceAll(/ (faster|better)\*\*/g, (mark) => '**'.padEnd(mark.length))
+    .replaceAll(METHOD_NOTE, '')
+    .split('\n\n')
+    .filter(Boolean)
 }
