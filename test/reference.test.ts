@@ -17,8 +17,12 @@ const PAGES = ['docs/reference/client.md', 'docs/reference/schedules.md']
  */
 const MARK = /<!-- (members|advanced members|method): (.+) -->\n[\s\S]*?<!-- end -->/g
 const ADVANCED = ['marginMs', 'renewEveryMs', 'callTimeoutMs', 'maxLocalWaiters', 'maxHandovers', 'clock', 'random']
-/** The page says this once, for all methods. */
-const COMMON_ERROR = 'Throws `StoreError` if the store fails.'
+/** The client's page says these once, for all methods. */
+const COMMON_ERRORS = [
+  '`StoreError` if the store fails.',
+  '`ClosedError` after `close`.',
+  '`InvalidArgumentError` for an invalid name or option.',
+]
 
 const parse = (path: string) => ts.createSourceFile(path, read(path), ts.ScriptTarget.Latest, true).statements
 const interfaces = readdirSync(join(root, 'src'), { recursive: true, encoding: 'utf8' })
@@ -41,6 +45,10 @@ interface Member {
   readonly parameters: readonly string[] | undefined
 }
 
+function either(first: string, second: string): string {
+  return `${first.replace(/\.$/, '')}, or ${second}`
+}
+
 function membersOf(name: string): readonly Member[] {
   const found = interfaces.find((statement) => statement.name.text === name)
   if (found === undefined) throw new Error(`there is no interface ${name}`)
@@ -58,12 +66,12 @@ function membersOf(name: string): readonly Member[] {
     const summary = comment.join('').replace(/\n\nDefaults\b.*/s, '')
     const errors = ts
       .getAllJSDocTags(first as ts.TypeElement, ts.isJSDocThrowsTag)
-      .map((tag) => `Throws ${ts.getTextOfJSDocComment(tag.comment)}`)
-      .filter((error) => error !== COMMON_ERROR)
+      .map((tag) => ts.getTextOfJSDocComment(tag.comment) ?? '')
+      .filter((error) => !COMMON_ERRORS.includes(error))
     return {
       name,
       summary: summary.replaceAll(/\s+/g, ' '),
-      errors: errors.join(' ').replaceAll(/\s+/g, ' '),
+      errors: errors.length === 0 ? '' : `Throws ${errors.reduce(either)}`.replaceAll(/\s+/g, ' '),
       isRequired: last.questionToken === undefined,
       parameters: parametersOf(first, last),
     }

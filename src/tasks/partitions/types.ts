@@ -37,8 +37,8 @@ export interface Partitions {
   /** The partition of an id. It depends only on the id and on `count`. `42` and `'42'` are the same id. */
   partitionOf(id: string | number): number
   /**
-   * The lease of the id's partition. Undefined if `run` would reject or wait. No I/O. Returns the same object until
-   * this process loses the partition.
+   * The lease of the id's partition, or undefined if this process is not currently serving it. Does not contact the
+   * store, and returns the same object until this process loses the partition.
    */
   leaseOf(id: string | number): PartitionLease | undefined
   /**
@@ -59,6 +59,8 @@ export interface Partitions {
    *
    * Defaults, unless the client sets others: `drainMs` 10,000.
    *
+   * @remarks If store requests take a second or more, this can time out even though your work has ended. The handover
+   * then continues in the background.
    * @throws `DrainTimeoutError` after `drainMs`.
    * @example
    * ```ts
