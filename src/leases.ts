@@ -122,10 +122,11 @@ export interface OperatorClient extends LeaseClient {
   // One signature keeps wrappers of this method compiling. `valueOf` lets the index of `names.map(runNow)` fit too.
   /**
    * Requests one extra run of a schedule, even if it is paused. The run starts within 30 seconds, or after the run in
-   * progress, and does not shift the schedule. Pass `scheduledFor` to backfill a particular run, or `retry` to repeat
-   * the latest run that has not succeeded. Returns false if a request is already pending, or there is nothing to retry.
+   * progress, and does not shift the schedule. Returns false if a request is already pending, or there is nothing to
+   * retry.
    *
-   * Defaults: without either option, the run is for the time of the request.
+   * Defaults: the run is for the time of the request. Pass `scheduledFor` to backfill a particular run, or `retry` to
+   * repeat the latest run that has not succeeded.
    *
    * @throws `InvalidArgumentError` for an unknown name, a future time, a time without a zone, or both options together.
    * @throws `StoreError` if the store fails.
@@ -164,7 +165,7 @@ export interface OperatorClient extends LeaseClient {
    */
   resume(name: string): Promise<boolean>
   /**
-   * Deletes the records of a schedule, an election or partitions that were removed from the code.
+   * Deletes the stored state of a schedule that you no longer run. It also works for `elect` and `partition`.
    *
    * @throws `LeaseHeldError` if a process uses the name. For a schedule, finding that out takes up to 30 seconds.
    * @throws `StoreError` if the store fails.

@@ -20,7 +20,10 @@ export const FINISH_SHARE = 0.9
 /** The runs with `finishOnShutdown`. Until they have ended, the client grants leases as usual. */
 export interface Finishing {
   readonly ended: Promise<unknown>
-  /** When the first of them got its lease. An older lease is none of their inner leases. */
+  /**
+   * When the first of them got its lease. An older lease is none of their inner leases. Any newer one may be, so it
+   * gets the extra time too, even if it is unrelated.
+   */
   readonly sinceMs: number
 }
 

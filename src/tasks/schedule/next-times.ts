@@ -9,6 +9,7 @@ import type { IntervalEntry, ScheduleEntry } from './each/types.js'
 import { timingOf } from './settings.js'
 import { type Schedule, timesBetween } from './times.js'
 
+/** The search blocks the event loop. The slowest known pattern takes up to 300 ms per result on a 2 GHz Xeon. */
 const COUNT_MAX = 1_000
 /** Every pattern ends with the year 9999, which is no reason to reject it. */
 const LATEST_CHECK_MS = Date.UTC(9900, 0)

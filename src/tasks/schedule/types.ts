@@ -18,7 +18,7 @@ export interface ScheduleOptions extends LeaseOptions {
    */
   retryFailed?: RetryPolicy | undefined
   /**
-   * Restarts a run that crashed or was aborted, at most twice. Restarts after `stop` or `close` do not count. The job
+   * Restarts an interrupted run up to twice, or any number of times after `stop` or `close`. The job
    * must be idempotent, even if its writes are fenced. Default: true with `retryFailed`, otherwise false.
    */
   restartInterrupted?: boolean | undefined
