@@ -55,11 +55,13 @@ describe('the command line', () => {
 })
 
 describe('the benchmarks', () => {
-  it('all load, and each has one table on the benchmarks page', async () => {
+  it('all load, and each is on the benchmarks page, with no block repeated', async () => {
     for (const name of await names()) await expect(load(name)).resolves.toHaveProperty('title')
     const page = await readFile(new URL(`../../${PAGE}`, import.meta.url), 'utf8')
-    const firstTables = blockNames(page).flatMap((name) => /^([a-z-]+)(:1)?$/.exec(name)?.[1] ?? [])
-    expect(firstTables.sort()).toEqual([...(await names()), 'chart', 'machine'].sort())
+    const blocks = blockNames(page)
+    expect(blocks).toEqual([...new Set(blocks)])
+    const shown = new Set(blocks.map((name) => name.split(':')[0]))
+    expect([...shown].sort()).toEqual([...(await names()), 'chart', 'machine'].sort())
   })
 
   it("have 21 rounds for the README's table, which has at most six rows", async () => {
