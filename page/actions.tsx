@@ -11,13 +11,13 @@ type Action = LeaseAction | TaskAction
 const CHANGED_HANDS = 'Nothing was done, because the holder has changed. Check the current holder and try again.'
 
 const RESULTS: Record<Action, [done: string, nothingToDo: string]> = {
-  stop: ['The holder is asked to stop. It will notice at its next renewal.', CHANGED_HANDS],
-  free: ['The key was freed.', CHANGED_HANDS],
+  stop: ['The holder was asked to stop. It will notice at its next renewal.', CHANGED_HANDS],
+  free: ['The key was released.', CHANGED_HANDS],
   // The page shows a request for as long as it waits.
   runNow: ['', 'A run was already requested.'],
   retry: ['', 'There is no run to retry, or a run was already requested.'],
-  pause: ['The schedule is paused. A run that has started continues.', 'The schedule was already paused.'],
-  resume: ['The schedule is resumed.', 'The schedule was not paused.'],
+  pause: ['The schedule was paused. Any run in progress will continue.', 'The schedule was already paused.'],
+  resume: ['The schedule was resumed.', 'The schedule was not paused.'],
   forget: ['Its records were deleted.', 'It has no records.'],
 }
 
@@ -30,7 +30,7 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
   const [question, setQuestion] = useState<Question>()
   const { key, kind, holders, schedule, partitions } = row
   const run = (action: Action, token?: number) => {
-    if (action === 'forget') onResult('Checking that no process uses it. This can take half a minute.')
+    if (action === 'forget') onResult('Checking that no process is using it. This can take 30 seconds.')
     void act(action, key, token)
       .then((isDone) => RESULTS[action][isDone ? 0 : 1], messageOf)
       .then(onResult)
@@ -56,7 +56,7 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
       {kind !== 'partition' && (
         <>
           {button('Ask to stop', () => lease && run('stop', lease.token), { isDisabled: !lease })}
-          {button('Free now…', () => lease && setQuestion({ action: 'free', ...lease, holder }), {
+          {button('Force release…', () => lease && setQuestion({ action: 'free', ...lease, holder }), {
             isDisabled: !lease,
             isBad: true,
           })}
@@ -67,17 +67,17 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
       {question?.action === 'free' && (
         <Confirm
           {...dialog}
-          title={`Free ${shown(key)} now?`}
-          verb="Free the key"
+          title={`Force release ${shown(key)}?`}
+          verb="Release the key"
           onYes={() => run('free', question.token)}
         >
           {shown(question.holder)} may still be working. Until it notices (up to {duration(question.ttlMs)}), two
-          processes can work at the same time. Only writes with a fence are safe.
+          processes can work at the same time. Only fenced writes are safe.
         </Confirm>
       )}
       {question?.action === 'forget' && (
         <Confirm {...dialog} title={`Forget ${shown(key)}?`} verb="Delete its records" onYes={() => run('forget')}>
-          Do this after you have removed it from the code. This deletes its history and any pause. Nothing is deleted
+          Do this after you have removed it from the code. This deletes its history and paused state. Nothing is deleted
           while a process still uses it.
         </Confirm>
       )}

@@ -49,16 +49,16 @@ export function NextRunText({ schedule, nowMs }: { schedule: Schedule; nowMs: nu
       <>
         <span class="tag">{`${retryMs === undefined ? 'requested' : 'retry requested'} ${duration(nowMs - requestedMs)} ago`}</span>{' '}
         {paused}
-        {waitingRun === 'request' && <div class="quiet">waits for a permit</div>}
+        {waitingRun === 'request' && <div class="quiet">waiting for a concurrency slot</div>}
       </>
     )
   }
   if (paused) return paused
-  if (nextMs === undefined) return <span class="quiet">not known</span>
+  if (nextMs === undefined) return <span class="quiet">unknown</span>
   return (
     <>
       <DueText dueMs={nextMs} schedule={schedule} nowMs={nowMs} />
-      {waitingRun === 'restart' && <div class="quiet">a restart waits for a permit</div>}
+      {waitingRun === 'restart' && <div class="quiet">restart waiting for a concurrency slot</div>}
     </>
   )
 }
@@ -69,14 +69,15 @@ export function DueText({ dueMs, schedule, nowMs }: { dueMs: number; schedule: S
   if (nowMs - dueMs > 10_000 && !isPaused) {
     return (
       <>
-        due since {moment(dueMs, nowMs)} {schedule.mayWaitForPermit && <div class="quiet">waits for a permit</div>}
+        due since {moment(dueMs, nowMs)}{' '}
+        {schedule.mayWaitForPermit && <div class="quiet">waiting for a concurrency slot</div>}
       </>
     )
   }
   const wait = dueMs - nowMs >= 500 ? `in ${duration(dueMs - nowMs)}` : 'due'
   return (
     <>
-      {moment(dueMs, nowMs)} <span class="quiet">{isPaused ? 'held back' : wait}</span>
+      {moment(dueMs, nowMs)} <span class="quiet">{isPaused ? 'paused' : wait}</span>
     </>
   )
 }
@@ -88,7 +89,7 @@ export function Shares({ partitions: { owners, unowned } }: { partitions: Partit
     <>
       {owners.slice(0, OWNERS_SHOWN).map(({ holder, partitions }) => (
         <div key={holder}>
-          <Process name={holder} /> <span class="quiet">has {partitions.length}</span>
+          <Process name={holder} /> <span class="quiet">owns {partitions.length}</span>
         </div>
       ))}
       {more > 0 && <div class="quiet">and {counted(more, 'more process', 'more processes')}</div>}

@@ -50,14 +50,14 @@ function linesOf(task: TaskFacts, nowMs: number): Line[] {
 
 export function Past({ task, nowMs }: { task: TaskFacts; nowMs: number }) {
   const lines = linesOf(task, nowMs)
-  const title = task.kind === 'schedule' ? 'Last runs' : 'Last terms'
+  const title = task.kind === 'schedule' ? 'Recent runs' : 'Recent leaders'
   if (lines.length === 0) return null
   return (
     <section class="card" aria-label={title}>
       <div class="tools">
         <h2>{title}</h2>
       </div>
-      <Table name="past" headings={['Started', 'Process', 'Took', 'Outcome']}>
+      <Table name="past" headings={['Started', 'Process', 'Duration', 'Outcome']}>
         {lines.map(({ startMs, holder, took, outcome, error }) => (
           <tr key={startMs}>
             <td>{moment(startMs, nowMs)}</td>

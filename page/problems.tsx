@@ -9,25 +9,24 @@ const ADVICE: Record<ProblemName, string> = {
   'Key stuck':
     'The holder is alive but has not finished. The key stays held for as long as the holder renews its lease. Check ' +
     'its log for the cause. Ask it to stop, here or with "holdfast revoke", and restart it if it keeps working. ' +
-    'The option maxHoldMs prevents this.',
+    'Set maxHoldMs to prevent this.',
   'No leader':
-    'No process is a candidate, or the function fails in all of them. Start a candidate, or fix the error. If you have ' +
+    'No process is a candidate, or the job is failing on all of them. Start a candidate, or fix the error. If you have ' +
     'removed the election from the code, forget it, here or with "holdfast forget".',
   'No owner':
-    'No process has joined, or the function fails for these partitions. Start a process, or fix the error. If you have ' +
+    'No process has joined, or the job is failing for these partitions. Start a process, or fix the error. If you have ' +
     'removed the partitions from the code, forget them, here or with "holdfast forget".',
   'List broken':
-    'Correct these rows, or the query of the list. The log of a worker names the first 100 ids. The problem ends within ' +
-    'two minutes after every process has read a correct list.',
+    'Fix these rows or the list function passed to scheduleEach. Workers log the first 100 ids. This clears within ' +
+    'two minutes after every process has read a valid list.',
   'Run failed':
-    'Fix the error, and then repeat the run. The log of the process has the stack trace. The problem stays until this ' +
-    'run or a later one succeeds.',
+    'Check the worker log, fix the error, and retry the run. This clears when the run or a later one succeeds.',
   'Run missed':
-    'No process with this schedule is up, or an earlier run hangs. Start a process, or ask the run to stop. If you ' +
+    'No process with this schedule is up, or an earlier run is hung. Start a process, or ask the run to stop. If you ' +
     'have removed the schedule from the code, forget it, here or with "holdfast forget".',
   'Pause ignored': 'Stop or upgrade that process. Then resume the schedule and pause it again, to clear the problem.',
   'Leader keeps changing':
-    'Check the last terms. "Returned" or "failed" means that the function exits too early. "Died" or "lost its lease" ' +
+    'Check the recent leaders. "Returned" or "failed" means that the job exited too early. "Died" or "lost its lease" ' +
     'means that the process ' +
     'crashed, froze, or could not reach the store. Clean shutdowns are not counted.',
   'Renewals late':
@@ -35,8 +34,7 @@ const ADVICE: Record<ProblemName, string> = {
     'store. Until that is fixed, raise ttlMs to avoid losing leases.',
 }
 
-const REPEAT_CAUTION =
-  'A fence does not stop a repeat, because the new run has a newer token. Check that the job is safe to repeat.'
+const REPEAT_CAUTION = 'The job must be safe to run twice.'
 
 interface ProblemsProps {
   problems: readonly ProblemLine[]
@@ -107,7 +105,7 @@ const Explained = ({ problem, nowMs }: LineProps) => (
       <span class="advice">{ADVICE[problem.name]}</span>
       {problem.command && (
         <span class="advice">
-          To run that time: <code class="command">{problem.command}</code>
+          To backfill this run: <code class="command">{problem.command}</code>
         </span>
       )}
       {(problem.name === 'Run failed' || problem.command) && <span class="advice">{REPEAT_CAUTION}</span>}

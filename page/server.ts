@@ -22,7 +22,7 @@ async function ask<Answer>(query: Record<string, string>, init: RequestInit = {}
 export const messageOf = (error: unknown): string =>
   error instanceof Error && error.name === 'Error'
     ? error.message
-    : 'The server does not respond. Check that it is still running.'
+    : 'The server is not responding. Check that it is still running.'
 
 /** Returns false if there was nothing to do. */
 export async function act(action: LeaseAction | TaskAction, key: string, token = 0): Promise<boolean> {

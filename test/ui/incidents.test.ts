@@ -64,11 +64,11 @@ it('a stuck key, a missing leader, a changing leader and a failed run each lead 
   await page.getByText(/^paused since [\d:]+$/).waitFor()
   await page.getByRole('button', { name: 'Run now' }).click()
   await page.getByRole('cell', { name: /^failed requested/ }).waitFor()
-  await page.getByText('A run is requested').waitFor({ state: 'hidden' })
+  await page.getByText('Run requested').waitFor({ state: 'hidden' })
   await page.getByRole('button', { name: /^Retry the run of / }).click()
   await page.getByRole('cell', { name: /^failed retry of / }).waitFor()
   await page.getByRole('button', { name: 'Resume' }).click()
-  await page.getByText('The schedule is resumed.').waitFor()
+  await page.getByText('The schedule was resumed.').waitFor()
 
   await openProblem(page, 'Key stuck', 'invoice:42')
   await logged(await named(page, 'Held by'), /waiting for the bank/)

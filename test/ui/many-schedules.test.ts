@@ -83,9 +83,9 @@ it('the list and the page of a schedule give the time of its next attempt, and s
   await clock.advanceUntil(leases.runNow('sync:3'))
   await clock.advance(31_000)
   const page = await open()
-  await page.getByRole('row', { name: /^sync:3 .* requested .* waits for a permit/ }).waitFor()
+  await page.getByRole('row', { name: /^sync:3 .* requested .* waiting for a concurrency slot/ }).waitFor()
   await page.getByRole('row', { name: /^report .* 01:01:00 .* next attempt 00:01:40 / }).waitFor()
-  await page.getByRole('row', { name: /^sync:\d .* due since 00:01:00 waits for a permit/ }).waitFor()
+  await page.getByRole('row', { name: /^sync:\d .* due since 00:01:00 waiting for a concurrency slot/ }).waitFor()
   await page.getByRole('heading', { name: 'No problems seen' }).waitFor()
   await look(page, 'attempt-list')
   await page.getByRole('link', { name: 'report' }).click()
@@ -94,7 +94,7 @@ it('the list and the page of a schedule give the time of its next attempt, and s
   await look(page, 'attempt')
   await clock.advanceUntil(leases.pause('report'))
   await clock.advance(15_000)
-  await page.locator('dt:text-is("Next attempt") + dd', { hasText: '00:01:40 held back' }).waitFor()
+  await page.locator('dt:text-is("Next attempt") + dd', { hasText: '00:01:40 paused' }).waitFor()
 }, 120_000)
 
 it('the problem of a set leads to a page with its ids and advice, and its record never shows as a lock', async () => {
@@ -108,9 +108,9 @@ it('the problem of a set leads to a page with its ids and advice, and its record
   await problem.waitFor()
   await look(page, 'set-list')
   await problem.click()
-  await page.getByText('Set of schedules').waitFor()
-  await page.getByText('Correct these rows').waitFor()
-  await page.locator('dt:text-is("Entries with records") + dd', { hasText: '1' }).waitFor()
+  await page.getByText('Schedule set').waitFor()
+  await page.getByText('Fix these rows').waitFor()
+  await page.locator('dt:text-is("Schedules in the store") + dd', { hasText: '1' }).waitFor()
   await expectAccessible(page)
   await look(page, 'set')
   rows.length = 1

@@ -38,7 +38,7 @@ it('a stuck key shows that it is being renewed, and counts down only when the pa
   await clock.advance(10_000)
   await page.reload()
   await page.getByText('Store down').waitFor()
-  expect(await page.locator('.facts').ariaSnapshot()).toMatch(/runs out in \d+ s unless renewed/)
+  expect(await page.locator('.facts').ariaSnapshot()).toMatch(/expires in \d+ s unless renewed/)
 })
 
 it('a lease counts as being renewed from its first renewal, until a renewal is late or it is revoked', async () => {
@@ -89,11 +89,13 @@ it("on a phone, the header names the store, and each table's times have their he
   expect(await textOf('terms')).toMatch(/From 00:00:00 Holder web-1 For \d+ s/)
 })
 
-it('the advice to repeat a failed run says that a fence does not stop a repeat', async () => {
+it('the advice on a failed run warns of running twice, in words that also suit a shell job', async () => {
   const { clock, leases, open } = world()
   leases.schedule('report', 10_000, fail)
   await clock.advance(15_000)
   const page = await open()
   await page.getByRole('link', { name: /^Run failed/ }).click()
-  expect(await page.locator('.is-explained').ariaSnapshot()).toContain('A fence does not stop a repeat')
+  const advice = await page.locator('.is-explained').ariaSnapshot()
+  expect(advice).toContain('The job must be safe to run twice')
+  expect(advice).not.toMatch(/fence|stack trace/)
 })

@@ -34,7 +34,7 @@ if (name.startsWith('worker')) {
   leases.schedule('clean-up', 10_000, workFor(2_500))
   leases.schedule('send-reminders', 3_000, async (run) => {
     await workFor(200)(run)
-    throw new Error('the mail server refuses the login')
+    throw new Error('SMTP login failed')
   })
 } else {
   leases.elect('mailer', (lease) => {

@@ -44,7 +44,7 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   const problems = page.getByRole('region', { name: 'Problems' })
   await problems.getByRole('link', { name: /Key stuck invoice:42 worker-1:\d+ has held it/ }).waitFor()
   await problems
-    .getByRole('link', { name: /Run failed send-reminders .*failed on worker-1.*the mail server/ })
+    .getByRole('link', { name: /Run failed send-reminders .*failed on worker-1.*SMTP login failed/ })
     .waitFor()
   const mailer = page.getByRole('row', { name: /mailer Leader/ })
   await mailer.locator('.term:not(.is-held)').first().waitFor()
@@ -66,13 +66,13 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   await tabTo(page, 'mailer')
   await page.keyboard.press('Enter')
   await page
-    .getByRole('cell', { name: /stopped renewing|expired|not known/ })
+    .getByRole('cell', { name: /stopped renewing|expired|unknown/ })
     .first()
     .waitFor()
   await checkLooks(page, 'key')
 
   await page.goto(`${url}#key=send-reminders`)
-  await page.getByRole('region', { name: 'Last runs' }).waitFor()
+  await page.getByRole('region', { name: 'Recent runs' }).waitFor()
   await page
     .getByText(/^holdfast run-now send-reminders --scheduled-for \S+Z$/)
     .first()
@@ -89,14 +89,14 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   await page.goto(`${url}#key=invoice:42`)
   await page.getByText('The holder is alive but has not finished').waitFor()
   await page.getByText('waiting for the payment provider').waitFor()
-  await tabTo(page, 'Free now')
+  await tabTo(page, 'Force release')
   await page.keyboard.press('Enter')
   await page.getByRole('dialog').waitFor()
   await page.screenshot({ path: path('.cache/screenshots/dialog.png') })
   await expectAccessible(page)
   await page.keyboard.type('invoice:42')
   await page.keyboard.press('Enter')
-  await page.getByText('The key was freed.').waitFor()
+  await page.getByText('The key was released.').waitFor()
   await page.getByRole('row', { name: /worker-1.*asked to stop/ }).waitFor()
 
   await closePages()
