@@ -23,8 +23,11 @@ import { SCHEMES } from './stores/index.js'
 import { log } from './text.js'
 
 const HELP = `
-The store is taken from --store URL, then HOLDFAST_STORE, then { "store": "URL" } in ~/.config/holdfast.json or
-/etc/holdfast.json. The default is a SQLite file in this user's state directory. Store URLs:
+The store is taken from --store URL, then HOLDFAST_STORE, then { "store": "URL" } in
+~/.config/holdfast.json or /etc/holdfast.json. The default is a SQLite file in this user's state
+directory.
+
+Store URLs:
   ${SCHEMES.flatMap(({ forms }) => forms).join('\n  ')}
 A failure prints one line; HOLDFAST_DEBUG=1 adds the stack trace. See also: holdfast COMMAND --help`
 

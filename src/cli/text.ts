@@ -2,7 +2,7 @@
 import { hidePasswords } from '../core/passwords.js'
 
 /** Accompanies all advice to repeat a run. A repeat has a valid lease, so a fence admits its writes. */
-export const REPEAT_CAUTION = 'a fence does not stop a repeat, so the job must be safe to run twice'
+export const REPEAT_CAUTION = 'the job must be safe to run twice'
 
 const UNIT_MS: Readonly<Record<string, number>> = { s: 1_000, m: 60_000, h: 3_600_000 }
 

@@ -53,12 +53,14 @@ it('holdfast schedule prints exact commands for a skipped run, or none', async (
   const at = place()
   const logOf = async (name: string): Promise<string> => {
     const worker = at.start('schedule', name, '* * * * * *', '--', 'sleep', '1.2')
-    await waitUntil('a skipped run', () => worker.stderr().includes('to run that time: '))
+    await waitUntil('a skipped run', () => worker.stderr().includes('to backfill this run: '))
     worker.kill('SIGTERM')
     return (await worker.ended).stderr
   }
   const name = `$HOME's \`echo x\` ${'long '.repeat(20)}`
   const [exact, masked] = await Promise.all([logOf(name), logOf('expire-password=90d')])
   expect(pasted(/; see (.*)/.exec(exact)?.[1] ?? '')).toEqual(['show', name])
-  expect(masked).toContain('; see holdfast check\nholdfast: to run that time: the command that holdfast check prints\n')
+  expect(masked).toContain(
+    '; see holdfast check\nholdfast: to backfill this run: the command that holdfast check prints\n',
+  )
 })

@@ -9,10 +9,10 @@ import { checkKey } from './key.js'
 import { type StoreOptions, withOpenStore, withStore } from './options.js'
 
 const NO_SCHEDULE = `Exits with ${EXIT.nothing} if the store has no schedule with that name.`
-const RUN_NOW_HELP = `A process starts the run within 30 seconds, or after the current run, even if the schedule is paused.
-While a request is pending, no other is added.
+const RUN_NOW_HELP = `A worker starts the run within 30 seconds, or after the current run, even if the schedule is paused.
+Only one request can be pending at a time.
 Caution: ${REPEAT_CAUTION}.
-${NO_SCHEDULE} So does --retry if there is nothing to retry.`
+Exits with ${EXIT.nothing} if the store has no schedule with that name, or if --retry finds nothing to retry.`
 
 /** `done` follows the name in the output. `unchanged` does if there was nothing to do. */
 const ACTIONS = [
@@ -27,15 +27,15 @@ const ACTIONS = [
     name: 'resume',
     description: 'resume a paused schedule',
     help: `Runs that were due during the pause are skipped.\n${NO_SCHEDULE}`,
-    done: 'is resumed',
+    done: 'was resumed',
     unchanged: 'was not paused',
   },
   {
     name: 'forget',
-    description: 'delete the records of a removed schedule, election or set of partitions',
-    help: `Exits with ${EXIT.held} if a process uses the name. For a schedule, this check takes up to 30 seconds.
+    description: 'delete the records of a removed schedule, election or partition set',
+    help: `Exits with ${EXIT.held} if the name is still in use. For a schedule, this check takes up to 30 seconds.
 Exits with ${EXIT.nothing} if the store has no task with that name.`,
-    done: 'is forgotten',
+    done: 'was deleted from the store',
     unchanged: undefined,
   },
 ] as const
@@ -49,10 +49,12 @@ export function addActions(program: Command): void {
       .description(description)
       .addHelpText('after', `\n${help}`)
   withStore(
-    add('run-now', 'request one extra run of a schedule, or run a failed or skipped time', RUN_NOW_HELP)
-      .option('--scheduled-for <time>', 'run this past time, which needs a zone: 2026-03-01T03:00:00Z')
+    add('run-now', 'trigger a schedule now, or backfill a failed or skipped run', RUN_NOW_HELP)
+      .option('--scheduled-for <time>', 'backfill the run due at this time, with a time zone: 2026-03-01T03:00:00Z')
       .addOption(
-        new Option('--retry', 'repeat the latest failed run, with its own scheduled time').conflicts('scheduledFor'),
+        new Option('--retry', 'retry the latest failed run, with its original scheduled time').conflicts(
+          'scheduledFor',
+        ),
       ),
   ).action(runNow)
   for (const { name, description, help, done, unchanged } of ACTIONS) {
@@ -69,8 +71,8 @@ async function runNow(key: string, options: StoreOptions & RunNowOptions): Promi
   const wanted = wantedBy({ retry, scheduledFor })
   const result = await operate(key, options, (operator) => operator.requestRun(key, wanted))
   if (result.is === 'nothing-to-retry') {
-    const why = 'each of its last ten runs has succeeded, was repeated or is in progress'
-    const advice = 'For a skipped or older time, use --scheduled-for; for an extra run, omit --retry'
+    const why = 'each of its last ten runs has succeeded, was retried or is in progress'
+    const advice = 'To backfill a skipped or older run, use --scheduled-for; for an extra run, omit --retry'
     throw new CliError(EXIT.nothing, `${quote(key)} has nothing to retry: ${why}. ${advice}`)
   }
   const time = new Date(result.time).toISOString()

@@ -11,8 +11,10 @@ import { nextSteps, problemsTable, readerOf } from './problems.js'
 
 const HELP = `
 Exits with ${EXIT.unhealthy} if there is a problem. An unreachable store counts as a problem.
-A key counts as stuck only while a caller waits for it, so check watches any key that has been held for over five
-minutes. --look sets how long it watches.`
+Only schedules record their runs, so check does not report a failed holdfast run.
+
+A key counts as stuck if it has been held for over five minutes and a caller is waiting for it.
+--look sets how long check watches such keys for waiters.`
 const NO_TASKS = `${NO_TASKS_HINT} and --prefix`
 
 export function addCheck(program: Command): void {

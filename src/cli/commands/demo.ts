@@ -6,14 +6,17 @@ import { type DemoStore, runDemo } from '../demo/steps.js'
 import { CliError, EXIT } from '../exit.js'
 
 const HELP = `
-Processes a and b each want to write a report. A third process, db, stores the leases and the report.
-By default the store's clock is simulated, so the demo takes a second. With --store it runs in real time on your
-store, with a temporary key and a TTL of 3s. --store without a URL selects the store that the other commands use.`
+Processes a and b each want to write a report. A third process, db, stores the leases and two
+records of the report, one with a fence and one without.
+
+By default the store's clock is simulated, so the demo takes a second. With --store it runs in real
+time on your store, with a temporary key and a TTL of 3s. --store without a URL selects the store
+that the other commands use.`
 
 export function addDemo(program: Command): void {
   program
     .command('demo')
-    .description('watch what happens when the holder of a lease is frozen')
+    .description('see what happens when a lease holder freezes')
     .option('--store [url]', 'run it in real time on this store, such as sqlite:./leases.db')
     .option('--json', 'print one JSON object per line')
     .option('--no-color', 'disable colours (same as NO_COLOR)')

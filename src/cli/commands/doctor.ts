@@ -12,7 +12,7 @@ Levels:
   note     for information, or the setting could not be read
   warning  a guarantee breaks in a realistic case, such as a failover
   problem  a guarantee is broken, or the store cannot work; doctor exits with ${EXIT.problem}
-TOUCHES lists the affected guarantees (G1 to G13) and assumptions (A1 to A3) of docs/guarantees.md.
+AFFECTS refers to the guarantees (G1 to G13) and assumptions (A1 to A3) of docs/guarantees.md.
 doctor also tests this user's privileges, and leaves the store unchanged.`
 
 export function addDoctor(program: Command): void {
@@ -50,12 +50,12 @@ function asText(store: string, findings: readonly Finding[]): string {
     printable(read),
     touches.join(' ') || '-',
   ])
-  const heading = ['LEVEL', ...(several ? ['SERVER'] : []), 'WHAT', 'READ', 'TOUCHES']
+  const heading = ['LEVEL', ...(several ? ['SERVER'] : []), 'CHECK', 'VALUE', 'AFFECTS']
   const advice = LEVELS.flatMap((level) =>
     findings
       .filter((one) => one.level === level && one.advice !== '')
       .map(({ where, what, advice }) => {
-        const which = where === undefined ? what : `${what} of ${printable(where)}`
+        const which = where === undefined ? what : `${what} on ${printable(where)}`
         return `${level}: ${which}: ${printable(advice)}\n`
       }),
   )
@@ -65,7 +65,7 @@ function asText(store: string, findings: readonly Finding[]): string {
   return `${store}\n\n${table(heading, rows)}\n${legend(findings)}${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
 }
 
-/** Names the guarantees that the column TOUCHES cites. */
+/** Names the guarantees that the AFFECTS column cites. */
 function legend(findings: readonly Finding[]): string {
   const cited = new Set(findings.flatMap(({ touches }) => touches))
   const names = Object.entries({ ...GUARANTEE_NAMES, holdSurvives: 'leases survive a restart or a failover' })

@@ -15,12 +15,13 @@ const HELP = `
 Example, on every machine:
   holdfast elect mailer -- ./mailer.sh
 
-One machine runs COMMAND and the others stand by. When COMMAND exits, a standby starts it immediately. If there is no
-standby, this machine restarts it after a second. The delay grows to a minute if COMMAND keeps failing. If the leader
-crashes or freezes, another machine takes over within --ttl. COMMAND must stay in the foreground.
+One machine runs COMMAND and the others stand by. COMMAND must stay in the foreground. When it
+exits, a standby starts it immediately. If there is no standby, this machine restarts it after a
+second, backing off to a minute if it keeps failing. If the leader crashes or freezes, another
+machine takes over within --ttl.
 
-SIGINT and SIGTERM are forwarded to COMMAND. Once it has exited, holdfast releases the lease and exits with 0.
-Environment variables and the watchdog work as in run: see holdfast run --help.`
+SIGINT and SIGTERM are forwarded to COMMAND. Once it has exited, holdfast releases the lease and
+exits with 0. For environment variables and the watchdog, see holdfast run --help.`
 
 export function addElect(program: Command): void {
   const command = program

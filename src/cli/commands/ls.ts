@@ -12,14 +12,21 @@ import { leftOf, recordAsJson, waitingOf } from './records.js'
 import { SCHEDULE_FIELDS, scheduleCells } from './schedule-info.js'
 
 const HELP = `
-Problems are listed first, as in holdfast check. The columns show the key, its holder (or last holder), the fencing
-token, the time until the lease expires, how often the key was acquired, the waiting clients in queue order, and how
-long the holder has had the key. A key with several holders has a row for each.`
+Problems are listed first, as in holdfast check. A key with several holders has a row for each.
+
+Columns, in order:
+  KEY      the key
+  HOLDER   its current or last holder
+  TOKEN    the fencing token
+  LEFT     the time until the lease expires
+  CHANGES  how many times the key was acquired
+  WAITING  the waiting clients, in queue order
+  HELD     how long the holder has had the key`
 
 export function addLs(program: Command): void {
   const command = program
     .command('ls')
-    .description('list the leases that are held or waited for, and the schedules')
+    .description('list held leases, their waiters, and schedules')
     .option('--prefix <text>', 'only keys with this prefix', '')
     .option('--all', 'include free keys and partition keys, such as orders#7')
     .option('--json', 'print JSON')

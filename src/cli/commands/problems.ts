@@ -20,15 +20,15 @@ export const problemsTable = (problems: readonly Problem[]): string =>
 
 const NEXT_STEPS: Readonly<Record<ProblemName, string>> = {
   'Store down': 'check the server and the credentials with holdfast doctor',
-  'No leader': 'start a process that runs the election; holdfast show KEY lists its last terms',
+  'No leader': 'start a process that runs the election; holdfast show KEY lists recent leaders',
   'No owner': 'fix the error, or start a process that runs the partitions',
   'Key stuck': "check the holder's log; holdfast revoke KEY asks it to stop",
-  'List broken': 'correct these rows, or the query of the list; the log of a worker names the first 100 ids',
-  'Run failed': `fix the error that holdfast show KEY prints, then repeat the run with holdfast run-now; ${REPEAT_CAUTION}`,
+  'List broken': 'fix these rows or the list function passed to scheduleEach; workers log the first 100 ids',
+  'Run failed': `fix the error that holdfast show KEY prints, then retry with holdfast run-now; ${REPEAT_CAUTION}`,
   'Run missed':
-    'start a worker, or abort a hung run with holdfast revoke KEY; the worker then runs the missed time, or warns that it was skipped',
+    'start a worker, or abort a hung run with holdfast revoke KEY; the worker then starts the missed run, or warns that it was skipped',
   'Pause ignored': 'stop or upgrade that process, then resume the schedule and pause it again',
-  'Leader keeps changing': 'holdfast show KEY says why each term ended',
+  'Leader keeps changing': 'holdfast show KEY shows why each leader stopped',
   'Renewals late': "check the holder's event loop delay and the store's response time",
 }
 

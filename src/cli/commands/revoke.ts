@@ -13,9 +13,11 @@ import { holderNames, holdersOf, recordAsJson } from './records.js'
 const POLL_MS = 250
 
 const HELP = `
-The holder is asked to stop at its next renewal. The key stays held until the holder releases it or the lease expires.
---force frees the key immediately, but the old holder may keep working until its next renewal. Only a fence stops it.
-Exits with ${EXIT.nothing} if the key is not held. --json prints the lease as it was before.`
+The holder is asked to stop at its next renewal. The key stays held until the holder releases it or
+the lease expires. --force releases the key immediately, but the old holder may keep working until
+its next renewal, so only fenced writes are safe.
+
+Exits with ${EXIT.nothing} if the key is not held. --json prints the lease as it was before it was revoked.`
 
 export function addRevoke(program: Command): void {
   const command = program
@@ -24,7 +26,7 @@ export function addRevoke(program: Command): void {
     .argument('<key>')
     .description('ask the holders of a key to stop')
     .addOption(new Option('--wait', 'wait until their leases are released or have expired').conflicts('force'))
-    .option('--force', 'free the key immediately, even if its holder is still working (breaks mutual exclusion)')
+    .option('--force', 'release the key immediately, even if its holder is still working (breaks mutual exclusion)')
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)
   withStore(command).action(

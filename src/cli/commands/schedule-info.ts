@@ -15,9 +15,9 @@ export const SCHEDULE_FIELDS = ['last run', 'outcome', 'started', 'took', 'ran o
 
 const PERMIT_WAITS: Readonly<Record<WaitingRun, string>> = {
   scheduled: '',
-  request: ' for a permit',
-  restart: '; a restart waits for a permit',
-  attempt: '; the next attempt waits for a permit',
+  request: ' for a concurrency slot',
+  restart: '; a restart is waiting for a concurrency slot',
+  attempt: '; the next attempt is waiting for a concurrency slot',
 }
 
 /** `task` has the facts that `fields` describe. */
@@ -43,7 +43,7 @@ function nextOf(
 ): string {
   const age = (date: Date): string => duration(nowMs - date.getTime())
   const isOverdue = nextRun !== undefined && nowMs - nextRun.getTime() > ON_TIME_MS
-  const late = waiting === undefined ? ' (overdue)' : ' (waits for a permit)'
+  const late = waiting === undefined ? ' (overdue)' : ' (waiting for a concurrency slot)'
   const next = pausedAt ? `paused for ${age(pausedAt)}` : `${timeOf(nextRun)}${isOverdue ? late : ''}`
   const request = retryFor ? `a retry of ${timeOf(retryFor)}` : 'a requested run'
   const text = requestedAt ? `${next}; ${request} has waited ${age(requestedAt)}` : next
@@ -73,7 +73,7 @@ export function rerunAdvice(facts: ScheduleFacts, nowMs: number): string {
   ])
   if (commands.size === 0) return ''
   const caution = failed.length === 0 ? '' : `Caution: ${REPEAT_CAUTION}.\n`
-  return `\nTo run a time that has not succeeded (one request at a time):\n  ${[...commands].join('\n  ')}\n${caution}`
+  return `\nTo retry an unsuccessful run (one request at a time):\n  ${[...commands].join('\n  ')}\n${caution}`
 }
 
 export function termsTable(terms: readonly TermFacts[]): string {

@@ -33,6 +33,6 @@ export async function readSet(store: LeaseStore, name: string, records: Records)
 export function setProblemsText({ problems }: SetInfo): string {
   if (problems.length === 0) return ''
   const more = problems.length - PROBLEMS_SHOWN
-  const rest = more > 0 ? `and ${more} more, which holdfast check lists\n` : ''
+  const rest = more > 0 ? `and ${more} more; run holdfast check to see all\n` : ''
   return `\n${problemsTable(problems.slice(0, PROBLEMS_SHOWN))}${rest}\n${nextSteps(problems)}`
 }

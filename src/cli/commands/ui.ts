@@ -11,11 +11,11 @@ import { listen } from '../ui/server.js'
 import { type StoreOptions, withStore } from './options.js'
 
 const HELP = `
-Only this computer can open the page. If the store is reachable only from a server, use a tunnel:
+The web UI listens only on localhost. If the store is reachable only from a server, use a tunnel:
   ssh -t -L 4680:localhost:4680 SERVER holdfast ui
-To share the page with your team, mount it in your application with createUi from holdfast/ui.
-The page shows up to 24 hours of history. The history is lost when this command exits.
---demo implies --actions.`
+To share the web UI with your team, mount it in your application with createUi from holdfast/ui.
+
+It shows up to 24 hours of history, which is lost when holdfast exits. --demo implies --actions.`
 
 interface UiOptions extends StoreOptions {
   port: string
@@ -26,9 +26,9 @@ interface UiOptions extends StoreOptions {
 export function addUi(program: Command): void {
   const command = program
     .command('ui')
-    .description('show holders, waiting callers and problems in your browser')
+    .description('serve a web UI that shows holders, waiters and problems')
     .option('--port <number>', 'the local port; 0 picks a free one', '4680')
-    .option('--actions', 'add buttons to stop holders, free keys, and run, pause or forget tasks')
+    .option('--actions', 'add buttons to stop holders, force release keys, and run, pause or forget tasks')
     .option('--demo', 'show sample processes with problems, using a temporary SQLite file')
     .addHelpText('after', HELP)
   withStore(command).action(async (options: UiOptions) => {

@@ -14,9 +14,9 @@ import { holderNames, holdersOf, recordAsJson } from './records.js'
 const POLL_MS = 250
 
 const HELP = `
-Prints the current state, then a line when the key is acquired, revoked, released or expires, or its waiters change.
-It polls four times a second, so a very short lease shows only in the count of changes. Ctrl-C exits with 0.
-With --json an unknown key is printed as null.`
+Prints the current state, then a line when the key is acquired, revoked, released or expires, or
+its waiters change. It polls four times a second, so a very short lease shows only in the change
+count. With --json an unknown key is printed as null. Ctrl-C exits with 0.`
 
 export function addWatch(program: Command): void {
   const command = program

@@ -1,6 +1,6 @@
 // The steps of the demo. A holder checks its lease, and is then frozen until the lease has expired. When the holder
-// resumes, it writes to two stored values, called registers. The plain register accepts the late write, and loses the
-// next holder's data. The fenced register refuses the late write.
+// resumes, it writes to two stored values, called registers. The plain register accepts the stale write, and loses the
+// next holder's data. The fenced register refuses the stale write.
 import { randomBytes } from 'node:crypto'
 import { join } from 'node:path'
 import { CliError, EXIT } from '../exit.js'
@@ -71,19 +71,22 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
   const { step } = narrator
 
   const first = await acquire(a, 'granted')
-  step('a', `takes the lease on "${key}" for ${roughDuration(real ? REAL_TTL_MS : TTL_MS)}: token ${first.token}`, {
+  step('a', `acquires the lease on "${key}" for ${roughDuration(real ? REAL_TTL_MS : TTL_MS)}: token ${first.token}`, {
     did: 'acquired',
     token: first.token,
   })
 
   const refused = await acquire(b, 'held')
-  step('b', `tries to take it, but ${refused.by} holds it`, { did: 'asked', heldBy: refused.by })
+  step('b', `tries to acquire it, but ${refused.by} holds it`, { did: 'asked', heldBy: refused.by })
 
   await a.request({ do: 'check' })
-  step('a', 'checks its lease: held. It is about to write its report ...', { did: 'checked', held: true })
+  step('a', 'checks that it still holds the lease, and is about to write its report ...', {
+    did: 'checked',
+    held: true,
+  })
 
   await a.freeze()
-  step('demo', 'a is frozen right here (SIGSTOP): a long pause, a slow disk, a suspended virtual machine', {
+  step('demo', 'a freezes here (SIGSTOP), as it would in a long GC pause or a suspended VM', {
     did: 'froze',
     process: 'a',
   })
@@ -99,7 +102,7 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
   }
 
   const second = await acquire(b, 'granted', real ? REAL_WAIT_MS : 0)
-  step('b', `takes the lease: token ${second.token}`, { did: 'acquired', token: second.token })
+  step('b', `acquires the lease: token ${second.token}`, { did: 'acquired', token: second.token })
 
   const registers: Register[] = target.fenced ? ['plain', 'fenced'] : ['plain']
   for (const register of registers) await write(b, register, second.token, call, narrator)
@@ -107,13 +110,13 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
   // Send the instruction while `a` is frozen, so that the write is the first thing it does when it resumes.
   const late = a.request({ do: 'write', register: 'plain' })
   a.resume()
-  const state = real ? 'resumes where it stopped, right after checking its lease' : 'still considers itself the holder'
-  step('demo', `a is resumed (SIGCONT) and ${state}`, { did: 'thawed', process: 'a' })
+  const state = real ? 'continues right after its lease check' : 'still considers itself the holder'
+  step('demo', `a resumes (SIGCONT) and ${state}`, { did: 'thawed', process: 'a' })
   await writeLate(late, 'plain', first.token, call, narrator)
   if (target.fenced)
     await writeLate(a.request({ do: 'write', register: 'fenced' }), 'fenced', first.token, call, narrator)
   else
-    step('demo', 'the demo has no fence for this store, so nothing rejects the late write', {
+    step('demo', 'the demo has no fence for this store, so nothing rejects the stale write', {
       did: 'skipped',
       register: 'fenced',
     })
@@ -121,18 +124,16 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
 
   await a.request({ do: 'release' })
   const again = await acquire(a, 'held')
-  step('a', `tries to take the lease again, but ${again.by} holds it`, { did: 'asked', heldBy: again.by })
+  step('a', `tries to acquire the lease again, but ${again.by} holds it`, { did: 'asked', heldBy: again.by })
   await b.request({ do: 'release' })
 
   const plain = await call<string>('read', 'plain')
-  narrator.conclude(
-    `A lease alone cannot stop a holder that pauses after its check: the plain register now has ${plain}.`,
-  )
+  narrator.conclude(`A lease alone cannot stop a frozen holder: the unfenced record now has ${plain}.`)
   if (target.fenced) {
     const fenced = await call<string>('read', 'fenced')
-    narrator.conclude(`A fence that compares tokens at the write stops it: the fenced register still has ${fenced}.`)
+    narrator.conclude(`A fence checks the token on every write: the fenced record still has ${fenced}.`)
   } else {
-    narrator.conclude('A fence that compares tokens at the write would stop it.')
+    narrator.conclude('A fence that checks the token on every write would stop it.')
   }
 }
 
@@ -145,13 +146,17 @@ async function write(who: Child, register: Register, token: number, call: Call, 
     )
   const text = await call<string>('read', register)
   const carried = register === 'fenced' ? ` with token ${token}` : ''
-  narrator.step('b', `writes to the ${register} register${carried}: it now has ${text}`, {
-    did: 'wrote',
-    register,
-    token,
-    accepted: true,
-    report: text,
-  })
+  narrator.step(
+    'b',
+    `writes to the ${register === 'plain' ? 'unfenced' : 'fenced'} record${carried}: it now has ${text}`,
+    {
+      did: 'wrote',
+      register,
+      token,
+      accepted: true,
+      report: text,
+    },
+  )
 }
 
 /** Reports the write of the former holder. */
@@ -168,15 +173,15 @@ async function writeLate(
   if (register === 'plain' && reply.is === 'written') {
     return narrator.step(
       'a',
-      `writes to the plain register: it now has ${text}; the report of b is lost without an error`,
+      `writes to the unfenced record: it now has ${text}, and b's report is silently lost`,
       facts,
     )
   }
   if (register === 'fenced' && reply.is === 'stale') {
-    const admitted = reply.admitted === null ? 'a bigger token' : `token ${reply.admitted}`
+    const admitted = reply.admitted === null ? 'a higher token' : `token ${reply.admitted}`
     return narrator.step(
       'a',
-      `writes to the fenced register with token ${token}: refused as stale, since its fence has seen ${admitted}`,
+      `writes to the fenced record: rejected as stale, because the fence has seen ${admitted}`,
       facts,
     )
   }
@@ -194,7 +199,7 @@ async function checkAfterResume(a: Child, real: boolean, narrator: Narrator): Pr
   const reply = await a.request({ do: 'status' })
   const isHeld = reply.is === 'checked' && reply.held
   if (real && !isHeld)
-    narrator.step('a', 'checks its lease: lost. More checks would not help, since a pause can follow any check', {
+    narrator.step('a', 'finds that its lease is lost. More checks would not help: a pause can follow any check', {
       did: 'checked',
       held: false,
     })

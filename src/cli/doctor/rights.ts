@@ -18,9 +18,9 @@ export async function tryLease(store: Pick<LeaseStore, 'acquire' | 'withdraw'>):
 export async function rightsFinding(what: string, attempt: () => Promise<unknown>): Promise<Finding> {
   try {
     await attempt()
-    return finding(what, 'as needed', ['G1'])
+    return finding(what, 'sufficient', ['G1'])
   } catch (error) {
     const unanswered = error instanceof StoreError && error.outcome === 'unknown'
-    return finding(what, unanswered ? 'not known' : 'not enough', ['G1'], problem(messageOf(error)))
+    return finding(what, unanswered ? 'unknown' : 'insufficient', ['G1'], problem(messageOf(error)))
   }
 }

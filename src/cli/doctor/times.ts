@@ -16,7 +16,7 @@ const TTL_PER_ROUND_TRIP = 8 * 4
 const [SHORTEST_MS, USUAL_MS] = [3_000, 30_000]
 
 export function clockFinding({ offsetMs, errorMs }: ClockReading): Finding {
-  const shown = `${Math.abs(offsetMs).toFixed(1)} ms ${offsetMs < 0 ? 'behind' : 'ahead of'} this machine, give or take ${errorMs.toFixed(1)} ms`
+  const shown = `${Math.abs(offsetMs).toFixed(1)} ms ${offsetMs < 0 ? 'behind' : 'ahead of'} this machine (±${errorMs.toFixed(1)} ms)`
   const advice =
     "a sudden correction of the server's clock can expire leases early, and new tokens are based on that clock: use NTP on all machines"
   return finding('clock', shown, ['A2', 'G2'], Math.abs(offsetMs) - errorMs > APART_MS && warning(advice))
@@ -26,7 +26,7 @@ export function roundTripFinding({ roundTripsMs }: ClockReading): Finding {
   const median = roundTripsMs[Math.floor(roundTripsMs.length / 2)] ?? 0
   const slowest = roundTripsMs.at(-1) ?? 0
   const ttlMs = Math.max(100, slowest * TTL_PER_ROUND_TRIP)
-  const read = `median ${median.toFixed(1)} ms, slowest of ${roundTripsMs.length} ${slowest.toFixed(1)} ms`
+  const read = `median ${median.toFixed(1)} ms, max ${slowest.toFixed(1)} ms`
   const advice = `calls time out after an eighth of the TTL: use a TTL of ${roughDuration(ttlMs)} or more`
   return finding('round trip', read, ['G5'], ttlMs > USUAL_MS && warning(advice), ttlMs > SHORTEST_MS && note(advice))
 }

@@ -44,7 +44,7 @@ export async function serve(
   let latest: (Lease & Partial<ScheduledRun>) | undefined
   /** The command has its own line, because alerts match the line before it, which may end in an exit code. */
   const logRerunCommand = (scheduledFor: Date): void =>
-    log(`to run that time: ${loggedRerunCommand(job.key, scheduledFor.getTime())}`)
+    log(`to backfill this run: ${loggedRerunCommand(job.key, scheduledFor.getTime())}`)
   /** For a run that has started, and so may have written. */
   const adviseRepeat = (scheduledFor: Date | undefined, isInterrupted = false): void => {
     if (scheduledFor === undefined || (isInterrupted && options.restartInterrupted)) return

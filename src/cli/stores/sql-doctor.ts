@@ -20,11 +20,11 @@ export function tablesFinding(leases: Condition, others: readonly Condition[], a
 export function routinesFinding(what: string, differences: RoutineDifferences, remedy: string): Finding {
   const { missing, changed, unreadable = [] } = differences
   const count = missing.length + changed.length
-  if (count === 0) return finding(what, unreadable.length > 0 ? 'unknown: this role may not read them' : 'as shipped')
+  if (count === 0) return finding(what, unreadable.length > 0 ? 'unknown: permission denied' : 'up to date')
   const lists = [
-    ...(changed.length > 0 ? [`different from the shipped ones: ${changed.join(', ')}`] : []),
+    ...(changed.length > 0 ? [`different from this CLI's version: ${changed.join(', ')}`] : []),
     ...(missing.length > 0 ? [`not installed: ${missing.join(', ')}`] : []),
   ]
-  const advice = `${lists.join('; ')}. This is expected after an upgrade of Holdfast. ${remedy}`
+  const advice = `${lists.join('; ')}. This is expected after upgrading Holdfast. ${remedy}`
   return finding(what, `${count} to update`, [], note(advice))
 }

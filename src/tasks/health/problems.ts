@@ -201,7 +201,7 @@ function runCutOff(facts: ScheduleFacts, nowMs: number): AboutRun | undefined {
 
 function pauseIgnored({ runs: [last] }: ScheduleFacts, pausedMs: number): string | undefined {
   if (last === undefined || last.isRequested || last.scheduledMs <= pausedMs + PAUSE_RACE_MS) return undefined
-  return `${last.holder} started a run during the pause. Upgrade it if it has Holdfast 0.3.0 or older, or check its permission to read the pause.`
+  return `${last.holder} started a run during the pause. Upgrade it if it uses Holdfast 0.3.0 or older, or check its permission to read the paused state.`
 }
 
 /** A request also waits for a run that is in progress. That time does not count. */
@@ -235,6 +235,6 @@ function runMissed(facts: ScheduleFacts, nowMs: number, missedMs: number): strin
   // The stored next time fell into a pause. A live process replaces it within seconds of the resume.
   if (nextMs <= resumedMs) return `The schedule was resumed ${duration(lateMs)} ago, and no process has picked it up.`
   if (facts.mayWaitForPermit)
-    return `${due}, and still waits for a permit. Look for runs that hang, or raise the limit.`
+    return `${due}, and is still waiting for a concurrency slot. Look for hung runs, or raise the limit.`
   return `${due}, and no process has started it.`
 }

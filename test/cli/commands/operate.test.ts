@@ -25,7 +25,7 @@ it('a failing job is a problem in check and ls, shows its runs, and can be pause
   const { problems, taskCount } = JSON.parse(check.stdout)
   expect([check.code, problems[0], taskCount]).toEqual([1, problem, 1])
   expect((await inProcess(at, 'check')).stdout).toMatch(
-    /\n +holdfast run-now job --scheduled-for \S+Z\n.*\nRun failed: fix .*a fence does not stop a repeat/s,
+    /\n +holdfast run-now job --scheduled-for \S+Z\n.*\nRun failed: fix .*run-now; the job must be safe to run twice/s,
   )
   expect((await inProcess(at, 'ls')).stdout).toMatch(/^PROBLEM +KEY +DETAIL\nRun failed +job /)
 
@@ -36,7 +36,7 @@ it('a failing job is a problem in check and ls, shows its runs, and can be pause
   expect(stdout).toContain('schedule     * * * * * * (UTC)\n')
   expect(stdout).toMatch(/^next run +paused for \d+ \w+; a requested run has waited/m)
   expect(stdout).toMatch(/^\S+Z +failed .* a +Error: .* COMMAND exited with 3$/m)
-  expect(await inProcess(at, 'resume', 'job')).toMatchObject({ code: 0, stdout: 'job is resumed\n' })
+  expect(await inProcess(at, 'resume', 'job')).toMatchObject({ code: 0, stdout: 'job was resumed\n' })
 })
 
 it('run-now --retry repeats the failed run with its time, and says if there is nothing to retry', async () => {
@@ -58,7 +58,7 @@ it('run-now --retry repeats the failed run with its time, and says if there is n
 
   const [time] = at.lines('runs')
   expect((await inProcess(at, 'show', 'job')).stdout).toContain(
-    `  holdfast run-now job --scheduled-for ${time}\nCaution: a fence does not`,
+    `  holdfast run-now job --scheduled-for ${time}\nCaution: the job must be safe`,
   )
   const retry = () => inProcess(at, 'run-now', 'job', '--retry')
   expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining(`has a retry requested for ${time}`) })
@@ -101,7 +101,10 @@ it('show prints the terms of an election, and forget deletes them', async () => 
   await waitUntil('a term', async () => /^LEADER .*\na /m.test((await inProcess(at, 'show', 'mailer')).stdout))
   leader.kill('SIGTERM')
   await leader.ended
-  expect(await inProcess(at, 'forget', 'mailer')).toMatchObject({ code: 0, stdout: 'mailer is forgotten\n' })
+  expect(await inProcess(at, 'forget', 'mailer')).toMatchObject({
+    code: 0,
+    stdout: 'mailer was deleted from the store\n',
+  })
   for (const action of ['forget', 'pause'])
     expect(await at.holdfast(action, 'mailer')).toMatchObject({ code: 1, stderr: expect.stringMatching(/has no/) })
 })

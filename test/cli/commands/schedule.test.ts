@@ -68,7 +68,7 @@ it('a run that exits with an error is reported and not repeated, even with --res
   await expect
     .poll(job.stderr, { timeout: 30_000 })
     .toMatch(
-      /the run of (\S+Z) failed: COMMAND exited with 255\n.*: holdfast run-now k --scheduled-for \1\n.*: a fence does not/,
+      /the run of (\S+Z) failed: COMMAND exited with 255\n.*: holdfast run-now k --scheduled-for \1\nholdfast: the job must be safe/,
     )
 })
 
@@ -137,7 +137,7 @@ it.each([
 it('--every counts from 1970: the next time of 1d is midnight UTC', async () => {
   const job = onTerminal(place(), 'schedule k --every 1d -- true')
   await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
-  expect(job.stdout()).toMatch(/the next scheduled time is \S+T00:00:00\.000Z/)
+  expect(job.stdout()).toMatch(/the next run is at \S+T00:00:00\.000Z/)
 })
 
 describe('an interrupted run', () => {

@@ -85,7 +85,10 @@ it('show and ls say that a scheduled or a requested run waits for a permit, unti
   await world.advanceTo(10 * MINUTE)
   await world.act('runNow', 'sync:asked')
   await world.advanceTo(13 * MINUTE)
-  const [due, asked] = [/00:10:00Z \(waits for a permit\)$/m, /a requested run has waited \d+ min for a permit$/m]
+  const [due, asked] = [
+    /00:10:00Z \(waiting for a concurrency slot\)$/m,
+    /a requested run has waited \d+ min for a concurrency slot$/m,
+  ]
   expect(await holdfast(world, 'show sync:due')).toMatch(due)
   expect(await holdfast(world, 'show sync:asked')).toMatch(asked)
   for (const line of ['ls', 'ls --prefix sync:'])

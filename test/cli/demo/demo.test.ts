@@ -6,20 +6,20 @@ import { lives, MAIN, onTerminal, place, waitUntil } from '../harness.js'
 import { inProcess } from '../in-process.js'
 
 const OUTPUT = `\
-a   takes the lease on "report" for 10 s: token 1
-b   tries to take it, but a holds it
-a   checks its lease: held. It is about to write its report ...
---  a is frozen right here (SIGSTOP): a long pause, a slow disk, a suspended virtual machine
+a   acquires the lease on "report" for 10 s: token 1
+b   tries to acquire it, but a holds it
+a   checks that it still holds the lease, and is about to write its report ...
+--  a freezes here (SIGSTOP), as it would in a long GC pause or a suspended VM
 db  15 s pass on the store's clock: a's lease has expired
-b   takes the lease: token 2
-b   writes to the plain register: it now has the report of b
-b   writes to the fenced register with token 2: it now has the report of b
---  a is resumed (SIGCONT) and still considers itself the holder
-a   writes to the plain register: it now has the report of a; the report of b is lost without an error
-a   writes to the fenced register with token 1: refused as stale, since its fence has seen token 2
-a   tries to take the lease again, but b holds it
-A lease alone cannot stop a holder that pauses after its check: the plain register now has the report of a.
-A fence that compares tokens at the write stops it: the fenced register still has the report of b.
+b   acquires the lease: token 2
+b   writes to the unfenced record: it now has the report of b
+b   writes to the fenced record with token 2: it now has the report of b
+--  a resumes (SIGCONT) and still considers itself the holder
+a   writes to the unfenced record: it now has the report of a, and b's report is silently lost
+a   writes to the fenced record: rejected as stale, because the fence has seen token 2
+a   tries to acquire the lease again, but b holds it
+A lease alone cannot stop a frozen holder: the unfenced record now has the report of a.
+A fence checks the token on every write: the fenced record still has the report of b.
 `
 
 describe('demo', () => {
@@ -55,12 +55,12 @@ describe('demo', () => {
     const { code, stdout, stderr } = await at.holdfast('demo', '--store', 'sqlite:own.db')
     expect(stderr).toBe('')
     expect(code).toBe(0)
-    expect(stdout).toContain('a is frozen right here (SIGSTOP)')
-    expect(stdout).toContain('a   checks its lease: lost.')
+    expect(stdout).toContain('a freezes here (SIGSTOP)')
+    expect(stdout).toContain('a   finds that its lease is lost.')
     const [, first, second] =
-      /a {3}takes the lease on .*: token (\d+)\n[\s\S]*b {3}takes the lease: token (\d+)\n/.exec(stdout) ?? []
+      /a {3}acquires the lease on .*: token (\d+)\n[\s\S]*b {3}acquires the lease: token (\d+)\n/.exec(stdout) ?? []
     expect(Number(second)).toBeGreaterThan(Number(first))
-    expect(stdout).toContain(`with token ${first}: refused as stale, since its fence has seen token ${second}`)
+    expect(stdout).toContain(`rejected as stale, because the fence has seen token ${second}`)
     expect(at.read('leases.db')).toBe('')
     expect(at.processes()).toEqual([])
   })

@@ -56,8 +56,8 @@ describe('doctor on one server', () => {
     expect(code).toBe(0)
     for (const what of ['version', 'role', 'maxmemory-policy', 'timeout', 'tcp-keepalive', 'clock', 'rights'])
       expect(get(what)).toMatchObject({ level: 'ok' })
-    expect(get('clock')?.read).toMatch(/ms (ahead of|behind) this machine, give or take [\d.]+ ms$/)
-    expect(get('round trip')?.read).toMatch(/^median [\d.]+ ms, slowest of 15 [\d.]+ ms$/)
+    expect(get('clock')?.read).toMatch(/ms (ahead of|behind) this machine \(±[\d.]+ ms\)$/)
+    expect(get('round trip')?.read).toMatch(/^median [\d.]+ ms, max [\d.]+ ms$/)
     // On a busy machine one round trip can be slow enough for a note.
     const slowestMs = Number(/([\d.]+) ms$/.exec(get('round trip')?.read ?? '')?.[1])
     if (slowestMs < 90) expect(get('round trip')).toMatchObject({ level: 'ok' })
@@ -78,7 +78,7 @@ describe('doctor on one server', () => {
     expect(code).toBe(78)
     const lines = stdout.split('\n')
     expect(lines[0]).toBe(`redis://127.0.0.1:${server.port}/0`)
-    const column = lines[2]?.indexOf('WHAT') ?? 0
+    const column = lines[2]?.indexOf('CHECK') ?? 0
     expect(lines[3]?.slice(column)).toMatch(/^version /)
     expect(stdout).toMatch(/\nproblem: maxmemory-policy: Redis may evict a held lease/)
     // The level of the round trip depends on the load of this machine.
@@ -92,11 +92,11 @@ describe('doctor on one server', () => {
   })
 
   it.each([
-    ['maxmemory-policy', 'allkeys-lru', 'problem', /the token of a fence/],
+    ['maxmemory-policy', 'allkeys-lru', 'problem', /evict fencing tokens/],
     ['maxmemory-policy', 'volatile-lru', 'problem', /nothing is evicted while maxmemory is 0/],
     ['timeout', '60', 'note', /an idle process must reconnect/],
     ['tcp-keepalive', '0', 'warning', /pile up at the server/],
-    ['client-output-buffer-limit', 'pubsub 1000 500 60', 'warning', /wake-ups can disconnect a process/],
+    ['client-output-buffer-limit', 'pubsub 1000 500 60', 'warning', /notifications can disconnect a process/],
   ])('%s %s: %s', async (name, value, level, advice) => {
     await change(name, value)
     expect((await doctor()).get(name)).toMatchObject({ level, advice: expect.stringMatching(advice) })
@@ -198,11 +198,11 @@ describe('doctor as a user with few rights', () => {
 
   it.each([
     ['-evalsha', /cannot acquire, join the queue, .*inspect/],
-    ['-subscribe', /cannot listen$/],
-    ['-publish', /cannot .*release, and wake up/],
+    ['-subscribe', /cannot subscribe$/],
+    ['-publish', /cannot .*release to a waiter/],
     ['-scan', /cannot list$/],
     ['-time', /cannot acquire/],
-    ['resetchannels', /cannot .*listen/],
+    ['resetchannels', /cannot .*subscribe/],
     ['resetkeys', /cannot acquire/],
   ])('reports the missing permission after %s', async (rule, read) => {
     const { code, get } = await user('poor', rule)
@@ -218,7 +218,7 @@ describe('doctor as a user with few rights', () => {
 describe('doctor on SQLite', () => {
   it('reads its journal and its file system', async () => {
     const at = place()
-    expect((await at.holdfast('doctor')).stdout).toMatch(/version +SQLite 3\..*\nnote +file +not there yet/)
+    expect((await at.holdfast('doctor')).stdout).toMatch(/version +SQLite 3\..*\nnote +file +not created yet/)
     await at.holdfast('run', 'k', '--', 'true')
     const { code, stdout } = await at.holdfast('doctor')
     expect(code).toBe(0)
@@ -278,7 +278,7 @@ describe('findings from made-up readings', () => {
   it('clocks that are apart, by more than the error', () => {
     expect(clockFinding({ offsetMs: -1_500, errorMs: 400, roundTripsMs: [] })).toMatchObject({
       level: 'warning',
-      read: '1500.0 ms behind this machine, give or take 400.0 ms',
+      read: '1500.0 ms behind this machine (±400.0 ms)',
     })
     expect(clockFinding({ offsetMs: -1_300, errorMs: 400, roundTripsMs: [] }).level).toBe('ok')
   })
@@ -309,7 +309,7 @@ describe('findings from made-up readings', () => {
     await store.close()
     expect(found).toMatchObject({
       level: 'problem',
-      read: 'user "me" cannot listen',
+      read: 'user "me" cannot subscribe',
       advice: 'no subscription within 3 s: check that the server and any proxy allow pub/sub',
     })
   })

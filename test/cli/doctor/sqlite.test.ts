@@ -15,7 +15,7 @@ async function use(store: LeaseStore): Promise<void> {
 }
 
 it.each<[string, SqliteDatabaseClass, Partial<Finding>]>([
-  ['libsql', Libsql, { level: 'warning', read: expect.stringContaining('3.45.1 when the file last grew') }],
+  ['libsql', Libsql, { level: 'warning', read: expect.stringContaining('3.45.1 in the file header') }],
   ['@photostructure/sqlite', DatabaseSync, { level: 'ok', advice: '' }],
 ])('an application that uses %s', async (_, Database, finding) => {
   const here = place()

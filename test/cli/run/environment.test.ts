@@ -46,7 +46,7 @@ it('a read-only file that another process has open can be listed, not written, a
     code: 69,
     stderr: expect.stringMatching(/cannot be written/),
   })
-  expect((await holdfast('doctor')).stdout).toMatch(/problem +rights of this user +not enough \(EACCES\)/)
+  expect((await holdfast('doctor')).stdout).toMatch(/problem +rights of this user +insufficient \(EACCES\)/)
 })
 
 it('a read-only file that no process has open cannot be listed, and the message says why', async () => {

@@ -98,7 +98,7 @@ it('with --finish-on-shutdown, a run that fails by itself during the shutdown is
   writeFileSync(at.file('go'), '')
   const { code, stderr } = await job.ended
   expect([code, (await lastRun(at)).outcome]).toEqual([0, 'failed'])
-  expect(stderr).toMatch(/COMMAND exited with 3\nholdfast: to run that time: holdfast run-now .* --scheduled-for /)
+  expect(stderr).toMatch(/COMMAND exited with 3\nholdfast: to backfill this run: holdfast run-now .* --scheduled-for /)
   expect(stderr).not.toContain('was interrupted')
 })
 

@@ -11,7 +11,7 @@ import { place } from '../harness.js'
 import { inProcess } from '../in-process.js'
 
 const HOST = '127.0.0.1'
-const UNKNOWN = 'unknown: not permitted'
+const UNKNOWN = 'unknown: permission denied'
 
 let server: EtcdServer
 beforeAll(async () => {
@@ -58,18 +58,18 @@ it.each(['app:p', 'root:r'])('run and doctor work on the server itself with the 
   const url = `etcd://${login}@${HOST}:${server.port}`
   const result = await place().holdfast('run', 'report', '--store', url, '--', 'echo', 'done')
   expect(result).toMatchObject({ code: 0, stdout: 'done\n' })
-  expect(await doctor(url)).toMatchObject({ endpoints: '1 of 1 answer' })
+  expect(await doctor(url)).toMatchObject({ endpoints: '1 of 1 responding' })
 })
 
 it('doctor logs in at each member that requires it', async () => {
   const read = await doctor(`etcd://root:r@${await memberWith(needsLogin)},${await memberWith(needsLogin)}`)
-  expect(read).toMatchObject({ endpoints: '2 of 2 answer', leader: 'one', alarms: 'none' })
+  expect(read).toMatchObject({ endpoints: '2 of 2 responding', leader: 'elected', alarms: 'none' })
   expect(Object.values(read)).not.toContain(UNKNOWN)
 })
 
 it('doctor reports a denied status as unknown, and finds no problem', async () => {
   expect(await doctor(`etcd://app:p@${await memberWith(deniesStatus)}`)).toMatchObject({
-    endpoints: '1 of 1 answer',
+    endpoints: '1 of 1 responding',
     version: UNKNOWN,
     clusters: UNKNOWN,
     leader: UNKNOWN,
@@ -79,7 +79,7 @@ it('doctor reports a denied status as unknown, and finds no problem', async () =
 
 it('doctor judges by the other members if only one denies its status', async () => {
   const read = await doctor(`etcd://root:r@${await memberWith(deniesStatus)},${await memberWith(needsLogin)}`)
-  expect(read).toMatchObject({ endpoints: '2 of 2 answer', clusters: '1', leader: 'one' })
+  expect(read).toMatchObject({ endpoints: '2 of 2 responding', clusters: '1', leader: 'elected' })
 })
 
 it('doctor reads a status that needs no login from a member on which logins fail', async () => {
@@ -87,7 +87,7 @@ it('doctor reads a status that needs no login from a member on which logins fail
   onTestFinished(() => open.stop())
   const member = await memberWith((path) => (path.includes('/auth/') ? [503, 'no leader'] : undefined), open)
   const findings = await doctorOfEtcd({ endpoints: [`http://${member}`], user: 'app', password: 'p' })
-  expect(findings).toContainEqual(expect.objectContaining({ what: 'endpoints', read: '1 of 1 answer' }))
+  expect(findings).toContainEqual(expect.objectContaining({ what: 'endpoints', read: '1 of 1 responding' }))
 })
 
 it.each([

@@ -26,8 +26,7 @@ describe('etcd:', () => {
   it('doctor reads the cluster', async () => {
     const { code, stdout } = await here().holdfast('doctor')
     expect(code).toBe(0)
-    for (const what of [/etcd 3\./, /alarms/, /leader/, /1 that vote/, /rights of this user/])
-      expect(stdout).toMatch(what)
+    for (const what of [/etcd 3\./, /alarms/, /leader/, /1 voting/, /rights of this user/]) expect(stdout).toMatch(what)
   }, 60_000)
 
   it('doctor reports an alarm, and how to clear it', async () => {
@@ -43,7 +42,7 @@ describe('etcd:', () => {
 
   it('doctor reports the members and the alarms as unknown if the requests for them are refused', async () => {
     const findings = await doctorOfEtcd({ endpoints: [`${server.url}/nothing`] })
-    const unknown = findings.filter(({ read }) => read === 'unknown: not permitted').map(({ what }) => what)
+    const unknown = findings.filter(({ read }) => read === 'unknown: permission denied').map(({ what }) => what)
     expect(unknown).toEqual(['members', 'alarms'])
   }, 60_000)
 
@@ -72,8 +71,8 @@ it('doctor names the versions of etcd that lose writes', () => {
 })
 
 it.each([
-  [['7', '0'], 'not known to all'],
-  [['7', '8'], 'the members do not agree'],
+  [['7', '0'], 'some members have no leader'],
+  [['7', '8'], 'members report different leaders'],
 ])('doctor reports a problem if the members name the leaders %j', (leaders, read) => {
   expect(leaderFinding(leaders.map((leader) => ({ leader })))).toMatchObject({ level: 'problem', read })
 })

@@ -135,7 +135,7 @@ describe('kubernetes:', () => {
     for (const args of [['run', 'k', '--wait', '0s', '--', 'true'], ['doctor']]) {
       const { code, stdout, stderr } = await at.holdfast(...args)
       expect(code).not.toBe(0)
-      expect(stdout + stderr).toMatch(/rejected the credentials|credentials are refused/)
+      expect(stdout + stderr).toMatch(/rejected the credentials|authentication failed/)
       expect(stdout + stderr).not.toContain('tulip4711')
     }
   })
@@ -149,7 +149,7 @@ describe('kubernetes:', () => {
     expect(stdout).toMatch(/problem: right to create leases: .*kubectl create role holdfast -n jobs --verb=get,create,/)
     // Without a token the client is anonymous, and may not ask for its rights.
     const unknown = await inProcess(byKubeconfig(''), 'doctor')
-    expect(unknown.stdout).toMatch(/right to get leases +unknown: this account may not ask/)
+    expect(unknown.stdout).toMatch(/right to get leases +unknown: this account cannot query its permissions/)
   }, 60_000)
 
   it('the error for a missing permission names the Role that is needed', async () => {

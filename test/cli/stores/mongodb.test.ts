@@ -48,7 +48,7 @@ describe('a mongodb: URL', () => {
 
 it('doctor warns of an arbiter, and rejects a direct connection to a secondary', () => {
   const hello = { setName: 'rs', hosts: ['a', 'b'], arbiters: ['c'], isWritablePrimary: true }
-  expect(topologyFinding(hello)).toMatchObject({ level: 'warning', read: 'replica set rs of 3' })
+  expect(topologyFinding(hello)).toMatchObject({ level: 'warning', read: 'replica set rs with 3 members' })
   expect(topologyFinding({ ...hello, isWritablePrimary: false })).toMatchObject({ level: 'problem' })
 })
 
@@ -99,7 +99,7 @@ describe('on a server', { timeout: 180_000 }, () => {
     expect(await inProcess(reader, 'check')).toMatchObject({ code: 0 })
     expect(await inProcess(reader, 'doctor')).toMatchObject({
       code: 0,
-      stdout: expect.stringContaining('may only read'),
+      stdout: expect.stringContaining('read-only'),
     })
     expect(await inProcess(reader, 'revoke', 'report')).toMatchObject({
       code: 69,

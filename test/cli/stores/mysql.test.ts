@@ -125,7 +125,7 @@ describe('on one server', () => {
   it('doctor compares the clocks of the nodes of a quorum', async () => {
     const nodes = ['a', 'b'].map((table) => here(`?holdfast.table=${table}`).env.HOLDFAST_STORE)
     const { stdout } = await inProcess(place(), 'doctor', '--store', `quorum:${nodes.join(',')}`)
-    expect(stdout).toMatch(/spread of clocks +[\d.]+ ms, give or take/)
+    expect(stdout).toMatch(/spread of clocks +[\d.]+ ms \(±/)
   })
 
   it('schema prints SQL that the mariadb command takes, twice, for the store, the fence and the records', async () => {
@@ -174,9 +174,9 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
     expect(found).toMatchObject({
       binlog_format: 'problem: STATEMENT',
       sync_binlog: 'warning: 0',
-      replicas: 'warning: asynchronous, if there are any',
+      replicas: 'warning: asynchronous, if any',
       innodb_rollback_on_timeout: 'note: ON',
-      'rights of this user': 'problem: not enough',
+      'rights of this user': 'problem: insufficient',
     })
     expectWarningOfClock(found.clock, 3_000)
     const pool = other.pool()
@@ -191,7 +191,7 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
       binlog_format: 'ok: MIXED',
       sync_binlog: 'ok: 1',
       replicas: 'note: semi-synchronous, 0 connected', // and after those 100 ms it goes on without
-      'rights of this user': 'ok: as needed',
+      'rights of this user': 'ok: sufficient',
     })
     await pool.query('SET GLOBAL max_statement_time = 0.9')
     await pool.end()

@@ -153,7 +153,7 @@ describe('nats:', () => {
     const at = here('examined')
     const before = await inProcess(at, 'doctor')
     expect(before.code).toBe(0)
-    expect(before.stdout).toMatch(/not there yet/)
+    expect(before.stdout).toMatch(/not created yet/)
     expect((await at.holdfast('run', 'a', '--', 'true')).code).toBe(0)
     const { code, stdout } = await inProcess(at, 'doctor')
     expect(code).toBe(0)
@@ -166,7 +166,7 @@ describe('nats:', () => {
       /ttl of single keys/,
     ])
       expect(stdout).toMatch(what)
-    expect(stdout).toMatch(/rights of this user +as needed/)
+    expect(stdout).toMatch(/rights of this user +sufficient/)
   }, 60_000)
 
   it('doctor reports a mirror, and a bucket whose keys may have their own ttl', async () => {

@@ -46,7 +46,7 @@ async function useAll(at: Place, { node, withDemo = false }: { node?: string; wi
     expect(await holdfast('demo', '--store')).toMatchObject({
       code: 0,
       stderr: '',
-      stdout: expect.stringContaining('refused as stale'),
+      stdout: expect.stringContaining('rejected as stale'),
     })
   }
   const { stdout, stderr } = await read('doctor')

@@ -126,9 +126,7 @@ describe('on one server', () => {
     const at = placeOn(own())
     const { code, stdout, stderr } = await at.holdfast('demo', '--store')
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
-    expect(stdout).toMatch(
-      /writes to the fenced register with token \d+: refused as stale, since its fence has seen token/,
-    )
+    expect(stdout).toMatch(/writes to the fenced record: rejected as stale, because the fence has seen token/)
     expect((await cli({ port: server.port, db: databases }, 'keys', '*')).split('\n').sort()).toEqual([
       'holdfast:\0floor',
       expect.stringMatching(/^holdfast:holdfast-demo-[0-9a-f]+$/),
@@ -330,7 +328,7 @@ describe('through Sentinel', () => {
       })
       expect((await inProcess(at, 'ls', '--all')).stdout).toMatch(/\nk /)
       const { stdout } = await inProcess(at, 'doctor')
-      expect(stdout).toMatch(/warning +127\.0\.0\.1:\d+ +sentinel +no answer: connect ECONNREFUSED/)
+      expect(stdout).toMatch(/warning +127\.0\.0\.1:\d+ +sentinel +no response: connect ECONNREFUSED/)
       expect(stdout).toMatch(/ok +127\.0\.0\.1:\d+ +sentinel +quorum 2 of 3, down after 10 s, failover-timeout 5 s/)
       expect(stdout).toMatch(/note +- +replicas +1 connected, min-replicas-to-write 0/)
       const unknown = await inProcess(at, 'ls', '--store', `redis+sentinel://${hosts[0]}/other`)
@@ -353,11 +351,11 @@ describe('in a Cluster', () => {
       if (SOAK) {
         const demo = await at.holdfast('demo', '--store')
         expect(demo).toMatchObject({ code: 0, stderr: '' })
-        expect(demo.stdout).toContain('refused as stale')
+        expect(demo.stdout).toContain('rejected as stale')
       }
       const { code, stdout } = await inProcess(at, 'doctor')
       expect(code).toBe(0)
-      expect(stdout).toMatch(/ok +- +cluster +ok, 16384 of 16384 slots, 3 masters/)
+      expect(stdout).toMatch(/ok +- +cluster +ok, 16384 of 16384 slots, 3 primaries/)
       expect(stdout).toMatch(/ok +- +cluster-node-timeout +10000 ms/)
       expect(stdout.match(/ maxmemory-policy /g)).toHaveLength(3)
     } finally {
@@ -383,7 +381,7 @@ describe('a quorum', () => {
       const again = [process.execPath, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
       expect((await at.holdfast('run', 'k', '--', ...again)).code).toBe(75) // held, though one node fails at once
       const { code, stdout } = await inProcess(at, 'doctor')
-      expect(stdout).toMatch(/warning +- +nodes +3, 2 of them responding; 1 may fail/)
+      expect(stdout).toMatch(/warning +- +nodes +2 of 3 responding, 2 required/)
       expect(stdout).toMatch(/warning +node 1 +node +cannot reach/)
       expect(stdout).toMatch(/warning +- +waitAfterLossMs +0 ms/)
       expect(stdout).toMatch(/note: schedules: .*another store/)
@@ -409,6 +407,6 @@ describe('a quorum', () => {
     const { code, stdout } = await inProcess(at, 'doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +- +same server +node 0 and node 1 +G1/)
-    expect(stdout).toMatch(/warning +- +nodes +2, 2 of them responding; none may fail/)
+    expect(stdout).toMatch(/warning +- +nodes +2 of 2 responding, 2 required/)
   })
 })

@@ -212,7 +212,7 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
       expect.arrayContaining([
         expect.objectContaining({ what: isMysql ? 'group replication' : 'Galera', level: 'warning', advice, touches }),
         expect.objectContaining({ what: 'replicas', level: 'ok' }),
-        expect.objectContaining({ what: 'routines', read: 'as shipped' }),
+        expect.objectContaining({ what: 'routines', read: 'up to date' }),
       ]),
     )
   })

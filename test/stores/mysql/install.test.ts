@@ -90,6 +90,6 @@ it.each([
     const input = (await printedSql(findings[0])).replaceAll('\n', ending)
     const login = ['--no-defaults', '-h', '127.0.0.1', '-P', String(bench.server.port), '-u', 'root']
     execFileSync(programPath('mariadb'), [...login, flag, name], { input, stdio: 'pipe' })
-    expect(await routinesFor('root')).toMatchObject({ code, findings: [{ read: 'as shipped' }] })
+    expect(await routinesFor('root')).toMatchObject({ code, findings: [{ read: 'up to date' }] })
   },
 )

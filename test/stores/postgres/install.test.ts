@@ -130,7 +130,7 @@ it('doctor names changed functions until its command has run, also from a file w
   const storeUrl = `${url}?holdfast.schema=${encodeURIComponent(names.schema)}&holdfast.table=a%20as%20b`
   const before = await routinesAt(storeUrl)
   expect(before.findings).toMatchObject([
-    { level: 'note', advice: expect.stringContaining(': a as b_v2_has_room. This is expected after an upgrade') },
+    { level: 'note', advice: expect.stringContaining(': a as b_v2_has_room. This is expected after upgrading') },
     { level: 'note', advice: expect.stringContaining(': holdfast_fence.') },
   ])
   for (const finding of before.findings) {
@@ -139,6 +139,6 @@ it('doctor names changed functions until its command has run, also from a file w
   }
   expect(await routinesAt(storeUrl)).toMatchObject({
     code: before.code,
-    findings: [{ read: 'as shipped' }, { read: 'as shipped' }],
+    findings: [{ read: 'up to date' }, { read: 'up to date' }],
   })
 })

@@ -62,12 +62,17 @@ async function tryWrite(connection: EtcdConnection, prefix: string): Promise<voi
 
 /** Replaces a finding that needs the status, if no member lets this user read it. */
 const deniedFinding = ({ what, touches }: Finding): Finding =>
-  finding(what, 'unknown: not permitted', touches, note('to check it, run doctor as an etcd user with the role root'))
+  finding(
+    what,
+    'unknown: permission denied',
+    touches,
+    note('to check it, run doctor as an etcd user with the root role'),
+  )
 
 function endpointsFinding({ length }: readonly string[], answered: number): Finding {
   const advice =
     'a request to a member that is down must time out before the next member is tried: restart the member, or remove it from the URL'
-  return finding('endpoints', `${answered} of ${length} answer`, [], answered < length && warning(advice))
+  return finding('endpoints', `${answered} of ${length} responding`, [], answered < length && warning(advice))
 }
 
 /** Whether this etcd version can lose acknowledged writes in a crash. etcd advises against such versions. */
@@ -80,7 +85,7 @@ export function versionFinding(answered: readonly Status[]): Finding {
     `etcd ${versions.join(', ') || 'unknown'}`,
     ['G1', 'A3'],
     versions.some((version) => isOlder(version, '3.4')) && problem('Holdfast needs etcd 3.4 or newer'),
-    versions.some(losesWrites) && problem('a crash can lose held leases: update to 3.4.22, 3.5.6 or newer'),
+    versions.some(losesWrites) && problem('a crash can lose held leases: upgrade to 3.4.22, 3.5.6 or newer'),
   )
 }
 
@@ -91,8 +96,8 @@ function clusterFinding(answered: readonly Status[]): Finding {
 
 export function leaderFinding(answered: readonly Status[]): Finding {
   const leaders = new Set(answered.map(({ leader = '0' }) => leader))
-  if (leaders.size === 1 && !leaders.has('0')) return finding('leader', 'one')
-  const read = leaders.has('0') ? 'not known to all' : 'the members do not agree'
+  if (leaders.size === 1 && !leaders.has('0')) return finding('leader', 'elected')
+  const read = leaders.has('0') ? 'some members have no leader' : 'members report different leaders'
   return finding('leader', read, [], problem('leases need a leader: check that a majority is running and connected'))
 }
 
@@ -101,15 +106,15 @@ async function membersFinding(connection: EtcdConnection, endpoint: string): Pro
   const touches = ['A3', 'holdSurvives']
   type Members = { members?: { isLearner?: boolean }[] }
   const answer = await askMember<Members>(connection, endpoint, '/cluster/member/list').catch(() => undefined)
-  if (answer === undefined) return finding('members', 'unknown: not permitted', touches, note())
+  if (answer === undefined) return finding('members', 'unknown: permission denied', touches, note())
   const voting = (answer.members ?? []).filter(({ isLearner }) => isLearner !== true).length
   return finding(
     'members',
-    `${voting} that vote, ${listed} named here`,
+    `${voting} voting, ${listed} in the URL`,
     touches,
-    voting < 3 && note('the cluster stops if one member fails: run three'),
-    voting % 2 === 0 && note(`${voting} members survive no more failures than ${voting - 1}: use an odd number`),
-    listed < voting && note('list all members in the URL, so that the store can switch to any of them'),
+    voting < 3 && note('the cluster stops if one member fails: run three members'),
+    voting % 2 === 0 && note(`${voting} members tolerate no more failures than ${voting - 1}: use an odd number`),
+    listed < voting && note('list all members in the URL, so that the store can fail over to any of them'),
   )
 }
 
@@ -118,7 +123,7 @@ async function alarmsFinding(connection: EtcdConnection, endpoint: string): Prom
   const answer = await askMember<Alarms>(connection, endpoint, '/maintenance/alarm', { action: 'GET' }).catch(
     () => undefined,
   )
-  if (answer === undefined) return finding('alarms', 'unknown: not permitted', [], note())
+  if (answer === undefined) return finding('alarms', 'unknown: permission denied', [], note())
   const alarms = [...new Set((answer.alarms ?? []).map(({ alarm = 'unknown' }) => alarm))]
   return finding(
     'alarms',

@@ -41,12 +41,12 @@ async function permissionFinding(cluster: Cluster, namespace: string, verb: keyo
   const { level, advice } = VERBS[verb]
   const touches = level === 'problem' ? [] : ['G8']
   const allowed = await isAllowed(cluster, namespace, verb).catch(() => undefined)
-  if (allowed === undefined) return finding(what, 'unknown: this account may not ask', touches, note())
+  if (allowed === undefined) return finding(what, 'unknown: this account cannot query its permissions', touches, note())
   if (allowed) return finding(what, 'yes', touches)
   const role = `kubectl create role holdfast -n ${namespace} --verb=${VERB_NAMES} --resource=leases.coordination.k8s.io`
   return finding(what, 'no', touches, {
     level,
-    advice: `${advice}; create a Role (${role}) and bind it to the account`,
+    advice: `${advice}; bind a Role to this account. To create one, run: ${role}`,
   })
 }
 
@@ -69,10 +69,10 @@ async function leasesFinding({ api }: Cluster, namespace: string): Promise<Findi
     const { items, metadata } = await api.listNamespacedLease({ namespace, limit: 500 })
     const ours = items.filter((item) => item.metadata?.annotations?.['holdfast/record'] !== undefined).length
     const more = metadata?._continue === undefined ? '' : ' or more'
-    return finding('leases', `${items.length}${more}, of which ${ours} are or were held by Holdfast`)
+    return finding('leases', `${items.length}${more} in the namespace, ${ours} used by Holdfast`)
   } catch (error) {
     if ((error as { code?: unknown }).code === 401)
-      return finding('leases', 'the credentials are refused', ['all'], problem('renew the token or the certificate'))
-    return finding('leases', 'unknown: they may not be listed', [], note())
+      return finding('leases', 'authentication failed', ['all'], problem('renew the token or the certificate'))
+    return finding('leases', 'unknown: this account cannot list them', [], note())
   }
 }

@@ -7,6 +7,7 @@ import { StoreError } from '../../../index.js'
 import { isOldDriver, UPGRADE_DRIVER } from '../../../stores/mongodb/driver/client.js'
 import { MongodbDriver } from '../../../stores/mongodb/driver/driver.js'
 import { codeOf } from '../../../stores/mongodb/driver/failure.js'
+import { counted } from '../../../tasks/health/words.js'
 import type { ClockReading } from '../../doctor/clock.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
 import { rightsFinding } from '../../doctor/rights.js'
@@ -58,7 +59,7 @@ export function topologyFinding({ msg, setName, hosts, passives, arbiters, isWri
   const members = [hosts, passives, arbiters].flatMap((list) => list ?? []).length
   return finding(
     'topology',
-    `replica set ${setName} of ${members}`,
+    `replica set ${setName} with ${counted(members, 'member')}`,
     ['holdSurvives'],
     !isWritablePrimary && problem('this member is not the primary: list all members, without directConnection'),
     arbiters?.length > 0 &&
@@ -74,7 +75,7 @@ async function collectionFinding(db: Db, role: string, name: string, indexed: st
   const what = `collection of the ${role}`
   try {
     const [found] = await db.listCollections({ name }, { ...PRIMARY, nameOnly: false }).toArray()
-    if (found === undefined) return finding(what, `${name} is not there yet`)
+    if (found === undefined) return finding(what, `${name} (not created yet)`)
     const { capped, collation, validator } = found.options ?? {}
     const indexes: Document[] =
       found.type === 'collection' ? await db.collection(name).listIndexes(PRIMARY).toArray() : []
@@ -88,12 +89,13 @@ async function collectionFinding(db: Db, role: string, name: string, indexed: st
       ['G1', 'A3'],
       (found.type !== 'collection' || capped === true) && problem(`it is not a plain collection: ${anew}`),
       collation !== undefined && problem(`its collation treats different keys as equal: ${anew}`),
-      expiring !== undefined && problem(`a TTL index deletes documents that are still needed: ${drop(expiring)}`),
-      unique !== undefined && problem(`a unique index rejects Holdfast's documents: ${drop(unique)}`),
+      expiring !== undefined &&
+        problem(`a TTL index deletes documents that are still needed. To drop it, run: ${drop(expiring)}`),
+      unique !== undefined && problem(`a unique index rejects Holdfast's documents. To drop it, run: ${drop(unique)}`),
       validator !== undefined && warning("a validator can reject Holdfast's documents: remove it with collMod"),
       !indexes.some(({ key }) => Object.keys(key)[0] === indexed) &&
         note(
-          `pruning scans it, because its index is missing: db.getCollection("${name}").createIndex({ ${indexed}: 1 })`,
+          `an index is missing, so pruning scans the whole collection. To create it, run: db.getCollection("${name}").createIndex({ ${indexed}: 1 })`,
         ),
     )
   } catch (error) {
@@ -124,6 +126,6 @@ async function privilegesFinding(db: Db, collection: string): Promise<Finding> {
         if (codeOf(error) !== NO_SUCH_DATABASE) throw error // the server checks the privileges first
       })
   })
-  const advice = 'this user can list and watch leases; to acquire them, grant the role readWrite on this database'
-  return mayOnlyRead ? finding(found.what, 'may only read', found.touches, warning(advice)) : found
+  const advice = 'this user can list and watch leases; to acquire them, grant the readWrite role on this database'
+  return mayOnlyRead ? finding(found.what, 'read-only', found.touches, warning(advice)) : found
 }

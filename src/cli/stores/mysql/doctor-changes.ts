@@ -19,7 +19,7 @@ export async function changeLogFinding(pool: Pool): Promise<Finding | undefined>
   const [[user] = []] = await textRows(catalog, 'SELECT CURRENT_USER()')
   const others = definers.filter((definer) => definer !== user && !accounts?.includes(definer))
   if (others.length > 0 && accounts !== undefined) {
-    const advice = 'writes to the followed tables fail: call follow again, or restore the account'
+    const advice = 'writes to the followed tables fail: call cache.follow() again, or restore the account'
     return finding(WHAT, `their definer was dropped: ${others.join(', ')}`, [], problem(advice))
   }
   const isOutdated = triggers.some(({ label }) => label === '')
@@ -28,7 +28,7 @@ export async function changeLogFinding(pool: Pool): Promise<Finding | undefined>
     `${isOutdated ? 'outdated, ' : ''}defined by ${definers.join(', ')}`,
     [],
     isOutdated &&
-      warning('a changed column type can make writes fail: call follow as a user with the TRIGGER privilege'),
+      warning('a changed column type can make writes fail: call cache.follow() as a user with the TRIGGER privilege'),
     others.length > 0 &&
       note(
         'this user cannot list accounts: check that the definer exists, because writes to the tables fail without it',

@@ -10,14 +10,14 @@ const CONFLICTS = ['G1', 'G7', 'G13']
 const ONE_NODE =
   "the nodes detect conflicts only at commit: connect the stores, idempotency records and fences of all processes to the same node. A holder's fenced transactions run one at a time"
 const OLD_GROUP =
-  '. Before MySQL 8.0.29, a first use on two members at once stops the group: run the SQL of `holdfast schema mysql` on one member first'
+  '. Before MySQL 8.0.29, creating the tables on two members at once stops the group: run the SQL from `holdfast schema mysql` on one member first'
 
 export function replicationFindings(settings: Variables, status: Variables): Finding[] {
   const cluster = multiPrimaryClusterOf(settings)
   const nodes = Number(status.get('wsrep_cluster_size') ?? 0)
   if (cluster === 'Galera' && nodes > 1) {
     return [
-      finding('replicas', 'the other nodes of Galera', FAILOVER),
+      finding('replicas', 'other Galera nodes', FAILOVER),
       finding('Galera', `${nodes} nodes`, CONFLICTS, warning(ONE_NODE)),
     ]
   }
@@ -25,10 +25,10 @@ export function replicationFindings(settings: Variables, status: Variables): Fin
   if (!settings.get('group_replication_group_name')) return [replicasFinding(settings, status)]
   const advice = ONE_NODE + (isOlder(settings.get('version') ?? '', '8.0.29') ? OLD_GROUP : '')
   return [
-    finding('replicas', 'the other members of the group, if there are any', FAILOVER),
+    finding('replicas', 'other group members, if any', FAILOVER),
     cluster === 'group'
-      ? finding('group replication', 'several primaries', CONFLICTS, warning(advice))
-      : finding('group replication', 'one primary', CONFLICTS),
+      ? finding('group replication', 'multi-primary', CONFLICTS, warning(advice))
+      : finding('group replication', 'single-primary', CONFLICTS),
   ]
 }
 
@@ -45,13 +45,14 @@ function replicasFinding(settings: Variables, status: Variables): Finding {
   if (settings.get('log_bin') !== 'ON')
     return finding(
       'replicas',
-      'none, there is no binary log',
+      'none (binary log disabled)',
       FAILOVER,
       note('no server can take over if this one fails'),
     )
   // The binary log is on. MariaDB has it off by default, so a MariaDB server probably has replicas and gets a warning.
   // MySQL has it on by default, so a MySQL server gets only a note.
   const rate = isMariaDB(settings.get('version') ?? '') ? warning : note
-  const advice = 'a failover can lose the latest leases, though fences still hold: use semi-synchronous replication'
-  return finding('replicas', 'asynchronous, if there are any', FAILOVER, rate(advice))
+  const advice =
+    'a failover can lose the latest leases, though fenced writes stay safe: use semi-synchronous replication'
+  return finding('replicas', 'asynchronous, if any', FAILOVER, rate(advice))
 }

@@ -18,6 +18,6 @@ export async function proceduresFinding(
   const database = given.database ?? textOf((await catalog.query('SELECT DATABASE()')).rows[0]?.[0])
   // The bodies name the database only if the store that created them had the option `database`.
   const shipped = [{ table }, { table, database }].flatMap((names) => creationSql(namesOf(names)))
-  const remedy = `The update drops each procedure with its own grants, and calls can fail meanwhile. At a quiet time, as an administrator, run: ${schemaCommand(given)} | ${client} ${shellWord(database)}`
+  const remedy = `Updating recreates each procedure, which drops its grants and can briefly fail calls. During low traffic, as an administrator, run: ${schemaCommand(given)} | ${client} ${shellWord(database)}`
   return routinesFinding('routines', await compareProcedures(catalog, database, shipped), remedy)
 }

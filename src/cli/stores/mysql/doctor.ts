@@ -92,7 +92,7 @@ async function inspectTables(catalog: Executor, names: MysqlNames): Promise<{ ta
   ])
   // This user may lack the rights to inspect the tables of other features, so those failures are ignored.
   const conditions = others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))
-  const advice = 'the next call repairs them; with migrate: false, run the SQL from `holdfast schema mysql`'
+  const advice = 'Holdfast recreates them on next use; with migrate: false, run the SQL from `holdfast schema mysql`'
   return { tables: tablesFinding(leases, conditions, advice), isComplete: leases.missing.length === 0 }
 }
 
@@ -128,7 +128,7 @@ function isolationFinding(settings: Settings): Finding {
 function commitFinding(settings: Settings): Finding {
   const what = 'innodb_flush_log_at_trx_commit'
   const read = settings.get(what) ?? 'unknown'
-  const advice = `a ${read === '2' ? 'machine' : 'server'} crash can lose the latest leases, though fences still hold: set it to 1`
+  const advice = `a ${read === '2' ? 'machine' : 'server'} crash can lose the latest leases, though fenced writes stay safe: set it to 1`
   return finding(what, read, ['A3', 'holdSurvives'], read !== '1' && warning(advice))
 }
 

@@ -28,8 +28,8 @@ export async function doctorOfNats(
   } catch (error) {
     if (!isBucketMissing(error))
       return [...first, finding('bucket', 'unknown', [], problem(`cannot read its status: ${messageOf(error)}`))]
-    const advice = 'the first acquire creates it, with one replica and file storage'
-    return [...first, finding('bucket', 'not there yet', [], note(advice))]
+    const advice = 'Holdfast creates it on first use, with one replica and file storage'
+    return [...first, finding('bucket', 'not created yet', [], note(advice))]
   }
   const { config, cluster } = status.streamInfo
   return [
@@ -66,7 +66,8 @@ export function versionFinding(version: string): Finding {
     `nats-server ${version || 'unknown'}`,
     losesBuckets ? ['G1', 'G2', 'A3'] : [],
     isOlder(version, '2.9') && problem('Holdfast needs nats-server 2.9 or newer'),
-    losesBuckets && problem('a cluster whose servers are killed can lose the whole bucket: update to 2.10.23 or newer'),
+    losesBuckets &&
+      problem('a cluster whose servers are killed can lose the whole bucket: upgrade to 2.10.23 or newer'),
     !isOlder(version, '3') && note('Holdfast is tested only with nats-server 2'),
   )
 }
@@ -83,7 +84,7 @@ function replicasFinding({ num_replicas: replicas = 1, metadata }: Config): Find
     'replicas',
     String(replicas),
     ['G1'],
-    replicas <= 1 && note(`no lease can be acquired while the server with the bucket is down${more}`),
+    replicas <= 1 && note(`no lease can be acquired while the server that hosts the bucket is down${more}`),
     !isSafe &&
       problem('before nats-server 2.11, a replicated bucket can have two holders at once: upgrade, or use one replica'),
   )
@@ -140,12 +141,12 @@ function mirrorFinding({ mirror }: Config): Finding {
 
 function leaderFinding(cluster: string | undefined, leader: string | undefined): Finding {
   const what = 'server of the stream'
-  if (cluster === undefined) return finding(what, leader ?? 'this one')
-  if (leader) return finding(what, `${leader} of ${cluster}`)
+  if (cluster === undefined) return finding(what, leader ?? 'this server')
+  if (leader) return finding(what, `${leader} in cluster ${cluster}`)
   return finding(what, 'none', [], problem('leases need a stream leader: check that its servers are running'))
 }
 
 function syncFinding(): Finding {
-  const advice = 'by default a power cut can lose the leases of the last two minutes: set sync_interval: always'
+  const advice = 'by default a power failure can lose the leases of the last two minutes: set sync_interval: always'
   return finding('sync_interval', 'unknown: clients cannot read it', ['G2', 'holdSurvives'], note(advice))
 }

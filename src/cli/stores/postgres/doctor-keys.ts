@@ -42,6 +42,6 @@ export function keyFindings(names: Names, keyless: readonly string[]): Finding[]
     .filter(([table]) => keyless.includes(table))
     .map(([table, [key, sql]]) => `${sql} alter table ${table} add primary key (${key});`)
   const sql = `begin; lock table ${keyless.join(', ')}; ${steps.join(' ')} commit;`
-  const advice = `a restore is running, or it failed to add the primary keys. If no restore is running, run this SQL as the tables' owner. It keeps each key's highest token: ${sql}`
+  const advice = `a restore is running, or it failed to add the primary keys. If no restore is running, add them with this SQL, which keeps each key's highest token. As the tables' owner, run: ${sql}`
   return [finding('primary keys', `missing: ${keyless.join(', ')}`, ['G1', 'G2'], problem(advice))]
 }

@@ -36,10 +36,10 @@ export async function rightsFinding({ store, prefix, send, replicas, remove }: P
   const tries: [what: string, run: () => Promise<unknown>][] = [
     ['acquire', () => store.acquire(first)],
     ['join the queue', () => store.acquire(second)],
-    ['listen', () => subscribe(store, second)],
+    ['subscribe', () => subscribe(store, second)],
     ['renew', () => store.renew([{ ...grant, ttlMs: TTL_MS }])],
     ['inspect', () => store.inspect(key)],
-    ['release, and wake up', () => store.release(grant)],
+    ['release to a waiter', () => store.release(grant)],
     // Without waiters, a release uses different Redis commands.
     ['release', () => store.acquire({ ...lone, ttlMs: TTL_MS }).then(({ token }) => store.release({ ...lone, token }))],
     ['withdraw', () => store.withdraw(key, second.claim)],
@@ -58,7 +58,7 @@ export async function rightsFinding({ store, prefix, send, replicas, remove }: P
     }
   }
   await remove([prefix + key, prefix + lone.key]).catch(() => {})
-  const outcome = failed.length === 0 ? 'may do all that is needed' : `cannot ${failed.join(', ')}`
+  const outcome = failed.length === 0 ? 'has sufficient permissions' : `cannot ${failed.join(', ')}`
   const advice = [...messages].join('; ')
   return finding('rights', `${await whoAmI(send)} ${outcome}`, ['G8', 'G13'], failed.length > 0 && problem(advice))
 }

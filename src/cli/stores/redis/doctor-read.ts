@@ -14,7 +14,7 @@ export interface ServerReading {
 }
 
 /** The value that `doctor` shows for a forbidden setting. */
-export const FORBIDDEN = 'unknown: the server does not let this user read it'
+export const FORBIDDEN = 'unknown: not readable by this user'
 
 const SETTINGS = [
   'maxmemory',

@@ -144,7 +144,7 @@ describe('the repair step', () => {
     await log.maintain()
     await openLog(world)
     expect(await log.inspect()).toEqual(before)
-    expect(await doctor(world)).toBe('ok: in order')
+    expect(await doctor(world)).toBe('ok: healthy')
   })
 
   it('follows a table that has become a partition, and notices a dropped partition', async () => {
@@ -188,7 +188,7 @@ describe('the repair step', () => {
     const { advice = '' } = (await changeLogFindings(world.pool))[0] ?? {}
     await world.pool.query(advice.slice(advice.indexOf('revoke all')))
     await expect(read('by_default')).rejects.toThrow('permission denied')
-    expect(await doctor(world)).toBe('ok: in order')
+    expect(await doctor(world)).toBe('ok: healthy')
     await world.pool.query('drop table holdfast_changes; update items set n = 1')
   })
 

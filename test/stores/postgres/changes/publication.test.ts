@@ -72,7 +72,7 @@ it.each([
   expect(await doctor()).toEqual(['updates fail on app.users'])
   await updateAndRead(await open())
   await write()
-  expect([await hasTriggers(), await doctor()]).toEqual([true, ['in order']])
+  expect([await hasTriggers(), await doctor()]).toEqual([true, ['healthy']])
 })
 
 it('a repair makes a table with a new virtual column writable beside a publication of stored columns', async () => {
@@ -92,7 +92,7 @@ it.each([
 ])('beside a publication for %s, a table is followed by replication', async (tables) => {
   await pool.query(`create publication other for ${tables}`)
   await updateAndRead(await open())
-  expect([await hasTriggers(), await doctor()]).toEqual([false, ['in order']])
+  expect([await hasTriggers(), await doctor()]).toEqual([false, ['healthy']])
 })
 
 it('a table without generated columns is followed by replication beside a publication for all tables', async () => {

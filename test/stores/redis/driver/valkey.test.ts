@@ -46,6 +46,6 @@ it.each(['hidden:', '{hidden}:', 'hidden{}:', 'hidden{:', 'hidden{}{tag}:'])(
 
 it('doctor with a redis: URL finds all rights on Valkey, and leaves the scripts of other programs working', async () => {
   const { stdout } = await inProcess(place(), 'doctor', '--store', `redis://127.0.0.1:${server.port}`)
-  expect(stdout).toContain('may do all that is needed')
+  expect(stdout).toContain('has sufficient permissions')
   expect(await otherScript()).toBe('1')
 })

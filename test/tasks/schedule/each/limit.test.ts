@@ -243,7 +243,9 @@ describe('a run that waits for a permit', () => {
     for (const prefix of ['', 'sync', 'sync:', `sync:${last()}`])
       expect(problemsOf(await world.finish(reader.look({ prefix }, MINUTE, 2 * SECOND)))).toEqual([])
     await world.advanceTo(71 * MINUTE)
-    expect(await world.problems()).toEqual(Array(5).fill(expect.stringMatching(/^Run missed.*waits for a permit/)))
+    expect(await world.problems()).toEqual(
+      Array(5).fill(expect.stringMatching(/^Run missed.*waiting for a concurrency slot/)),
+    )
   })
 
   it('shows as missed when no permit is in use', async () => {
