@@ -33,12 +33,15 @@ export const EXIT = {
 /** A failure with a one-line message for the user, and an exit code. */
 export class CliError extends Error {
   readonly exitCode: number
+  /** A shorter form of the message, which `elect` and `schedule` record in the store. */
+  readonly summary: string
 
-  constructor(exitCode: number, message: string, options?: { cause?: unknown }) {
+  constructor(exitCode: number, message: string, options?: { cause?: unknown; summary?: string }) {
     super(message, options)
     hidePasswordsIn(options?.cause)
     this.name = 'CliError'
     this.exitCode = exitCode
+    this.summary = options?.summary ?? message
   }
 }
 

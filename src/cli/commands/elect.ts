@@ -1,5 +1,6 @@
 // `holdfast elect KEY -- COMMAND…`: keeps a command running on exactly one of the machines that call this.
 import type { Command } from 'commander'
+import { JobFailure } from '../run/failure.js'
 import { type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
 import { serve } from '../run/service.js'
 
@@ -39,9 +40,9 @@ export function addElect(program: Command): void {
         const startedMs = performance.now()
         const { code, isShutdown } = await run(lease)
         if (isShutdown) return
-        if (code !== 0) throw new Error(`COMMAND exited with ${code}`)
+        if (code !== 0) throw new JobFailure(`COMMAND exited with ${code}`)
         if (performance.now() - startedMs < SHORTEST_TERM_MS)
-          throw new Error('COMMAND exited within a second, but must keep running in the foreground')
+          throw new JobFailure('COMMAND exited within a second, but must keep running in the foreground')
       }),
     )
   })

@@ -4,7 +4,7 @@ import { existsSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
 import { messageOf } from '../../core/causes.js'
 import { systemClock } from '../../core/clock.js'
-import { describeLoss, LeaseLostError } from '../../core/errors.js'
+import { describeLoss, LeaseLostError, REASON_TEXTS } from '../../core/errors.js'
 import type { Lease, LeaseEvent } from '../../index.js'
 import { CliError, EXIT } from '../exit.js'
 import { exactDuration, log, quote, roughDuration } from '../text.js'
@@ -95,6 +95,7 @@ export function startError({ why, message }: NotStarted, { key, file }: Job): Cl
     return new CliError(
       EXIT.lost,
       `the lease on ${quote(key)} was lost before COMMAND could start: try again, or raise --ttl`,
+      { summary: 'the lease was lost before COMMAND could start' },
     )
   const exists = pathsOf(file).some(existsSync)
   // The search for a missing command also fails with EACCES if a folder of the PATH cannot be read.
@@ -131,10 +132,9 @@ function codeOf({ code, signal, endedBy }: CommandExit, lease: Lease): number {
   if (!lease.held || endedBy !== null) {
     const lost: unknown = lease.signal.reason ?? `the lease on ${quote(lease.key)} was not renewed in time`
     const why = lost instanceof LeaseLostError ? describeLoss(lost.key, lost.token, lost.reason) : messageOf(lost)
-    throw new CliError(
-      EXIT.lost,
-      `${why}; COMMAND ${endedBy === null ? 'has exited' : 'was terminated'}, so check whether its work is complete`,
-    )
+    const reason = REASON_TEXTS[lost instanceof LeaseLostError ? lost.reason : 'deadline']
+    const advice = `COMMAND ${endedBy === null ? 'has exited' : 'was terminated'}, so check whether its work is complete`
+    throw new CliError(EXIT.lost, `${why}; ${advice}`, { summary: `the lease ended: ${reason}; ${advice}` })
   }
   return signal === null ? (code ?? EXIT.internal) : exitCodeOf(signal)
 }

@@ -9,8 +9,10 @@ import { createLeases, type Lease, type LeaseClient, type ScheduledRun, type Tas
 import { INTERRUPT_REASONS, SKIP_REASONS } from '../../tasks/schedule/reports.js'
 import { loggedRerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { connectAs } from '../connect.js'
+import { CliError } from '../exit.js'
 import { log, REPEAT_CAUTION, roughDuration } from '../text.js'
 import { LEASE_EVENTS, onEvents } from './events.js'
+import { JobFailure } from './failure.js'
 import type { Job, JobOptions } from './job.js'
 import { CLOSE_MS, pathsOf, Runner, startError } from './runner.js'
 import { WaitingLine } from './waiting-line.js'
@@ -56,7 +58,8 @@ export async function serve(
     runner.onEvent(event)
     if (event.type === 'work-failed') {
       const retry = event.retryInMs === undefined ? '' : `; trying again in ${roughDuration(event.retryInMs)}`
-      log(`${hidePasswords(describeCauses(event.cause))}${retry}`)
+      const failure = event.cause instanceof JobFailure ? event.cause.logLine : describeCauses(event.cause)
+      log(`${hidePasswords(failure)}${retry}`)
       if (event.retryInMs === undefined) adviseRepeat(latest?.scheduledFor, latest?.signal.aborted)
     }
     if (event.type === 'run-interrupted') {
@@ -89,6 +92,8 @@ export async function serve(
           const code = await runner.run(lease, env)
           isShutdown = runner.signals.haveDisturbed(code)
           return { code, isShutdown }
+        } catch (error) {
+          throw error instanceof CliError ? new JobFailure(error.summary, describeCauses(error)) : error
         } finally {
           isRunning = false
           // A run whose lease's signal has aborted counts as interrupted. An undisturbed run has to end before that.

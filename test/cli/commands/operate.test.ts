@@ -35,7 +35,7 @@ it('a failing job is a problem in check and ls, shows its runs, and can be pause
   const { stdout } = await inProcess(at, 'show', 'job')
   expect(stdout).toContain('schedule     * * * * * * (UTC)\n')
   expect(stdout).toMatch(/^next run +paused for \d+ \w+; a requested run has waited/m)
-  expect(stdout).toMatch(/^\S+Z +failed .* a +Error: .* COMMAND exited with 3$/m)
+  expect(stdout).toMatch(/^\S+Z +failed .* a +COMMAND exited with 3$/m)
   expect(await inProcess(at, 'resume', 'job')).toMatchObject({ code: 0, stdout: 'job was resumed\n' })
 })
 
