@@ -21,6 +21,7 @@ import { EXIT, usageError } from './exit.js'
 import { cliFile } from './files.js'
 import { SCHEMES } from './stores/index.js'
 import { log } from './text.js'
+import { logOwnWarning } from './warnings.js'
 
 const HELP = `
 The store is taken from --store URL, then HOLDFAST_STORE, then { "store": "URL" } in
@@ -94,11 +95,6 @@ function exitWithoutOutput({ code, message }: NodeJS.ErrnoException): void {
   if (code === 'EPIPE') process.exit()
   const exitCode = report(new Error(`the output cannot be written: ${message}; check where stdout is redirected`))
   process.exit(process.exitCode || exitCode)
-}
-
-/** Prints only Holdfast's warnings. Users cannot act on others, such as deprecation warnings of database clients. */
-function logOwnWarning({ name, message, code }: Error & { code?: string }): void {
-  if (name === 'HoldfastWarning') log(`warning: ${message} [${code}]`)
 }
 
 /**

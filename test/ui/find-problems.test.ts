@@ -1,6 +1,8 @@
 // `findProblems`, in virtual time.
 import { expect, it } from 'vitest'
-import { ClosedError } from '../../src/index.js'
+import { ClosedError, createLeases } from '../../src/index.js'
+import { memoryStore } from '../../src/stores/memory/index.js'
+import { statementError, UNREACHABLE } from '../../src/stores/shared/sql/failure.js'
 import { findProblems } from '../../src/ui/index.js'
 import { MINUTE, SECOND, World } from '../tasks/health/world.js'
 
@@ -38,6 +40,22 @@ it.each(['error', 'hang'] as const)(
       { name: 'Store down', key: '', detail: expect.any(String) },
     ])
     expect(world.time.nowMs).toBeLessThan(15 * SECOND)
+  },
+)
+
+it.each(['an inspection', 'a listing'])(
+  '"Store down" gives the cause, without saying that %s was not sent',
+  async (label) => {
+    const fail = (): never => {
+      throw statementError('MySQL', label, new Error('refused'), {
+        is: 'not sent',
+        advice: UNREACHABLE,
+        permanent: false,
+      })
+    }
+    const leases = createLeases({ ...QUIET, store: { ...memoryStore(), list: fail, inspect: fail } })
+    expect(await findProblems(leases)).toMatchObject([{ name: 'Store down', detail: `${UNREACHABLE} (refused)` }])
+    await leases.close()
   },
 )
 

@@ -10,6 +10,7 @@ import { unlessDenied } from '../schedule/control.js'
 import type { Facts, LockFacts, SetFacts, TaskFacts } from './facts.js'
 import { isPermits, isRegister, nameOf, permitKeysOf, setFactsOf, setsOf, taskFactsOf } from './records.js'
 import { HEALTH_SUFFIX } from './set-record.js'
+import { withoutUnsentRead } from './words.js'
 
 /** A caller that was seen waiting counts for this long, because callers give up and come back. */
 export const LOOK_MS = 30_000
@@ -32,7 +33,7 @@ export interface ReadOptions extends ListOptions {
 /** The facts of a store that could not be read. */
 export const factsOfFailure = (error: unknown, nowMs: number): Facts => ({
   nowMs,
-  storeError: hidePasswords(describeCauses(error)),
+  storeError: withoutUnsentRead(hidePasswords(describeCauses(error))),
   tasks: [],
   locks: [],
 })

@@ -17,3 +17,7 @@ export const stuckText = (holder: string, heldMs: number, waiters: number): stri
 
 /** A wrong store looks healthy, because it has no tasks. The command and the page each end this sentence. */
 export const NO_TASKS_HINT = 'If you use schedules, elections or partitions, check the store URL'
+
+/** Shortens a store's error to its cause. An operator needs to know that a write was not sent, but not a read. */
+export const withoutUnsentRead = (message: string): string =>
+  message.replace(/\b(an inspection|a listing) was not sent: /g, '')

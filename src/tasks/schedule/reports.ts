@@ -11,7 +11,7 @@ import { type NextTime, timesBetween } from './times.js'
 
 const SKIP_EVENTS_MAX = 100
 
-const REPEAT_CAUTION = 'A fence does not stop a repeat, so the work must be safe to repeat'
+export const REPEAT_CAUTION = 'A fence does not stop a repeat, so the work must be safe to repeat'
 
 type Explanation = readonly [why: string, nextStep: string]
 
