@@ -3,10 +3,11 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { inspectLog } from '../../../stores/mysql/changes/catalog.js'
 import { inspectMarked } from '../../../stores/mysql/driver/catalog.js'
+import { errnoOf } from '../../../stores/mysql/driver/failure.js'
 import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { namesOf } from '../../../stores/mysql/driver/names.js'
 import type { MysqlNames, MysqlStore } from '../../../stores/mysql/index.js'
-import { inspectLeases } from '../../../stores/mysql/leases/schema.js'
+import { EXECUTE_DENIED, inspectLeases } from '../../../stores/mysql/leases/schema.js'
 import type { Executor } from '../../../stores/shared/sql/driver.js'
 import { type ClockReading, readClock } from '../../doctor/clock.js'
 import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
@@ -105,8 +106,11 @@ async function privilegesFinding(
   const what = 'rights of this user'
   // MySQL cannot roll back CREATE TABLE, so `doctor` does not try it.
   if (!hasTables) {
-    const advice = 'the first acquire creates them, which needs CREATE, INDEX and CREATE ROUTINE'
-    return finding(what, 'unknown: there are no tables yet', ['G1'], note(advice))
+    const needed =
+      'SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database, plus CREATE, INDEX and CREATE ROUTINE to create the tables on first use'
+    return (await isExecuteDenied(pool, names))
+      ? finding(what, 'insufficient: EXECUTE is missing', ['G1'], problem(`grant ${needed}`))
+      : finding(what, 'unknown: there are no tables yet', ['G1'], note(`this user needs ${needed}`))
   }
   return rightsFinding(what, async () => {
     const key = Buffer.from(await tryLease(store))
@@ -114,6 +118,13 @@ async function privilegesFinding(
     for (const table of [ended, leases]) await pool.query(`DELETE FROM ${table} WHERE lease_key = ?`, [key])
   })
 }
+
+/** The server checks EXECUTE even for a missing procedure. An existing one does not run, because it needs arguments. */
+const isExecuteDenied = (pool: Pool, names: MysqlNames): Promise<boolean> =>
+  pool.query(`CALL ${namesOf(names).procedure('acquire')}()`).then(
+    () => false,
+    (error: unknown) => errnoOf(error) === EXECUTE_DENIED,
+  )
 
 /**
  * The session's isolation level does not affect leases, because the store sets its own level. It applies to the

@@ -68,7 +68,7 @@ export async function inspectLeases(executor: Executor, names: Names): Promise<C
  * A user may have the EXECUTE privilege only on specific procedures. If that user calls a procedure that does not
  * exist, the server reports this error instead of "not found".
  */
-const EXECUTE_DENIED = 1370
+export const EXECUTE_DENIED = 1370
 
 export const leasesSchema = (driver: MysqlDriver, names: Names): VersionedSchema => ({
   name: 'the lease tables and procedures',
