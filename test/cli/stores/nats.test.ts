@@ -1,5 +1,6 @@
 // The command line on a real NATS server: URLs, the everyday commands, and doctor.
 import { writeFileSync } from 'node:fs'
+import { jetstreamManager } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
 import { connect } from '@nats-io/transport-node'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
@@ -201,7 +202,22 @@ describe('nats:', () => {
     await connection.close()
     const { code, stdout } = await inProcess(here('limited'), 'doctor')
     expect(code).toBe(0)
-    expect(stdout).toMatch(/warning +when full.*max_msgs/s)
+    expect(stdout).toMatch(/warning +when full.*jsm\.streams\.update\('KV_limited', \{ max_bytes: -1, max_msgs/s)
+  })
+
+  it.each([
+    [1, false],
+    [5, true],
+  ])('with max_msgs and a history of %i, doctor says that held leases are at risk: %s', async (history, isAtRisk) => {
+    const bucket = `history_${history}`
+    const connection = await connect({ servers: server.url })
+    await new Kvm(connection).create(bucket, { history, max_bytes: 1_000_000 })
+    const jsm = await jetstreamManager(connection)
+    await jsm.streams.update(`KV_${bucket}`, { max_bytes: -1, max_msgs: 100 })
+    await connection.close()
+    const { stdout } = await inProcess(here(bucket), 'doctor')
+    expect(stdout).toMatch(/note +when full +100 messages/)
+    expect(/^note: when full: .*held leases/m.test(stdout)).toBe(isAtRisk)
   })
 
   it('doctor finds each setting that breaks a guarantee', async () => {

@@ -103,16 +103,22 @@ function ageFinding({ max_age: nanoseconds = 0 }: Config): Finding {
   return finding('max_age', `${ms} ms`, ['A3', 'G2'], ms < DAY_MS ? problem(advice) : warning(advice))
 }
 
-function discardFinding({ discard, max_bytes: bytes = -1, max_msgs: messages = -1 }: Config): Finding {
+function discardFinding(config: Config): Finding {
+  const { name, discard, max_bytes: bytes = -1, max_msgs: messages = -1, max_msgs_per_subject: history } = config
+  // `Kvm.create` ignores `max_msgs`, so the limit has to be set on the bucket's stream.
+  const update = `jsm.streams.update('${name}', { max_bytes: -1, max_msgs: COUNT })`
+  const risk = history === 1 ? '' : ', and can fail to renew held leases because its history is above 1'
   const limits = [bytes > 0 && `${bytes} bytes`, messages > 0 && `${messages} messages`].filter(Boolean).join(', ')
   return finding(
     'when full',
     `${limits || 'no limit'}, discard ${discard}`,
     ['A3'],
     limits !== '' && discard === 'old' && problem('a full stream deletes held leases: set discard to new'),
-    bytes > 0 && warning('a bucket that reaches max_bytes can lose held leases: limit it with max_msgs instead'),
-    limits !== '' &&
-      note("a full bucket accepts no new keys, and can end held leases: call the store's prune() regularly"),
+    bytes > 0 &&
+      warning(
+        `a bucket that reaches max_bytes can lose held leases. To limit its message count instead, run: ${update}`,
+      ),
+    limits !== '' && note(`a full bucket rejects new keys${risk}: call store.prune() regularly`),
   )
 }
 

@@ -40,11 +40,13 @@ async function fill(store: NatsStore, kind: string) {
   throw new Error('the bucket does not fill up')
 }
 
-const fullError = (limit: string) => ({
+const CONSEQUENCES = { max_bytes: 'so renewals and releases can fail', max_msgs: 'so it rejects new keys' }
+
+const fullError = (limit: keyof typeof CONSEQUENCES) => ({
   code: 'STORE_ERROR',
   outcome: 'none',
   permanent: true,
-  message: expect.stringMatching(new RegExp(`renewals and releases.*prune\\(\\).*${limit}`)),
+  message: expect.stringMatching(new RegExp(`${CONSEQUENCES[limit]}.*prune\\(\\).*${limit}`)),
 })
 
 it('a reading of the clock leaves no key in listings, and does not fail in a full bucket', async () => {
