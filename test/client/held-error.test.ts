@@ -27,6 +27,13 @@ it('the error names a nested hold', async () => {
   await expect(cluster.finish(nested)).rejects.toThrow(/has had it for 10 s.*nested in a hold of the same key/)
 })
 
+it('if an independent caller of the same client has the key, the error first advises a longer wait', async () => {
+  const node = cluster.start()
+  await cluster.finish(node.leases.acquire('k'))
+  const { message } = await refusal(node, { waitMs: 1_000 })
+  expect(message).toMatch(/This client holds the key itself\. Try again later, or allow a longer wait, unless/)
+})
+
 it('after a forced revocation, the error of the old holder names that cause instead of a nested hold', async () => {
   const { leases } = cluster.start()
   await cluster.finish(leases.acquire('k'))
