@@ -55,22 +55,26 @@ export function quote(input: string): string {
   return JSON.stringify(printable(text.length > 80 ? `${text.slice(0, 77)}...` : text))
 }
 
+/** The space between the columns of a table. */
+export const GAP = '  '
+
+export const columnWidths = (heading: readonly string[], rows: readonly (readonly string[])[]): number[] =>
+  heading.map((title, column) => rows.reduce((widest, row) => Math.max(widest, width(row[column] ?? '')), width(title)))
+
 /** Formats rows as a table. A column is right-aligned if its heading is in `right`. */
 export function table(
   heading: readonly string[],
   rows: readonly (readonly string[])[],
   right: ReadonlySet<string> = new Set(),
 ): string {
-  const widths = heading.map((title, column) =>
-    rows.reduce((widest, row) => Math.max(widest, width(row[column] ?? '')), width(title)),
-  )
+  const widths = columnWidths(heading, rows)
   const line = (cells: readonly string[]) =>
     cells
       .map((cell, column) => {
         const padding = ' '.repeat(Math.max(0, (widths[column] ?? 0) - width(cell)))
         return right.has(heading[column] ?? '') ? padding + cell : cell + padding
       })
-      .join('  ')
+      .join(GAP)
       .trimEnd()
   return [heading, ...rows].map((cells) => `${line(cells)}\n`).join('')
 }

@@ -54,6 +54,19 @@ describe('the reference page', () => {
   })
 })
 
+describe('--help', () => {
+  it.each(['help', ...COMMANDS.map((command) => `help ${command}`)])('%s fits in 100 columns', async (line) => {
+    const { stdout } = await inProcess(place(), ...line.split(' '))
+    expect(stdout).toContain('Usage: holdfast')
+    expect(stdout.split('\n').filter(({ length }) => length > 100)).toEqual([])
+  })
+
+  it("run's crontab example holds the key for less than cron's shortest interval", async () => {
+    const { stdout } = await inProcess(place(), 'run', '--help')
+    expect(Number(/--min-hold (\d+)s /.exec(stdout)?.[1])).toBeLessThan(60)
+  })
+})
+
 describe('bad usage', () => {
   it.each([
     [['no-such-command'], /unknown command 'no-such-command'/],

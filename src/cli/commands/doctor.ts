@@ -5,6 +5,7 @@ import { chooseStore, connect } from '../connect.js'
 import type { Finding, Level } from '../doctor/finding.js'
 import { EXIT } from '../exit.js'
 import { jsonText, printable, table } from '../text.js'
+import { paragraph, wrapColumn } from '../wrap.js'
 import { type StoreOptions, withStore } from './options.js'
 
 const HELP = `
@@ -56,13 +57,14 @@ function asText(store: string, findings: readonly Finding[]): string {
       .filter((one) => one.level === level && one.advice !== '')
       .map(({ where, what, advice }) => {
         const which = where === undefined ? what : `${what} on ${printable(where)}`
-        return `${level}: ${which}: ${printable(advice)}\n`
+        return paragraph(`${level}: ${which}: ${printable(advice)}`)
       }),
   )
   const counts = LEVELS.map(
     (level) => `${countOf(findings, level)} ${level}${countOf(findings, level) === 1 ? '' : 's'}`,
   )
-  return `${store}\n\n${table(heading, rows)}\n${legend(findings)}${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
+  const checks = table(heading, wrapColumn('VALUE', heading, rows).flat())
+  return `${store}\n\n${checks}\n${legend(findings)}${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
 }
 
 /** Names the guarantees that the AFFECTS column cites. */
@@ -71,7 +73,7 @@ function legend(findings: readonly Finding[]): string {
   const names = Object.entries({ ...GUARANTEE_NAMES, holdSurvives: 'leases survive a restart or a failover' })
     .filter(([id]) => cited.has(id))
     .map(([id, name]) => `${id} = ${name}`)
-  return names.length === 0 ? '' : `${names.join(', ')}\n\n`
+  return names.length === 0 ? '' : `${paragraph(names.join(', '))}\n`
 }
 
 /** The order in which advice is printed. */

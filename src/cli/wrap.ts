@@ -1,0 +1,45 @@
+// Wraps reports to the width of the terminal. In a pipe nothing is wrapped, so that `grep` finds whole findings.
+import { columnWidths, GAP } from './text.js'
+
+const INDENT = '  '
+/** A narrower column is harder to read than a line that overflows. */
+const WIDTH_MIN = 20
+
+const terminalWidth = (): number => process.stdout.columns || Number.POSITIVE_INFINITY
+
+/** Breaks after spaces and commas. A longer word, such as a URL, stays whole. */
+function linesOf(text: string, width: number): string[] {
+  const lines: string[] = []
+  let line = ''
+  for (const word of text.split(/(?<=[ ,])(?! )/)) {
+    if (line !== '' && (line + word).trimEnd().length > Math.max(width, WIDTH_MIN)) {
+      lines.push(line.trimEnd())
+      line = ''
+    }
+    line += word
+  }
+  return [...lines, line]
+}
+
+/** Wraps with a hanging indent. The text after "run: " is a command to copy, so it stays on one line. */
+export function paragraph(text: string, width: number = terminalWidth()): string {
+  if (text.length <= width) return `${text}\n`
+  const [, prose = text, ...command] = /^(.*? run:) (.*)$/.exec(text) ?? []
+  return `${[...linesOf(prose, width - INDENT.length), ...command].join(`\n${INDENT}`)}\n`
+}
+
+/** Wraps the column with the heading `title`. Returns, for each row, the rows that replace it in the table. */
+export function wrapColumn(
+  title: string,
+  heading: readonly string[],
+  rows: readonly (readonly string[])[],
+): string[][][] {
+  const column = heading.indexOf(title)
+  const others = columnWidths(heading, rows).filter((_, i) => i !== column)
+  const width = others.reduce((left, other) => left - other - GAP.length, terminalWidth())
+  return rows.map((row) =>
+    linesOf(row[column] ?? '', width).map((line, number) =>
+      row.map((cell, i) => (i === column ? line : number === 0 ? cell : '')),
+    ),
+  )
+}

@@ -1,0 +1,40 @@
+// Reports are wrapped to the width of a terminal, and stay on single lines in a pipe.
+import { expect, it } from 'vitest'
+import { paragraph } from '../../src/cli/wrap.js'
+import { MAIN, type Place, place, shellOnTerminal, waitUntil } from './harness.js'
+import { inProcess } from './in-process.js'
+
+const COLUMNS = 70
+
+async function linesOnTerminal(at: Place, args: string): Promise<string[]> {
+  const { stdout } = await shellOnTerminal(at, `stty cols ${COLUMNS}; "${process.execPath}" "${MAIN}" ${args}`).ended
+  return stdout.split('\r\n')
+}
+
+const tooLong = (lines: readonly string[]): string[] => lines.filter(({ length }) => length > COLUMNS)
+const wordsOf = (lines: readonly string[]): string[] => lines.join(' ').split(/\s+/).sort()
+
+it('doctor wraps its values and advice on a terminal without losing a word, but not in a pipe', async () => {
+  const at = place()
+  await at.holdfast('run', 'k', '--', 'true')
+  const [, ...piped] = (await at.holdfast('doctor')).stdout.split('\n')
+  const [, ...shown] = await linesOnTerminal(at, 'doctor')
+  expect(tooLong(piped)).not.toEqual([])
+  expect(tooLong(shown)).toEqual([])
+  expect(wordsOf(shown)).toEqual(wordsOf(piped))
+})
+
+it('check wraps everything on a terminal except the command to copy', async () => {
+  const at = place()
+  at.start('schedule', 'job', '--every', '1s', '--', 'false')
+  await waitUntil('a problem', async () => (await inProcess(at, 'check')).code === 1)
+  expect(tooLong(await linesOnTerminal(at, 'check'))).toEqual([
+    expect.stringMatching(/^ +holdfast run-now job --scheduled-for \S+Z$/),
+  ])
+})
+
+it('wrapped advice keeps the command after "run:" on one line', () => {
+  expect(paragraph('the functions are outdated. As their owner, run: holdfast schema postgres | psql app', 30)).toBe(
+    'the functions are outdated.\n  As their owner, run:\n  holdfast schema postgres | psql app\n',
+  )
+})
