@@ -16,7 +16,7 @@ it('the shares of partitions stand under "Held by", and nothing under the headin
   await clock.advance(120_000)
   const row = (await open()).getByRole('row', { name: /^orders/ })
   await row.waitFor()
-  const shares = 'a has 2\nb has 2\nc has 2\nd has 2\nand 2 more processes'
+  const shares = 'a owns 2\nb owns 2\nc owns 2\nd owns 2\nand 2 more processes'
   expect(await row.getByRole('cell').allInnerTexts()).toEqual(['orders 12 partitions', shares, '', '', ''])
 })
 
@@ -30,7 +30,7 @@ it('a stuck key shows that it is being renewed, and counts down only when the pa
   await page.getByText('Fencing token').waitFor()
   const facts = await page.locator('.facts').ariaSnapshot()
   expect(facts).toContain('being renewed')
-  expect(facts).not.toMatch(/runs out/i)
+  expect(facts).not.toMatch(/expires in/i)
 
   vi.spyOn(store, 'list').mockImplementation(() => {
     throw new Error('the store is down')
@@ -81,12 +81,12 @@ it("on a phone, the header names the store, and each table's times have their he
   const page = await open()
   await page.setViewportSize({ width: 390, height: 800 })
   const textOf = (table: string): Promise<string> => page.locator(`table.${table}`).ariaSnapshot()
-  expect(await textOf('keys')).toMatch(/Held by web-1 For \d+ s Last 20 seconds/)
+  expect(await textOf('keys')).toMatch(/Held by web-1 Held for \d+ s Last 20 seconds/)
   expect(await textOf('schedules')).toMatch(/Last run 00:00:10 ok Next run 00:00:20/)
   expect(await page.getByRole('banner').ariaSnapshot()).toContain('memory')
   await page.getByRole('link', { name: 'mailer' }).click()
-  expect(await textOf('past')).toMatch(/Started 00:00:00 Process web-1 Took \d+ s/)
-  expect(await textOf('terms')).toMatch(/From 00:00:00 Holder web-1 For \d+ s/)
+  expect(await textOf('past')).toMatch(/Started 00:00:00 Process web-1 Duration \d+ s/)
+  expect(await textOf('terms')).toMatch(/Started 00:00:00 Holder web-1 Duration \d+ s/)
 })
 
 it('the advice on a failed run warns of running twice, in words that also suit a shell job', async () => {
