@@ -95,7 +95,7 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
   if (modeTextOf(query) === 'verify-full' && !verifyIdentity) {
     adviseOnUrl({
       key: 'sslmode',
-      summary: `the command does not check the host name in the certificate with sslmode=verify-full in a ${scheme}: URL`,
+      summary: `the CLI does not check the host name in the certificate with sslmode=verify-full in a ${scheme}: URL`,
       nextStep: 'Use sslmode=VERIFY_IDENTITY to check it, or sslmode=verify-ca to silence this warning',
     })
   }
