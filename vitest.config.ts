@@ -25,7 +25,8 @@ if (process.platform === 'darwin') process.env.TMPDIR = '/private/tmp'
 const files = filesByProject()
 
 function project(name: Project, settings: TestProjectInlineConfiguration['test'] = {}): TestProjectInlineConfiguration {
-  const timeouts = { testTimeout: 60_000, hookTimeout: 60_000, expect: { poll: { timeout: 30_000 } } }
+  // These limits only end a test that hangs. A busy machine can take over a minute to start a server.
+  const timeouts = { testTimeout: 300_000, hookTimeout: 300_000, expect: { poll: { timeout: 30_000 } } }
   return {
     resolve,
     test: { name, include: files[name], runner: './test/runner/skipping.ts', ...timeouts, ...settings },

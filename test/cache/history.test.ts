@@ -1,6 +1,6 @@
 // Real processes read and write while Redis goes back in time. A read is old if it returns a lower version than a write
 // that had ended before the read began. A naive cache-aside runs in the same processes, and has to fail.
-import { expect, it, onTestFinished, type TestContext, vi } from 'vitest'
+import { expect, it, onTestFinished, type TestContext } from 'vitest'
 import { slotOf } from '../../src/stores/redis/driver/slot.js'
 import { bundled } from '../bundled.js'
 import { cli, cliOrNothing, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
@@ -12,7 +12,6 @@ const PROGRAM = await bundled(new URL('history-process.ts', import.meta.url))
 /** How long a reader trusts its epoch. With the 1.2 seconds of `settleOn`, these are the two seconds of the guide. */
 const TRUST_MS = 800
 const WAIT_MS = 90_000
-vi.setConfig({ testTimeout: 240_000 })
 
 const now = () => Number(process.hrtime.bigint()) / 1e6
 

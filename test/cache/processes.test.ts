@@ -1,7 +1,7 @@
 // Real processes on real Redis and Postgres, which are killed in the middle of a write or frozen.
 import { Redis } from 'ioredis'
 import pg from 'pg'
-import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
+import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { holdfast } from '../../bench/cache-races/holdfast.js'
 import { races, runRaces } from '../../bench/cache-races/races.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
@@ -14,7 +14,6 @@ import type { Program } from './process.js'
 import { Remote } from './remote.js'
 
 const PROGRAM = await bundled(new URL('process.ts', import.meta.url))
-vi.setConfig({ testTimeout: 240_000, hookTimeout: 240_000 })
 
 let database: PostgresServer
 let server: RedisServer

@@ -6,7 +6,7 @@ import { fileURLToPath } from 'node:url'
 import { Redis } from 'ioredis'
 import Database from 'libsql'
 import { createPool } from 'mysql2/promise'
-import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Records } from '../../src/idempotency/contract.js'
 import { fingerprintOf, once } from '../../src/idempotency/index.js'
 import { mysqlRecords } from '../../src/stores/mysql/index.js'
@@ -18,8 +18,6 @@ import { MysqlServer } from '../servers/mysql.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
 import { pgPool } from '../stores/postgres/clients.js'
-
-vi.setConfig({ testTimeout: 120_000 })
 
 const PAYER = fileURLToPath(new URL('./programs/payer.mjs', import.meta.url))
 /** Short, but a run with this ttl survives a stall of two seconds. */

@@ -8,6 +8,9 @@ import { freeze } from './freezing.js'
 import { childrenOf } from './ps.js'
 import { waitUntil } from './waiting.js'
 
+/** A little less than Vitest's `hookTimeout`, so that a failed start is reported with the server's log. */
+const READY_WITHIN_MS = 280_000
+
 /** The running servers. They are killed at exit, in case a test fails before it stops them. */
 const running = new Set<ChildProcess>()
 process.prependOnceListener('exit', () => {
@@ -68,7 +71,7 @@ export class ServerProcess {
   }
 
   /** Waits for a truthy answer of `isReady`. Rejects with the end of the log if the program ends or takes too long. */
-  async ready(isReady: () => unknown, withinMs = 60_000): Promise<void> {
+  async ready(isReady: () => unknown, withinMs = READY_WITHIN_MS): Promise<void> {
     const name = basename(this.#options.program)
     const check = () => {
       if (this.#running() === undefined) throw this.#spawnError ?? new Error('it has ended')

@@ -11,7 +11,7 @@ import { fastStart } from '../runner/fast-start.js'
 import { freePort, PostgresServer } from '../servers/postgres.js'
 import { waitUntil } from '../servers/waiting.js'
 
-vi.setConfig({ testTimeout: 300_000, maxConcurrency: 10 })
+vi.setConfig({ maxConcurrency: 10 })
 const until = <T>(condition: () => T | Promise<T>) => waitUntil(String(condition), condition, 120_000)
 
 let postgres: PostgresServer

@@ -13,7 +13,7 @@ type Connect = (server: KubernetesServer, namespace: KubernetesNamespace) => () 
 export function kubernetesConformance(name: string, connect: Connect, cases = ownConformance): void {
   // Cases mostly wait, so several run at once. With many more, their requests queue up in this process, and on a busy
   // machine a lease expires between two steps of a case.
-  vi.setConfig({ maxConcurrency: 12, testTimeout: 120_000 })
+  vi.setConfig({ maxConcurrency: 12 })
   let server: KubernetesServer
   beforeAll(async () => {
     server = await KubernetesServer.start()
@@ -22,6 +22,7 @@ export function kubernetesConformance(name: string, connect: Connect, cases = ow
   conformanceOnServer({
     name,
     cases,
+    doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one ttl.
     async create() {
       // In a shared namespace, each watch and list would carry the Leases of all cases.
       const open = connect(server, await server.namespace())

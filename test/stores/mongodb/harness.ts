@@ -25,7 +25,7 @@ export interface Harness {
 const urlOf = (members: MongodbServer[]) => (members.length > 1 ? replicaSetUrl(members) : `${members[0]?.url}`)
 
 export function useMongodb(start = () => MongodbServer.replicaSet([{}])): Harness {
-  vi.setConfig({ testTimeout: 180_000, hookTimeout: 180_000, maxConcurrency: SIDE_BY_SIDE })
+  vi.setConfig({ maxConcurrency: SIDE_BY_SIDE })
   let members: MongodbServer[] = []
   let client: MongoClient
   const cleanUps: (() => unknown)[] = []

@@ -34,7 +34,7 @@ export function redisConformance<Servers extends { stop(): Promise<void> }>(
           store,
           open: () => redisStore(connected.client, { prefix }),
           passMs: pass,
-          ttlMs: 2_500,
+          ttlMs: 4_000,
           prune: () => store.prune({ olderThanMs: 0 }),
         }
       },

@@ -10,6 +10,7 @@ import {
   runConformance,
   VirtualClock,
 } from '../../../src/testing/index.js'
+import { withLongTimeouts } from './long-timeouts.js'
 import { ownConformance } from './renewed-ttl.js'
 import { staggered } from './staggered.js'
 
@@ -32,7 +33,7 @@ const waitOf = ({ id }: ConformanceCase) => waitedMs.get(id) ?? 1
 const longestMs = Math.max(...waitedMs.values())
 
 /** Such a case gets twice the ttl. It then survives longer delays, and still finishes before the longest case. */
-const isBrief = (one: ConformanceCase) => waitOf(one) > 1 && waitOf(one) <= longestMs / 4
+const isBrief = (one: ConformanceCase) => waitOf(one) <= longestMs / 4
 
 const withDoubleTtl =
   (create: ConformanceFactory): ConformanceFactory =>
@@ -51,16 +52,22 @@ interface Options {
   readonly create: ConformanceFactory
   readonly cases?: readonly ConformanceCase[]
   readonly complete?: boolean
+  /** The ids of further cases that get twice the ttl, although that makes `npm test` wait longer. */
+  readonly doubleTtl?: readonly string[]
 }
 
-export function conformanceOnServer({ name, create, cases = ownConformance, complete = false }: Options): void {
+export function conformanceOnServer(options: Options): void {
+  const { name, cases = ownConformance, complete = false, doubleTtl = [] } = options
+  const create = withLongTimeouts(options.create)
   const common = { describe: describe.sequential, it: it.concurrent, complete }
   const waiting = cases.filter(waitOf).sort((a, b) => waitOf(b) - waitOf(a))
   const together = { ...common, name, describe: (_: string, declare: () => void) => declare() }
   describe.sequential(`${name}, cases that wait`, () => {
     const createInTurn = staggered(create)
-    runConformance({ ...together, cases: waiting.filter((one) => !isBrief(one)), create: createInTurn })
-    runConformance({ ...together, cases: waiting.filter(isBrief), create: withDoubleTtl(createInTurn) })
+    for (const one of waiting) {
+      const isDoubled = isBrief(one) || doubleTtl.includes(one.id)
+      runConformance({ ...together, cases: [one], create: isDoubled ? withDoubleTtl(createInTurn) : createInTurn })
+    }
   })
   const others = cases.filter((one) => waitOf(one) === 0)
   for (let first = 0; first < others.length; first += UNHURRIED_AT_ONCE) {

@@ -21,6 +21,7 @@ export function runMongodbConformance(
     conformanceOnServer({
       name,
       cases,
+      doubleTtl: ['G4-renewed-lease-has-no-age'], // Its first renewal must arrive within one ttl.
       create() {
         const collection = collections.pop()
         if (collection === undefined) throw new Error('more cases side by side than collections')

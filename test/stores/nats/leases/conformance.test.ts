@@ -1,4 +1,5 @@
 // The NATS store under the whole suite: on one server, and in the soak also on a bucket in a cluster of three.
+import { jetstream } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
 import { connect, type NatsConnection } from '@nats-io/transport-node'
 import { afterAll, beforeAll, describe, vi } from 'vitest'
@@ -6,10 +7,11 @@ import type { NatsKv } from '../../../../src/stores/nats/driver/client.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { pass } from '../../../servers/redis.js'
+import { CALL_TIMEOUT_MS } from '../../../testing/conformance/long-timeouts.js'
 import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 
-vi.setConfig({ maxConcurrency: 40, testTimeout: 120_000 })
+vi.setConfig({ maxConcurrency: 40 })
 
 const topologies = [
   { name: 'one server', start: async () => [await NatsServer.start()] },
@@ -25,7 +27,7 @@ for (const { name, start } of topologies) {
     beforeAll(async () => {
       servers = await start()
       connection = await connect({ servers: servers.map(({ url }) => url) })
-      kvm = new Kvm(connection)
+      kvm = new Kvm(jetstream(connection, { timeout: CALL_TIMEOUT_MS }))
       // Cases run side by side, and pruning is for all of a bucket: so each has one of its own.
       for (const { id } of ownConformance) buckets.push(await kvm.create(id, { replicas: 1 }))
     })
