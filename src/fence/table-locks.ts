@@ -15,14 +15,14 @@ const POLLS_PER_REPORT = 5
 
 class TableLockedError extends Error {}
 
+/** What a pool's latest attempt has found out about the table. After a silence or another failure, that is `unknown`. */
+type TableState = { readonly is: 'unknown' } | { readonly is: 'locked'; readonly nextTestMs: number }
+
 export class TableLocks {
   readonly #clock: Clock
   readonly #waits: FenceWaits
-  /**
-   * The pools that have had a silence, until an attempt finds the table free. If the latest attempt has found it locked,
-   * the value is the time of the next test.
-   */
-  readonly #suspects = new WeakMap<object, number | undefined>()
+  /** The pools that have had a silence, until an attempt finds the table free. For any other pool, it counts as free. */
+  readonly #suspects = new WeakMap<object, TableState>()
 
   constructor(clock: Clock, waits: FenceWaits) {
     this.#clock = clock
@@ -36,10 +36,10 @@ export class TableLocks {
         if (this.#takeTurn(pool)) return await attempt()
       } catch (error) {
         if (!(error instanceof TableLockedError)) {
-          if (error instanceof NoResponseError || this.#suspects.has(pool)) this.#suspects.set(pool, undefined)
+          if (error instanceof NoResponseError || this.#suspects.has(pool)) this.#suspects.set(pool, { is: 'unknown' })
           throw error
         }
-        this.#suspects.set(pool, this.#clock.monoMs() + POLL_MS)
+        this.#suspects.set(pool, { is: 'locked', nextTestMs: this.#clock.monoMs() + POLL_MS })
       }
       await sleep(this.#clock, POLL_MS)
       if (polls % POLLS_PER_REPORT === 0) this.#waits.reportLockedTable(grants[0]?.key ?? '', polls * POLL_MS)
@@ -55,11 +55,11 @@ export class TableLocks {
 
   /** Returns whether an attempt may start. */
   #takeTurn(pool: object): boolean {
-    const dueMs = this.#suspects.get(pool)
-    if (dueMs === undefined) return true
+    const table = this.#suspects.get(pool)
+    if (table?.is !== 'locked') return true
     const nowMs = this.#clock.monoMs()
-    if (nowMs < dueMs) return false
-    this.#suspects.set(pool, nowMs + POLL_MS)
+    if (nowMs < table.nextTestMs) return false
+    this.#suspects.set(pool, { is: 'locked', nextTestMs: nowMs + POLL_MS })
     return true
   }
 }

@@ -29,6 +29,7 @@ export type IdempotentHandler<Req extends Request = Request, Further extends unk
  * Errors are sent as problem documents (RFC 9457):
  * - 400: the key is missing or malformed.
  * - 409, with Retry-After: the first request with this key is still running.
+ * - 413: the request body is longer than `bodyBytesMax`.
  * - 422: the key was used for a different request.
  * - 500: the outcome of the first request is unknown, for example because its handler threw.
  * - 503: the store is unreachable.

@@ -49,8 +49,8 @@ export interface Prunable<Place> {
    * Examines at most `limit` rows through an index, and deletes the expired ones. Skips locked rows.
    *
    * `pruneAll` passes `after`, the position at which its previous pass stopped. A background pass gets no position,
-   * because a short-lived process could not remember one. It must find its rows through an index on the expiry, or from
-   * a position that is stored in the database.
+   * because a short-lived process could not remember one. It must find its rows by itself: through an index on the
+   * expiry, from a position that is stored in the database, or by sampling pages, as on Postgres.
    */
   pass(limit: number, after?: Place): Promise<Pass<Place>>
 }

@@ -44,6 +44,9 @@ export interface ReplaceableOptions<Connection> {
  * | replacing: a candidate every 5 s, each with 60 s | a candidate or the current connection responds        |
  * | pausing                                          | 500 ms have passed                                    |
  * | retired (the old connection)                     | it is closed after 5 s                                |
+ *
+ * No single field holds the state. `#isReplacing` is false while the connection is in use, and true in the next two
+ * states. Replacing is the loop in `#replace`, and pausing is the timer after that loop.
  */
 export class Replaceable<Connection> {
   /** The connection for the next request. */
@@ -55,6 +58,7 @@ export class Replaceable<Connection> {
   readonly #candidates = new Set<Connection>()
   /** Counts replacements, also those that were given up. A request from before one of them causes no further one. */
   #replacements = 0
+  /** Counts responses, including those to probes. Replacing ends once this number has changed. */
   #responses = 0
   #isReplacing = false
   #endAttempt: (() => void) | undefined

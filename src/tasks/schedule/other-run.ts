@@ -10,9 +10,13 @@ import type { Stored } from './records.js'
 import type { Rules } from './rules.js'
 
 const READ_AFTER_MS_MIN = 250
+/**
+ * This process inherits work if it may have to start a run as soon as the other one ends: a restart, a retry, a requested
+ * run, or one that is already due. It then reads the lease more often.
+ */
+const READ_AFTER_MS_MAX_IF_INHERITING = 5_000
 /** With nothing to inherit, this process has only a crash to report, so it sleeps until the lease could expire. */
 const READ_AFTER_MS_MAX = 30_000
-const READ_AFTER_MS_MAX_IF_INHERITING = 5_000
 
 export class OtherRun {
   readonly #host: TaskHost
