@@ -1,8 +1,8 @@
 // Four independent servers, two callers, each nearer to two of them: each gets two votes, and three are a majority.
 import type { Library } from '../../peers/library.js'
-import { type Fault, KEY, none, TIMEOUT_MS } from '../fault.js'
+import { type Fault, none, TIMEOUT_MS } from '../fault.js'
 import { type End, ms, nameOf, nowMs, pass, watch } from '../watching.js'
-import type { World } from '../world.js'
+import { KEY, type World } from '../world.js'
 
 const TTL_MS = 5_000
 const FARTHER_MS = 100
