@@ -21,7 +21,9 @@ describe('the header', () => {
   })
 
   it('parseGrant reverses formatGrant for every key', () => {
-    const keys = fc.string({ unit: 'grapheme', minLength: 1, maxLength: 50 }).filter((key) => !key.includes('\0'))
+    const keys = fc
+      .string({ unit: 'grapheme', minLength: 1, maxLength: 50, size: 'max' })
+      .filter((key) => !key.includes('\0'))
     fc.assert(
       fc.property(keys, fc.integer({ min: 1, max: Number.MAX_SAFE_INTEGER }), (key, token) => {
         const header = formatGrant({ ...grant, key, token })

@@ -212,7 +212,7 @@ it('what is no bucket is refused, before anything is sent', () => {
 
 it('every name is a key of its own that a bucket takes, and comes back', () => {
   const key = fc
-    .string({ unit: 'grapheme', minLength: 1, maxLength: 60 })
+    .string({ unit: 'grapheme', minLength: 1, maxLength: 60, size: 'max' })
     .filter((text) => !/\p{Surrogate}/u.test(text))
   fc.assert(
     fc.property(key, key, (a, b) => {
