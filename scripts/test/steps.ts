@@ -45,6 +45,9 @@ const FEW_SERVERS = `--maxWorkers=${availableParallelism() + 2}`
 /** The soak's everyday tests add MongoDB. On two cores, a second test file makes its commands take several seconds. */
 const EVERYDAY_WORKERS = process.argv.includes('--soak') ? '--maxWorkers=1' : ONE_PER_CORE
 
+/** The workflow splits `integration` across machines. A value such as `1/2` selects the files of one machine. */
+const SHARD = process.env.HOLDFAST_SHARD ? [`--shard=${process.env.HOLDFAST_SHARD}`] : []
+
 /**
  * The type checker takes a whole core and has no time limit. With the lowest priority, it runs while the tests beside it
  * wait for their servers, and lets none of their leases expire.
@@ -209,7 +212,7 @@ export const STAGES: readonly (readonly (readonly Step[])[])[] = [
         about: 'tests with real servers and processes',
         size: 'full',
         needs: ['programs', 'build', 'clients'],
-        ...tests(['stores', 'stores-mysql', 'processes', 'crowds']),
+        ...tests(['stores', 'stores-mysql', 'processes', 'crowds'], SHARD),
       },
       // A healthy application has to print nothing, so these tests do not share the machine with other servers.
       {

@@ -9,7 +9,8 @@ import { STAGES, STEPS } from '../../scripts/test/steps.js'
 import { projectOf, ROOT, testFiles } from './projects.js'
 
 const workflow = readFileSync(join(ROOT, '.github/workflows/ci.yml'), 'utf8')
-const matrix = /part: \[(.*)\]/.exec(workflow)?.[1]?.split(', ') ?? []
+const workflowJobs = [...workflow.matchAll(/\{ part: (\w+)(?:, shard: (\S+))? \}/g)]
+const matrix = [...new Set(workflowJobs.map(([, part = '']) => part))]
 
 function runCi(parts: readonly string[], npmExitCode = 0) {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-ci-'))
@@ -40,6 +41,11 @@ it.each<[string, string[][]]>([
     const wholeRuns = plans.filter((plan) => plan.get(name)?.length === 0)
     expect(wholeRuns.length, name).toBe(1)
   }
+})
+
+it('the workflow has one job for each shard of integration', () => {
+  const shards = workflowJobs.filter(([, part]) => part === 'integration').map(([, , shard]) => shard)
+  expect(shards).toEqual(shards.map((_, i) => `${i + 1}/${shards.length}`))
 })
 
 it('every test file belongs to a step that .ci/run runs whole', () => {

@@ -13,3 +13,15 @@ it('all isolated files start before the files that share a worker, whatever thei
   const isIsolated = sorted.map(({ project }) => project.config.isolate)
   expect(isIsolated.indexOf(false)).toBe(isIsolated.lastIndexOf(true) + 1)
 })
+
+it('two shards together run each file once per project, in whichever order their machines find the files', async () => {
+  const files = ['stores', 'stores-mysql'].flatMap((name) =>
+    testFiles().map((file) => ({ moduleId: `${ROOT}${file}`, project: { name, config: { isolate: true } } })),
+  ) as TestSpecification[]
+  const shard = (index: number, found: TestSpecification[]) =>
+    new LongestFirst({ config: { shard: { index, count: 2 } } } as Vitest).shard(found)
+  const first = await shard(1, files)
+  const second = await shard(2, [...files].reverse())
+  expect([first.length, second.length]).toEqual([files.length / 2, files.length / 2])
+  expect(new Set([...first, ...second]).size).toBe(files.length)
+})

@@ -9,6 +9,14 @@ import { ROOT } from './projects.js'
 const SECONDS: Record<string, number> = JSON.parse(readFileSync(new URL('seconds.json', import.meta.url), 'utf8'))
 
 export class LongestFirst extends BaseSequencer {
+  /** Deals the sorted files out in turn, so that the shards take about equally long. */
+  override async shard(files: TestSpecification[]): Promise<TestSpecification[]> {
+    const { index, count } = this.ctx.config.shard ?? { index: 1, count: 1 }
+    // A MySQL suite is in two projects, and all machines must agree on the order of its two runs.
+    const byProject = (await this.sort(files)).sort((a, b) => a.project.name.localeCompare(b.project.name, 'en'))
+    return byProject.filter((_, position) => position % count === index - 1)
+  }
+
   override async sort(files: TestSpecification[]): Promise<TestSpecification[]> {
     // Vitest keeps a shared worker, and the modules that it has imported, only if the next file can share it too.
     const shares = ({ project }: TestSpecification) => Number(!project.config.isolate)
