@@ -4,6 +4,7 @@ import { sleep } from '../../src/core/sleep.js'
 import type { Records } from '../../src/idempotency/contract.js'
 import { NotRecordedError, once, UnknownOutcomeError } from '../../src/idempotency/index.js'
 import { StoreError } from '../../src/index.js'
+import { expectedWarnings } from '../core/expected-warnings.js'
 import { FINGERPRINT, held, KEY, setUp, watched } from './world.js'
 
 const never = () => {
@@ -152,11 +153,13 @@ describe('a network that loses things', () => {
   })
 
   it('the error of the work is not hidden by a store that does not answer', async () => {
+    const warnings = expectedWarnings('HOLDFAST_KEY_NOT_FREED')
     const world = setUp()
     world.fate = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
     const result = watched(world.run(() => Promise.reject(new Error('no'))))
     await world.clock.advance(60_000)
     expect(result.error).toMatchObject({ message: 'no' })
+    expect(warnings).toEqual([expect.stringContaining('the key could not be freed')])
   })
 
   it('a signal that has aborted before sends nothing', async () => {

@@ -65,6 +65,8 @@ const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/(latest\/)?
 /** Code that changes or counts the state of its process, such as the warnings that were printed or the loaded modules. */
 const GLOBAL_STATE =
   /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel|hono\/node-server/
+/** This helper captures only the warnings that one test provokes, so it needs no process of its own. */
+const SAFE_TO_SHARE = /^test\/core\/expected-warnings\.ts$/
 /** Code that measures its whole process, whose heap and caches would depend on the earlier files of a shared worker. */
 const MEASURES_PROCESS = /process\.(cpuUsage|memoryUsage)|from 'node:v8'/
 /** An import or export of a relative path. One of types alone loads nothing. */
@@ -98,7 +100,7 @@ export function projectOf(file: string): Project {
   if ([...reachedFrom(file)].some((path) => SERVER.test(path))) return 'stores'
   if (isSimulation(file)) return 'simulations'
   if (loads(file, PROCESS)) return 'processes'
-  return loads(file, GLOBAL_STATE) || loads(file, MEASURES_PROCESS) ? 'unit-isolated' : 'unit'
+  return loads(file, GLOBAL_STATE, SAFE_TO_SHARE) || loads(file, MEASURES_PROCESS) ? 'unit-isolated' : 'unit'
 }
 
 /** Whether the code of a test file, or of a helper that it loads, matches. `except` names helpers by their paths. */

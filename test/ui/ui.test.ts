@@ -7,6 +7,7 @@ import { duration } from '../../src/tasks/health/words.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { History } from '../../src/ui/history.js'
 import { createUi } from '../../src/ui/index.js'
+import { expectedWarnings } from '../core/expected-warnings.js'
 import { untilAborted } from '../tasks/cluster.js'
 import { ask, keyOf, listOf } from './answers.js'
 
@@ -259,6 +260,7 @@ describe('problems', () => {
   })
 
   it('the permits of a set are never stuck, and a removed entry is marked and has no problem', async () => {
+    const warnings = expectedWarnings('HOLDFAST_LIST_EMPTY')
     const { client, watch, ui, clock } = world()
     const list = () => [1, 2].map((id) => ({ id, cron: '1 * * * *' }))
     for (const name of ['a', 'b']) scheduleEach(client(name), 'slow', { list, limit: 1 }, untilAborted)
@@ -272,6 +274,7 @@ describe('problems', () => {
     expect(await watch(4_000)).toEqual([])
     expect((await keyOf(ui, 'sync:1')).row.schedule).toMatchObject({ isRemoved: true })
     expect((await keyOf(ui, 'slow#permits')).row).toMatchObject({ waiting: { count: 1 }, problems: [] })
+    expect(warnings).toEqual([expect.stringContaining('the set "sync" is empty')])
   })
 
   it('a store that does not respond is the only problem within 10 s, and the rows stay', async () => {

@@ -4,6 +4,7 @@ import { expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
+import { expectedWarnings } from '../../../core/expected-warnings.js'
 import { virtualApi } from '../virtual.js'
 
 /** Clients of one API server, in as many processes. */
@@ -17,16 +18,22 @@ function world() {
   return { clock, refuse, open }
 }
 
+const reasonFor = (code: number): unknown =>
+  expect.stringContaining(code === 401 ? 'rejected the credentials' : 'permission to get leases')
+
 it.each([401, 403])('a wait that begins while a server that has just started answers %i goes on', async (code) => {
+  const warnings = expectedWarnings('HOLDFAST_STORE_FAILING')
   const { clock, refuse, open } = world()
   refuse.code = code
   const waiting = open().acquire('k', { waitMs: Number.POSITIVE_INFINITY })
   await clock.advance(10_000)
   refuse.code = undefined
   expect(await clock.advanceUntil(waiting)).toMatchObject({ held: true })
+  expect(warnings).toEqual([reasonFor(code)])
 })
 
 it.each([401, 403])('a wait during which a server restarts, and answers %i, goes on', async (code) => {
+  const warnings = expectedWarnings('HOLDFAST_STORE_FAILING')
   const { clock, refuse, open } = world()
   const held = await clock.advanceUntil(open().acquire('k', { ttlMs: 60_000 }))
   const waiting = open().acquire('k', { waitMs: Number.POSITIVE_INFINITY })
@@ -38,11 +45,13 @@ it.each([401, 403])('a wait during which a server restarts, and answers %i, goes
   }
   await clock.advanceUntil(held.release())
   expect(await clock.advanceUntil(waiting)).toMatchObject({ held: true })
+  expect(warnings).toEqual([reasonFor(code), reasonFor(code)])
 })
 
 it.each(['get', 'create', 'update'] as const)(
   'without the right to %s a wait ends within 20 s, and the next at once',
   async (verb) => {
+    const warnings = expectedWarnings('HOLDFAST_STORE_FAILING')
     const { clock, refuse, open } = world()
     Object.assign(refuse, { code: 403, verb })
     const client = open()
@@ -55,6 +64,7 @@ it.each(['get', 'create', 'update'] as const)(
     expect(await clock.advanceUntil(first, 20_000)).toMatchObject(refused)
     const next = client.acquire('k', { waitMs: Number.POSITIVE_INFINITY }).catch((error) => error)
     expect(await clock.advanceUntil(next, 2_000)).toMatchObject(refused)
+    expect(warnings).toEqual([refused.message])
   },
 )
 

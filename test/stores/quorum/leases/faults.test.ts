@@ -2,6 +2,7 @@
 import { describe, expect, it } from 'vitest'
 import { createLeases, fixed, StoreError } from '../../../../src/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
+import { expectedWarnings } from '../../../core/expected-warnings.js'
 import { expectStoreError, NODE_TIMEOUT_MS, TTL_MS, tokenAt, world } from '../world.js'
 
 describe('closed right after a release', () => {
@@ -538,6 +539,7 @@ describe('under the client', () => {
   })
 
   it('when a majority hangs, the lease is lost at its deadline and acquires get StoreError', async () => {
+    const warnings = expectedWarnings('HOLDFAST_LEASE_LOST')
     const { process, clock } = clientOn(3)
     const { one, leases } = process()
     const lease = await clock.advanceUntil(leases.acquire('k'))
@@ -547,6 +549,7 @@ describe('under the client', () => {
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     const failed = await clock.advanceUntil(leases.acquire('other', { waitMs: 500 }).catch((error: unknown) => error))
     expect(failed).toBeInstanceOf(StoreError)
+    expect(warnings).toEqual([expect.stringContaining('no majority for a renewal')])
   })
 
   it.each([1, 2, 3])(

@@ -64,7 +64,7 @@ describe.each<Outage>([
     [3, 'clients'],
     [20, 'clients'],
     [8, 'short-lived processes'],
-  ])('%i %s keep getting the key, one at a time', { timeout: 120_000 }, async (clients, kind) => {
+  ])('%i %s keep getting the key, one at a time', async (clients, kind) => {
     const { grants, longestPauseMs, mostHolders } = await compete(outage, clients, kind !== 'clients')
     expect(longestPauseMs).toBeLessThan(2 * NODE_TIMEOUT_MS)
     expect(grants).toBeGreaterThan(10)

@@ -5,6 +5,7 @@ import { problemsOf } from '../../../../src/tasks/health/problems.js'
 import { FactsReader } from '../../../../src/tasks/health/reader.js'
 import { isRegister } from '../../../../src/tasks/health/records.js'
 import type { FaultyStoreOptions } from '../../../../src/testing/index.js'
+import { expectedWarnings } from '../../../core/expected-warnings.js'
 import type { Node } from '../../cluster.js'
 import { contextOf, MINUTE, SECOND } from '../../health/world.js'
 import { AT_10, Tenants } from './tenants.js'
@@ -225,6 +226,7 @@ describe('the health record of a set', () => {
 })
 
 it('a run that hangs for an hour after its entry is removed is a problem, because it keeps its permit', async () => {
+  const warnings = expectedWarnings('HOLDFAST_LIST_EMPTY')
   const world = new Tenants()
   world.add('*/5 * * * *', 1)
   world.runMs = 70 * MINUTE
@@ -238,4 +240,5 @@ it('a run that hangs for an hour after its entry is removed is a problem, becaus
   ])
   await world.advanceTo(75.1 * MINUTE)
   expect(await world.problems()).toEqual([])
+  expect(warnings).toEqual([expect.stringContaining('the set "sync" is empty')])
 })
