@@ -41,7 +41,7 @@ it("each example for a crontab names its store, because cron does not have the s
   expect(commentedLines.filter((line) => /#.*crontab/.test(line) && !line.includes('--store'))).toEqual([])
 })
 
-it.each([...new Set(lines)])('holdfast %s exits with 0', { timeout: 120_000 }, async (line) => {
+it.each([...new Set(lines)])('holdfast %s exits with 0', async (line) => {
   const at = place()
   const running = start(at, line)
   const hasStarted = HAS_STARTED[line.split(' ')[0] ?? '']

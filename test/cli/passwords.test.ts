@@ -105,10 +105,10 @@ describe.each(Object.entries(STORES))('%s refuses the login', (store, start) => 
   let server: Refusing
   beforeAll(async () => {
     server = await start()
-  }, 180_000)
+  })
   afterAll(() => server?.stop())
 
-  it('no command prints the password, also with HOLDFAST_DEBUG', { timeout: 180_000 }, async () => {
+  it('no command prints the password, also with HOLDFAST_DEBUG', async () => {
     const at = place()
     Object.assign(at.env, server.env, { HOLDFAST_STORE: server.url, HOLDFAST_DEBUG: '1' })
     for (const args of commandsOn(store)) {

@@ -28,7 +28,7 @@ beforeAll(async () => {
     Postgres: postgres.url,
     MariaDB: `mysql://root@127.0.0.1:${mariadb.port}/test`,
   }
-}, 180_000)
+})
 afterAll(() => Promise.all(servers.map((server) => server.stop())))
 
 it.each(['Postgres', 'Redis Cluster'] as const)(

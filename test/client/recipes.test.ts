@@ -51,4 +51,4 @@ it('with the coordinator for node-cron, two processes run each scheduled time on
   const times = lines.filter((line) => /^\d{4}-/.test(line))
   expect(times.length).toBeGreaterThan(0)
   expect(times).toEqual([...new Set(times)])
-}, 180_000)
+})

@@ -70,7 +70,7 @@ async function leftAfterAYear(database: Database): Promise<Record<string, number
 // MongoDB has no batches, and so takes longest.
 const chosen = Object.entries(DATABASES).filter(([name]) => (SOAK ? name === 'mongodb' : name !== 'mongodb'))
 
-it.each(chosen)('on %s, all that Holdfast stores levels off', { timeout: 240_000 }, async (_, start) => {
+it.each(chosen)('on %s, all that Holdfast stores levels off', async (_, start) => {
   const database = await start()
   await workShift(database, newOrders(ORDERS_PER_SHIFT))
   const baseline = await leftAfterAYear(database)

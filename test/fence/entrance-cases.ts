@@ -135,7 +135,7 @@ export function entranceCases(
     await engine.install(engine.fence({ onEvent() {} }))
     for (const [name, open] of Object.entries(entrances)) clients.set(name, await open())
     opened.push(...clients.values())
-  }, 180_000)
+  })
 
   for (const name of Object.keys(entrances)) {
     const client = () => clients.get(name) as Client

@@ -111,4 +111,4 @@ it('a healthy run fires no alert, each staged problem fires its own, and every p
     await waitUntil(name, async () => (await query(`max_over_time(holdfast_cache_${name}[10m]) >= 1`)).length > 0)
   expect(await query('holdfast_lease_wait_duration_seconds_count{job="collector"}')).not.toEqual([])
   expect(await fired()).toEqual(STAGED)
-}, 240_000)
+})

@@ -89,5 +89,4 @@ it.each(CLIENTS.map((client) => [releaseOf(client), client] as const))(
     const listed = await runCommand(application, 'ls', '--store', url)
     expect(listed).toEqual({ code: 0, output: expect.stringContaining('report') })
   },
-  120_000,
 )

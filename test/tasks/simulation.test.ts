@@ -29,5 +29,4 @@ it.each(SOAK ? MUTATIONS : [])(
     }
     expect([...found]).toContain(violation)
   },
-  300_000,
 )

@@ -143,7 +143,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
       })
       return kept(leases, () => leases.close())
     })
-  }, 120_000)
+  })
 
   it('three candidates lead one after another, with rising tokens', async () => {
     const tasks = clients.map((leases) => leases.elect('mailer', untilAborted))

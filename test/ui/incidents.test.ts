@@ -86,7 +86,7 @@ it('a stuck key, a missing leader, a changing leader and a failed run each lead 
     .getByRole('row', { name: /returning .* returned/ })
     .first()
     .waitFor()
-}, 240_000)
+})
 
 // These two take a minute and a half, and need processes that are on time.
 it.runIf(process.env.HOLDFAST_SOAK)(
@@ -107,5 +107,4 @@ it.runIf(process.env.HOLDFAST_SOAK)(
     await page.getByRole('link', { name: 'import', exact: true }).click()
     await page.getByText(/went \d+ s without a renewal/).waitFor()
   },
-  240_000,
 )

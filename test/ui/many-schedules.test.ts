@@ -47,7 +47,7 @@ it('beside 2,000 schedules, the first screen has one line for their failures, a 
   await look(page, 'many-open')
   await problems.getByRole('link', { name: /^Run failed sync:1 / }).click()
   await page.getByRole('heading', { name: 'sync:1' }).waitFor()
-}, 120_000)
+})
 
 it('a timeline marks the failed runs with a cross, and a folded line opens from the keyboard', async () => {
   const { clock, leases, ui, open } = world()
@@ -71,7 +71,7 @@ it('a timeline marks the failed runs with a cross, and a folded line opens from 
   expect(bars).toEqual(['failed', 'ok', 'failed', 'ok', 'failed'].map((outcome) => [outcome, outcome === 'failed']))
   await page.locator('.timeline').scrollIntoViewIfNeeded()
   await look(page, 'outcomes')
-}, 120_000)
+})
 
 it('the list and the page of a schedule give the time of its next attempt, and say when a run waits for a permit', async () => {
   const { clock, leases, open } = world()
@@ -95,7 +95,7 @@ it('the list and the page of a schedule give the time of its next attempt, and s
   await clock.advanceUntil(leases.pause('report'))
   await clock.advance(15_000)
   await page.locator('dt:text-is("Next attempt") + dd', { hasText: '00:01:40 paused' }).waitFor()
-}, 120_000)
+})
 
 it('the problem of a set leads to a page with its ids and advice, and its record never shows as a lock', async () => {
   const { clock, leases, ui, open } = world()
@@ -119,4 +119,4 @@ it('the problem of a set leads to a page with its ids and advice, and its record
     problems: [],
     rows: [{ key: 'sync:good' }],
   })
-}, 120_000)
+})

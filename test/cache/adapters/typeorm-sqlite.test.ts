@@ -27,4 +27,4 @@ it('each transaction on SQLite ends once, at its own release, and the shared que
   expect(inTransactionAfterCommit).toEqual([true, true])
   expect(ambientTransactions.current()).toBeUndefined()
   expect([runner.release, runner.rollbackTransaction]).toEqual([release, rollbackTransaction])
-}, 180_000)
+})

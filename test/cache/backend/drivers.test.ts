@@ -10,7 +10,7 @@ let database: PostgresServer
 let mysql: MysqlServer
 beforeAll(async () => {
   ;[database, mysql] = await Promise.all([PostgresServer.start(), MysqlServer.start()])
-}, 240_000)
+})
 afterAll(() => Promise.all([database, mysql].map((server) => server?.stop())))
 
 function poolWith(options: pg.PoolConfig = {}): pg.Pool {

@@ -12,7 +12,6 @@ const newWorld = useServers()
 
 it.each(['triggers', 'replication'] as const)(
   'with %s, a write reaches three caches without a store, and one that is frozen or cut off serves no old value after 5 s',
-  { timeout: 180_000 },
   async (from) => {
     const world = await newWorld()
     const proxy = await tcpProxy({ port: world.postgres.port })

@@ -30,4 +30,4 @@ it('100,000 verified reads beside correct writers report nothing, and a forgotte
     value: 1,
     events: [{ type: 'stale-entry', namespace: 'counters', key: 499, ageMs: expect.any(Number) }],
   })
-}, 180_000)
+})

@@ -10,7 +10,6 @@ const READ_EVERY_MS = SOAK ? 50 : 250
 
 it.each(pairs.map((pair, index) => [pair.join(' + '), pair, index] as const))(
   'the pair %s works while healthy, in an outage and in a deploy, or is rejected',
-  { timeout: 300_000 },
   async (name, pair, index) => {
     if (REJECTED.includes(name))
       return expect(simulatePair(pair, 0, READ_EVERY_MS)).rejects.toThrow('cannot be used with')

@@ -39,7 +39,7 @@ describe.each(LIBRARIES)('the cache with %s', (name) => {
       sequelizeTransactions: remembering('sequelizeTransactions'),
       mikroOrmTransactions: remembering('mikroOrmTransactions'),
     })
-  }, 180_000)
+  })
   afterAll(() => library?.close())
 
   function setUpWith(adapter: AmbientTransactions, options: NamespaceOptions<number, unknown> = {}) {

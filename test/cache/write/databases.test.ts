@@ -38,7 +38,7 @@ beforeAll(async () => {
     await Promise.all([database.sql(text), pool.query(text)])
   }
   await pool.end()
-}, 240_000)
+})
 afterAll(async () => {
   redis?.disconnect()
   await Promise.all([database, mysql, redisServer].map((server) => server?.stop()))

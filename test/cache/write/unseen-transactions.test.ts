@@ -42,7 +42,7 @@ describe.each(['typeorm-transactional', 'nestjs-cls'] as const)('TypeORM with %s
   let library: Library
   beforeAll(async () => {
     library = await (await loadLibraries())[name](bench.server.url, adapters)
-  }, 180_000)
+  })
   afterAll(() => library?.close())
 
   /** A subscriber invalidates in `event`, while `save` runs inside `around`. */

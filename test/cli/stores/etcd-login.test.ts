@@ -17,7 +17,7 @@ let server: EtcdServer
 beforeAll(async () => {
   server = await EtcdServer.start()
   await enableUsers(server.url)
-}, 90_000)
+})
 afterAll(() => server?.stop())
 
 /** Returns etcd's error for a request, or undefined to pass the request on. */

@@ -9,7 +9,7 @@ describe('etcd:', () => {
   let server: EtcdServer
   beforeAll(async () => {
     server = await EtcdServer.start()
-  }, 90_000)
+  })
   afterAll(() => server?.stop())
   const here = (): Place => {
     const at = place()
@@ -21,13 +21,13 @@ describe('etcd:', () => {
     const { code, stdout } = await here().holdfast('run', 'report', '--', 'echo', 'done')
     expect({ code, stdout }).toMatchObject({ code: 0, stdout: 'done\n' })
     expect(await etcdctl(server.url, 'get', '--print-value-only', 'holdfast/r/report')).toContain('"holder"')
-  }, 60_000)
+  })
 
   it('doctor reads the cluster', async () => {
     const { code, stdout } = await here().holdfast('doctor')
     expect(code).toBe(0)
     for (const what of [/etcd 3\./, /alarms/, /leader/, /1 voting/, /rights of this user/]) expect(stdout).toMatch(what)
-  }, 60_000)
+  })
 
   it('doctor reports an alarm, and how to clear it', async () => {
     const memberID = BigInt(`0x${await server.id()}`).toString()
@@ -38,13 +38,13 @@ describe('etcd:', () => {
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +alarms +NOSPACE/)
     expect(stdout).toContain('etcdctl alarm disarm')
-  }, 60_000)
+  })
 
   it('doctor reports the members and the alarms as unknown if the requests for them are refused', async () => {
     const findings = await doctorOfEtcd({ endpoints: [`${server.url}/nothing`] })
     const unknown = findings.filter(({ read }) => read === 'unknown: permission denied').map(({ what }) => what)
     expect(unknown).toEqual(['members', 'alarms'])
-  }, 60_000)
+  })
 
   it.each([
     ['etcd://me:secret@db/a', /must not have a path/],

@@ -82,27 +82,23 @@ describe.each([
     expect((await held.ended).code).toBe(79)
     watching.kill('SIGINT')
     expect((await watching.ended).code).toBe(0)
-  }, 60_000)
+  })
 
   // Each of the demo's four processes would load the large client for a kubeconfig.
-  it.runIf(here === inPod || SOAK)(
-    'runs the demo, without a fence',
-    async () => {
-      const { code, stdout } = await here().holdfast('demo', '--json', '--store')
-      expect(code).toBe(0)
-      const steps: { register?: string }[] = stdout
-        .trim()
-        .split('\n')
-        .map((line) => JSON.parse(line))
-      const stepsOn = (name: string) => steps.filter(({ register }) => register === name)
-      expect(stepsOn('plain')).toMatchObject([
-        { who: 'b', did: 'wrote' },
-        { who: 'a', did: 'wrote' },
-      ])
-      expect(stepsOn('fenced')).toMatchObject([{ who: 'demo', did: 'skipped' }])
-    },
-    60_000,
-  )
+  it.runIf(here === inPod || SOAK)('runs the demo, without a fence', async () => {
+    const { code, stdout } = await here().holdfast('demo', '--json', '--store')
+    expect(code).toBe(0)
+    const steps: { register?: string }[] = stdout
+      .trim()
+      .split('\n')
+      .map((line) => JSON.parse(line))
+    const stepsOn = (name: string) => steps.filter(({ register }) => register === name)
+    expect(stepsOn('plain')).toMatchObject([
+      { who: 'b', did: 'wrote' },
+      { who: 'a', did: 'wrote' },
+    ])
+    expect(stepsOn('fenced')).toMatchObject([{ who: 'demo', did: 'skipped' }])
+  })
 
   it('doctor says which rights the account has', async () => {
     const { gitVersion } = await server.ask<{ gitVersion: string }>('GET', '/version')
@@ -115,7 +111,7 @@ describe.each([
       /not compared/,
     ])
       expect(stdout).toMatch(what)
-  }, 60_000)
+  })
 })
 
 describe('kubernetes:', () => {
@@ -150,7 +146,7 @@ describe('kubernetes:', () => {
     // Without a token the client is anonymous, and may not ask for its rights.
     const unknown = await inProcess(byKubeconfig(''), 'doctor')
     expect(unknown.stdout).toMatch(/right to get leases +unknown: this account cannot query its permissions/)
-  }, 60_000)
+  })
 
   it('the error for a missing permission names the Role that is needed', async () => {
     const reader = await jobs.account(['get'])
@@ -158,7 +154,7 @@ describe('kubernetes:', () => {
     expect(code).toBe(69)
     expect(stderr).toMatch(/the permission to create leases is missing/)
     expect(stderr).toMatch(/verbs: \[get, create, update, list, watch\]/)
-  }, 60_000)
+  })
 
   it('the URL selects a context and a kubeconfig, and missing ones are reported', async () => {
     const at = byKubeconfig()
@@ -172,7 +168,7 @@ describe('kubernetes:', () => {
     ])
     const missing = await inProcess(at, 'ls', '--store', 'kubernetes:?kubeconfig=%2Fnowhere')
     expect([missing.code, missing.stderr]).toEqual([64, expect.stringMatching(/the kubeconfig cannot be read: ENOENT/)])
-  }, 60_000)
+  })
 
   it('a kubeconfig without a cluster is refused, with the ways to name another', async () => {
     const at = byKubeconfig()
@@ -182,7 +178,7 @@ describe('kubernetes:', () => {
       64,
       expect.stringContaining('the kubeconfig has no current cluster: add ?kubeconfig='),
     ])
-  }, 60_000)
+  })
 
   it('without the client it says what to install', async () => {
     const at = place()
@@ -254,7 +250,7 @@ describe('a choice that can differ from that of kubectl', () => {
     const { stdout, stderr } = await afterContexts('', 'other').holdfast('doctor')
     expect(stdout).toContain('context "here"')
     expect(stderr).toMatch(/the command uses "here", but kubectl uses "other". Add \?context=NAME/)
-  }, 60_000)
+  })
 
   it.each([
     ['KUBECONFIG', 'listed'],

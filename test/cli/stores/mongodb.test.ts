@@ -52,7 +52,7 @@ it('doctor warns of an arbiter, and rejects a direct connection to a secondary',
   expect(topologyFinding({ ...hello, isWritablePrimary: false })).toMatchObject({ level: 'problem' })
 })
 
-describe('on a server', { timeout: 180_000 }, () => {
+describe('on a server', () => {
   let server: MongodbServer
   let admin: MongoClient
   const urlOf = (login: string, database: string, more = '') =>
@@ -82,7 +82,7 @@ describe('on a server', { timeout: 180_000 }, () => {
       const roles = ['shop', 'empty', 'wrong'].map((db) => ({ role, db }))
       await admin.db().command({ createUser: role, pwd: PASSWORD, roles })
     }
-  }, 180_000)
+  })
   afterAll(async () => {
     await admin?.close()
     await server?.stop()

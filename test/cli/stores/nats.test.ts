@@ -18,7 +18,7 @@ describe('nats:', () => {
   let server: NatsServer
   beforeAll(async () => {
     server = await NatsServer.start()
-  }, 60_000)
+  })
   afterAll(() => server?.stop())
   const here = (bucket: string, onTestFinished?: OnTestFinished): Place => {
     const at = place(onTestFinished)
@@ -52,7 +52,7 @@ describe('nats:', () => {
     expect((await held.ended).code).toBe(79)
     watching.kill('SIGINT')
     expect((await watching.ended).code).toBe(0)
-  }, 60_000)
+  })
 
   it.concurrent('--wait 0s skips beside a live holder', async ({ expect, onTestFinished }) => {
     const at = here('busy', onTestFinished)
@@ -99,7 +99,7 @@ describe('nats:', () => {
     await waitUntil('the advice', () => worker.stderr().includes('the bucket still exists'), 50_000)
     // A new bucket would have no pauses, so paused jobs would run during a restore.
     await expect(bucket.status()).rejects.toThrow('stream not found')
-  }, 60_000)
+  })
 
   it.concurrent('a refused login ends a waiting run and a starting elect with 69, and a running schedule recovers', async ({
     expect,
@@ -124,7 +124,7 @@ describe('nats:', () => {
     await store.revoke('mail', { force: true }) // An interrupted run would keep the key for its whole TTL.
     login.restore()
     await waitUntil('a further run', () => worker.stdout() !== before)
-  }, 120_000)
+  })
 
   it('ls leaves no consumer, even if it closes its connection right after the listing', async ({ onTestFinished }) => {
     const { consumers } = await withHeldKey('listed', onTestFinished)
@@ -148,7 +148,7 @@ describe('nats:', () => {
     const { code, stdout } = await at.holdfast('demo', '--store', `nats://127.0.0.1:${server.port}/demo`)
     expect(code).toBe(0)
     expect(stdout).toContain('the demo has no fence for this store')
-  }, 60_000)
+  })
 
   it('doctor reads the bucket, before it is there and after', async () => {
     const at = here('examined')
@@ -168,7 +168,7 @@ describe('nats:', () => {
     ])
       expect(stdout).toMatch(what)
     expect(stdout).toMatch(/rights of this user +sufficient/)
-  }, 60_000)
+  })
 
   it('doctor reports a mirror, and a bucket whose keys may have their own ttl', async () => {
     const connection = await connect({ servers: server.url })
@@ -180,7 +180,7 @@ describe('nats:', () => {
     const [original, copy] = [await inProcess(here('original'), 'doctor'), await inProcess(here('copy'), 'doctor')]
     expect(/note +ttl of single keys +on/.test(original.stdout)).toBe(hasKeyTtl)
     expect(copy.stdout).toMatch(/problem +mirror +of KV_original/)
-  }, 60_000)
+  })
 
   it('in an account without JetStream, doctor and ls fail instead of reporting no leases', async ({
     onTestFinished,
@@ -194,7 +194,7 @@ describe('nats:', () => {
       stdout: expect.stringContaining('problem: bucket: cannot read its status'),
     })
     expect((await inProcess(at, 'ls')).code).toBe(69)
-  }, 60_000)
+  })
 
   it('doctor warns of a bucket that is limited by max_bytes, and still exits with 0', async () => {
     const connection = await connect({ servers: server.url })
@@ -232,7 +232,7 @@ describe('nats:', () => {
     expect(problems).toEqual(['storage', 'max_age', 'maxValueSize', 'rights of this user'])
     const { stderr } = await here('wrong').holdfast('run', 'a', '--wait', 'forever', '--', 'true') // it will not wait
     expect(stderr).toMatch(/bucket "wrong" deletes entries after 60000 ms/)
-  }, 60_000)
+  })
 })
 
 describe('a URL', () => {

@@ -39,20 +39,20 @@ it.each([
   ['etcd://HOSTS', () => EtcdServer.start()],
   ['nats://HOSTS/leases', () => NatsServer.start()],
   ['postgres://postgres@HOSTS/postgres', () => PostgresServer.start()],
-])('%s runs a command although two hosts are silent', { timeout: 120_000 }, async (url, start) => {
+])('%s runs a command although two hosts are silent', async (url, start) => {
   const server = await start()
   onTestFinished(() => server.stop())
   await runBehindSilent(url, server)
 })
 
-describe('Redis', { timeout: 120_000 }, () => {
+describe('Redis', () => {
   let primary: RedisServer
   let sentinel: RedisServer
   let seed: RedisServer
   beforeAll(async () => {
     ;[primary, seed] = await Promise.all([RedisServer.start(), RedisServer.clustered()])
     sentinel = await RedisServer.sentinel(`sentinel monitor main ${HOST} ${primary.port} 1`)
-  }, 120_000)
+  })
   afterAll(() => Promise.all([primary, sentinel, seed].map((server) => server?.stop())))
 
   it.each(['ioredis', 'redis'])('%s runs a command although two sentinels are silent', (client) =>

@@ -50,7 +50,6 @@ const MORE_COMMANDS = [
 
 it.for(Object.entries({ postgres, ...(isSoak && OTHERS) }))(
   'on a slow %s, the commands work, and a single attempt with a new pool gets the lease',
-  { timeout: 180_000 },
   async ([, start], { onTestFinished }) => {
     const { servers, urlOf } = await start()
     const proxies = await Promise.all(servers.map(({ port }) => tcpProxy({ port })))

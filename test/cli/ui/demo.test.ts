@@ -106,4 +106,4 @@ it('the demo shows its staged problems, in every size and scheme and by keyboard
   expect(await demo.ended).toMatchObject({ code: 0, stderr: '' })
   expect(at.processes()).toEqual([])
   expect(existsSync(file)).toBe(false)
-}, 240_000)
+})

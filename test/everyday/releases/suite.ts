@@ -12,7 +12,7 @@ describe.each(Object.entries(RELEASES))('beside %s', (version, commit) => {
   let old: string
   beforeAll(() => {
     old = build(commit)
-  }, 180_000)
+  })
 
   describe.each(ALL)('on %s,', (kind) => {
     describe.each(['old', 'new'])('%s first', (first) => {
@@ -28,7 +28,7 @@ describe.each(Object.entries(RELEASES))('beside %s', (version, commit) => {
           for (const server of new Set([servers.postgres, servers.redis, ...servers.members])) await server.stop()
           removeFolder(folder)
         }
-      }, 180_000)
+      })
 
       for (const { title, kinds, run } of possible) if (kinds.includes(kind)) it(title, () => run(a, b))
     })

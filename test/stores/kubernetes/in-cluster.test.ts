@@ -322,4 +322,4 @@ it('after many keys and waits, the API server holds few connections and watches'
     },
     count: () => ({ connections: counting.connections, watches: counting.watches }),
   })
-}, 180_000) // The first grant of each key takes a second.
+}) // The first grant of each key takes a second.

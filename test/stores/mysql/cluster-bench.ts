@@ -14,7 +14,7 @@ export class ClusterBench {
 
   static here(): ClusterBench {
     const bench = new ClusterBench()
-    beforeAll(() => bench.cluster.start(), 300_000)
+    beforeAll(() => bench.cluster.start())
     afterAll(() => bench.cluster.stop())
     return bench
   }

@@ -126,7 +126,6 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
       for (let round = 0; round < 30; round++)
         await onBoth((pool) => follow(pool).then(() => follow(pool, ['id'])), createUsers)
     },
-    300_000,
   )
 
   it.runIf(!isMysql)(

@@ -97,7 +97,7 @@ async function whileUsing<T>(features: readonly (() => Promise<unknown>)[], work
   }
 }
 
-describe.concurrent('a restore succeeds while all features are in use', { timeout: 120_000 }, () => {
+describe.concurrent('a restore succeeds while all features are in use', () => {
   it.each([
     ['it has dropped the tables', /^CREATE FUNCTION /m],
     ['it has created the tables', /^COPY /m],
@@ -141,7 +141,7 @@ describe.concurrent('a restore succeeds while all features are in use', { timeou
   })
 })
 
-describe.concurrent('a repair that began before a restore does not make it fail', { timeout: 60_000 }, () => {
+describe.concurrent('a repair that began before a restore does not make it fail', () => {
   it.for([
     ['triggers', 'later', 'added the keys', /^CREATE TRIGGER /m],
     ['triggers', 'later', 'created one trigger of two', /^CREATE TRIGGER holdfast_changes_truncate /m],

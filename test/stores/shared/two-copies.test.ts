@@ -76,7 +76,6 @@ it.each(Object.entries(STORES))(
     await expect(ours.acquire('report', { waitMs: 0 })).rejects.toBeInstanceOf(other('.').LeaseHeldError)
     await second.release()
   },
-  180_000,
 )
 
 it('the errors of one copy are instances of the classes of the other, and of no other class', async () => {

@@ -44,7 +44,7 @@ describe('node:sqlite', () => {
     const { stdout, stderr, status } = spawnSync(newerNode, args, { encoding: 'utf8' })
     if (status !== 0) throw new Error(`the cases did not run: ${stderr}`)
     for (const [name, failure] of JSON.parse(stdout) as [string, string][]) failures.set(name, failure)
-  }, 240_000)
+  })
   describe.each(suites)('%s', (suite, cases) => {
     it.each(cases.map((one) => [one.name] as const))('%s', (name) => {
       const failure = failures.get(`${suite} ${name}`)

@@ -49,7 +49,7 @@ it('1,000 schedules that are due at once share their statements on Postgres, and
   expect(await runAll()).toEqual({ runs: TENANTS, failures: [] })
   expect(statements.mock.calls.length).toBeGreaterThan(5)
   expect(statements.mock.calls.length).toBeLessThan(200) // Without batches, each job needs several.
-}, 180_000)
+})
 
 const OTHER_STORES: Record<string, () => Promise<LeaseStore>> = {
   async mysql() {
@@ -79,5 +79,4 @@ it.each(Object.entries(OTHER_STORES))(
     const runAll = await dueJobs(await open())
     expect(await runAll()).toEqual({ runs: TENANTS, failures: [] })
   },
-  180_000,
 )

@@ -38,14 +38,14 @@ describe('runConformance', () => {
     expect(output).toContain(`# pass ${conformance.length - skipped}\n`)
     expect(output).toContain(`# skipped ${skipped}\n`)
     expect([code, output.includes('# fail 0\n')]).toEqual([0, true])
-  }, 60_000)
+  })
 
   it('fails under node:test when the store is wrong', async () => {
     const { code, output } = await run('broken')
     expect(code).toBe(1)
     expect(output).toMatch(/not ok \d+ - G4-no-renewal-after-expiry/)
     expect(output).toMatch(/the renewal of claim a should be lost \(expired\)/)
-  }, 60_000)
+  })
 
   it('declares tests without a parameter, which Jest and Mocha would take for a callback to wait for', async () => {
     const tests = declaredTests(conformance)

@@ -27,6 +27,6 @@ it.each<[ScenarioName, number]>([
   ['pauses', 700_327],
   // A grant is revoked while its caller awaits the lost answer.
   ['operator', 700_099],
-])('the scenario %s with the seed %i breaks no guarantee', { timeout: 60_000 }, async (scenario, seed) => {
+])('the scenario %s with the seed %i breaks no guarantee', async (scenario, seed) => {
   expect((await simulate({ seed, scenario })).violations).toEqual([])
 })

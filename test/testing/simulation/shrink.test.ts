@@ -13,7 +13,7 @@ it('a plan whose clocks are far too slow shrinks to a few parts that break the s
   const shrunk = await shrink(slow, first?.guarantee ?? '')
   expect(shrunk?.plan.parts.length).toBeLessThan(4)
   expect((await simulatePlan(shrunk?.plan ?? plan)).violations).toContainEqual(shrunk?.violation)
-}, 120_000)
+})
 
 it('a plan that keeps the guarantee has no shorter form', async () => {
   expect(await shrink(plan, 'G1')).toBeUndefined()

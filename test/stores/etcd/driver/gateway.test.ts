@@ -52,7 +52,7 @@ describe('the JSON gateway of etcd', () => {
     withoutGateway = await EtcdServer.start([fast, '--enable-grpc-gateway=false', '--host-whitelist', '127.0.0.1'])
     broken = await EtcdServer.start([fast], { args: authority.demandedBy('server-only'), fetch })
     proxy = await proxyBelow('/etcd', server.port)
-  }, 90_000)
+  })
   afterAll(async () => {
     await proxy?.close()
     for (const one of [server, withoutGateway, broken]) await one?.stop()

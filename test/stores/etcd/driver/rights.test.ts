@@ -15,7 +15,7 @@ describe('etcd with authentication', () => {
     server = await EtcdServer.start()
     open = await EtcdServer.start()
     root = await askForUsers(server.url)
-  }, 90_000)
+  })
   afterAll(async () => {
     await server?.stop()
     await open?.stop()

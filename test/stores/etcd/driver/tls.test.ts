@@ -23,7 +23,7 @@ describe('etcd with client certificates', () => {
   let server: EtcdServer
   beforeAll(async () => {
     server = await start()
-  }, 90_000)
+  })
   afterAll(async () => {
     for (const one of servers) await one.stop()
     authority.remove()
@@ -88,5 +88,5 @@ describe('etcd with client certificates', () => {
       })
       await refused.close()
     }
-  }, 60_000)
+  })
 })

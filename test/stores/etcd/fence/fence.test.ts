@@ -10,7 +10,7 @@ describe('etcdFence', () => {
   let server: EtcdServer
   beforeAll(async () => {
     server = await EtcdServer.start()
-  }, 90_000)
+  })
   afterAll(() => server?.stop())
 
   const grant = (token: number, claim = 'a') => ({ key: 'invoice', token, claim, holder: 'h' })

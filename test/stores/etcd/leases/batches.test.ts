@@ -28,7 +28,7 @@ describe.concurrent('etcd: batches of operations', () => {
     server = await EtcdServer.start()
     guarded = await EtcdServer.start()
     small = await EtcdServer.start(['--unsafe-no-fsync', '--max-txn-ops', '16', '--max-request-bytes', '40000'])
-  }, 90_000)
+  })
   afterAll(async () => {
     for (const proxy of proxies) await proxy.close()
     await server?.stop()

@@ -12,4 +12,4 @@ it('etcd grants all of 10,000 free keys that are requested at once', async () =>
   const granted = await Promise.all(Array.from({ length: 10_000 }, (_, i) => leases.acquire(`k${i}`, options)))
   expect(granted.filter((lease) => lease.held)).toHaveLength(10_000)
   await leases.close({ drainMs: 0 }).catch(() => {})
-}, 300_000)
+})

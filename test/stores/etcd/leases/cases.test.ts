@@ -17,7 +17,7 @@ describe.concurrent('etcd, common faults of locks', () => {
   const fresh = () => `case ${keys++}`
   beforeAll(async () => {
     server = await EtcdServer.start()
-  }, 90_000)
+  })
   afterAll(async () => {
     for (const proxy of proxies) await proxy.close()
     await server?.stop()

@@ -35,14 +35,14 @@ describe('etcd, one member', () => {
     } finally {
       await server.stop()
     }
-  }, 120_000)
+  })
 })
 
 describe('etcd, three members', () => {
   let cluster: EtcdCluster
   beforeAll(async () => {
     cluster = await EtcdCluster.start()
-  }, 120_000)
+  })
   afterAll(() => cluster?.stop())
 
   it('the leader is killed in mid-hold: the lease is kept, and no token falls; the member comes back with its old data', async () => {
@@ -86,7 +86,7 @@ describe('etcd, three members', () => {
     await client.close()
     await back.close()
     await store.close()
-  }, 90_000)
+  })
 
   it('while a majority hangs, acquires fail as unreachable and the holder stops in time', async () => {
     const store = etcdStore({ endpoints: cluster.urls })
@@ -116,7 +116,7 @@ describe('etcd, three members', () => {
     await next.release()
     await client.close()
     await store.close()
-  }, 120_000)
+  })
 
   it('a minority that hangs costs one timeout, and none in a new process: the next endpoint answers', async () => {
     const leader = await cluster.leader()
@@ -139,7 +139,7 @@ describe('etcd, three members', () => {
       hung.thaw()
     }
     await store.close()
-  }, 60_000)
+  })
 
   const changes: readonly (readonly [string, (leader: EtcdServer) => Promise<() => Promise<void>>])[] = [
     [
@@ -159,63 +159,59 @@ describe('etcd, three members', () => {
     ],
   ]
 
-  it.each(changes)(
-    'the leader %s while two clients wait: both are woken in queue order',
-    async (name, change) => {
-      const key = `waited for: ${name}`
-      const leader = await cluster.leader()
-      const others = cluster.nodes.filter((node) => node !== leader)
-      const far = etcdStore({ endpoints: others.map(({ url }) => url) })
-      const ask = (claim: string) => ({ key, claim, holder: claim, ttlMs: 3_600_000, queue: { pollMs: 60_000 } })
-      const again = <Answer>(what: string, work: () => Promise<Answer>) =>
-        waitUntil(what, () => work().catch(() => undefined), 60_000)
-      await far.acquire(ask('a'))
-      // One watches at the leader, one at another member.
-      const waiting = [leader, ...others].slice(0, 2).map((node, i) => {
-        const claim = i === 0 ? 'b' : 'c'
-        const seen = { claim, wakeUps: 0, streams: 0, ending: new AbortController(), watching: Promise.resolve() }
-        const store = etcdStore({
-          endpoints: [node.url, ...cluster.urls.filter((url) => url !== node.url)],
-          fetch: async (url, init) => {
-            const response = await fetch(url, init)
-            if (url.endsWith('/v3/watch')) seen.streams++
-            return response
-          },
-        })
-        return { seen, store }
+  it.each(changes)('the leader %s while two clients wait: both are woken in queue order', async (name, change) => {
+    const key = `waited for: ${name}`
+    const leader = await cluster.leader()
+    const others = cluster.nodes.filter((node) => node !== leader)
+    const far = etcdStore({ endpoints: others.map(({ url }) => url) })
+    const ask = (claim: string) => ({ key, claim, holder: claim, ttlMs: 3_600_000, queue: { pollMs: 60_000 } })
+    const again = <Answer>(what: string, work: () => Promise<Answer>) =>
+      waitUntil(what, () => work().catch(() => undefined), 60_000)
+    await far.acquire(ask('a'))
+    // One watches at the leader, one at another member.
+    const waiting = [leader, ...others].slice(0, 2).map((node, i) => {
+      const claim = i === 0 ? 'b' : 'c'
+      const seen = { claim, wakeUps: 0, streams: 0, ending: new AbortController(), watching: Promise.resolve() }
+      const store = etcdStore({
+        endpoints: [node.url, ...cluster.urls.filter((url) => url !== node.url)],
+        fetch: async (url, init) => {
+          const response = await fetch(url, init)
+          if (url.endsWith('/v3/watch')) seen.streams++
+          return response
+        },
       })
-      for (const { seen, store } of waiting) {
-        const { claim } = seen
-        await useFirstEndpoint(store)
-        expect(await store.acquire(ask(claim))).toMatchObject({ is: 'held' })
-        seen.watching = (async () => {
-          for await (const _ of store.watch(key, { claim, signal: seen.ending.signal })) seen.wakeUps++
-        })()
-        await waitUntil('the stream', () => seen.streams > 0)
-      }
-      const [b, c] = waiting
-      if (b === undefined || c === undefined) throw new Error('no waiter')
-      const restore = await change(leader)
-      await waitUntil('another leader', async () => (await cluster.leader()) !== leader, 60_000)
-      if (name === 'is killed') await waitUntil('a stream from another member', () => b.seen.streams > 1, 60_000)
-      expect([b.seen.wakeUps, c.seen.wakeUps]).toEqual([0, 0])
-      const grant = (claim: string) => ({ key, claim, holder: claim, token: 1 })
-      await again('the release', () => far.release(grant('a')))
-      await waitUntil('the first turn', () => b.seen.wakeUps > 0, 60_000)
-      expect(await again('an answer', () => b.store.acquire(ask('b')))).toMatchObject({ is: 'granted' })
-      expect(await again('an answer', () => c.store.acquire(ask('c')))).toMatchObject({ is: 'held', holder: 'b' })
-      const before = c.seen.wakeUps
-      await again('the release', () => b.store.release(grant('b')))
-      await waitUntil('the second turn', () => c.seen.wakeUps > before, 60_000)
-      expect(await again('an answer', () => c.store.acquire(ask('c')))).toMatchObject({ is: 'granted' })
-      for (const { seen, store } of waiting) {
-        seen.ending.abort()
-        await seen.watching
-        await store.close()
-      }
-      await far.close()
-      await restore()
-    },
-    180_000,
-  )
+      return { seen, store }
+    })
+    for (const { seen, store } of waiting) {
+      const { claim } = seen
+      await useFirstEndpoint(store)
+      expect(await store.acquire(ask(claim))).toMatchObject({ is: 'held' })
+      seen.watching = (async () => {
+        for await (const _ of store.watch(key, { claim, signal: seen.ending.signal })) seen.wakeUps++
+      })()
+      await waitUntil('the stream', () => seen.streams > 0)
+    }
+    const [b, c] = waiting
+    if (b === undefined || c === undefined) throw new Error('no waiter')
+    const restore = await change(leader)
+    await waitUntil('another leader', async () => (await cluster.leader()) !== leader, 60_000)
+    if (name === 'is killed') await waitUntil('a stream from another member', () => b.seen.streams > 1, 60_000)
+    expect([b.seen.wakeUps, c.seen.wakeUps]).toEqual([0, 0])
+    const grant = (claim: string) => ({ key, claim, holder: claim, token: 1 })
+    await again('the release', () => far.release(grant('a')))
+    await waitUntil('the first turn', () => b.seen.wakeUps > 0, 60_000)
+    expect(await again('an answer', () => b.store.acquire(ask('b')))).toMatchObject({ is: 'granted' })
+    expect(await again('an answer', () => c.store.acquire(ask('c')))).toMatchObject({ is: 'held', holder: 'b' })
+    const before = c.seen.wakeUps
+    await again('the release', () => b.store.release(grant('b')))
+    await waitUntil('the second turn', () => c.seen.wakeUps > before, 60_000)
+    expect(await again('an answer', () => c.store.acquire(ask('c')))).toMatchObject({ is: 'granted' })
+    for (const { seen, store } of waiting) {
+      seen.ending.abort()
+      await seen.watching
+      await store.close()
+    }
+    await far.close()
+    await restore()
+  })
 })

@@ -14,7 +14,7 @@ describe('etcd with a leader that was deposed while paused', () => {
   let cluster: EtcdCluster
   beforeAll(async () => {
     cluster = await EtcdCluster.start({ cuttable: true })
-  }, 120_000)
+  })
   afterAll(() => cluster?.stop())
 
   const urlsWithout = (leader: EtcdServer) => cluster.urls.filter((url) => url !== leader.url)
@@ -81,7 +81,7 @@ describe('etcd with a leader that was deposed while paused', () => {
   it('G1: a renewed lease and a queue entry survive when the former leader revokes seemingly expired etcd leases', async () => {
     // The former leader does not always revoke anything. Holdfast has to survive every round.
     await waitUntil('a deposition in which the former leader revokes', surviveDeposition, 120_000)
-  }, 240_000)
+  })
 
   it('G1: no grant or renewal relies on a keep-alive that only the former leader accepted', async () => {
     const leader = await cluster.leader()
@@ -127,5 +127,5 @@ describe('etcd with a leader that was deposed while paused', () => {
       expect(lastsMs, key).toBeGreaterThan(30_000 - TTL_MS / 2)
     }
     for (const store of Object.values(stores)) await store.close()
-  }, 120_000)
+  })
 })

@@ -42,7 +42,7 @@ describe('etcd behind a proxy', () => {
     proxy = await tcpProxy({ port: server.port })
     far = etcdStore({ endpoints: [server.url] })
     near = etcdStore({ endpoints: [`http://127.0.0.1:${proxy.port}`] })
-  }, 90_000)
+  })
   afterEach(() => proxy?.heal())
   afterAll(async () => {
     await near?.close()

@@ -12,7 +12,7 @@ const HOUR_MS = 60 * MINUTE_MS
 let server: EtcdServer
 beforeAll(async () => {
   server = await EtcdServer.start()
-}, 90_000)
+})
 afterAll(() => server?.stop())
 
 let keys = 0

@@ -18,7 +18,7 @@ describe.concurrent('etcd leases', () => {
     server = await EtcdServer.start()
     guarded = await EtcdServer.start()
     await askForUsers(guarded.url)
-  }, 90_000)
+  })
   afterAll(async () => {
     for (const proxy of proxies) await proxy.close()
     await server?.stop()

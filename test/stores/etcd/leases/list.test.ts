@@ -22,4 +22,4 @@ it('a listing is sorted without a sort_order, with which etcd reads all records 
   expect(listed).toEqual(keys.toSorted())
   expect(ranges.length).toBeGreaterThan(1)
   expect(ranges.join()).not.toContain('sort_')
-}, 90_000)
+})

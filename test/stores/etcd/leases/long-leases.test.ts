@@ -7,7 +7,7 @@ const YEAR_S = 365 * 86_400
 let server: EtcdServer
 beforeEach(async () => {
   server = await EtcdServer.start()
-}, 90_000)
+})
 afterEach(() => server?.stop())
 
 const open = () => etcdStore({ endpoints: [server.url] })

@@ -10,7 +10,7 @@ describe('etcd, three members, some of them cut off', () => {
   let cluster: EtcdCluster
   beforeAll(async () => {
     cluster = await EtcdCluster.start({ cuttable: true })
-  }, 120_000)
+  })
   afterEach(() => cluster?.heal())
   afterAll(() => cluster?.stop())
 
@@ -58,7 +58,7 @@ describe('etcd, three members, some of them cut off', () => {
     await client.close()
     await lone.close()
     await rest.close()
-  }, 180_000)
+  })
 
   it('a follower that is cut off costs one timeout: the next endpoint answers', async () => {
     const leader = await cluster.leader()
@@ -75,7 +75,7 @@ describe('etcd, three members, some of them cut off', () => {
     expect(answer).toMatchObject({ is: 'held', holder: 'a' })
     await store.close()
     await back.close()
-  }, 120_000)
+  })
 
   it('when all members are isolated, acquires fail with an error and the holder stops in time', async () => {
     const client = createLeases({ store: at(...cluster.urls) })
@@ -97,5 +97,5 @@ describe('etcd, three members, some of them cut off', () => {
     expect(next.token).toBeGreaterThan(lease.token)
     await next.release()
     await client.close()
-  }, 180_000)
+  })
 })

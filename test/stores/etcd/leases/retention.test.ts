@@ -11,7 +11,7 @@ describe('etcd remembers a claim that has ended', () => {
   let server: EtcdServer
   beforeAll(async () => {
     server = await EtcdServer.start()
-  }, 90_000)
+  })
   afterAll(() => server?.stop())
 
   /** For how long, in seconds, after one lease was acquired and another one released, or withdrawn. */

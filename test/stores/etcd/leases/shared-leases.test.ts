@@ -16,7 +16,7 @@ describe.concurrent('etcd leases that are shared', () => {
   const fresh = () => `shared ${keys++}`
   beforeAll(async () => {
     server = await EtcdServer.start()
-  }, 90_000)
+  })
   afterAll(async () => {
     for (const proxy of proxies) await proxy.close()
     await server?.stop()

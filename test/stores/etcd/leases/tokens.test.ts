@@ -45,7 +45,7 @@ describe.concurrent('etcd with users', () => {
       servers[kind] = server
       await enableUsers(server.url)
     }
-  }, 90_000)
+  })
   afterAll(async () => {
     for (const server of Object.values(servers)) await server.stop()
     rmSync(folder, { recursive: true, force: true })
@@ -80,29 +80,25 @@ describe.concurrent('etcd with users', () => {
     ['simple', 'that closes the connection', hangsUp],
     ['jwt', 'that answers with an error', fetch as EtcdFetch],
     ['jwt', 'that closes the connection', hangsUp],
-  ])(
-    'a %s token that has expired, at a gateway %s, is replaced, and no lease is lost',
-    async (kind, how, fetch) => {
-      const key = `${kind} ${how}`
-      const [holder, waiter] = [open(kind, fetch), open(kind, fetch)]
-      const lease = await holder.client.acquire(key)
-      const waiting = waiter.client.acquire(key, { waitMs: 60_000 })
-      await waitUntil('two tokens have expired', () => holder.seen.logins > 2)
-      expect(lease.held).toBe(true)
-      await pass(1_200 * TOKEN_S)
-      expect(await holder.store.inspect(key)).toMatchObject({ state: 'held', token: lease.token })
-      await lease.release()
-      const next = await waiting
-      expect(next.token).toBeGreaterThan(lease.token)
-      await pass(1_200 * TOKEN_S)
-      await next.release()
-      await (await holder.client.acquire(key)).release()
-      expect([...holder.seen.lost, ...waiter.seen.lost]).toEqual([])
-      await holder.client.close()
-      await waiter.client.close()
-    },
-    90_000,
-  )
+  ])('a %s token that has expired, at a gateway %s, is replaced, and no lease is lost', async (kind, how, fetch) => {
+    const key = `${kind} ${how}`
+    const [holder, waiter] = [open(kind, fetch), open(kind, fetch)]
+    const lease = await holder.client.acquire(key)
+    const waiting = waiter.client.acquire(key, { waitMs: 60_000 })
+    await waitUntil('two tokens have expired', () => holder.seen.logins > 2)
+    expect(lease.held).toBe(true)
+    await pass(1_200 * TOKEN_S)
+    expect(await holder.store.inspect(key)).toMatchObject({ state: 'held', token: lease.token })
+    await lease.release()
+    const next = await waiting
+    expect(next.token).toBeGreaterThan(lease.token)
+    await pass(1_200 * TOKEN_S)
+    await next.release()
+    await (await holder.client.acquire(key)).release()
+    expect([...holder.seen.lost, ...waiter.seen.lost]).toEqual([])
+    await holder.client.close()
+    await waiter.client.close()
+  })
 
   it('a jwt token that a change of users has made void is replaced at once', async () => {
     const { client, seen } = open('lasting', fetch)

@@ -24,4 +24,4 @@ it('leases, waiters and fences that version 0.1.0 stored in etcd are read back',
   await expect(fence.put({ ...grant, token: 1 }, 'report', 'stale')).rejects.toMatchObject({ admitted: 2 })
   expect(await fence.transaction(grant, { compare: fence.whileHeld(grant) })).toMatchObject({ succeeded: true })
   await expectLeases(etcdStore({ endpoints: [server.url] }), expected)
-}, 120_000)
+})

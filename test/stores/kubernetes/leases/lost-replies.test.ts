@@ -21,7 +21,7 @@ beforeAll(async () => {
   client = clientOf(proxy, jobs.token)
   // The first grant of a new name takes its time: of all at once.
   pool.push(...(await Promise.all(Array.from({ length: 40 }, make))))
-}, 120_000)
+})
 afterAll(async () => {
   await proxy?.stop()
   await server?.stop()

@@ -5,7 +5,7 @@ import { SOAK } from '../../../runner/soak.js'
 import { MongodbServer } from '../../../servers/mongodb.js'
 import { grantOf } from '../harness.js'
 
-it.runIf(SOAK)('after a move, admit in withTransaction commits the work once', { timeout: 240_000 }, async () => {
+it.runIf(SOAK)('after a move, admit in withTransaction commits the work once', async () => {
   const [router, first] = await MongodbServer.sharded()
   const [second] = (await MongodbServer.replicaSet([{}], { name: 'second', args: ['--shardsvr'] })) as [MongodbServer]
   const client = router.client()

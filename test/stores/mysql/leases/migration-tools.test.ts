@@ -31,6 +31,5 @@ describe.runIf(process.env.HOLDFAST_SOAK)('on MySQL', () => {
       expect(await tables(shop, 'notes'), output).toBe(1)
       expect((await tables(database, 'holdfast%')) === before).toBe(survives)
     },
-    180_000,
   )
 })

@@ -242,9 +242,7 @@ describe('tables and rights', () => {
 
   // A Node process takes some 50 MB, and far more time to start than a pool.
   const processes = process.env.HOLDFAST_SOAK === '1' && freemem() > 4 * 2 ** 30 ? 50 : 5
-  it('50 pools in several processes that start at the same time create the tables, and each key has one holder', {
-    timeout: 300_000,
-  }, async () => {
+  it('50 pools in several processes that start at the same time create the tables, and each key has one holder', async () => {
     await bench.pool().query('CREATE DATABASE bare')
     const program = fileURLToPath(new URL('worker.mjs', import.meta.url))
     const url = `mysql://root@127.0.0.1:${bench.server.port}/bare`

@@ -114,7 +114,7 @@ describe('nats, three servers', () => {
       expect(token).toBeGreaterThan(before.token)
       expect(beganMs).toBeGreaterThanOrEqual(before.endedMs)
     }
-  }, 180_000)
+  })
 
   it('the others may die or hang: the lease goes on', async () => {
     const keeper = await keeperOf(await create('stays', 1))

@@ -13,4 +13,4 @@ it('leases that version 0.1.0 stored in NATS are read back', async () => {
   let latest = 0
   for (const { key, value, revision } of stored) while (latest < revision) latest = await bucket.put(key, value)
   await expectLeases(natsStore(bucket), expected)
-}, 120_000)
+})

@@ -51,7 +51,7 @@ it('with the pool of the Postgres page, locks recover from silent connections an
   await waitUntil('a connection to the standby', () => isOnStandby().catch(() => false))
   target.port = primary.port
   await locks('after the failover')
-}, 180_000)
+})
 
 it('with postgres.js, the timeout on a silent connection recommends pg', async () => {
   const { proxy, url } = await behindProxy()

@@ -227,7 +227,6 @@ it.concurrent('fence.transaction sets no tcp_user_timeout, which would close a c
 
 it.runIf(process.env.HOLDFAST_SOAK === '1').concurrent(
   'with the real idle limit, a frozen holder is ended after 30 s',
-  { timeout: 150_000 },
   async () => {
     const [key, old, events] = [fresh(), await bench.session(), [] as FenceEvent[]]
     const sinceMs = performance.now()

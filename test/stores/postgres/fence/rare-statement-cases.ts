@@ -23,7 +23,7 @@ export function rareStatementCases(names: readonly OrmName[], bench: Bench): voi
     beforeAll(async () => {
       orm = await open(bench.server.url)
       await fence.install(orm.db)
-    }, 180_000)
+    })
     afterAll(() => orm?.close())
 
     it(`install through ${name} replaces a changed function, adds the marker, and closes the table to HTTP APIs`, async () => {

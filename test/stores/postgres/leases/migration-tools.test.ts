@@ -37,14 +37,13 @@ const ONLY_IN_SOAK: Tool[] = ['prisma db push', 'synchronize of TypeORM']
 it.each(TOOLS.filter((tool) => process.env.HOLDFAST_SOAK === '1' || !ONLY_IN_SOAK.includes(tool)))(
   '%s leaves the tables alone in a schema of their own',
   async (tool) => expect(await survives(tool, 'holdfast')).toBe(true),
-  180_000,
 )
 
 it('drizzle-kit push leaves the tables in public alone with tablesFilter', async () => {
   expect(await survives('drizzle-kit push', 'public', FILTERED)).toBe(true)
-}, 180_000)
+})
 
 it('in public, synchronize of TypeORM leaves the tables alone, and dropSchema drops them', async () => {
   expect(await survives('synchronize of TypeORM', 'public')).toBe(true)
   expect(await survives('dropSchema of TypeORM', 'public')).toBe(false)
-}, 180_000)
+})

@@ -93,31 +93,23 @@ const breaks: [Guard | string, Scope, Guard[], Rule][] = [
 ]
 
 describe('a quorum in small scope', () => {
-  it.each(holds.filter(isInThisRun))(
-    'holds: %s',
-    (name, scope, allowed = []) => {
-      const { states, steps, depth, broken } = explore(quorumModel(scope))
-      console.log(`${name}: ${states} states, ${steps} steps, ${depth} deep`)
-      expect([...broken].filter(([rule]) => !allowed.includes(rule as Rule))).toEqual([])
-    },
-    300_000,
-  )
+  it.each(holds.filter(isInThisRun))('holds: %s', (name, scope, allowed = []) => {
+    const { states, steps, depth, broken } = explore(quorumModel(scope))
+    console.log(`${name}: ${states} states, ${steps} steps, ${depth} deep`)
+    expect([...broken].filter(([rule]) => !allowed.includes(rule as Rule))).toEqual([])
+  })
 
   it('after two nodes have lost their data, a lease that was reported lost is not revived', () => {
     const { states, broken } = explore(quorumModel(twoLosses, ['waitsAfterLoss']))
     console.log(`two losses: ${states} states`)
     expect(broken.get('revived')).toBeUndefined()
     expect(broken.has('two holders')).toBe(true) // no quorum can prevent this
-  }, 300_000)
+  })
 
-  it.each(breaks.filter(isInThisRun))(
-    'breaks without: %s',
-    (_, scope, off, rule) => {
-      const { broken } = explore(quorumModel(scope, off), { until: [rule] })
-      expect([...broken.keys()]).toContain(rule)
-    },
-    300_000,
-  )
+  it.each(breaks.filter(isInThisRun))('breaks without: %s', (_, scope, off, rule) => {
+    const { broken } = explore(quorumModel(scope, off), { until: [rule] })
+    expect([...broken.keys()]).toContain(rule)
+  })
 
   it('every guard has a case that fails without it', () => {
     const tried = new Set(breaks.flatMap(([, , off]) => off))

@@ -28,4 +28,4 @@ it('renewals that are in flight while a job blocks the event loop for six second
     block(SILENCE_MS + 1_000)
     expect((await renewals).flat()).toMatchObject([{ is: 'renewed' }, { is: 'renewed' }])
   }
-}, 120_000)
+})

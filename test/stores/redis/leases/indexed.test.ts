@@ -70,90 +70,85 @@ describe('an indexed record', () => {
     }
     await sameAsProtocol({ ...store, acquire }, (keys, ms) => age(redis, keys, ms), SOAK ? 5_000 : 100)
     expect(await isIndexed(redis, [...large].at(-1) ?? '')).toBe(true)
-  }, 300_000)
+  })
 
   it.each([
     ['a lock', [1]],
     ['a semaphore', [40]],
     ['mixed limits', [20, 20, 20, 30, 1_000, 1_000, 3]],
-  ])(
-    'follows the protocol for %s with many claims, and wakes every waiter that has room',
-    async (_, limits) => {
-      const { store, redis, key } = await setUp()
-      const listener = (await bench.client()) as unknown as Redis
-      const woken = new Set<string>()
-      listener.on('pmessage', (_pattern, _channel, message: string) => woken.add(message.slice('!0 '.length)))
-      await listener.psubscribe('holdfast:*')
-      const rules = { nextToken: protocol.counterToken, endedRetentionMs: 60_000 }
-      let [state, nowMs, claims, indexedSteps] = [protocol.unknownKey(), 1, 0, 0]
-      const asks = new Map<string, AcquireRequest>()
-      const dice = fc.sample(fc.noBias(fc.tuple(fc.nat(199), fc.nat(9_999))), {
-        seed: 1,
-        numRuns: SOAK ? 30_000 : 1_500,
-      })
+  ])('follows the protocol for %s with many claims, and wakes every waiter that has room', async (_, limits) => {
+    const { store, redis, key } = await setUp()
+    const listener = (await bench.client()) as unknown as Redis
+    const woken = new Set<string>()
+    listener.on('pmessage', (_pattern, _channel, message: string) => woken.add(message.slice('!0 '.length)))
+    await listener.psubscribe('holdfast:*')
+    const rules = { nextToken: protocol.counterToken, endedRetentionMs: 60_000 }
+    let [state, nowMs, claims, indexedSteps] = [protocol.unknownKey(), 1, 0, 0]
+    const asks = new Map<string, AcquireRequest>()
+    const dice = fc.sample(fc.noBias(fc.tuple(fc.nat(199), fc.nat(9_999))), {
+      seed: 1,
+      numRuns: SOAK ? 30_000 : 1_500,
+    })
 
-      async function check<Answer>(step: protocol.Step<Answer>, answering: Promise<unknown>) {
-        const coarse = (answer: unknown) =>
-          JSON.parse(
-            JSON.stringify(answer ?? null, (name, value) =>
-              name === 'token' ? 0 : name === 'remainingMs' ? Math.round(value / 600_000) : value,
-            ),
-          )
-        state = step.state
-        expect(coarse(await answering)).toEqual(coarse(step.answer))
-        if (step.wake?.some((claim) => claim !== '' && !woken.has(claim))) await listener.ping()
-        expect(step.wake?.filter((claim) => claim !== '' && !woken.has(claim)) ?? []).toEqual([])
-      }
-      const acquire = (asked: AcquireRequest) =>
-        check(protocol.acquire(state, asked, nowMs, rules), store.acquire(asked))
+    async function check<Answer>(step: protocol.Step<Answer>, answering: Promise<unknown>) {
+      const coarse = (answer: unknown) =>
+        JSON.parse(
+          JSON.stringify(answer ?? null, (name, value) =>
+            name === 'token' ? 0 : name === 'remainingMs' ? Math.round(value / 600_000) : value,
+          ),
+        )
+      state = step.state
+      expect(coarse(await answering)).toEqual(coarse(step.answer))
+      if (step.wake?.some((claim) => claim !== '' && !woken.has(claim))) await listener.ping()
+      expect(step.wake?.filter((claim) => claim !== '' && !woken.has(claim)) ?? []).toEqual([])
+    }
+    const acquire = (asked: AcquireRequest) => check(protocol.acquire(state, asked, nowMs, rules), store.acquire(asked))
 
-      for (const [i, [kind, n]] of dice.entries()) {
-        const pick = <T>(list: readonly T[]) => list[n % list.length]
-        const holder = pick(state.shared)?.claim ?? (state.claim || 'nobody')
-        const ttlMs = (1 + (n % 3)) * HOUR_MS
-        // Operations of one turn share a batch.
-        const together = (claim: string, limit = 1) => acquire(request(key, claim, { holder: 'one', limit, queue }))
-        if (kind < 4) {
-          for (const claim of names(`${i} together`, 5))
-            asks.set(claim, request(key, claim, { limit: pick(limits), queue }))
-          await Promise.all(names(`${i} together`, 5).map((claim) => together(claim, pick(limits))))
-        } else if (kind < 10) {
-          await Promise.all(
-            state.queue
-              .slice(0, 8)
-              .reverse()
-              .map(({ claim, limit }) => together(claim, limit)),
-          )
-        } else if (kind < 14) {
-          const release = (claim: string) =>
-            check(protocol.release(state, claim, nowMs), store.release(grantOf(key, claim)))
-          await Promise.all(state.shared.slice(n % 3, 6).map(({ claim }) => release(claim)))
-        } else if (kind < 70) {
-          const claim = `claim ${++claims}`
-          const meta = n % 50 === 0 ? 'x'.repeat(n % 3_000) : null
-          asks.set(claim, request(key, claim, { limit: pick(limits), ttlMs, meta, queue }))
-          await acquire(asks.get(claim) as AcquireRequest)
-        } else if (kind < 125) {
-          const waiter = pick(kind < 115 ? state.queue.slice(0, 3) : state.queue)
-          await acquire(asks.get(waiter?.claim ?? '') ?? request(key, 'nobody'))
-        } else if (kind < 170) {
-          await check(protocol.release(state, holder, nowMs), store.release(grantOf(key, holder)))
-        } else if (kind < 185) {
-          const renewing = store.renew([{ key, claim: holder, ttlMs }]).then(([outcome]) => outcome)
-          await check(protocol.renew(state, { claim: holder, ttlMs }, nowMs), renewing)
-        } else if (kind < 199) {
-          const claim = pick(state.queue)?.claim ?? holder
-          await check(protocol.withdraw(state, claim, nowMs, rules), store.withdraw(key, claim))
-        } else {
-          nowMs += 70 * 60_000
-          await age(redis, [key], 70 * 60_000)
-        }
-        if (i % 50 === 0 && (await isIndexed(redis, key))) indexedSteps += 50
+    for (const [i, [kind, n]] of dice.entries()) {
+      const pick = <T>(list: readonly T[]) => list[n % list.length]
+      const holder = pick(state.shared)?.claim ?? (state.claim || 'nobody')
+      const ttlMs = (1 + (n % 3)) * HOUR_MS
+      // Operations of one turn share a batch.
+      const together = (claim: string, limit = 1) => acquire(request(key, claim, { holder: 'one', limit, queue }))
+      if (kind < 4) {
+        for (const claim of names(`${i} together`, 5))
+          asks.set(claim, request(key, claim, { limit: pick(limits), queue }))
+        await Promise.all(names(`${i} together`, 5).map((claim) => together(claim, pick(limits))))
+      } else if (kind < 10) {
+        await Promise.all(
+          state.queue
+            .slice(0, 8)
+            .reverse()
+            .map(({ claim, limit }) => together(claim, limit)),
+        )
+      } else if (kind < 14) {
+        const release = (claim: string) =>
+          check(protocol.release(state, claim, nowMs), store.release(grantOf(key, claim)))
+        await Promise.all(state.shared.slice(n % 3, 6).map(({ claim }) => release(claim)))
+      } else if (kind < 70) {
+        const claim = `claim ${++claims}`
+        const meta = n % 50 === 0 ? 'x'.repeat(n % 3_000) : null
+        asks.set(claim, request(key, claim, { limit: pick(limits), ttlMs, meta, queue }))
+        await acquire(asks.get(claim) as AcquireRequest)
+      } else if (kind < 125) {
+        const waiter = pick(kind < 115 ? state.queue.slice(0, 3) : state.queue)
+        await acquire(asks.get(waiter?.claim ?? '') ?? request(key, 'nobody'))
+      } else if (kind < 170) {
+        await check(protocol.release(state, holder, nowMs), store.release(grantOf(key, holder)))
+      } else if (kind < 185) {
+        const renewing = store.renew([{ key, claim: holder, ttlMs }]).then(([outcome]) => outcome)
+        await check(protocol.renew(state, { claim: holder, ttlMs }, nowMs), renewing)
+      } else if (kind < 199) {
+        const claim = pick(state.queue)?.claim ?? holder
+        await check(protocol.withdraw(state, claim, nowMs, rules), store.withdraw(key, claim))
+      } else {
+        nowMs += 70 * 60_000
+        await age(redis, [key], 70 * 60_000)
       }
-      expect(indexedSteps).toBeGreaterThan(dice.length / 2)
-    },
-    300_000,
-  )
+      if (i % 50 === 0 && (await isIndexed(redis, key))) indexedSteps += 50
+    }
+    expect(indexedSteps).toBeGreaterThan(dice.length / 2)
+  })
 
   it('becomes plain again when its entries are gone, and Redis keeps it for its longest lease', async () => {
     const { store, redis, key } = await setUp()

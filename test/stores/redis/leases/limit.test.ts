@@ -18,7 +18,7 @@ describe('limit in Redis', () => {
     const { store, redis } = await setUp()
     const passes = (keys: readonly string[], ms: number) => age(redis, keys, ms)
     await sameAsProtocol(store, passes, process.env.HOLDFAST_SOAK === '1' ? 5_000 : 300)
-  }, 300_000)
+  })
 
   it('a record has the format that older versions refuse only while it has shared holders', async () => {
     const { store, redis, key } = await setUp()

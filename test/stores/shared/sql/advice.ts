@@ -37,7 +37,7 @@ export function adviceCases(engine: 'postgres' | 'mysql', subject: Pick<Subject,
       expect(lines, message).not.toBe('')
       for (const line of lines.split(', or ')) expect(readFileSync(FILE, 'utf8')).toContain(line)
     }
-  }, 180_000)
+  })
 
   it.each([
     { query: { nest: true } },

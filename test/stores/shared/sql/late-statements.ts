@@ -231,7 +231,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
       let entrance: Entrance
       beforeAll(async () => {
         entrance = await open()
-      }, 180_000)
+      })
       afterAll(() => entrance?.close?.())
 
       // The table gives the worst outcome of a row. Kysely 0.29.10 rejects statements once the rollback has begun.

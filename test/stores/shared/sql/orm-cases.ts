@@ -59,7 +59,7 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
       orm = await (await loadOrms())[name](subject.place())
       await fence.install(orm.db)
       await fence.install(orm.db)
-    }, 180_000)
+    })
     afterAll(() => orm?.close())
 
     /** The write comes first, so that a refusal has something to roll back. */

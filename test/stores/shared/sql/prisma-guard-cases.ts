@@ -29,7 +29,7 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
       const open = (await loadOrms())[name]
       guarded = (await open({ ...subject.place(), poolSize: 1 })).db
       unguarded = (await open({ ...subject.place(), isUnguarded: true })).db
-    }, 180_000)
+    })
     // The pool has one connection, so this hangs if a test has leaked it.
     afterEach(() => guarded.$transaction((tx: Prisma) => write(tx, fresh())))
     afterAll(() => Promise.all([guarded.$disconnect(), unguarded.$disconnect()]))

@@ -16,23 +16,19 @@ it.runIf(process.env.HOLDFAST_SOAK).each<[Tool, object, boolean]>([
   ['prisma db push', {}, false],
   ['synchronize of TypeORM', {}, true],
   ['dropSchema of TypeORM', {}, false],
-])(
-  'on SQLite, %s with the settings %j leaves the tables alone: %s',
-  async (tool, settings, survives) => {
-    const folder = mkdtempSync(join(tmpdir(), 'holdfast-shop-'))
-    const path = join(folder, 'shop.db')
-    const db = new DatabaseSync(path)
-    onTestFinished(() => {
-      db.close()
-      rmSync(folder, { recursive: true })
-    })
-    sqliteFence().transaction(db, { key: 'report', claim: 'first', token: 1, holder: 'a' })
-    db.exec(sqliteTransactionRecords().schema)
-    const tables = (pattern: string) =>
-      db.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' AND name LIKE ?").all(pattern).length
-    const output = await migrate(tool, `file:${path}`, settings)
-    expect(tables('notes'), output).toBe(1)
-    expect(tables('holdfast%')).toBe(survives ? 2 : 0)
-  },
-  180_000,
-)
+])('on SQLite, %s with the settings %j leaves the tables alone: %s', async (tool, settings, survives) => {
+  const folder = mkdtempSync(join(tmpdir(), 'holdfast-shop-'))
+  const path = join(folder, 'shop.db')
+  const db = new DatabaseSync(path)
+  onTestFinished(() => {
+    db.close()
+    rmSync(folder, { recursive: true })
+  })
+  sqliteFence().transaction(db, { key: 'report', claim: 'first', token: 1, holder: 'a' })
+  db.exec(sqliteTransactionRecords().schema)
+  const tables = (pattern: string) =>
+    db.prepare("SELECT name FROM sqlite_schema WHERE type = 'table' AND name LIKE ?").all(pattern).length
+  const output = await migrate(tool, `file:${path}`, settings)
+  expect(tables('notes'), output).toBe(1)
+  expect(tables('holdfast%')).toBe(survives ? 2 : 0)
+})
