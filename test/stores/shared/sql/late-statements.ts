@@ -130,7 +130,7 @@ export function lateStatementCases(engine: 'postgres' | 'mysql', subject: Subjec
       engine === 'postgres'
         ? { ...subject.postgresJs?.admit, 'Drizzle on postgres.js 4': orm('Drizzle on postgres.js 4') }
         : {},
-    Drizzle: { Drizzle: orm('Drizzle'), 'Drizzle 1': orm('Drizzle 1') },
+    'Drizzle on pg or mysql2': { Drizzle: orm('Drizzle'), 'Drizzle 1': orm('Drizzle 1') },
     TypeORM: { TypeORM: orm('TypeORM') },
     'Sequelize, Knex': { Sequelize: orm('Sequelize'), Knex: orm('Knex') },
     'Kysely, MikroORM': { 'Kysely 0.28': olderKysely, ...onNewerKysely },
