@@ -41,7 +41,7 @@ if (process.argv.includes('--write')) {
   console.log(`the public types match ${COMMITTED}`)
 } else {
   console.error(`\nThe public types differ from ${COMMITTED}.`)
-  console.error('If "Changes of types" in docs/upgrading.md allows the difference, accept it with: npm run api')
+  console.error('If "TypeScript compatibility" in docs/upgrading.md allows the change, accept it with: npm run api')
   process.exitCode = 1
 }
 

@@ -2,6 +2,7 @@
 //
 // Only an arriving call schedules another check. A fixed number of workers makes no call while all of them wait, so two
 // hung checks then block the rest. If those checks hang while connecting, pg's `connectionTimeoutMillis` ends them.
+// A repeating timer would also add checks while they wait for a stalled holder, and a few keys would exhaust the pool.
 import type { Clock, Timer } from '../core/clock.js'
 
 /** A check can hang on a silent connection. So after this time, a follower starts a second check. */

@@ -23,6 +23,7 @@ export const observed: readonly Mutation[] = [
     expects: ['G1'],
   },
   {
+    // Breaks a simulated server, so it tests the simulation rather than the library.
     name: 'written-over-any-version',
     guard: 'a write is over the version that was read, however late it arrives',
     file: 'testing/versioned-register.js',
@@ -63,6 +64,7 @@ export const observed: readonly Mutation[] = [
     expects: ['G1'],
   },
   {
+    // Breaks a simulated server, so it tests the simulation rather than the library.
     name: 'put-over-any-version',
     guard: 'a PUT carries the resourceVersion that was read, however late it arrives',
     file: 'testing/lease-objects.js',

@@ -43,6 +43,7 @@ export const work: readonly Mutation[] = [
     expects: ['G7'],
   },
   {
+    // Breaks a simulated server, so it tests the simulation rather than the library.
     name: 'fence-read-compared-then-written',
     guard: 'the fence compares and writes in one step',
     file: 'testing/simulation/server.js',
