@@ -1,4 +1,4 @@
-// Wraps reports to the width of the terminal. In a pipe nothing is wrapped, so that `grep` finds whole findings.
+// Wraps `doctor`'s report to the width of the terminal. In a pipe nothing is wrapped, so that `grep` finds whole findings.
 import { columnWidths, GAP } from './text.js'
 
 const INDENT = '  '
@@ -28,16 +28,16 @@ export function paragraph(text: string, width: number = terminalWidth()): string
   return `${[...linesOf(prose, width - INDENT.length), ...command].join(`\n${INDENT}`)}\n`
 }
 
-/** Wraps the column with the heading `title`. Returns, for each row, the rows that replace it in the table. */
+/** Wraps the column with the heading `title`. Each additional line becomes a row of its own. */
 export function wrapColumn(
   title: string,
   heading: readonly string[],
   rows: readonly (readonly string[])[],
-): string[][][] {
+): string[][] {
   const column = heading.indexOf(title)
   const others = columnWidths(heading, rows).filter((_, i) => i !== column)
   const width = others.reduce((left, other) => left - other - GAP.length, terminalWidth())
-  return rows.map((row) =>
+  return rows.flatMap((row) =>
     linesOf(row[column] ?? '', width).map((line, number) =>
       row.map((cell, i) => (i === column ? line : number === 0 ? cell : '')),
     ),

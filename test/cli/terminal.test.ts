@@ -1,4 +1,4 @@
-// Reports are wrapped to the width of a terminal, and stay on single lines in a pipe.
+// The report of `doctor` is wrapped to the width of a terminal, and stays on single lines in a pipe.
 import { expect, it } from 'vitest'
 import { paragraph } from '../../src/cli/wrap.js'
 import { MAIN, type Place, place, shellOnTerminal, waitUntil } from './harness.js'
@@ -24,13 +24,13 @@ it('doctor wraps its values and advice on a terminal without losing a word, but 
   expect(wordsOf(shown)).toEqual(wordsOf(piped))
 })
 
-it('check wraps everything on a terminal except the command to copy', async () => {
+it("check keeps a job's error on one line, so that a script under `ssh -t` can search for it", async () => {
   const at = place()
   at.start('schedule', 'job', '--every', '1s', '--', 'false')
   await waitUntil('a problem', async () => (await inProcess(at, 'check')).code === 1)
-  expect(tooLong(await linesOnTerminal(at, 'check'))).toEqual([
-    expect.stringMatching(/^ +holdfast run-now job --scheduled-for \S+Z$/),
-  ])
+  expect(await linesOnTerminal(at, 'check')).toContainEqual(
+    expect.stringMatching(/^Run failed .*COMMAND exited with 1/),
+  )
 })
 
 it('wrapped advice keeps the command after "run:" on one line', () => {

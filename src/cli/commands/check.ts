@@ -6,7 +6,6 @@ import { counted, NO_TASKS_HINT } from '../../tasks/health/words.js'
 import { parseDuration } from '../duration.js'
 import { EXIT } from '../exit.js'
 import { exactDuration, jsonText } from '../text.js'
-import { paragraph } from '../wrap.js'
 import { asCliError, type StoreOptions, withOpenStore, withStore } from './options.js'
 import { nextSteps, problemsTable, readerOf } from './problems.js'
 
@@ -40,7 +39,7 @@ export function addCheck(program: Command): void {
     const summary =
       taskCount === 0 && facts.storeError === undefined && !facts.sets?.length ? `${seen}. ${NO_TASKS}` : seen
     const details = problems.length === 0 ? '' : `${problemsTable(problems)}\n${nextSteps(problems)}\n`
-    process.stdout.write(options.json ? jsonText({ problems, taskCount }) : details + paragraph(summary))
+    process.stdout.write(options.json ? jsonText({ problems, taskCount }) : `${details}${summary}\n`)
     if (problems.length > 0) process.exitCode = EXIT.unhealthy
   })
 }

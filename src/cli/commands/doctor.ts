@@ -63,7 +63,7 @@ function asText(store: string, findings: readonly Finding[]): string {
   const counts = LEVELS.map(
     (level) => `${countOf(findings, level)} ${level}${countOf(findings, level) === 1 ? '' : 's'}`,
   )
-  const checks = table(heading, wrapColumn('VALUE', heading, rows).flat())
+  const checks = table(heading, wrapColumn('VALUE', heading, rows))
   return `${store}\n\n${checks}\n${legend(findings)}${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
 }
 

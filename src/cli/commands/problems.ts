@@ -4,21 +4,19 @@ import type { LeaseStore } from '../../index.js'
 import type { Problem, ProblemName } from '../../tasks/health/problem-names.js'
 import { FactsReader } from '../../tasks/health/reader.js'
 import { printable, REPEAT_CAUTION, shownName, table } from '../text.js'
-import { paragraph, wrapColumn } from '../wrap.js'
 
 /** The commands report a failing store themselves, so the client's warnings are off. */
 export const readerOf = (store: LeaseStore): FactsReader => new FactsReader(new Context({ store, onEvent() {} }))
 
 /** A problem's command has a line of its own below the detail, so that it is easy to copy. */
-export function problemsTable(problems: readonly Problem[]): string {
-  const heading = ['PROBLEM', 'KEY', 'DETAIL']
-  const cells = problems.map(({ name, key, detail }) => [name, shownName(key) || '-', printable(detail)])
-  const rows = wrapColumn('DETAIL', heading, cells).flatMap((lines, i) => {
-    const command = problems[i]?.command
-    return command === undefined ? lines : [...lines, ['', '', command]]
-  })
-  return table(heading, rows)
-}
+export const problemsTable = (problems: readonly Problem[]): string =>
+  table(
+    ['PROBLEM', 'KEY', 'DETAIL'],
+    problems.flatMap(({ name, key, detail, command }) => [
+      [name, shownName(key) || '-', printable(detail)],
+      ...(command === undefined ? [] : [['', '', command]]),
+    ]),
+  )
 
 const NEXT_STEPS: Readonly<Record<ProblemName, string>> = {
   'Store down': 'check the server and the credentials with holdfast doctor',
@@ -34,6 +32,6 @@ const NEXT_STEPS: Readonly<Record<ProblemName, string>> = {
   'Renewals late': "check the holder's event loop delay and the store's response time",
 }
 
-/** The advice for each kind of problem. */
+/** One line of advice for each kind of problem. */
 export const nextSteps = (problems: readonly Problem[]): string =>
-  [...new Set(problems.map(({ name }) => name))].map((name) => paragraph(`${name}: ${NEXT_STEPS[name]}`)).join('')
+  [...new Set(problems.map(({ name }) => name))].map((name) => `${name}: ${NEXT_STEPS[name]}\n`).join('')

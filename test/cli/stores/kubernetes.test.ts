@@ -249,7 +249,7 @@ describe('a choice that can differ from that of kubectl', () => {
   it('with several kubeconfigs, the command uses the last context, and warns that kubectl uses the first', async () => {
     const { stdout, stderr } = await afterContexts('', 'other').holdfast('doctor')
     expect(stdout).toContain('context "here"')
-    expect(stderr).toMatch(/the command uses "here", but kubectl uses "other". Add \?context=NAME/)
+    expect(stderr).toMatch(/the CLI uses "here", but kubectl uses "other". Add \?context=NAME/)
   })
 
   it.each([

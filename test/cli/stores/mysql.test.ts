@@ -122,14 +122,14 @@ describe('on one server', () => {
     expect(replica.code).toBe(78)
   })
 
-  it('before the tables exist, doctor reports a user without EXECUTE, and creates nothing', async () => {
+  it('before the tables exist, doctor warns of a user without EXECUTE, and creates nothing', async () => {
     await sql('CREATE DATABASE fresh')
     await sql('CREATE USER newcomer')
     await sql('GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, INDEX, CREATE ROUTINE ON fresh.* TO newcomer')
     const doctor = () => inProcess(place(), 'doctor', '--store', `mysql://newcomer@127.0.0.1:${server.port}/fresh`)
     expect(await doctor()).toMatchObject({
-      code: 78,
-      stdout: expect.stringMatching(/^problem: rights of this user: .*EXECUTE/m),
+      code: 0,
+      stdout: expect.stringMatching(/^warning: rights of this user: .*EXECUTE/m),
     })
     await sql('GRANT EXECUTE ON fresh.* TO newcomer')
     expect(await doctor()).toMatchObject({

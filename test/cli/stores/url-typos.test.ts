@@ -22,6 +22,7 @@ it.each([
   const printed = printedWarnings()
   adviseOnTypos(url)
   expect(printed).toEqual([expect.stringContaining(text)])
+  expect(printed.join()).toContain('first stop the jobs')
   expect(printed.join()).not.toContain('secret')
 })
 

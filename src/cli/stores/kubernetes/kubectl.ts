@@ -12,7 +12,7 @@ export function warnOfIgnoredKubeconfig(): void {
   if (file === undefined) return
   adviseOnUrl({
     key: 'kubeconfig',
-    summary: `the command uses the cluster of this pod, but kubectl reads the kubeconfig ${quote(file)}`,
+    summary: `the CLI uses the cluster of this pod, but kubectl reads the kubeconfig ${quote(file)}`,
     nextStep:
       "To use a kubeconfig, add ?kubeconfig=FILE or ?context=NAME to the URL. To keep the pod's cluster, run holdfast with KUBECONFIG=/dev/null",
   })
@@ -29,7 +29,7 @@ export function warnOfOtherContext(client: KubernetesClient, used: string): void
   if (first === undefined || first === used) return
   adviseOnUrl({
     key: 'context',
-    summary: `the files in KUBECONFIG set different contexts: the command uses ${quote(used)}, but kubectl uses ${quote(first)}`,
+    summary: `the files in KUBECONFIG set different contexts: the CLI uses ${quote(used)}, but kubectl uses ${quote(first)}`,
     nextStep: 'Add ?context=NAME to the URL, with the context in which your other machines keep their locks',
   })
 }

@@ -108,8 +108,10 @@ async function privilegesFinding(
   if (!hasTables) {
     const needed =
       'SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database, plus CREATE, INDEX and CREATE ROUTINE to create the tables on first use'
+    // Only a warning, because a migration that creates the procedures can still grant EXECUTE on each of them.
+    const advice = `unless a migration will grant EXECUTE on each procedure, grant ${needed}`
     return (await isExecuteDenied(pool, names))
-      ? finding(what, 'insufficient: EXECUTE is missing', ['G1'], problem(`grant ${needed}`))
+      ? finding(what, 'insufficient: EXECUTE is missing', ['G1'], warning(advice))
       : finding(what, 'unknown: there are no tables yet', ['G1'], note(`this user needs ${needed}`))
   }
   return rightsFinding(what, async () => {
