@@ -1,8 +1,10 @@
 // Holdfast ends the connections that lead to a read-only server. That must leave a pool of postgres.js 3 intact.
 import { createRequire } from 'node:module'
+import { connect } from 'node:net'
 import postgres from 'postgres'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
+import { deferred } from '../../../../src/core/deferred.js'
 import { serverBehind } from '../../../../src/stores/postgres/driver/failover.js'
 import { postgresJsAdapter } from '../../../../src/stores/postgres/driver/postgres-js.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
@@ -74,8 +76,8 @@ describe.each([
   it('has opened one connection for each that was ended, and ends without a timeout', async () => {
     const { sql, proxy } = await stalePool({ ssl })
     expect(await replaceConnections(wrap(sql))).toBe('primary')
-    expect(proxy.counts.accepted).toBe(2 * OPEN)
     await sql.end()
+    expect(proxy.counts.accepted).toBe(2 * OPEN)
   })
 
   it('can reserve every connection, and each leads to the primary', async () => {
@@ -96,6 +98,25 @@ it('a connection that the pool reopens for a waiting query is not opened twice',
   await Promise.allSettled([sql`select 1`])
   expect(await replaced).toBe('primary')
   expect(proxy.counts.accepted).toBe(2)
+  await sql.end()
+})
+
+it('only the first reopening is awaited, so that slow logins do not add up', async () => {
+  const { sql, proxy } = await stalePool()
+  const laterLogins = deferred<void>()
+  const steps: string[] = []
+  async function socket() {
+    const isFirst = !steps.includes('login')
+    steps.push('login')
+    if (!isFirst) await laterLogins.promise
+    return connect(proxy.port, proxy.host)
+  }
+  Object.assign(sql.options, { socket, debug: () => steps.push('check') })
+  const replaced = replaceConnections(sql)
+  await expect.poll(() => steps.filter((step) => step === 'login').length).toBe(OPEN)
+  expect(await replaced).toBe('primary')
+  expect(steps.slice(0, 3)).toEqual(['check', 'login', 'check'])
+  laterLogins.resolve()
   await sql.end()
 })
 
@@ -129,5 +150,12 @@ it.each<[string, (unsafe: Unsafe) => Unsafe]>([
 it('a pool with target_session_attrs is left to open its own connections', async () => {
   const { sql } = await stalePool()
   sql.options.target_session_attrs = 'read-write'
+  expect(await reopeningsThrough(sql, sql.unsafe as Unsafe)).toEqual([])
+})
+
+it('a pool with several hosts is left to choose among them', async () => {
+  const { sql, proxy } = await stalePool()
+  sql.options.host.push(proxy.host)
+  sql.options.port.push(proxy.port)
   expect(await reopeningsThrough(sql, sql.unsafe as Unsafe)).toEqual([])
 })
