@@ -5,6 +5,7 @@ import { type AddressInfo, connect, createServer } from 'node:net'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { LeaseLostError, StoreError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
+import type { Grant } from '../../../../src/protocol/contract.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { pass, waitUntil } from '../../../servers/postgres.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
@@ -188,27 +189,29 @@ describe('a server that crashes', () => {
   it('settles every call; grants that were answered survive, and tokens go on rising', async () => {
     const pool = pgPool(bench.server.url, { max: 4 })
     const store = postgresStore(pool, { listen: false })
-    const keys = Array.from({ length: 40 }, () => fresh())
-    await Promise.all(keys.map((key) => granted(store, key, 'old')))
-    const tokens = new Map<string, number>()
+    // The last answered grant of each key.
+    const grants = Array.from({ length: 40 }, () => grantOf(fresh(), 'none', 0))
+    async function replace(grant: Grant): Promise<void> {
+      const claim = fresh('claim')
+      const token = await granted(store, grant.key, claim, { replaces: grant.claim })
+      expect(token).toBeGreaterThan(grant.token)
+      Object.assign(grant, { claim, token })
+    }
+    await Promise.all(grants.map(replace))
     for (const phase of ['acquire', 'renew', 'release', 'withdraw'] as const) {
-      const answered = new Map<string, unknown>()
+      const answered = new Set<string>()
       let killing = false
-      const work = keys.map(async (key, i) => {
-        for (let n = 0; !killing || n === 0; n++) {
-          const claim = `${phase} ${i} ${n}`
-          const send = {
-            acquire: () => store.acquire(request(key, claim, { replaces: `${phase} ${i} ${n - 1}` })),
-            renew: () => store.renew([{ key, claim: 'old', ttlMs: HOUR_MS }]),
-            release: () => store.release(grantOf(key, claim)),
-            withdraw: () => store.withdraw(key, claim),
-          }[phase]
-          try {
-            answered.set(key, await send())
-          } catch (error) {
-            expect(error).toBeInstanceOf(StoreError)
-            return
+      const work = grants.map(async (grant) => {
+        try {
+          while (!killing) {
+            if (phase === 'renew') await store.renew([{ key: grant.key, claim: grant.claim, ttlMs: HOUR_MS }])
+            if (phase === 'release') await store.release(grant)
+            if (phase === 'withdraw') await store.withdraw(grant.key, grant.claim)
+            await replace(grant)
+            answered.add(grant.key)
           }
+        } catch (error) {
+          if (!(error instanceof StoreError)) throw error
         }
       })
       await waitUntil('work', () => answered.size > 20)
@@ -224,12 +227,14 @@ describe('a server that crashes', () => {
           () => false,
         ),
       )
-      for (const key of keys) {
-        const record = await store.inspect(key)
-        expect(record?.state).toBe('held') // committed and not released
-        expect(record?.token).toBeGreaterThanOrEqual(tokens.get(key) ?? 1)
-        tokens.set(key, record?.token ?? 0)
+      for (const grant of grants) {
+        const record = await store.inspect(grant.key)
+        expect(record?.token).toBeGreaterThanOrEqual(grant.token)
+        if (phase === 'acquire' || phase === 'renew') expect(record?.state).toBe('held')
+        // A later grant may have committed without an answer.
+        Object.assign(grant, { claim: record?.claim || grant.claim, token: record?.token })
       }
+      await Promise.all(grants.map(replace))
     }
     await store.close()
     await pool.end()
