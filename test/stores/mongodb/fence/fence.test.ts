@@ -5,6 +5,7 @@ import { describe, expect, it } from 'vitest'
 import { RESPONSE_CLOCK } from '../../../../src/fence/responses.js'
 import { StaleTokenError, systemClock } from '../../../../src/index.js'
 import { MongodbDriver } from '../../../../src/stores/mongodb/driver/driver.js'
+import { Admissions } from '../../../../src/stores/mongodb/fence/admission.js'
 import { inOneTransaction } from '../../../../src/stores/mongodb/fence/transaction.js'
 import { type FenceEvent, mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
@@ -24,6 +25,32 @@ it('install creates the collection only if it is missing', async () => {
   await mongodbFence(db, { collection }).install()
   await mongodbFence(db, { collection }).install()
   expect(creations).toBe(1)
+})
+
+it('install rejects if the creation of the collection is denied', async () => {
+  const appName = fresh()
+  h.defer(await failCommand(h.server, 'alwaysOn', { appName, failCommands: ['create'], errorCode: 13 }))
+  const fence = mongodbFence(h.connect({ appName }), { collection: fresh() })
+  await expect(fence.install()).rejects.toMatchObject({ cause: { code: 13 } })
+})
+
+it('a wait is not reported after it has ended with an admission', async () => {
+  const [appName, collection, grant] = [fresh(), fresh(), grantOf(fresh(), 1)]
+  const [db, clock, events] = [h.connect({ appName }), new VirtualClock(), [] as FenceEvent[]]
+  await mongodbFence(db, { collection }).transaction(grant)
+  const admissions = new Admissions(new MongodbDriver(db, collection, clock), {
+    onEvent: (event) => events.push(event),
+  })
+  const admit = () =>
+    db.client.withSession((session) => {
+      session.startTransaction()
+      return admissions.admit(db as never, session as never, grant.key, grant)
+    })
+  h.defer(await failCommand(h.server, { times: 1 }, { appName, failCommands: ['findAndModify'], errorCode: 112 }))
+  await expect(admit()).rejects.toMatchObject({ codeName: 'WriteConflict' })
+  expect(await admit()).toBe('same')
+  await clock.advance(60_000)
+  expect(events).toEqual([])
 })
 
 it('a frozen holder is reported to both kinds of waiter, until the server ends its transaction', async () => {

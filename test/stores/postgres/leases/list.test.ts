@@ -15,6 +15,16 @@ it('a listing transfers no free keys', async () => {
   expect(proxy.counts.bytesToClient).toBeLessThan(3_000)
 })
 
+it('a listing omits a free key that only remembers a withdrawn claim', async () => {
+  const store = bench.store({ table: fresh('listed') })
+  await store.install()
+  for (const key of ['held', 'withdrawn']) await granted(store, key, 'a')
+  await store.withdraw('withdrawn', 'a')
+  const keys: string[] = []
+  for await (const { key } of store.list()) keys.push(key)
+  expect(keys).toEqual(['held'])
+})
+
 const cases = ['job/', 'j%_\\', 'jöb😀'].flatMap((prefix) => [
   { prefix, hasRowSecurity: false },
   { prefix, hasRowSecurity: true },

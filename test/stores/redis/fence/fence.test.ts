@@ -186,7 +186,8 @@ describe('a dataset that was lost', () => {
 
 describe('bad input', () => {
   it('a wrong argument is refused before any command', async () => {
-    const fence = redisFence(await bench.client())
+    const client = await bench.client()
+    const fence = redisFence(client)
     const grant = grantOf('a', 'a', 7)
     const wrong = [
       () => fence.set({ ...grant, token: Number.NaN }, 'k', 'v'),
@@ -201,6 +202,8 @@ describe('bad input', () => {
     ]
     for (const call of wrong) await expect(call()).rejects.toBeInstanceOf(InvalidArgumentError)
     expect(() => redisFence({} as never)).toThrow(InvalidArgumentError)
+    for (const prefix of ['', 'p'.repeat(129)])
+      expect(() => redisFence(client, { prefix })).toThrow(InvalidArgumentError)
   })
 
   it('the error names the wrong argument', async () => {
