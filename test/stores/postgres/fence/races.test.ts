@@ -1,0 +1,103 @@
+// The locks of a contended check. Without one of them, a check would poll the server, lose its turn, or miss its blocker.
+import type pg from 'pg'
+import postgres from 'postgres'
+import { describe, expect, it, onTestFinished } from 'vitest'
+import { StaleTokenError } from '../../../../src/core/errors.js'
+import { IDLE_LIMIT } from '../../../../src/fence/waits.js'
+import type { Grant } from '../../../../src/protocol/contract.js'
+import { guardNew } from '../../../../src/stores/postgres/driver/postgres-js-guard.js'
+import { type FenceEvent, type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
+import { waitUntil } from '../../../servers/waiting.js'
+import { begin, commitAhead, untilBlocked } from '../blocking.js'
+import { Bench, errorOf, fresh, grantOf } from '../harness.js'
+
+const bench = Bench.here()
+
+/** Each call has a new fence, which remembers no token. On a slow machine, it may report its wait. */
+const admit = (tx: PostgresTransaction, grant: Grant, options: object = {}) =>
+  postgresFence({ onEvent() {}, ...options }).admit(tx, grant)
+
+/** The fence has stored the token of `old`. */
+async function grants(): Promise<{ old: Grant; next: Grant }> {
+  const old = grantOf(fresh(), 'old', 1)
+  await postgresFence().transaction(bench.pool(), old)
+  return { old, next: grantOf(old.key, 'next', 2) }
+}
+
+async function admitted(grant: Grant, concurrent = false): Promise<pg.PoolClient> {
+  const tx = await begin(bench)
+  await admit(tx, grant, { concurrent })
+  return tx
+}
+
+/** A transaction of `fence.statement`, which takes no advisory lock. */
+function withRowLock(grant: Grant): Promise<pg.PoolClient> {
+  const { sql, params } = postgresFence().statement(grant)
+  return begin(bench, sql, params)
+}
+
+describe.each([
+  { name: 'an exclusive check', concurrent: false, lock: 'advisory ExclusiveLock' },
+  { name: 'a concurrent check', concurrent: true, lock: 'advisory ShareLock' },
+])('$name', ({ concurrent, lock }) => {
+  it('behind admit, a check queues for the advisory lock, which is granted in order', async () => {
+    const { old } = await grants()
+    const blocker = await admitted(old)
+    const admitting = admitted(old, concurrent)
+    expect(await untilBlocked(bench, admitting)).toEqual([lock])
+    await blocker.query('commit')
+    await admitting
+  })
+
+  it('behind fence.statement with a repeated token, a check waits for the row and reports its blocker', async () => {
+    const { old } = await grants()
+    const [blocker, events] = [await withRowLock(old), [] as FenceEvent[]]
+    const { pid } = (await blocker.query('select pg_backend_pid() as pid')).rows[0]
+    const options = { concurrent, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: 1 }
+    const admitting = admit(await begin(bench), old, options)
+    expect(await untilBlocked(bench, admitting)).toEqual(['transactionid ShareLock'])
+    await waitUntil('a report that names the blocker', () =>
+      events.some((event) => event.type === 'fence-blocked' && event.connections.includes(pid)),
+    )
+    await blocker.query('commit')
+    await admitting
+  })
+})
+
+it('if its blocker commits just after the first step, a check still makes later ones queue in order', async () => {
+  const { old, next } = await grants()
+  const [blocker, tx] = [await admitted(old), await begin(bench)]
+  await admit({ query: (text, values) => tx.query(text, values).finally(() => blocker.query('commit')) }, old)
+  const later = admitted(next)
+  expect(await untilBlocked(bench, later)).toEqual(['advisory ExclusiveLock'])
+  await tx.query('commit')
+  await later
+})
+
+it('behind a waiting new holder, a check with the old token waits on the server and is then rejected', async () => {
+  const { old, next } = await grants()
+  const blocker = await admitted(old, true)
+  const taking = admitted(next)
+  await untilBlocked(bench, taking)
+  const late = errorOf(admitted(old, true))
+  await untilBlocked(bench, late, 2)
+  await blocker.query('commit')
+  await (await taking).query('commit')
+  expect(await late).toBeInstanceOf(StaleTokenError)
+})
+
+it('without PL/pgSQL, a concurrent check is rejected if a new holder with only the row lock commits first', async () => {
+  const { old, next } = await grants()
+  await bench.server.sql(
+    'revoke usage on language plpgsql from public; create role plain; grant all on holdfast_fence to plain',
+  )
+  const [blocker, tx] = [await withRowLock(next), await begin(bench, 'set local role plain')]
+  await expect(commitAhead(bench, blocker, admit(tx, old, { concurrent: true }))).rejects.toThrow(StaleTokenError)
+})
+
+it('with postgres.js 3, the guard rejects a new transaction that a commit just ahead of it ends', async () => {
+  const sql = postgres(bench.server.url, { max: 1, onnotice() {} })
+  onTestFinished(() => sql.end({ timeout: 1 }))
+  const ended = sql.begin((tx) => Promise.all([tx.unsafe('commit').execute(), guardNew(tx as never)]))
+  await expect(ended).rejects.toThrow('transaction')
+})
