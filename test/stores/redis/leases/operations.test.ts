@@ -1,5 +1,4 @@
-// The operations of Redis lock libraries, by the names in docs/stores/redis.md, on a real server with ioredis and
-// node-redis.
+// The usual operations of Redis lock libraries, on a real server with ioredis and node-redis.
 
 import { describe, expect, it } from 'vitest'
 import {
