@@ -8,7 +8,9 @@ import { type Case, grantOf, request, SettableClock } from '../harness.js'
 async function repairsDuring(run: () => unknown): Promise<string[]> {
   const messages: string[] = []
   const listener = (warning: Error & { code?: string }) => {
-    if (warning.code === 'HOLDFAST_TABLES_REPAIRED') messages.push(warning.message)
+    // The count of an earlier case's repeats is printed a minute later, during whichever case then runs.
+    const isCount = warning.message.includes('in the last minute')
+    if (warning.code === 'HOLDFAST_TABLES_REPAIRED' && !isCount) messages.push(warning.message)
   }
   await new Promise((resolve) => setImmediate(resolve)) // Lets the warnings of the previous case pass.
   process.on('warning', listener)

@@ -2,7 +2,6 @@
 import assert from 'node:assert/strict'
 import { rmSync } from 'node:fs'
 import { StoreError } from '../../../../src/core/errors.js'
-import { memoryStore } from '../../../../src/stores/memory/index.js'
 import type { SqliteDatabase } from '../../../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { openingCases } from '../driver/opening-cases.js'
@@ -11,7 +10,6 @@ import {
   driverError,
   faultyDriver,
   grantOf,
-  longestBlockMs,
   notApplied,
   request,
   SettableClock,
@@ -25,31 +23,23 @@ const waiting: Case[] = [
     name: 'a call waits 3 s for the write lock without a BUSY error and without blocking the event loop',
     async run({ open, raw }) {
       const store = open()
-      const elsewhere = memoryStore()
-      await store.acquire(request('k', 'a', { ttlMs: 10_000 }))
-      await elsewhere.acquire(request('other', 'b', { ttlMs: 2_500 }))
+      await store.acquire(request('k', 'a', { ttlMs: 600_000 }))
       const db = raw()
       db.exec('BEGIN IMMEDIATE')
-      const endMs = performance.now() + 3_000
-      let renewals = 0
       let answered = false
-      const renewing = store.renew([{ key: 'k', claim: 'a', ttlMs: 10_000 }])
-      renewing.then(() => {
+      const renewing = store.renew([{ key: 'k', claim: 'a', ttlMs: 600_000 }], { timeoutMs: 30_000 })
+      const answer = () => {
         answered = true
-      })
-      const blockedMs = await longestBlockMs(async () => {
-        while (performance.now() < endMs) {
-          const [outcome] = await elsewhere.renew([{ key: 'other', claim: 'b', ttlMs: 2_500 }])
-          assert.equal(outcome?.is, 'renewed')
-          renewals++
-          await new Promise((resolve) => setTimeout(resolve, 5))
-        }
-      })
-      assert.equal(answered, false)
-      assert.ok(blockedMs < 2_500, `the event loop stood still for ${blockedMs} ms`)
-      assert.ok(renewals > 10)
+      }
+      renewing.then(answer, answer)
+      // A stalled machine delays a few turns of the event loop. A store that blocks delays one with each attempt, and
+      // so reaches its timeout first.
+      const endMs = performance.now() + 3_000
+      let turns = 0
+      await waitUntil(() => answered || (++turns > 200 && performance.now() > endMs), 40_000)
+      assert.equal(answered, false, `the call ended after ${turns} turns of the event loop`)
       db.exec('COMMIT')
-      assert.deepEqual(await renewing, [{ is: 'renewed', ttlMs: 10_000 }])
+      assert.deepEqual(await renewing, [{ is: 'renewed', ttlMs: 600_000 }])
     },
   },
   {
