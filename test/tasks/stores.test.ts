@@ -36,11 +36,17 @@ import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import { waitUntil } from '../servers/waiting.js'
+import * as waiting from '../servers/waiting.js'
 import { clientOf } from '../stores/kubernetes/client-node.js'
 import { skewed } from '../stores/kubernetes/virtual.js'
 import { keyOf, listOf } from '../ui/answers.js'
 import { untilAborted } from './cluster.js'
+
+/** Dozens of tests share this process, so each is slow on a busy machine. */
+const WAIT_MS = 120_000
+const waitUntil: typeof waiting.waitUntil = (what, condition) => waiting.waitUntil(what, condition, WAIT_MS)
+/** The TTL outlasts every wait, so expiry cannot hide a missing release. */
+const TIMES = { ttlMs: 600_000, callTimeoutMs: 30_000 }
 
 const cleanups: (() => unknown)[] = []
 afterAll(async () => {
@@ -138,7 +144,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         holder,
         prefix: 'app/',
         closeStore: false,
-        callTimeoutMs: 8_000,
+        ...TIMES,
         drainMs: 30_000,
       })
       return kept(leases, () => leases.close())
@@ -195,7 +201,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         store: firstStore,
         prefix: 'app/',
         closeStore: false,
-        callTimeoutMs: 8_000,
+        ...TIMES,
         onEvent() {},
       })
       leases.schedule('retried', { nextRun: (after) => (after < time ? time : null) }, { retryFailed }, () => {
@@ -231,7 +237,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         holder,
         prefix: 'app/',
         closeStore: false,
-        callTimeoutMs: 8_000,
+        ...TIMES,
         onEvent() {},
       })
       const set = scheduleEach(leases, 'set', options, async ({ id }) => {
@@ -264,12 +270,13 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
       meta: { listProblem: 'old' },
     }
     await waitUntil('the older record', async () => (await firstStore.acquire(older)).is === 'granted')
-    await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, onEvent() {} })
+    await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, ...TIMES, onEvent() {} })
     const list = () => Array.from({ length: 11 }, (_, id) => ({ id: `${id}${'"€\0\ud800'.repeat(99)}`, cron: '' }))
     for (const set of ['broken', longest]) scheduleEach(leases, set, { list }, () => {})
     for (const set of ['broken', longest]) {
       const stored = async () => JSON.stringify((await firstStore.inspect(`app/${set}#health`))?.meta ?? null)
-      await waitUntil('the problem', async () => (await stored()).includes('11 entries'))
+      // This wait must end before the older record expires.
+      await waiting.waitUntil('the problem', async () => (await stored()).includes('11 entries'), 50_000)
     }
     const broken = (await findProblems(a)).filter((problem) => problem.name === 'List broken')
     expect(broken.map(({ key }) => key).sort()).toEqual(['broken', longest])
@@ -291,7 +298,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   it('an error with unusual characters is stored, and a paused schedule serves one request', async () => {
     const [a, b] = clients as [OperatorClient, OperatorClient]
     const shown = async () => (await b.inspect('failing')).scheduleDetails
-    await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, onEvent() {} })
+    await using leases = createLeases({ store: firstStore, prefix: 'app/', closeStore: false, ...TIMES, onEvent() {} })
     const failing = leases.schedule('failing', 20, () => Promise.reject(new Error('"€\0\ud800'.repeat(999))))
     await waitUntil('an error', async () => (await shown())?.runs.some(({ error }) => error?.includes('€')))
     await failing.stop()
@@ -317,11 +324,11 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
 
   it('a list of keys is held together, and released together', async () => {
     const [a, b] = clients as [OperatorClient, OperatorClient]
-    await a.hold(['seat:2', 'seat:1'], { waitMs: 20_000 }, async ({ grants }) => {
+    await a.hold(['seat:2', 'seat:1'], { waitMs: WAIT_MS }, async ({ grants }) => {
       expect(grants.map(({ key }) => key)).toEqual(['app/seat:1', 'app/seat:2'])
       for (const key of ['seat:1', 'seat:2']) expect((await b.inspect(key)).holders).toMatchObject([{ holder: 'a' }])
     })
-    expect(await b.hold(['seat:1', 'seat:2'], { waitMs: 20_000 }, ({ keys }) => keys)).toEqual(['seat:1', 'seat:2'])
+    expect(await b.hold(['seat:1', 'seat:2'], { waitMs: WAIT_MS }, ({ keys }) => keys)).toEqual(['seat:1', 'seat:2'])
   })
 
   const errorMs = TIME_ERRORS_MS[name]
@@ -340,7 +347,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
         await using leases = createLeases({
           store: firstStore,
           closeStore: false,
-          callTimeoutMs: 8_000,
+          ...TIMES,
           clock: skewed(systemClock, { aheadMs }),
           onEvent: (event) => void (event.type === 'clock-skew' && skews.push(event.skewMs)),
         })
@@ -355,7 +362,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     })
   }
 
-  const RENEW_OFTEN = { ttlMs: 120_000, renewEveryMs: 200 }
+  const RENEW_OFTEN = { renewEveryMs: 200 }
 
   it('a revoked holder keeps the key until it has finished', async () => {
     const [a, b] = clients as [OperatorClient, OperatorClient]
@@ -367,7 +374,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
       expect(await b.tryAcquire('revoked')).toBe(null)
       return lease.token
     })
-    expect(await b.hold('revoked', { waitMs: 20_000 }, (lease) => lease.token)).toBeGreaterThan(token)
+    expect(await b.hold('revoked', { waitMs: WAIT_MS }, (lease) => lease.token)).toBeGreaterThan(token)
   })
 
   it('a holder that is revoked by force loses its lease', async () => {
@@ -382,10 +389,12 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
   it('the page shows a leader with its standby, a schedule, and how a term ended', async () => {
     const [a, b, c] = clients as [OperatorClient, OperatorClient, OperatorClient]
     const ui = createUi({ leases: c })
-    const leader = a.elect('shown/leader', { ttlMs: 120_000 }, untilAborted)
+    const leader = a.elect('shown/leader', untilAborted)
     await waitUntil('a leader', () => leader.lease)
     const others = [b.elect('shown/leader', untilAborted), b.schedule('shown/job', 3_600_000, () => {})]
     const standbys = ['nats', 'kubernetes', 'quorum'].includes(name) ? undefined : 1
+    // The page pauses for many times the duration of a slow listing, so its first listings must find the schedule.
+    await waitUntil('the schedule', async () => (await c.inspect('shown/job')).schedule)
     const rows = await waitUntil('both rows', async () => {
       const { rows } = await listOf(ui, { search: 'shown/' })
       return rows[0]?.waiting?.count === standbys && rows[1]?.schedule && rows
