@@ -10,6 +10,15 @@ import { naiveSharing } from './naive.js'
 
 const TTL_MS = 8_000
 
+/** A client's queue entry expires after 3 s, which a stall can exceed. In this store it lasts as long as a lease. */
+function withLongQueueEntries(endpoints: string[]): EtcdStore {
+  const store = etcdStore({ endpoints })
+  const acquire = store.acquire.bind(store)
+  store.acquire = (request, call) =>
+    acquire(request.queue ? { ...request, queue: { ...request.queue, pollMs: TTL_MS / 2 } } : request, call)
+  return store
+}
+
 describe('etcd with a leader that was deposed while paused', () => {
   let cluster: EtcdCluster
   beforeAll(async () => {
@@ -43,7 +52,7 @@ describe('etcd with a leader that was deposed while paused', () => {
     const urls = urlsWithout(leader)
     const [url = ''] = urls
     // Frequent renewals leave most of the ttl for the election.
-    const client = () => createLeases({ store: etcdStore({ endpoints: urls }), ttlMs: TTL_MS, renewEveryMs: 1_000 })
+    const client = () => createLeases({ store: withLongQueueEntries(urls), ttlMs: TTL_MS, renewEveryMs: 1_000 })
     const [holder, other] = [client(), client()]
     // A leader revokes 16 at a time. Before it gets to the rest, it has learned of the new leader.
     const plain = await Promise.all(Array.from({ length: 24 }, (_, i) => naiveSharing(url, [`plain ${i}`], TTL_MS / 4)))
