@@ -28,12 +28,12 @@ async function dueJobs(store: LeaseStore, options: Partial<ClientOptions> = {}) 
   const missed = { claim: 'earlier', holder: 'earlier', ttlMs: 86_400_000, meta: { last: dueMs - 1 } }
   await Promise.all(names.map((name) => store.acquire({ ...missed, key: `${name}#last` }, { timeoutMs: 60_000 })))
   const once = { nextRun: (after: Date) => (after.getTime() < dueMs ? new Date(dueMs) : null) }
-  const eventsOf = (wanted: LeaseEvent['type']) => events.filter(({ type }) => type === wanted)
+  const eventsOf = (...wanted: LeaseEvent['type'][]) => events.filter(({ type }) => wanted.includes(type))
   return async () => {
     let runs = 0
     for (const name of names) leases.schedule(name, once, () => runs++)
-    await waitUntil('all runs have ended', () => eventsOf('released').length >= TENANTS, 90_000)
-    return { runs, failures: eventsOf('work-failed').slice(0, 3) }
+    await waitUntil('all runs have ended', () => eventsOf('released', 'release-failed').length >= TENANTS, 90_000)
+    return { runs, failures: eventsOf('work-failed', 'release-failed').slice(0, 3) }
   }
 }
 
