@@ -93,7 +93,7 @@ it('show and ls say that a scheduled or a requested run waits for a permit, unti
   expect(await holdfast(world, 'show sync:asked')).toMatch(asked)
   for (const line of ['ls', 'ls --prefix sync:'])
     for (const text of [due, asked]) expect(await holdfast(world, line)).toMatch(text)
-  expect(await holdfast(world, 'show sync:long')).not.toContain('permit')
+  expect(await holdfast(world, 'show sync:long')).not.toContain('concurrency slot')
 
   world.crash(worker)
   await world.advance(MINUTE)
