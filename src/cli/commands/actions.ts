@@ -35,7 +35,7 @@ const ACTIONS = [
     description: 'delete the records of a removed schedule, election or partition set',
     help: `Exits with ${EXIT.held} if the name is still in use. For a schedule, this check takes up to 30 seconds.
 Exits with ${EXIT.nothing} if the store has no task with that name.`,
-    done: 'was deleted from the store',
+    done: 'was forgotten',
     unchanged: undefined,
   },
 ] as const

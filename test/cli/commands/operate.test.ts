@@ -103,7 +103,7 @@ it('show prints the terms of an election, and forget deletes them', async () => 
   await leader.ended
   expect(await inProcess(at, 'forget', 'mailer')).toMatchObject({
     code: 0,
-    stdout: 'mailer was deleted from the store\n',
+    stdout: 'mailer was forgotten\n',
   })
   for (const action of ['forget', 'pause'])
     expect(await at.holdfast(action, 'mailer')).toMatchObject({ code: 1, stderr: expect.stringMatching(/has no/) })

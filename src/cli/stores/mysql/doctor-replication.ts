@@ -53,6 +53,6 @@ function replicasFinding(settings: Variables, status: Variables): Finding {
   // MySQL has it on by default, so a MySQL server gets only a note.
   const rate = isMariaDB(settings.get('version') ?? '') ? warning : note
   const advice =
-    'a failover can lose the latest leases, though fenced writes stay safe: use semi-synchronous replication'
+    'a failover can lose the latest leases, though fences still reject stale writes: use semi-synchronous replication'
   return finding('replicas', 'asynchronous, if any', FAILOVER, rate(advice))
 }

@@ -108,8 +108,8 @@ async function privilegesFinding(
   if (!hasTables) {
     const needed =
       'SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database, plus CREATE, INDEX and CREATE ROUTINE to create the tables on first use'
-    // Only a warning, because a migration that creates the procedures can still grant EXECUTE on each of them.
-    const advice = `unless a migration will grant EXECUTE on each procedure, grant ${needed}`
+    // Only a warning, because EXECUTE can still be granted on each procedure. By default, its creator gets it.
+    const advice = `grant ${needed}. Ignore this if the user will get EXECUTE on each procedure, from a migration or by calling install()`
     return (await isExecuteDenied(pool, names))
       ? finding(what, 'insufficient: EXECUTE is missing', ['G1'], warning(advice))
       : finding(what, 'unknown: there are no tables yet', ['G1'], note(`this user needs ${needed}`))
@@ -141,7 +141,7 @@ function isolationFinding(settings: Settings): Finding {
 function commitFinding(settings: Settings): Finding {
   const what = 'innodb_flush_log_at_trx_commit'
   const read = settings.get(what) ?? 'unknown'
-  const advice = `a ${read === '2' ? 'machine' : 'server'} crash can lose the latest leases, though fenced writes stay safe: set it to 1`
+  const advice = `a ${read === '2' ? 'machine' : 'server'} crash can lose the latest leases, though fences still reject stale writes: set it to 1`
   return finding(what, read, ['A3', 'holdSurvives'], read !== '1' && warning(advice))
 }
 
