@@ -68,7 +68,8 @@ export class FenceChecks {
   run(tx: Guarded, check: Check): Promise<Checked> {
     const { grant, resource } = check
     return this.#waits.watch(resource, async (acquire) => {
-      // Released programs rely on `admit(pool, …)` to reject without raising the token.
+      // Released programs rely on `admit(pool, …)` to reject without raising the token. On a single connection
+      // without `begin`, the first step can store the token before the check rejects.
       if (!tx.isPool) {
         const isRepeated = check.isConcurrent && this.#admitted.get(resource) === grant.token
         const repeated = isRepeated ? await this.#firstStep(tx, check, 'shared') : undefined

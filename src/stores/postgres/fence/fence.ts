@@ -220,6 +220,8 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       warnIfUnguardedPrisma(tx)
       const results = await check(tx, inKeyOrder(grant, admit), UNLIMITED, admit).catch(advise(noFence))
       // A transaction with a shared lock leaves the row unchanged, so Postgres itself sees no conflict with it.
+      // Its commit goes unnoticed if it falls between our snapshot and our first attempt to lock. So above READ
+      // COMMITTED, applications must run an empty `fence.transaction` before they begin.
       if (results.some(({ missesCommits }) => missesCommits)) await executorInside(tx).query(FAIL_AS_OUTDATED)
     },
 
@@ -242,7 +244,7 @@ select (select case when claim = $3 and not revoked and (us < expires_us or curr
       const on = `${identifier('schema', guardedSchema)}.${identifier('table', guarded)}`
       // The trigger is dropped and created again, because `create or replace trigger` needs Postgres 14. With a
       // misspelt column name, the trigger would admit every update. So `perform` reads the column first, which fails if
-      // the name is wrong.
+      // the name is wrong. The trigger's name is fixed, so one for another column of the table replaces it.
       return `do ${literal(`begin
   if to_regproc(${literal(trigger)}) is null then
     raise exception 'the function of this trigger is missing: call fence.install() first' using errcode = '42883';

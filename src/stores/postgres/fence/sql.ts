@@ -4,6 +4,10 @@
 //
 // Taking a lock is a side effect, and only `case` fixes the order in which Postgres evaluates conditions. In the
 // decision tables, the first matching row applies. `table` is always a quoted name, and `isSafe` is that of `Guarded`.
+//
+// The server plans each statement anew. A stored function could be missing, which would abort the application's
+// transaction, so `admit` would have to look for it first. A named prepared statement that was planned for a small table
+// keeps its full scan after the table has grown, and some poolers and ORMs do not support named statements.
 import { TRANSACTION_ID } from '../driver/application.js'
 import { literal } from '../driver/names.js'
 import { SET_IDLE_LIMIT } from '../driver/transaction.js'
@@ -44,6 +48,9 @@ function askedSql(table: string, isOwn: boolean): string {
  * Parameters: resource, token, claim. The first step of a concurrent check whose token was admitted before. It takes the
  * same locks as `attemptSql`, and never waits. The row is locked last, after the conditions. If the row has changed by
  * then, Postgres tests its new version.
+ *
+ * The token is compared before any lock is taken. Otherwise two transactions could take shared locks, both find that
+ * they must raise the token, and deadlock. That remains possible while `prune` is deleting the row.
  *
  * | situation                                           | shared locks taken   | admitted |
  * | --------------------------------------------------- | -------------------- | -------- |

@@ -1,7 +1,8 @@
 // `guardPrisma` keeps three rules in each of Prisma's transactions, with or without a fence:
 //
 // 1. A statement is sent once the previous one has settled, so that the driver cannot queue it behind a deadlock.
-// 2. After the transaction's end, every statement rejects.
+// 2. After the transaction's end, every statement rejects. That includes the application's own ROLLBACK in a dry run,
+//    so it must restore the session's settings first, or the pool inherits them.
 // 3. After MySQL has rolled the transaction back, writes and the commit reject with the error that caused it. Other
 //    statements pass, so that a `finally` can restore settings and release named locks before the pool inherits them.
 //
