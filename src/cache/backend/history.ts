@@ -6,7 +6,8 @@
 // position with its next status request. If the position came from another primary, the store clears the cache. This
 // works only if the process makes such a request. After an invalidation, the process therefore keeps requesting the
 // status for a while, even if the application reads nothing. A network split can last longer, so from then on the
-// process also requests the status after each broken connection, until the cache or its client is closed.
+// process also requests the status after each broken connection, until the cache or its client is closed. If
+// the process exits before it reaches the new primary, the entries that it invalidated can stay stale until expiry.
 import { isPermanent } from '../../core/errors.js'
 import { warn } from '../../core/warnings.js'
 import { Loop } from '../loop.js'

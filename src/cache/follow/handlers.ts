@@ -25,7 +25,10 @@ export const checkpointName = (parts: readonly string[]): string => `{meta}:foll
 
 export class Handlers {
   readonly tables: readonly string[]
-  /** Identifies the version of the application: a hash of the code of the handlers and the names of the namespaces. */
+  /**
+   * Identifies the version of the application: a hash of the code of the handlers and the names of the namespaces.
+   * Minifying changes that code, so differently bundled services each run their own follower.
+   */
   readonly release: string
   readonly #context: Context
   readonly #byTable: ReadonlyMap<string, ChangeHandlers[string]>

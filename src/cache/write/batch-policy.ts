@@ -45,7 +45,7 @@ export function afterSuccess(policy: BatchPolicy, { entries, hasMore }: SavedBat
 
 /**
  * A failed batch is normally halved. If the failure was slow, each halving could take another timeout, so the entries
- * are saved one at a time.
+ * are saved one at a time. A hung `save` therefore delays other keys for up to twice `saveTimeoutMs`.
  */
 export function afterFailure(
   policy: BatchPolicy,
