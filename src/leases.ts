@@ -122,13 +122,14 @@ export interface OperatorClient extends LeaseClient {
   // One signature keeps wrappers of this method compiling. `valueOf` lets the index of `names.map(runNow)` fit too.
   /**
    * Requests one extra run of a schedule, even if it is paused. The run starts within 30 seconds, or after the run in
-   * progress, and does not shift the schedule. Returns false if a request is already pending, or there is nothing to
-   * retry.
+   * progress, and does not shift the schedule. Returns false if a request is already pending, or if the `retry` option
+   * finds no run to repeat.
    *
    * Defaults: the run is for the time of the request. Pass `scheduledFor` to backfill a particular run, or `retry` to
    * repeat the latest run that has not succeeded.
    *
-   * @throws `InvalidArgumentError` for an unknown name, a future time, a time without a zone, or both options together.
+   * @throws `InvalidArgumentError` for an unknown name, a future time, a time without a zone, or `scheduledFor`
+   * together with `retry`.
    * @throws `StoreError` if the store fails.
    * @example
    * ```ts
@@ -141,7 +142,8 @@ export interface OperatorClient extends LeaseClient {
     options?: { retry?: boolean | undefined; scheduledFor?: Date | string | undefined; valueOf?: unknown },
   ): Promise<boolean>
   /**
-   * Pauses a schedule in all processes until you call `resume`. A run in progress continues.
+   * Pauses a schedule in all processes until you call `resume`. A run in progress continues. Returns false if the
+   * schedule is already paused.
    *
    * @throws `InvalidArgumentError` if no schedule of this name has been started on the store.
    * @throws `StoreError` if the store fails.
@@ -153,7 +155,8 @@ export interface OperatorClient extends LeaseClient {
    */
   pause(name: string): Promise<boolean>
   /**
-   * Resumes a paused schedule. Runs that were due during the pause are not backfilled.
+   * Resumes a paused schedule. Runs that were due during the pause are not backfilled. Returns false if the schedule is
+   * not paused.
    *
    * @throws `InvalidArgumentError` if no schedule of this name has been started on the store.
    * @throws `StoreError` if the store fails.
@@ -165,7 +168,8 @@ export interface OperatorClient extends LeaseClient {
    */
   resume(name: string): Promise<boolean>
   /**
-   * Deletes the stored state of a schedule that you no longer run. It also works for `elect` and `partition`.
+   * Deletes the stored state of a schedule that you no longer run. It also works for `elect` and `partition`. Returns
+   * false if there is nothing to delete.
    *
    * @throws `LeaseHeldError` if a process uses the name. For a schedule, finding that out takes up to 30 seconds.
    * @throws `StoreError` if the store fails.

@@ -1,4 +1,5 @@
 // Finds a set of `scheduleEach` for `show`. A healthy set has no record of its own, so its entries show that it exists.
+// `show` can therefore miss a set whose list is empty, or whose name is also that of a task or a held lock.
 import type { LeaseStore } from '../../index.js'
 import type { Problem } from '../../tasks/health/problem-names.js'
 import { problemsOf } from '../../tasks/health/problems.js'

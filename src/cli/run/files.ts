@@ -8,7 +8,8 @@ import { existsSync, readdirSync, readlinkSync } from 'node:fs'
  *
  * Node has descriptors of its own, which must be left out. The first one that Node opens is an epoll instance, so every
  * descriptor with a lower number is inherited. From that number on, two kinds are taken to be Node's: anonymous inodes,
- * and pipes with both ends in this process.
+ * and pipes with both ends in this process. A copy of a pipe after a gap, as in `5>&1`, looks the same, so the command
+ * gets "Bad file descriptor". Numbering the descriptors consecutively from 3 avoids that.
  */
 export function inheritedFiles(): number[] {
   if (!existsSync('/proc/self/fd')) return []

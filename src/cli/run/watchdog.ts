@@ -10,7 +10,8 @@
 // A forwarded SIGINT, SIGTERM or SIGQUIT goes to the command's group and its steps under `timeout`. The other groups get
 // it once those are empty, so that a supervisor can stop its workers in its own way.
 //
-// The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it.
+// The watchdog has its own session, so Ctrl-C and Ctrl-Z do not reach it. Neither does the SIGKILL of an outer
+// `holdfast run`, so a nested command that ignores SIGTERM can outlive the outer lease by the inner `graceMs`.
 //
 // The watchdog, not the holder, starts the command. Otherwise the holder could die before it has told the watchdog
 // about the command, and the command would keep running.

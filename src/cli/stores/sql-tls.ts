@@ -49,7 +49,8 @@ export function readSqlTls(url: UrlQuery): SqlTls | undefined {
   // certificate. So if the URL names no private key, `sslcert` is read as the CA certificate.
   const files = key === undefined ? { ca: authority ?? cert } : { ca: authority, cert, key }
   if (named === undefined && files.ca === undefined && key === undefined && query.sslrootcert === undefined) return
-  // As in libpq, `require` checks the server's certificate if a CA certificate is given.
+  // As in libpq, `require` checks the server's certificate if a CA certificate is given. (pg always checks it.) A URL
+  // with certificate files but no mode gets `verify-full`.
   const isChecked = query.sslmode === 'require' && authority !== undefined
   const isStrict = query.sslaccept === 'strict' || query.sslrootcert === 'system'
   const mode = isStrict ? 'verify-full' : isChecked ? 'verify-ca' : (named ?? 'verify-full')

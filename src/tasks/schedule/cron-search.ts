@@ -56,7 +56,8 @@ function nextAround({ atMs, oldMs, newMs }: OffsetChange, local: LocalPattern, a
   const [leftMs, reachedMs] = [atMs + oldMs, atMs + newMs]
   const isFixedTime = oldMs !== newMs && local.isFixedTime()
   if (isFixedTime && afterMs < atMs) {
-    // A skipped time runs at the jump, unless that would move it to the next day.
+    // A skipped time runs at the jump, unless that would move it to the next day. So where the skipped hour is the last
+    // of the day, as in America/Nuuk, its jobs do not run.
     const skippedFromMs = Math.max(leftMs, Math.floor(reachedMs / DAY_MS) * DAY_MS)
     if (local.next(skippedFromMs - 1) < reachedMs) return atMs
   }

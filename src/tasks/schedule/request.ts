@@ -10,6 +10,8 @@ import { retryableOf } from './history.js'
 
 /** Options of `runNow`. */
 export interface RunNowOptions {
+  // Inside the job, the current run has not failed yet, so `retry` would repeat an older one. It does work from a
+  // `work-failed` listener on the same client.
   /** Repeats the latest of the last ten runs that has not succeeded, with its own `scheduledFor`. Default false. */
   retry?: boolean | undefined
   /** The run to backfill: a past `Date`, or an ISO 8601 string with a zone. Default: the time of the request. */

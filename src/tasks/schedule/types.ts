@@ -13,16 +13,19 @@ export interface ScheduleOptions extends LeaseOptions {
    */
   maxLateMs?: number | undefined
   /**
-   * A policy for retrying a run that throws. Retries stop when the next run is due. The job must be idempotent, even if
-   * its writes are fenced. Default none.
+   * A policy for retrying a run that throws. Retries stop when the next run is due. The job must be idempotent. Default
+   * none.
    */
   retryFailed?: RetryPolicy | undefined
   /**
-   * Restarts an interrupted run up to twice, or any number of times after `stop` or `close`. The job
-   * must be idempotent, even if its writes are fenced. Default: true with `retryFailed`, otherwise false.
+   * Restarts an interrupted run up to twice. Interruptions by a graceful shutdown do not count towards that limit. The
+   * job must be idempotent. Default: true with `retryFailed`, otherwise false.
    */
   restartInterrupted?: boolean | undefined
-  /** Gives a run 90% of the client's `drainMs` to finish before `stop` or `close` aborts its signal. Default false. */
+  /**
+   * Lets a run finish before `task.stop()` or `leases.close()` aborts its signal. The run gets 90% of the client's
+   * `drainMs`, which is 9 seconds by default. Default false.
+   */
   finishOnShutdown?: boolean | undefined
 }
 

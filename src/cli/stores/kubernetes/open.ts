@@ -31,7 +31,8 @@ export const open: Open = async (url) => {
 
 /**
  * Throws if the server is unreachable. An HTTP error status is ignored, because the store reports missing permissions
- * itself.
+ * itself. The time limit includes a credential plugin. If that is too slow, logging in with kubectl first makes the
+ * plugin cache its token.
  */
 async function checkReachable(cluster: Cluster, shown: string): Promise<void> {
   const timedOut = (): Error =>
