@@ -2,6 +2,8 @@
 // entry is harmless, because every transaction checks its conditions in etcd.
 //
 // An "etcd lease" is the server's own ttl object. When an etcd lease expires, etcd deletes the keys attached to it.
+//
+// Ended claims take space until their retention is over, which is long if the process runs schedules or elections.
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock, Timer } from '../../../core/clock.js'

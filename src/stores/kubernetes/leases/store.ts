@@ -1,5 +1,8 @@
 // The lease store for Kubernetes Lease objects, which it can share with the leader election of client-go. The protocol,
 // including expiry, is in stores/shared/versioned.
+//
+// With `@kubernetes/client-node`, a wrong local clock can make a live Lease look abandoned. `tryHold` then waits for
+// the holder's next renewal.
 import { checkMethods, hasMethods } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'

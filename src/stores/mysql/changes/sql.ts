@@ -1,6 +1,8 @@
 // The SQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables. A trigger
 // names each column that it records, so it becomes outdated when the table's columns change. To reveal an outdated
 // trigger, the name of each trigger contains a hash of the table's columns.
+//
+// The log uses InnoDB, so with GTIDs (the default in MySQL 9.6), the triggers make writes to a MyISAM table fail.
 import { createHash } from 'node:crypto'
 import { digest } from '../../../cache/follow/digest.js'
 import { identifier, NOW, textSql } from '../driver/names.js'

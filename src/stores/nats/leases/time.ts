@@ -1,5 +1,7 @@
 // Reads the server's clock. Before version 2.10 the server reveals its time only in the timestamps of entries. On such
 // a server, an empty entry is written and read back.
+//
+// On 2.9, a wrong local clock can make a live lease look abandoned, which slows calls that normally do not wait.
 import type { NatsKv } from '../driver/client.js'
 import { failure } from '../driver/failure.js'
 

@@ -8,6 +8,9 @@
 // - Two marks, with the halves of the transaction's token. They allow a later holder to end the transaction.
 //
 // The expressions read the resource in $1, the token in $2, and the result of `resourceIdSql` under the name `id`.
+//
+// Transactions that share the row lock use up MultiXact ids. At a sustained high rate, Postgres vacuums all tables more
+// often to prevent their wraparound. `mxid_age(datminmxid)` in `pg_database` shows how close that is.
 import { literal } from '../driver/names.js'
 
 /** The key of the resource's advisory lock. */

@@ -11,6 +11,9 @@
 // - In any other case, the attempt is refused or fails, and the claim is withdrawn.
 //
 // A vote can arrive after the decision. If the lease was not granted, that vote is given back too.
+//
+// If a process crashes during a split vote, its votes can block the key for one TTL. Even a single attempt then takes
+// about `callTimeoutMs` to be refused.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, CallOptions, Granted, LeaseStore, Refused } from '../../../protocol/contract.js'
 import { type Extension, isUnknown, type Reply, TimeLimit } from '../driver/node.js'

@@ -1,5 +1,8 @@
 // The connection on which stores wait for replicas. WAIT blocks its connection, so it must not run on the application's
 // connection. It is replaced after a failover and when it goes silent, whatever options the application's client has.
+//
+// `min-replicas-to-write` is no substitute. It only shortens the overlap of two holders, it also rejects the
+// application's writes, and Redis 6.2.6 does not apply it to scripts.
 import { systemClock, type Timer } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import { Replaceable } from '../../shared/replaceable.js'

@@ -4,6 +4,8 @@
 // The list of holders goes into `meta`. The other columns describe one exclusive lease that lasts until the last holder
 // expires. Code that knows only exclusive leases therefore sees a held key, and does not grant it. Such code includes
 // the statements in fast-path.ts, and older versions of Holdfast that use the same file.
+//
+// The whole list is rewritten, so an acquire takes longer the more holders the key has.
 import type { KeyState } from '../../../protocol/protocol.js'
 
 /** The claim in the row of a key with shared holders. The client's random claims never contain a `#`. */
