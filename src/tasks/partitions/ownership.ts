@@ -93,7 +93,13 @@ export class Ownership {
     else this.#term.end()
   }
 
-  /** Accepts no further calls, and ends the term when the running calls have finished by themselves. */
+  /**
+   * Accepts no further calls, and ends the term when the running calls have finished by themselves.
+   *
+   * A running call that awaits a new one therefore deadlocks until the lease is lost. Nested calls of `run` do that. So
+   * does a cache with `owners`, if a call of `run` writes another id, or if one `cache.transaction` calls `update`
+   * twice outside `run`.
+   */
   async retire(): Promise<void> {
     this.#isRetiring = true
     await this.#noCalls()

@@ -9,12 +9,12 @@ export interface PartitionOptions extends LeaseOptions {
   /** The number of partitions, from 1 to 1,024. It must be the same in every process. */
   count: number
   /**
-   * Sets up a newly owned partition before `work` starts and `Partitions.run` accepts calls. Default none.
+   * A function that receives the lease of a newly owned partition, and runs before any work on it. Default none.
    */
   prepare?: ((lease: PartitionLease) => unknown) | undefined
   /**
-   * Partitions are rebalanced once no process has joined or left for this long. Constant changes delay rebalancing by
-   * at most six times `settleMs`. Default 10,000.
+   * Partitions are rebalanced once no process has joined or left for this long. If changes keep coming, rebalancing
+   * happens anyway after six times `settleMs`. Default 10,000.
    */
   settleMs?: number | undefined
   /**
