@@ -24,7 +24,8 @@ const REQUEST_MS_MAX = 30_000
 /**
  * How long a new Lease must exist before its first grant. A fencing token is computed from the Lease's creation time,
  * which has whole seconds only. Suppose a Lease were created, granted, deleted and created again within one second. The
- * new Lease would then repeat the tokens of the old Lease.
+ * new Lease would then repeat the tokens of the old Lease. Tokens can still repeat if a Lease is deleted and recreated
+ * twice within a second.
  */
 const SECOND_MS = 1_000
 const PAGE_SIZE = 500
