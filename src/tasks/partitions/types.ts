@@ -38,7 +38,7 @@ export interface Partitions {
   partitionOf(id: string | number): number
   /**
    * The lease of the id's partition, or undefined if this process is not currently serving it. Does not contact the
-   * store, and returns the same object until this process loses the partition.
+   * store, and returns the same object until that object's signal aborts.
    */
   leaseOf(id: string | number): PartitionLease | undefined
   /**
