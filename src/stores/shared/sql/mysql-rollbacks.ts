@@ -1,5 +1,8 @@
 // MySQL and MariaDB roll a transaction back by themselves after some errors, and then commit each further statement.
 // This file recognizes those errors, and the statements that would store something afterwards.
+//
+// It misses two cases, so applications must still let a database error end the transaction. A SELECT that writes through
+// a stored function does not count as a write. And with `innodb_rollback_on_timeout`, a lock timeout rolls back too.
 
 const DEADLOCK = 1213
 /** A changed snapshot, a full lock table and a deadlock roll back the whole transaction. */
