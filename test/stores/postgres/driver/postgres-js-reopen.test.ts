@@ -10,6 +10,7 @@ import { postgresJsAdapter } from '../../../../src/stores/postgres/driver/postgr
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { Authority } from '../../../servers/certificates.js'
 import { removeFolder, serverFolder, serverUser } from '../../../servers/folders.js'
+import { freePort } from '../../../servers/ports.js'
 import { PostgresServer } from '../../../servers/postgres.js'
 import { ORMS_FOLDER } from '../../shared/sql/opened-orm.js'
 import { HOUR_MS } from '../harness.js'
@@ -118,6 +119,14 @@ it('only the first reopening is awaited, so that slow logins do not add up', asy
   expect(steps.slice(0, 3)).toEqual(['check', 'login', 'check'])
   laterLogins.resolve()
   await sql.end()
+})
+
+it('while the address refuses connections, only one is ended, so that the backoff of the driver stays short', async () => {
+  const { sql } = await stalePool({ backoff: false })
+  sql.options.port[0] = await freePort()
+  expect(await replaceConnections(sql)).toBe('standby')
+  const answers = await times(OPEN - 1, () => sql`select pg_is_in_recovery() as standby`)
+  expect(answers.flat()).toEqual(Array(OPEN - 1).fill({ standby: true }))
 })
 
 type Unsafe = (text: string, values?: never[], options?: { onexecute?(connection: object): unknown }) => unknown
