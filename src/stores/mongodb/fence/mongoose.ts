@@ -1,4 +1,7 @@
 // Adapts the filter and the update of `fence.updateOne` to Mongoose, which silently drops the fields that it does not expect.
+//
+// `fence.updateOne` is the only call that also works with Mongoose 6 and 7 (`mongodb` 4 and 5), where the others fail
+// with a version error. With Mongoose 7, a filter with `$text` or `$near` fails.
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { isPlainObject } from '../../../core/options.js'

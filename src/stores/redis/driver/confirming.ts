@@ -3,6 +3,8 @@
 //
 // `min-replicas-to-write` is no substitute. It only shortens the overlap of two holders, it also rejects the
 // application's writes, and Redis 6.2.6 does not apply it to scripts.
+//
+// ElastiCache Serverless has no WAIT, so the `replicas` option cannot work there.
 import { systemClock, type Timer } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import { Replaceable } from '../../shared/replaceable.js'
