@@ -49,8 +49,8 @@ export class TxnBatcher {
     this.#clock = clock
     // Many versions of etcd skip permission checks in nested transactions (GHSA-rfx7-8w68-q57q), and a batch consists
     // of nested transactions. So each batch also has a top-level delete of a key that does not exist. The delete
-    // changes nothing, but etcd checks the user's permission for it. A role that is limited to some of the
-    // keys under the prefix may still reach the others, so applications need separate prefixes to be isolated.
+    // changes nothing, but etcd checks the user's permission for it. The other keys stay unchecked on those versions,
+    // so roles cannot reliably isolate applications that share a prefix.
     this.#permissionCheck = gateway.hasUser ? [del({ key: encode(`${prefix}rights`) })] : []
   }
 
