@@ -47,13 +47,13 @@ afterAll(async () => {
 const times = <T>(length: number, use: () => PromiseLike<T>) => Promise.all(Array.from({ length }, use))
 
 /** A pool with open connections to the standby, whose address has moved to the primary. */
-async function stalePool(options: postgres.Options<Record<string, never>> = {}) {
+async function stalePool(options: postgres.Options<Record<string, never>> = {}, open = OPEN) {
   const address = { port: standby.port }
   const proxy = await tcpProxy(address)
   onTestFinished(() => proxy.close())
   const sql = postgres(`postgres://postgres@${proxy.host}:${proxy.port}/postgres`, { max: MAX, ...options })
   onTestFinished(() => sql.end({ timeout: 0 }))
-  await times(OPEN, () => sql`select 1`)
+  await times(open, () => sql`select 1`)
   address.port = primary.port
   return { sql, proxy }
 }
@@ -121,12 +121,14 @@ it('only the first reopening is awaited, so that slow logins do not add up', asy
   await sql.end()
 })
 
-it('while the address refuses connections, only one is ended, so that the backoff of the driver stays short', async () => {
-  const { sql } = await stalePool({ backoff: false })
+it("while the address refuses connections, failed reopenings do not add up in the driver's backoff", async () => {
+  const failures: number[] = []
+  const { sql } = await stalePool({ backoff: (failuresInARow) => failures.push(failuresInARow) && 0 }, MAX)
   sql.options.port[0] = await freePort()
   expect(await replaceConnections(sql)).toBe('standby')
-  const answers = await times(OPEN - 1, () => sql`select pg_is_in_recovery() as standby`)
-  expect(answers.flat()).toEqual(Array(OPEN - 1).fill({ standby: true }))
+  expect(failures.length).toBeGreaterThan(MAX)
+  // Only the last two reopenings and the final check, which finds no open connection, can count together.
+  expect(Math.max(...failures)).toBeLessThanOrEqual(3)
 })
 
 type Unsafe = (text: string, values?: never[], options?: { onexecute?(connection: object): unknown }) => unknown
