@@ -1,4 +1,5 @@
 // Holdfast ends the connections that lead to a read-only server. That must leave a pool of postgres.js 3 intact.
+import { once } from 'node:events'
 import { createRequire } from 'node:module'
 import { connect } from 'node:net'
 import postgres from 'postgres'
@@ -112,8 +113,12 @@ it('only the first reopening is awaited, so that slow logins do not add up', asy
     if (!isFirst) await laterLogins.promise
     return connect(proxy.port, proxy.host)
   }
+  // Only the driver may see the socket function, because Holdfast leaves a pool that has one alone.
+  const options = { ...sql.options }
   Object.assign(sql.options, { socket, debug: () => steps.push('check') })
-  const replaced = replaceConnections(sql)
+  const replaced = replaceConnections(
+    new Proxy(sql, { get: (_, key) => (key === 'options' ? options : Reflect.get(sql, key)) }),
+  )
   await expect.poll(() => steps.filter((step) => step === 'login').length).toBe(OPEN)
   expect(await replaced).toBe('primary')
   expect(steps.slice(0, 3)).toEqual(['check', 'login', 'check'])
@@ -129,6 +134,22 @@ it("while the address refuses connections, failed reopenings do not add up in th
   expect(failures.length).toBeGreaterThan(MAX)
   // Only the last two reopenings and the final check, which finds no open connection, can count together.
   expect(Math.max(...failures)).toBeLessThanOrEqual(3)
+})
+
+it('a pool whose socket function fails during the replacement still has connections afterwards', async () => {
+  const { sql, proxy } = await stalePool({ max: OPEN })
+  let port = await freePort()
+  async function socket() {
+    const opening = connect(port, proxy.host)
+    await once(opening, 'connect')
+    return opening
+  }
+  Object.assign(sql.options, { socket })
+  const replaced = replaceConnections(sql)
+  await expect.poll(() => Promise.race([replaced, 'pending'])).toBe('standby')
+  port = proxy.port
+  // Each connection first reports the error of its ended session.
+  await expect.poll(async () => (await sql`select pg_is_in_recovery() as standby`)[0]).toEqual({ standby: false })
 })
 
 type Unsafe = (text: string, values?: never[], options?: { onexecute?(connection: object): unknown }) => unknown
