@@ -24,7 +24,7 @@ export interface ScheduleOptions extends LeaseOptions {
   restartInterrupted?: boolean | undefined
   /**
    * Lets a run finish before `task.stop()` or `leases.close()` aborts its signal. The run gets 90% of the client's
-   * `drainMs`, which is 9 seconds by default. Default false.
+   * `drainMs`, so normally 9 seconds. Default false.
    */
   finishOnShutdown?: boolean | undefined
 }
