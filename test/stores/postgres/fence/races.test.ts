@@ -86,6 +86,35 @@ it('behind a waiting new holder, a check with the old token waits on the server 
   expect(await late).toBeInstanceOf(StaleTokenError)
 })
 
+it('a check with the old token does not pass a new holder that pauses between two slices of its wait', async () => {
+  const { old, next } = await grants()
+  const [blocker, tx] = [await admitted(old, true), await begin(bench)]
+  let late: Promise<unknown> | undefined
+  async function query(text: string, values?: unknown[]) {
+    const result = await tx.query(text, values)
+    // A slice has timed out, so the new holder has left the server's queue. Only the gate stops the old token.
+    if (text.startsWith('do ') && late === undefined) {
+      late = errorOf(admitted(old, true))
+      await untilBlocked(bench, late)
+      await blocker.query('commit')
+    }
+    return result
+  }
+  await admit({ query }, next)
+  await tx.query('commit')
+  expect(await late).toBeInstanceOf(StaleTokenError)
+})
+
+it('behind a shared row lock of Holdfast 0.3.0, a new holder waits on the server', async () => {
+  const { old, next } = await grants()
+  // If the blocker changed the row, the check would already wait at its insert.
+  const blocker = await begin(bench, 'select from holdfast_fence where resource = $1 for share', [old.key])
+  const taking = admitted(next)
+  expect(await untilBlocked(bench, taking)).toEqual(['transactionid ShareLock'])
+  await blocker.query('commit')
+  await taking
+})
+
 it('without PL/pgSQL, a concurrent check is rejected if a new holder with only the row lock commits first', async () => {
   const { old, next } = await grants()
   await bench.server.sql(
