@@ -195,9 +195,17 @@ async function members(count: number): Promise<Member[]> {
   return made
 }
 
+/** A timeout for `post` that outlasts a stall. The default is short, for servers that a test has frozen. */
+export const PATIENT_MS = 60_000
+
 /** One request to a gateway, as a person with curl would send it. */
-export async function post(url: string, path: string, body: unknown): Promise<Record<string, unknown>> {
-  const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(3_000) }
+export async function post(
+  url: string,
+  path: string,
+  body: unknown,
+  timeoutMs = 3_000,
+): Promise<Record<string, unknown>> {
+  const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(timeoutMs) }
   const response = await fetch(url + path, init)
   const answer = (await response.json()) as Record<string, unknown>
   if (response.status !== 200) throw new Error(JSON.stringify(answer))

@@ -4,7 +4,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import type { CallOptions } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdCluster, type EtcdServer, pass, post, waitUntil } from '../../../servers/etcd.js'
+import { EtcdCluster, type EtcdServer, PATIENT_MS, pass, post, waitUntil } from '../../../servers/etcd.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 import { naiveSharing } from './naive.js'
 
@@ -42,7 +42,7 @@ describe('etcd with a leader that was deposed while paused', () => {
   /** The create revisions of the queue entries of a key. */
   async function placesOf(url: string, key: string): Promise<string[]> {
     const range = { key: btoa(`holdfast/h/${key}\0`), range_end: btoa(`holdfast/h/${key}\x01`) }
-    const { kvs = [] } = (await post(url, '/v3/kv/range', range)) as { kvs?: { create_revision: string }[] }
+    const { kvs = [] } = (await post(url, '/v3/kv/range', range, PATIENT_MS)) as { kvs?: { create_revision: string }[] }
     return kvs.map(({ create_revision }) => create_revision)
   }
 

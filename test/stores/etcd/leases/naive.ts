@@ -1,6 +1,6 @@
 // Naive locks on etcd, as negative controls: they must fail the tests that Holdfast passes.
 
-import { post } from '../../../servers/etcd.js'
+import { PATIENT_MS, post } from '../../../servers/etcd.js'
 import { pass } from '../../../servers/redis.js'
 
 type Answer = {
@@ -11,14 +11,14 @@ type Answer = {
 const ask = (url: string, path: string, body: unknown) => post(url, path, body) as Promise<Answer>
 
 /** An etcd lease as many make it: the ttl as a whole number, whichever way it is cut. */
-export async function naiveLease(url: string, ttlMs: number): Promise<string> {
-  return String((await post(url, '/v3/lease/grant', { TTL: String(Math.floor(ttlMs / 1_000)) })).ID)
+export async function naiveLease(url: string, ttlMs: number, timeoutMs?: number): Promise<string> {
+  return String((await post(url, '/v3/lease/grant', { TTL: String(Math.floor(ttlMs / 1_000)) }, timeoutMs)).ID)
 }
 
 /** Attaches all keys of a process to one etcd lease, which is kept alive while any key needs it. */
 export async function naiveSharing(url: string, keys: readonly string[], ttlMs: number) {
-  const lease = await naiveLease(url, ttlMs)
-  for (const key of keys) await post(url, '/v3/kv/put', { key: btoa(key), value: btoa('me'), lease })
+  const lease = await naiveLease(url, ttlMs, PATIENT_MS)
+  for (const key of keys) await post(url, '/v3/kv/put', { key: btoa(key), value: btoa('me'), lease }, PATIENT_MS)
   return {
     renew: () => post(url, '/v3/lease/keepalive', { ID: lease }),
     /** How many keys are still there. */
