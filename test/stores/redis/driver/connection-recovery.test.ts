@@ -143,8 +143,10 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
       await redisRecords(storeRedis).inspect('connected')
       const lock = lockerOn(redisStore(storeRedis), test)
       proxy.swallowReplies()
-      lock().catch(quiet)
-      await waitUntil('the first call', () => proxy.counts.bytesSwallowed > 0 || proxy.counts.open === 0)
+      // On a slow machine, the client can already have been replaced, so that this call bypasses the proxy.
+      const settled = vi.fn()
+      lock().then(settled, settled)
+      await waitUntil('the first call', () => proxy.counts.bytesSwallowed > 0 || settled.mock.calls.length > 0)
       proxy.cut() // The client connects again, but never becomes ready.
       await succeeds(lock, 'on the next client')
     },
