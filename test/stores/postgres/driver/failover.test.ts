@@ -61,6 +61,12 @@ describe.each(clientKinds)('$name', ({ name, open }) => {
       outcome: 'none',
       message: expect.stringMatching(/standby/),
     })
+    // postgres.js 3 reconnects in the background. A session that starts on the standby during the next call would show
+    // that call that the address has not moved yet.
+    await waitUntil('a session for each connection', async () => {
+      const others = "select from pg_stat_activity where backend_type = 'client backend' and pid <> pg_backend_pid()"
+      return (await standby.sql(others)).length >= proxy.counts.open
+    })
     address.port = primary.port
     expect(await granted(store, 'a', 'a')).toBeGreaterThan(0)
     expect(await once(records, { key: 'a', fingerprint: 'a' }, async () => 'paid')).toBe('paid')
