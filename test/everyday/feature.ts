@@ -59,6 +59,8 @@ export interface Evidence extends Scene {
   readonly pool: pg.Pool
   /** Whether the store had lost data or had two primaries at this time, or less than a ttl before. */
   storeWasUnsafe(at: number): boolean
+  /** Whether `storeWasUnsafe` holds at any time in this interval. */
+  storeWasUnsafeBetween(start: number, end: number): boolean
   /** Whether the machine has stalled a process. Bounds of time, and silence about delays, then do not apply. */
   readonly hasStalled: boolean
   /** The names of the processes that the scene has killed. */

@@ -222,14 +222,25 @@ export class Stage {
     if (running.length > 0) await Promise.all([...tenants].map((tenant) => this.goesOn(tenant)))
     await this.saysSo()
     await Promise.all(running.map((process) => process.stop()))
-    const storeWasUnsafe = (at: number) => this.#unsafe.some(({ from, to }) => at >= from && at <= to)
+    const storeWasUnsafeBetween = (start: number, end: number) =>
+      this.#unsafe.some(({ from, to }) => end >= from && start <= to)
+    const storeWasUnsafe = (at: number) => storeWasUnsafeBetween(at, at)
     const { pool, hasStalled } = this
     const killed = this.processes.filter(({ wasKilled }) => wasKilled).map(({ settings }) => settings.name)
     if (hasStalled) console.log(`${this.scene.event} on ${this.scene.store}: a stall excuses warnings about delays`)
     for (const [name, feature] of this.#features) {
       for (const tenant of tenants) {
         const lines = this.lines.filter((line) => line.feature === name && line.tenant === tenant)
-        await feature.assertSafe({ ...this.scene, lines, tenant, pool, storeWasUnsafe, hasStalled, killed })
+        await feature.assertSafe({
+          ...this.scene,
+          lines,
+          tenant,
+          pool,
+          storeWasUnsafe,
+          storeWasUnsafeBetween,
+          hasStalled,
+          killed,
+        })
       }
     }
     for (const process of this.processes) this.#assertQuiet(process)

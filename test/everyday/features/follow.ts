@@ -17,11 +17,11 @@ export default {
 
   jobs: ['memory', 'redis'],
 
-  assertSafe({ lines, event, storeWasUnsafe, hasStalled }) {
+  assertSafe({ lines, event, storeWasUnsafeBetween, hasStalled }) {
     const stale = lines.filter(
       ({ type, job, at, committedAt }) =>
         type === 'stale' &&
-        !(storeWasUnsafe(committedAt) || storeWasUnsafe(at)) &&
+        !storeWasUnsafeBetween(committedAt, at) &&
         !(job === 'redis' && (hasStalled || OUTAGES.includes(event))),
     )
     expect(stale).toEqual([])
