@@ -2,9 +2,10 @@
 import { execFile, spawn } from 'node:child_process'
 import { once as onceEmitted } from 'node:events'
 import { promisify } from 'node:util'
-import { afterAll, beforeAll, expect, it, vi } from 'vitest'
+import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import type { ChangeDatabase } from '../../../src/cache/follow/types.js'
 import { once } from '../../../src/idempotency/index.js'
+import { MysqlDriver } from '../../../src/stores/mysql/driver/mysql2.js'
 import { mysqlChanges, mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
 import { pass } from '../../servers/mysql.js'
 import { programPath, requires } from '../../servers/programs.js'
@@ -39,6 +40,16 @@ function featuresOn(database: string): Record<string, () => Promise<unknown>> {
   }
 }
 
+/** Creates a database, and installs the feature's tables by using it once. */
+async function installed(feature: string) {
+  const database = fresh('restored')
+  await bench.shared.query(`CREATE DATABASE ${database}`)
+  await bench.shared.query(`CREATE TABLE ${database}.items (id INT PRIMARY KEY)`)
+  const use = featuresOn(database)[feature] as () => Promise<unknown>
+  await use()
+  return { database, use }
+}
+
 /** Returns the errors that the program has printed. */
 async function restore(database: string, backup: string): Promise<string> {
   const child = spawn(programPath('mariadb'), login(database), { stdio: ['pipe', 'ignore', 'pipe'] })
@@ -57,11 +68,7 @@ it.each([
   ['changes', 'a table is dropped', /^CREATE TABLE `holdfast_changes(_log)?` /gm, 0.3],
   ['changes', 'a followed table is being loaded', /^\/\*!40000 ALTER TABLE `items` ENABLE /gm, 2.5],
 ])('a restore succeeds if %s are used while %s', async (feature, _, next, seconds) => {
-  const database = fresh('restored')
-  await bench.shared.query(`CREATE DATABASE ${database}`)
-  await bench.shared.query(`CREATE TABLE ${database}.items (id INT PRIMARY KEY)`)
-  const use = featuresOn(database)[feature] as () => Promise<unknown>
-  await use()
+  const { database, use } = await installed(feature)
   const { stdout: backup } = await promisify(execFile)(programPath('mariadb-dump'), login(database))
   expect(backup).toMatch(new RegExp(next))
   // Creation times are in whole seconds. The restore begins in a later second than the installation.
@@ -70,4 +77,34 @@ it.each([
   while (!(await isOver())) await use().catch(() => {})
   expect(await restoring).toBe('')
   await use()
+})
+
+it("a restore succeeds if it moves on to the change log's second table while a repair checks the first", async () => {
+  const { database, use } = await installed('changes')
+  const INSPECTION = /WHERE number = 0$/
+  const WAIT_FOR_RESTORE = /AS stamp$/
+  // A rename stands in for each DROP and CREATE. Like CREATE, it fails if Holdfast has created the table first.
+  const drop = (table: string) => `RENAME TABLE ${table} TO saved`
+  const create = (table: string) => `RENAME TABLE saved TO ${table}`
+  const steps = [
+    { after: INSPECTION, sql: create('holdfast_changes') },
+    { after: INSPECTION, sql: drop('holdfast_changes_log') },
+    { after: WAIT_FOR_RESTORE, sql: create('holdfast_changes_log') },
+  ]
+  let errors = await restore(database, drop('holdfast_changes'))
+  const { run } = MysqlDriver.prototype
+  const spy = vi.spyOn(MysqlDriver.prototype, 'run')
+  onTestFinished(() => spy.mockRestore())
+  spy.mockImplementation(async function (this: MysqlDriver, statement, call) {
+    const answer = await run.call(this, statement, call)
+    const step = steps[0]?.after.test(statement.text) ? steps.shift() : undefined
+    if (step !== undefined) errors += await restore(database, step.sql)
+    return answer
+  })
+
+  await use()
+
+  for (const { sql } of steps) errors += await restore(database, sql)
+  expect(errors).toBe('')
+  expect(steps).toEqual([])
 })

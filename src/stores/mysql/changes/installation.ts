@@ -80,6 +80,9 @@ export class Installation {
         const run = (): Promise<void> => driver.define(CALL.label, tablesSql(own, { emptiesLog }), LOCK_WAIT_SECONDS)
         await whileLocked(systemClock, isLocked, run)
       },
+      // Existing tables need no update. If they have just reappeared, a restore may be about to drop the next one, and
+      // would fail if `create` got there first.
+      update: async () => 'usable',
     }
     this.database = new Database(driver, schema, { migrate: true, clock: systemClock })
   }
