@@ -69,7 +69,9 @@ it.each([
   ['changes', 'a followed table is being loaded', /^\/\*!40000 ALTER TABLE `items` ENABLE /gm, 2.5],
 ])('a restore succeeds if %s are used while %s', async (feature, _, next, seconds) => {
   const { database, use } = await installed(feature)
-  const { stdout: backup } = await promisify(execFile)(programPath('mariadb-dump'), login(database))
+  // The manual asks for this flag with fences, since a fenced write can insert a row that is about to be loaded.
+  const flags = feature === 'fence' ? ['--insert-ignore'] : []
+  const { stdout: backup } = await promisify(execFile)(programPath('mariadb-dump'), [...login(database), ...flags])
   expect(backup).toMatch(new RegExp(next))
   // Creation times are in whole seconds. The restore begins in a later second than the installation.
   const restoring = restore(database, `DO SLEEP(1);\n${backup.replace(next, `DO SLEEP(${seconds});\n$&`)}`)
