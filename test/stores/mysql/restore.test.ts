@@ -37,6 +37,10 @@ function featuresOn(database: string): Record<string, () => Promise<unknown>> {
       log ??= await (mysqlChanges(pool) as ChangeDatabase).open(['items'])
       await log.maintain()
     },
+    async polls() {
+      log ??= await (mysqlChanges(pool) as ChangeDatabase).open(['items'])
+      await log.read(await log.end())
+    },
   }
 }
 
@@ -81,18 +85,35 @@ it.each([
   await use()
 })
 
-it("a restore succeeds if it moves on to the change log's second table while a repair checks the first", async () => {
-  const { database, use } = await installed('changes')
-  const INSPECTION = /WHERE number = 0$/
-  const WAIT_FOR_RESTORE = /AS stamp$/
-  // A rename stands in for each DROP and CREATE. Like CREATE, it fails if Holdfast has created the table first.
-  const drop = (table: string) => `RENAME TABLE ${table} TO saved`
-  const create = (table: string) => `RENAME TABLE saved TO ${table}`
-  const steps = [
-    { after: INSPECTION, sql: create('holdfast_changes') },
-    { after: INSPECTION, sql: drop('holdfast_changes_log') },
-    { after: WAIT_FOR_RESTORE, sql: create('holdfast_changes_log') },
-  ]
+const INSPECTION = /WHERE number = 0$/
+const WAIT_FOR_RESTORE = /AS stamp$/
+// A rename stands in for each DROP and CREATE. Like CREATE, it fails if Holdfast has created the table first.
+const drop = (table: string) => `RENAME TABLE ${table} TO saved`
+const create = (table: string) => `RENAME TABLE saved TO ${table}`
+
+// The restore has dropped the inbox. It takes each further step just after Holdfast's next statement of that kind.
+it.each([
+  {
+    when: 'after maintenance finds the inbox back',
+    feature: 'changes',
+    steps: [
+      { after: INSPECTION, sql: create('holdfast_changes') },
+      { after: INSPECTION, sql: drop('holdfast_changes_log') },
+      { after: WAIT_FOR_RESTORE, sql: create('holdfast_changes_log') },
+    ],
+  },
+  {
+    when: 'after a poll has waited for the inbox',
+    feature: 'polls',
+    steps: [
+      { after: WAIT_FOR_RESTORE, sql: create('holdfast_changes') },
+      { after: INSPECTION, sql: 'DO 0' },
+      { after: INSPECTION, sql: drop('holdfast_changes_log') },
+      { after: WAIT_FOR_RESTORE, sql: create('holdfast_changes_log') },
+    ],
+  },
+])('a restore succeeds if it drops the change log $when', async ({ feature, steps }) => {
+  const { database, use } = await installed(feature)
   let errors = await restore(database, drop('holdfast_changes'))
   const { run } = MysqlDriver.prototype
   const spy = vi.spyOn(MysqlDriver.prototype, 'run')
@@ -104,6 +125,7 @@ it("a restore succeeds if it moves on to the change log's second table while a r
     return answer
   })
 
+  await use().catch(() => {})
   await use()
 
   for (const { sql } of steps) errors += await restore(database, sql)

@@ -72,6 +72,8 @@ export class Installation {
       inspect: (executor) => inspectLog(executor, own),
       create: async () => {
         const { missing, wasInstalled } = await inspectLog(this.#catalog, own)
+        // A restore that has just brought the inbox back drops the log next, and fails if Holdfast recreates it.
+        if (missing.length === 0) return
         // If the inbox was lost, it may have held changes that no cache has read. The log is then emptied. Each cache
         // finds that its position in the log is gone, and clears itself.
         const emptiesLog = wasInstalled && missing.includes(own.name)
@@ -80,8 +82,7 @@ export class Installation {
         const run = (): Promise<void> => driver.define(CALL.label, tablesSql(own, { emptiesLog }), LOCK_WAIT_SECONDS)
         await whileLocked(systemClock, isLocked, run)
       },
-      // Existing tables need no update. If they have just reappeared, a restore may be about to drop the next one, and
-      // would fail if `create` got there first.
+      // Existing tables need no update. Without this method, `install` would call `create` and not wait for a restore.
       update: async () => 'usable',
     }
     this.database = new Database(driver, schema, { migrate: true, clock: systemClock })
