@@ -393,6 +393,6 @@ export function entranceCases(
     for (const [title] of slow) it(title, () => running.get(title), SLOW_MS)
   })
 
-  // On Postgres, Prisma and MikroORM never return a closed connection to their pool, and then wait for it.
+  // On Postgres, Prisma and MikroORM may never return a closed connection to their pool, and then wait for it.
   return () => Promise.race([Promise.all(opened.map((client) => client.close())), pass(5_000)])
 }
