@@ -1,0 +1,1 @@
+export function deleteOrphanedOutputs(sourceFolder: string, outputFolder: string): void
