@@ -6,8 +6,8 @@ import type { VirtualClock } from '../../src/testing/index.js'
 type Step<Answer> = protocol.RecordStep<Answer>
 type State = protocol.RecordState | undefined
 
-/** One habit: what it does in place of the protocol. */
-export interface Habit {
+/** A deliberate bug: what it does in place of the protocol. */
+export interface DeliberateBug {
   readonly name: string
   readonly key?: (key: string) => string
   /** Looks, and writes a moment later. */
@@ -41,7 +41,7 @@ export interface Habit {
 const asRun = (before: protocol.RecordState, request: Parameters<Records['begin']>[0], nowMs: number): Step<Begun> =>
   protocol.begin(undefined, request, nowMs, () => before.token + 1)
 
-export const habits: readonly Habit[] = [
+export const deliberateBugs: readonly DeliberateBug[] = [
   { name: 'looks first and writes later', gap: true },
   {
     name: 'finds the record by the key alone',
@@ -193,19 +193,19 @@ export const habits: readonly Habit[] = [
   },
 ]
 
-export function naiveRecords(habit: Habit, clock: VirtualClock): Records {
+export function naiveRecords(bug: DeliberateBug, clock: VirtualClock): Records {
   const states = new Map<string, protocol.RecordState>()
   let lastToken = 0
   const nextToken = (previous: number) => {
-    lastToken = habit.token?.(previous) ?? lastToken + 1
+    lastToken = bug.token?.(previous) ?? lastToken + 1
     return lastToken
   }
-  const keyOf = habit.key ?? ((key: string) => key)
+  const keyOf = bug.key ?? ((key: string) => key)
 
   async function step<Answer>(key: string, run: (before: State, nowMs: number) => Step<Answer>): Promise<Answer> {
     const before = states.get(keyOf(key))
     const { record, answer } = run(before, clock.monoMs())
-    if (habit.gap) await new Promise((resolve) => setImmediate(resolve))
+    if (bug.gap) await new Promise((resolve) => setImmediate(resolve))
     if (record !== undefined) states.set(keyOf(key), record)
     return answer
   }
@@ -217,33 +217,33 @@ export function naiveRecords(habit: Habit, clock: VirtualClock): Records {
     begin: (request) =>
       step(request.key, (before, nowMs) => {
         const next = protocol.begin(before, request, nowMs, nextToken)
-        return habit.begin?.(next, before, request, nowMs) ?? next
+        return bug.begin?.(next, before, request, nowMs) ?? next
       }),
     extend: ({ key, claim }, ttlMs, retentionMs) =>
       step(key, (before, nowMs) => {
         const next = protocol.extend(before, claim, ttlMs, retentionMs, nowMs)
-        return habit.extend?.(next, before, ttlMs, nowMs) ?? next
+        return bug.extend?.(next, before, ttlMs, nowMs) ?? next
       }),
     finish: ({ key, claim }, end, retentionMs) =>
       step(key, (before, nowMs) => {
         const next = protocol.finish(before, claim, end, retentionMs, nowMs)
-        return habit.finish?.(next, before, claim, end, retentionMs, nowMs) ?? next
+        return bug.finish?.(next, before, claim, end, retentionMs, nowMs) ?? next
       }),
     withdraw: ({ key, claim }) =>
       step<void>(key, (before, nowMs) => {
         const next = protocol.withdraw(before, claim, nowMs)
-        return { record: habit.withdraw === undefined ? next : habit.withdraw(next, before, claim), answer: undefined }
+        return { record: bug.withdraw === undefined ? next : bug.withdraw(next, before, claim), answer: undefined }
       }),
     inspect: (key) =>
       step(key, (before, nowMs) => ({
         record: before,
-        answer: protocol.view(key, habit.inspect === undefined ? before : habit.inspect(before), nowMs),
+        answer: protocol.view(key, bug.inspect === undefined ? before : bug.inspect(before), nowMs),
       })),
     async prune() {
-      if (habit.prune === 'nothing') return 0
+      if (bug.prune === 'nothing') return 0
       let forgotten = 0
       for (const [key, { keepMs }] of states) {
-        if (clock.monoMs() < keepMs && habit.prune !== 'everything') continue
+        if (clock.monoMs() < keepMs && bug.prune !== 'everything') continue
         states.delete(key)
         forgotten++
       }

@@ -1,16 +1,14 @@
-// The cases of records can fail: every habit is found by at least one, and every case finds at least one.
-import { describe, expect, it } from 'vitest'
+// Tests the shared cases of idempotency records, by running them on implementations with deliberate bugs.
+import { beforeAll, describe, expect, it } from 'vitest'
 import { VirtualClock } from '../../src/testing/index.js'
-import { habits, naiveRecords } from './naive-records.js'
+import { deliberateBugs, naiveRecords } from './naive-records.js'
 import { recordCases } from './record-cases.js'
 
-const found = new Map<string, string[]>()
-
-async function failing(habit: (typeof habits)[number]): Promise<string[]> {
+async function findFailingCases(bug: (typeof deliberateBugs)[number]): Promise<string[]> {
   const ids: string[] = []
   for (const { id, run } of recordCases) {
     const clock = new VirtualClock()
-    const records = naiveRecords(habit, clock)
+    const records = naiveRecords(bug, clock)
     const target = {
       records,
       other: records,
@@ -24,18 +22,22 @@ async function failing(habit: (typeof habits)[number]): Promise<string[]> {
 }
 
 describe('naive records', () => {
-  it.each(habits)('are found by a case: $name', async (habit) => {
-    const ids = await failing(habit)
-    found.set(habit.name, ids)
-    expect(ids).not.toEqual([])
+  const failingCasesByBug = new Map<string, string[]>()
+
+  beforeAll(async () => {
+    for (const bug of deliberateBugs) failingCasesByBug.set(bug.name, await findFailingCases(bug))
   })
 
-  it('without a habit nothing is found', async () => {
-    expect(await failing({ name: 'none' })).toEqual([])
+  it.each(deliberateBugs)('a case catches the deliberate bug: $name', ({ name }) => {
+    expect(failingCasesByBug.get(name)?.length).toBeGreaterThan(0)
   })
 
-  it('every case finds one', () => {
-    const finds = new Set([...found.values()].flat())
-    expect(recordCases.map(({ id }) => id).filter((id) => !finds.has(id))).toEqual([])
+  it('no case fails without a deliberate bug', async () => {
+    expect(await findFailingCases({ name: 'none' })).toEqual([])
+  })
+
+  it('every case catches a deliberate bug', () => {
+    const failingCases = new Set([...failingCasesByBug.values()].flat())
+    expect(recordCases.map(({ id }) => id).filter((id) => !failingCases.has(id))).toEqual([])
   })
 })
