@@ -138,6 +138,18 @@ it('it pauses while a follower lags, and after close', async () => {
   }
 })
 
+it('checks resume a minute after a feed of changes has failed', async () => {
+  const { cache, clock, forget } = world()
+  const changes = new PassThrough({ objectMode: true })
+  const follower = await cache.follow(changes, { users: () => {} })
+  changes.destroy(new Error('disconnected'))
+  await expect(follower.done).rejects.toThrow('disconnected')
+  await clock.advance(61_000)
+  await forget()
+  await clock.advance(20_000)
+  expect(cache.types()).toContain('stale-entry')
+})
+
 it.each([
   ['its key', false, ({ users }: World) => users.invalidate(1)],
   ['its tag', false, ({ cache }: World) => cache.invalidateTag('of 1')],

@@ -1,0 +1,83 @@
+// The lag that a cache reports to the metrics after a feed of changes has stopped.
+import { PassThrough } from 'node:stream'
+import { expect, it, onTestFinished } from 'vitest'
+import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
+import { Context } from '../../../src/cache/context.js'
+import { follow } from '../../../src/cache/follow/follow.js'
+import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
+import { VirtualClock } from '../../../src/testing/index.js'
+
+const MINUTE_MS = 60_000
+
+function setup({ isShared = false } = {}) {
+  const clock = new VirtualClock()
+  const store = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
+  const context = new Context({ clock, onEvent() {}, ...(isShared && { store }) })
+  onTestFinished(() => context.close())
+
+  async function startFeed(...tables: string[]) {
+    const feed = new PassThrough({ objectMode: true })
+    const follower = await follow(context, feed, Object.fromEntries(tables.map((table) => [table, () => {}])))
+    async function fail(): Promise<void> {
+      feed.destroy(new Error('disconnected'))
+      await expect(follower.done).rejects.toThrow('disconnected')
+    }
+    return { feed, follower, fail }
+  }
+
+  /** Advances the clock, and returns the reported lags in minutes. */
+  async function lagsAfter(minutes: number): Promise<number[]> {
+    await clock.advance(minutes * MINUTE_MS)
+    return [...context.readings()].flatMap((reading) => (reading.is === 'follow-lag' ? reading.ms / MINUTE_MS : []))
+  }
+  return { context, startFeed, lagsAfter }
+}
+
+it.each(['follower', 'cache'])('the lag of a failed feed keeps rising until its %s is closed', async (closed) => {
+  const { context, startFeed, lagsAfter } = setup()
+  const { follower, fail } = await startFeed('users')
+  await fail()
+  expect(await lagsAfter(0.5)).toEqual([0.5])
+  expect(await lagsAfter(19.5)).toEqual([20])
+  await (closed === 'cache' ? context : follower).close()
+  expect(await lagsAfter(0)).toEqual([])
+})
+
+it('the lag of a failed feed is reported until all its tables are followed again', async () => {
+  const { startFeed, lagsAfter } = setup()
+  await (await startFeed('users', 'orders')).fail()
+  await startFeed('users', 'prices')
+  expect(await lagsAfter(2)).toEqual([0, 2])
+  await startFeed('orders')
+  expect(await lagsAfter(0)).toEqual([0, 0])
+})
+
+it('a feed that fails after its replacement has started leaves no lag', async () => {
+  const { startFeed, lagsAfter } = setup()
+  const replaced = await startFeed('users')
+  await startFeed('users')
+  await replaced.fail()
+  expect(await lagsAfter(2)).toEqual([0])
+})
+
+it('closing a replaced follower does not hide the failure of its replacement', async () => {
+  const { startFeed, lagsAfter } = setup()
+  const replaced = await startFeed('users')
+  await (await startFeed('users')).fail()
+  await replaced.follower.close()
+  expect(await lagsAfter(2)).toEqual([2])
+})
+
+it('a feed that ends without an error leaves no lag', async () => {
+  const { startFeed, lagsAfter } = setup()
+  const { feed, follower } = await startFeed('users')
+  feed.end()
+  await follower.done
+  expect(await lagsAfter(2)).toEqual([])
+})
+
+it('a shared cache stops reporting a failed feed, because another process may have taken over', async () => {
+  const { startFeed, lagsAfter } = setup({ isShared: true })
+  await (await startFeed('users')).fail()
+  expect(await lagsAfter(2)).toEqual([])
+})
