@@ -19,6 +19,8 @@ const ADVICE: readonly Advice[] = [
   { serverMessage: /requested lease not found/, outcome: 'none', advice: 'the etcd lease has expired: try again' },
   {
     serverMessage: /database space exceeded/,
+    // etcd may have applied the request, so the fence changes this to `unknown`. In the store, `unknown` would retire
+    // the etcd lease that held locks share, at a time when no new one can be created.
     outcome: 'none',
     advice:
       'etcd is out of space (alarm NOSPACE) and rejects writes: compact, defragment, then disarm the alarm, or raise --quota-backend-bytes',
@@ -166,6 +168,9 @@ export function connectionError(error: unknown, what: string, endpoint: string):
 
 export const isLeaseGone = (error: unknown): boolean =>
   error instanceof EtcdError && error.serverMessage.includes('requested lease not found')
+
+export const isOutOfSpace = (error: unknown): boolean =>
+  error instanceof EtcdError && error.serverMessage.includes('database space exceeded')
 
 /**
  * Replaces the `outcome` of an error. An operation can consist of several requests, and the caller needs the outcome of

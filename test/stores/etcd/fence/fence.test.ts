@@ -1,5 +1,5 @@
 // The fence on a real etcd refuses stale writes that an unfenced client would apply.
-import { afterAll, beforeAll, describe, expect, it } from 'vitest'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { type EtcdFetch, etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
@@ -114,6 +114,19 @@ describe('etcdFence', () => {
       expect(await versionOf('paid')).toBe(before + 1)
     }
     await proxy.close()
+  })
+
+  it('when etcd is out of space, the outcome is unknown for a fenced write, and none for an acquire', async () => {
+    const full = await EtcdServer.start(['--unsafe-no-fsync', '--quota-backend-bytes', '1'])
+    onTestFinished(() => full.stop())
+    const message = expect.stringContaining('database space exceeded')
+    const write = etcdFence({ endpoints: [full.url] }).put(grant(1), 'register', 'one')
+    await expect(write).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown', message })
+
+    const store = etcdStore({ endpoints: [full.url] })
+    onTestFinished(() => store.close())
+    const acquire = store.acquire({ key: 'report', claim: 'a', holder: 'h', ttlMs: 600_000 })
+    await expect(acquire).rejects.toMatchObject({ outcome: 'none', message })
   })
 
   it('G1: a commit that depends on still holding', async () => {
