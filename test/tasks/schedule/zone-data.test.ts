@@ -1,0 +1,231 @@
+// Processes whose time zone data differs, in virtual time. In January, 3:00 in `ZONE` is 10:00 UTC for the `early` copy
+// of the library, and 11:00 UTC for the `late` one. A time such as `10T11:00` is a day of that month and a time in UTC.
+import { describe, expect, it, vi } from 'vitest'
+import { deferred } from '../../../src/core/deferred.js'
+import type { LeaseEvent, OperatorClient, ScheduleOptions } from '../../../src/index.js'
+import { memoryStore } from '../../../src/stores/memory/index.js'
+import { parseProgress } from '../../../src/tasks/schedule/progress.js'
+import { faultyStore, VirtualClock } from '../../../src/testing/index.js'
+
+type Library = typeof import('../../../src/index.js')
+
+const ZONE = 'America/Vancouver'
+const NIGHTLY = '0 3 * * *'
+const [SECOND, MINUTE, HOUR] = [1_000, 60_000, 3_600_000]
+const QUARTER_HOUR = 15 * MINUTE
+
+const parseTime = (time: string): number => Date.parse(`2020-01-${time}Z`)
+const formatTime = (date: Date): string => date.toISOString().slice(8, 16)
+
+/** Loads a separate copy of the library, and fills its cache of formats so that `ZONE` has the rules of `otherZone`. */
+async function loadWithRulesOf(otherZone: string): Promise<Library> {
+  vi.resetModules()
+  const library = await import('../../../src/index.js')
+  class DateTimeFormat extends Intl.DateTimeFormat {
+    constructor(locale: string, options: Intl.DateTimeFormatOptions) {
+      super(locale, options.timeZone === ZONE ? { ...options, timeZone: otherZone } : options)
+    }
+  }
+  vi.stubGlobal('Intl', { DateTimeFormat })
+  library.nextTimes({ cron: '@yearly', timezone: ZONE })
+  vi.unstubAllGlobals()
+  return library
+}
+
+const early = await loadWithRulesOf('America/Phoenix')
+const late = await loadWithRulesOf('America/Los_Angeles')
+
+interface JobOptions extends ScheduleOptions {
+  readonly timezone?: string
+  readonly work?: () => unknown
+}
+
+/** Processes that share the schedule `job:a`. */
+class Fleet {
+  readonly clock = new VirtualClock({ wallMs: parseTime('10T09:50') })
+  readonly store = faultyStore(memoryStore({ clock: this.clock }), { clock: this.clock })
+  /** The scheduled times that were started or reported as skipped, in the order of those events. */
+  readonly log: string[] = []
+  readonly #method: 'schedule' | 'scheduleEach'
+
+  constructor(method: 'schedule' | 'scheduleEach') {
+    this.#method = method
+  }
+
+  connect(library: Library): OperatorClient {
+    const onEvent = (event: LeaseEvent): void => {
+      if (event.type === 'run-skipped') this.log.push(`skipped ${formatTime(event.scheduledFor)}`)
+    }
+    return library.createLeases({ store: this.store, clock: this.clock, closeStore: false, onEvent })
+  }
+
+  start(library: Library, cron: string, { timezone = ZONE, work, ...options }: JobOptions = {}): OperatorClient {
+    const leases = this.connect(library)
+    const job = ({ scheduledFor }: { scheduledFor: Date }): unknown => {
+      this.log.push(formatTime(scheduledFor))
+      return work?.()
+    }
+    if (this.#method === 'schedule') leases.schedule('job:a', { cron, timezone }, options, job)
+    else library.scheduleEach(leases, 'job', { ...options, list: () => [{ id: 'a', cron, timezone }] }, job)
+    return leases
+  }
+
+  /** Starts a process now, and stops it at `time`. */
+  async runUntil(time: string, library: Library, cron: string, options?: JobOptions): Promise<void> {
+    const leases = this.start(library, cron, options)
+    await this.advanceTo(time)
+    await this.clock.advanceUntil(leases.close())
+  }
+
+  /** All runs are on a quarter of an hour, so this jumps over the idle polls in between. */
+  async advanceTo(time: string): Promise<void> {
+    const { clock } = this
+    const endMs = parseTime(time)
+    while (clock.wallMs() < endMs) {
+      await clock.advance(Math.min(30 * SECOND, endMs - clock.wallMs()))
+      const beforeNextQuarter = Math.ceil(clock.wallMs() / QUARTER_HOUR) * QUARTER_HOUR - 2 * SECOND
+      clock.block(Math.max(0, Math.min(endMs, beforeNextQuarter) - clock.wallMs()))
+    }
+  }
+}
+
+describe.each(['schedule', 'scheduleEach'] as const)('%s with different time zone data', (method) => {
+  it.each([
+    [NIGHTLY, '11T12:10', ['10T10:00', '11T10:00']],
+    ['0 */3 * * *', '10T14:10', ['10T10:00', '10T13:00']],
+  ])('two processes start each local time of %s once', async (cron, end, expected) => {
+    const fleet = new Fleet(method)
+    fleet.start(early, cron)
+    await fleet.runUntil(end, late, cron)
+    expect(fleet.log).toEqual(expected)
+  })
+
+  it('a backfill by the late process does not make the nightly run due again', async () => {
+    const fleet = new Fleet(method)
+    await fleet.runUntil('10T10:20', early, NIGHTLY)
+    const leases = fleet.start(late, NIGHTLY)
+    await fleet.clock.advanceUntil(leases.runNow('job:a', { scheduledFor: new Date(parseTime('09T11:00')) }))
+    await fleet.advanceTo('10T12:10')
+    expect(fleet.log).toEqual(['10T10:00', '09T11:00'])
+  })
+
+  it('a retry by the late process does not make the nightly run due again', async () => {
+    const fleet = new Fleet(method)
+    const retryFailed = (): number => 30 * MINUTE
+    await fleet.runUntil('10T10:20', early, NIGHTLY, { retryFailed, work: () => Promise.reject(new Error('broken')) })
+    await fleet.runUntil('10T12:10', late, NIGHTLY, { retryFailed })
+    expect(fleet.log).toEqual(['10T10:00', '10T10:00'])
+  })
+
+  it.each([
+    [NIGHTLY, '11T12:10', ['10T10:00', '11T11:00']],
+    ['0 * * * *', '10T12:10', ['10T10:00', '10T11:00', '10T12:00']],
+    ['*/30 * * * *', '10T11:40', ['10T10:00', '10T10:30', '10T11:00', '10T11:30']],
+  ])('an upgrade that makes 3:00 later neither repeats nor loses a run of %s', async (cron, end, expected) => {
+    const fleet = new Fleet(method)
+    await fleet.runUntil('10T10:20', early, cron)
+    await fleet.runUntil(end, late, cron)
+    expect(fleet.log).toEqual(expected)
+  })
+
+  it('an upgrade that moves 3:00 into the past still starts that run', async () => {
+    const fleet = new Fleet(method)
+    await fleet.runUntil('11T10:20', late, NIGHTLY)
+    await fleet.runUntil('11T12:10', early, NIGHTLY)
+    expect(fleet.log).toEqual(['10T11:00', '11T10:00'])
+  })
+
+  it('after downtime at the old 3:00, the run starts once at the new 3:00, and no skip is reported', async () => {
+    const fleet = new Fleet(method)
+    await fleet.runUntil('11T09:50', early, NIGHTLY)
+    await fleet.advanceTo('11T10:20')
+    await fleet.runUntil('11T12:10', late, NIGHTLY)
+    expect(fleet.log).toEqual(['10T10:00', '11T11:00'])
+  })
+
+  it("the early process's 3:30 run does not count for a 3:00 that has not run", async () => {
+    const fleet = new Fleet(method)
+    fleet.start(late, '0,30 3 * * *')
+    await fleet.advanceTo('10T10:20')
+    await fleet.runUntil('10T11:10', early, '0,30 3 * * *')
+    expect(fleet.log).toEqual(['10T10:30', '10T11:00'])
+  })
+
+  it('the second of two runs an hour apart is started or reported if it falls into an upgrade', async () => {
+    const fleet = new Fleet(method)
+    await fleet.runUntil('10T11:50', late, '0 3,4 * * *')
+    await fleet.advanceTo('10T12:05')
+    await fleet.runUntil('10T13:05', early, '0 3,4 * * *')
+    expect(fleet.log).toEqual(['10T11:00', method === 'schedule' ? 'skipped 10T12:00' : '10T12:00'])
+  })
+
+  it.each([
+    ['pattern', '45 2 * * *', ZONE, '10T10:45'],
+    ['zone', NIGHTLY, 'America/Tijuana', '10T11:00'],
+  ])('a deploy with a new %s starts its first run', async (_, cron, timezone, firstRun) => {
+    const fleet = new Fleet(method)
+    await fleet.runUntil('10T10:20', early, NIGHTLY)
+    await fleet.runUntil('10T12:10', late, cron, { timezone })
+    expect(fleet.log).toEqual(['10T10:00', firstRun])
+  })
+})
+
+// In both situations, the process uses progress that it read before the edit. 11:00 in Berlin is 10:00 UTC.
+describe("a tenant's new zone is not mistaken for different time zone data", () => {
+  it.each([
+    ['Europe/London', '0 11 * * *', ['10T10:00', '10T11:00']],
+    ['Asia/Kolkata', '0 11,16 * * *', ['10T10:00']],
+  ])('a move to %s applies from the edit on, although an outcome is stored late', async (timezone, cron, expected) => {
+    const fleet = new Fleet('scheduleEach')
+    const tenant = { id: 'a', cron, timezone: 'Europe/Berlin' }
+    const finish = deferred()
+    const set = early.scheduleEach(fleet.connect(early), 'job', { list: () => [tenant] }, ({ scheduledFor }) => {
+      fleet.log.push(formatTime(scheduledFor))
+      return finish.promise
+    })
+    await fleet.clock.advance(50 * MINUTE)
+    tenant.timezone = timezone
+    await fleet.clock.advanceUntil(set.refresh())
+
+    fleet.store.always('any', { dropBefore: 'error' })
+    finish.resolve()
+    await fleet.clock.advance(MINUTE)
+    fleet.store.heal()
+    await fleet.clock.advance(25 * MINUTE)
+    expect(fleet.log).toEqual(expected)
+  })
+
+  it('a move while another tenant has the only slot queues no run from before the edit', async () => {
+    const fleet = new Fleet('scheduleEach')
+    const tenant = { id: 'a', cron: '0 11,16 * * *', timezone: 'Europe/Berlin' }
+    const options = { list: () => [tenant, { id: 'slow', cron: '5 10 * * *' }], limit: 1 }
+    const leases = fleet.connect(early)
+    const set = early.scheduleEach(leases, 'job', options, ({ id }) => id === 'slow' && deferred().promise)
+    await fleet.clock.advance(50 * MINUTE)
+    tenant.timezone = 'Asia/Kolkata'
+    await fleet.clock.advanceUntil(set.refresh())
+
+    await fleet.clock.advance(MINUTE)
+    const { schedule } = await fleet.clock.advanceUntil(leases.inspect('job:a'))
+    expect(schedule?.nextRun).toEqual(new Date(parseTime('11T05:30')))
+  })
+})
+
+describe('the stored local time', () => {
+  const local = { time: parseTime('10T10:00'), timezone: ZONE, offsetMs: -7 * HOUR }
+
+  it.each([
+    [ZONE, local],
+    ['UTC', undefined],
+  ])('a run in %s stores %j', async (timezone, expected) => {
+    const fleet = new Fleet('schedule')
+    await fleet.runUntil('10T10:20', early, '@hourly', { timezone })
+    const progress = Object((await fleet.clock.advanceUntil(fleet.store.inspect('job:a#last')))?.meta)
+    expect([progress.last, progress.local]).toEqual([local.time, expected])
+  })
+
+  it.each([null, { ...local, time: 1e16 }, { ...local, timezone: 7 }, { ...local, offsetMs: '0' }])(
+    'the malformed value %j is ignored',
+    (malformed) => expect(parseProgress({ last: 1, local: malformed })).toEqual({ last: 1 }),
+  )
+})
