@@ -65,6 +65,14 @@ describe.each([
     },
   )
 
+  it.each([false, 0, Number.NaN])('res.end(%s) adds nothing to the response or its replay', async (chunk) => {
+    const { read } = await start((_req, res) => {
+      res.write('paid')
+      res.end(chunk)
+    })
+    expect([await read(), await read()]).toEqual(['paid', 'paid'])
+  })
+
   it('later wrappers of write and end still run above the size limit', async () => {
     const { read } = await start((_req, res) => {
       const [write, end] = [res.write.bind(res), res.end.bind(res)]
