@@ -150,6 +150,8 @@ describe('store URLs', () => {
   it.each([
     ['/var/leases.db', /; for a SQLite file write sqlite:\/var\/leases\.db$/],
     ['leases.db', /write sqlite:leases\.db$/],
+    ['../leases', /write sqlite:\.\.\/leases$/],
+    ['C:\\leases', /write sqlite:C:\\leases$/],
     ['', /must be a URL/],
     ['Redis', /; for Redis write redis:\/\//],
     ['"redis://db"', /; remove the quotes$/],
@@ -165,7 +167,16 @@ describe('store URLs', () => {
     ['kubernetes:jobs?name=1', /has no parameter "name"; it takes kubeconfig, context/],
     ['couchdb://me:secret@db/x', /^unknown store scheme couchdb:; a store URL must start with one of sqlite:, redis:/],
     ['me:secret@db', /^unknown store scheme; a store URL must start with/],
-    ['user secret@db', /must be a URL such as sqlite:\.\/leases\.db$/],
+    ['user secret@db', /must be a URL such as sqlite:\.\/leases\.db; for a server/],
+    ['my_user:secret@shop.db', /; for a server/],
+    ['127.0.0.1:6379', /; for a server, start with its scheme, as in redis:\/\/HOST:PORT/],
+    ['10.0.0.5:5432/shop', /; for a server/],
+    ['[::1]:6379', /; for a server/],
+    ['my_redis:6379', /; for a server/],
+    ['localhost', /; for a server/],
+    ['db.example.com/shop', /; for a server/],
+    ['//db:6379', /; for a server/],
+    ['/run/redis.sock', /; for a server/],
   ])('%s is refused, and no password is repeated', async (url, message) => {
     const error = await openUrl(url).catch((thrown: unknown) => thrown)
     expect(error).toBeInstanceOf(CliError)
