@@ -85,9 +85,9 @@ async function runNow(key: string, options: StoreOptions & RunNowOptions): Promi
     result.is === 'accepted' && result.hasSucceeded ? ', which has already succeeded and will run again' : ''
   const text =
     result.is === 'accepted'
-      ? `has a ${what} requested for ${time}${again}; check its progress with holdfast show`
-      : `already has a run requested for ${time}, so no ${what} was added; ${nextStep}`
-  process.stdout.write(`${shownName(key)} ${text}\n`)
+      ? `requested a ${what} of ${shownName(key)} for ${time}${again}; check its progress with holdfast show`
+      : `a run of ${shownName(key)} for ${time} is already pending, so no ${what} was added; ${nextStep}`
+  process.stdout.write(`${text}\n`)
 }
 
 async function operate<Result>(

@@ -73,7 +73,7 @@ function scheduleLines(schedule: ScheduleFields, task: TaskFacts | undefined, no
   return [
     ['schedule', printable(timezone === undefined ? pattern : `${pattern} (${timezone})`)],
     ['last success', timeOf(lastSuccess)],
-    ['failures', `${failuresInARow} in a row`],
+    ['failures', failuresInARow > 1 ? `${failuresInARow} in a row` : String(failuresInARow)],
     ...scheduleCells(schedule, task, nowMs).map((cell, i): Line => [SCHEDULE_FIELDS[i] ?? '', cell]),
     ...(nextAttemptAt === undefined ? [] : [['next attempt', timeOf(nextAttemptAt)] satisfies Line]),
   ]

@@ -60,8 +60,12 @@ it('run-now --retry repeats the failed run with its time, and says if there is n
   expect((await inProcess(at, 'show', 'job')).stdout).toContain(
     `  holdfast run-now job --scheduled-for ${time}\nCaution: the job must be safe`,
   )
+  expect((await inProcess(at, 'show', 'job')).stdout).toMatch(/^failures +1$/m)
   const retry = () => inProcess(at, 'run-now', 'job', '--retry')
-  expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining(`has a retry requested for ${time}`) })
+  expect(await retry()).toMatchObject({
+    code: 0,
+    stdout: expect.stringContaining(`requested a retry of job for ${time}`),
+  })
   expect(await retry()).toMatchObject({ code: 0, stdout: expect.stringContaining('no retry was added') })
   await shows(/; a retry of \S+Z has waited/)
   schedule('echo $HOLDFAST_SCHEDULED_FOR >> runs')
@@ -86,8 +90,8 @@ it('run-now --scheduled-for runs a past time, says if another request is pending
   expect((await inProcess(at, ...pasted(rerunCommand('--retry', 1)))).stderr).toContain('has no schedule "--retry"')
 
   const time = '2024-02-29T00:00:00.000Z'
-  expect((await request('2024-02-29T01:00+01:00')).stdout).toContain(`job has a run requested for ${time};`)
-  expect((await request('2020-02-29T00:00Z')).stdout).toContain(`already has a run requested for ${time}, so no run`)
+  expect((await request('2024-02-29T01:00+01:00')).stdout).toContain(`requested a run of a's job for ${time};`)
+  expect((await request('2020-02-29T00:00Z')).stdout).toContain(`job for ${time} is already pending, so no run`)
   schedule()
   await waitUntil('the run', () => at.lines('runs').length > 0)
   expect(at.lines('runs')).toEqual([time])
