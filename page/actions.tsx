@@ -47,7 +47,7 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
   return (
     <div class="actions">
       {schedule?.retryableMs !== undefined &&
-        button(`Retry the run of ${moment(schedule.retryableMs, nowMs)}`, () => run('retry'), {
+        button(`Retry the run scheduled for ${moment(schedule.retryableMs, nowMs)}`, () => run('retry'), {
           isDisabled: isRequested,
         })}
       {schedule && button('Run now', () => run('runNow'), { isDisabled: isRequested })}

@@ -65,7 +65,7 @@ it('a stuck key, a missing leader, a changing leader and a failed run each lead 
   await page.getByRole('button', { name: 'Run now' }).click()
   await page.getByRole('cell', { name: /^failed requested/ }).waitFor()
   await page.getByText('Run requested').waitFor({ state: 'hidden' })
-  await page.getByRole('button', { name: /^Retry the run of / }).click()
+  await page.getByRole('button', { name: /^Retry the run scheduled for / }).click()
   await page.getByRole('cell', { name: /^failed retry of / }).waitFor()
   await page.getByRole('button', { name: 'Resume' }).click()
   await page.getByText('The schedule was resumed.').waitFor()
