@@ -1,0 +1,203 @@
+// An HTTP API is enabled after the tables were created. A restart hides them, or warns about those that stay exposed.
+import type pg from 'pg'
+import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import type { JournalBackend } from '../../../../src/cache/write/journal.js'
+import { once } from '../../../../src/idempotency/index.js'
+import { MIGRATION_CALL } from '../../../../src/stores/postgres/driver/catalog.js'
+import { PostgresDriver } from '../../../../src/stores/postgres/driver/driver.js'
+import { namesOf } from '../../../../src/stores/postgres/driver/names.js'
+import { type PostgresClient, postgresJournal, postgresRecords } from '../../../../src/stores/postgres/index.js'
+import { tablesOf } from '../../../../src/stores/postgres/leases/schema.js'
+import { printedWarnings } from '../../../core/printed.js'
+import { PgBouncer, waitUntil } from '../../../servers/postgres.js'
+import { lenientClock } from '../../shared/sql/timing.js'
+import { begin } from '../blocking.js'
+import { clientKind, pgPool } from '../clients.js'
+import { Bench, fresh, granted } from '../harness.js'
+
+const bench = Bench.here()
+let admin: pg.Pool
+let bouncer: PgBouncer
+
+beforeAll(async () => {
+  admin = bench.pool()
+  await admin.query(`create role anon; create role app;
+    create table policy_log (xid bigint, policy text);
+    create function log_policy() returns event_trigger language plpgsql security definer as
+      'begin insert into policy_log select txid_current(), object_identity from pg_event_trigger_ddl_commands(); end';
+    create event trigger log_policy on ddl_command_end when tag in ('CREATE POLICY') execute function log_policy()`)
+  bouncer = await PgBouncer.start(bench.server)
+})
+afterAll(() => bouncer?.stop())
+
+// The journal accepts no lenient clock, and a timeout on a busy machine would add a second attempt.
+beforeAll(() => {
+  const timeout = vi.spyOn(MIGRATION_CALL, 'timeoutMs', 'get').mockReturnValue(30_000)
+  return () => timeout.mockRestore()
+})
+
+type Start = (client: PostgresClient, schema: string) => Promise<unknown>
+
+const leases: Start = (client, schema) =>
+  granted(bench.store({ schema, listen: false, clock: lenientClock() }, client), fresh(), 'a')
+const records: Start = (client, schema) =>
+  once(postgresRecords(client, { schema, clock: lenientClock() }), { key: fresh(), fingerprint: 'a' }, () => 1)
+const journal: Start = (client, schema) =>
+  (postgresJournal(client, { schema, save: async () => {} }) as JournalBackend<string, string>).append(
+    { namespace: 'n', prefix: '', meets: [] },
+    [{ name: 'k', text: '["k","v"]', needs: [] }],
+  )
+const install: Start = (client, schema) => bench.store({ schema, clock: lenientClock() }, client).install()
+
+/** With one connection, a feature's own statements cannot lock a table while it is being hidden. */
+function poolAs(role = 'postgres'): pg.Pool {
+  const pool = pgPool(bench.server.url, { max: 1, options: `-c role=${role}` })
+  onTestFinished(() => (pool.ending ? undefined : pool.end()))
+  return pool
+}
+
+/** Runs `start`, waits for the migration that it leaves in the background, and returns the number of its requests. */
+async function restart(start: Start, client: PostgresClient, schema: string): Promise<number> {
+  const spies = [vi.spyOn(PostgresDriver.prototype, 'run'), vi.spyOn(PostgresDriver.prototype, 'script')]
+  onTestFinished(() => spies.forEach((spy) => void spy.mockRestore()))
+  for (const spy of spies) spy.mockClear()
+  await start(client, schema)
+  await waitUntil('the end of the background work', async () => {
+    await new Promise(setImmediate)
+    return spies.every(({ mock }) => mock.settledResults.every(({ type }) => type !== 'incomplete'))
+  })
+  const labels = spies.flatMap(({ mock }) => mock.calls.map(([, call]) => call.label))
+  return labels.filter((label) => label.includes('migration')).length
+}
+
+/** Returns a new schema with the feature's tables, which were created before the API's role existed. */
+async function exposedSchema(start: Start): Promise<string> {
+  const schema = fresh('api')
+  await admin.query('alter role anon rename to not_yet')
+  await restart(start, poolAs(), schema)
+  await admin.query(`alter role not_yet rename to anon;
+    grant all on schema ${schema} to anon, app; grant all on all tables in schema ${schema} to anon, app`)
+  return schema
+}
+
+async function openIn(schema: string): Promise<string[]> {
+  const { rows } = await admin.query('select tablename from pg_tables where schemaname = $1 and not rowsecurity', [
+    schema,
+  ])
+  return rows.map(({ tablename }) => `${schema}.${tablename}`).sort()
+}
+
+const leaseTables = (schema: string) => tablesOf(namesOf({ schema })).map((table) => table.replaceAll('"', ''))
+const lockLikeBackup = (tables: readonly string[]) => begin(bench, `lock ${tables.join()} in access share mode`)
+
+/** Returns a function that lists the tables in the warnings about `schema`. */
+function watchWarnings(schema: string): () => string[] {
+  const printed = printedWarnings()
+  return () =>
+    printed
+      .filter((line) => line.includes('HOLDFAST_SCHEMA_OUTDATED'))
+      .flatMap((line) => line.match(new RegExp(`${schema}\\.\\w+`, 'g')) ?? [])
+      .sort()
+}
+
+describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
+  describe.each(['directly', 'through PgBouncer'])('connected %s', (route) => {
+    function connect(): PostgresClient {
+      const { client, close } = clientKind(kind).open(route === 'directly' ? bench.server.url : bouncer.url, 1)
+      onTestFinished(async () => void (await close()))
+      return client
+    }
+
+    it.each(Object.entries({ leases, records, journal }))(
+      'a start of the %s hides the tables in one request',
+      async (_, start) => {
+        const schema = await exposedSchema(start)
+        expect(await restart(start, connect(), schema)).toBe(1)
+        expect(await openIn(schema)).toEqual([])
+        expect(await restart(start, connect(), schema)).toBe(1)
+      },
+    )
+
+    it.each(Object.entries({ leases, install }))(
+      '%s: each table is hidden in its own transaction',
+      async (_, start) => {
+        const schema = await exposedSchema(start)
+        await restart(start, connect(), schema)
+        const transactions = 'select distinct xid from policy_log where policy like $1'
+        expect((await admin.query(transactions, [`% ${schema}.%`])).rowCount).toBe(5)
+      },
+    )
+
+    it.each(Object.entries({ leases, install }))(
+      '%s: hiding stops at a locked table, with a warning',
+      async (_, start) => {
+        const schema = await exposedSchema(start)
+        const [warned, remaining] = [watchWarnings(schema), leaseTables(schema).slice(2)]
+        await lockLikeBackup(remaining.slice(0, 1))
+        await restart(start, connect(), schema)
+        expect(await openIn(schema)).toEqual(remaining.sort())
+        expect(warned()).toEqual(remaining)
+      },
+    )
+  })
+})
+
+describe.each(Object.entries({ leases, records, journal }))('a start of the %s', (_, start) => {
+  it('warns about tables of another role', async () => {
+    const schema = await exposedSchema(start)
+    const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
+    await restart(start, poolAs('app'), schema)
+    expect(warned()).toEqual(tables)
+  })
+
+  it('neither retries nor warns if the API has no privilege on the tables of another role', async () => {
+    const schema = await exposedSchema(start)
+    const warned = watchWarnings(schema)
+    await admin.query(`revoke all on all tables in schema ${schema} from anon`)
+    expect(await restart(start, poolAs('app'), schema)).toBe(1)
+    expect(warned()).toEqual([])
+  })
+})
+
+it.each(Object.entries({ records, journal }))(
+  'a start of the %s adds the marker of a table that it cannot hide',
+  async (_, start) => {
+    const schema = await exposedSchema(start)
+    const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
+    const markers = `select oid::regproc::text as name from pg_proc where pronamespace = '${schema}'::regnamespace`
+    const { rows } = await admin.query(markers)
+    await admin.query(`drop function ${rows[0].name}`)
+    await lockLikeBackup(tables)
+    await restart(start, poolAs(), schema)
+    expect((await admin.query(markers)).rows).toEqual(rows)
+    expect(warned()).toEqual(tables)
+  },
+)
+
+it.each(Object.entries({ leases, install }))(
+  "%s: another role's table does not keep the later ones exposed",
+  async (_, start) => {
+    const schema = await exposedSchema(start)
+    const [warned, [first, ...others]] = [watchWarnings(schema), leaseTables(schema)]
+    for (const table of others) await admin.query(`alter table ${table} owner to app`)
+    await restart(start, poolAs('app'), schema)
+    expect([await openIn(schema), warned()]).toEqual([[first], [first]])
+  },
+)
+
+it('the warning of a start leaves out a table on which the API has no privilege', async () => {
+  const schema = await exposedSchema(leases)
+  const [warned, [first, ...others]] = [watchWarnings(schema), leaseTables(schema)]
+  await admin.query(`revoke all on ${first} from anon`)
+  await restart(leases, poolAs('app'), schema)
+  expect(warned()).toEqual(others.sort())
+})
+
+it("a start waits for the installation's lock, and warns if its attempts time out", async () => {
+  const schema = await exposedSchema(leases)
+  const [warned, pool] = [watchWarnings(schema), poolAs()]
+  await begin(bench, 'select pg_advisory_xact_lock(hashtextextended($1, 0))', [namesOf({ schema }).channel])
+  await pool.query('set lock_timeout = 50')
+  await restart(leases, pool, schema)
+  expect(warned()).toEqual(leaseTables(schema).sort())
+})
