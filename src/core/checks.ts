@@ -80,3 +80,8 @@ function isInRange(value: number, isWellFormed: boolean, range: Range | undefine
 function describeRange({ min = 0, max, maxText, endless = false }: Range = {}): string {
   return `${max === undefined ? `, ${min} or more` : ` from ${min} to ${maxText ?? max}`}${endless ? ' (Infinity is allowed)' : ''}`
 }
+
+/** A lease has a key and a token too, so it is easily passed in place of its grant. Returns advice for that mistake. */
+export function leaseAsGrantHint(value: object): string {
+  return 'grant' in value ? ': pass lease.grant, not the lease itself' : ''
+}

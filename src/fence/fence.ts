@@ -1,7 +1,7 @@
 // The rule that every fence applies (G7). For each resource, a fence stores the token and the claim of the newest
 // holder that has written to it. The fence refuses a write with a lower token. The fence is kept in the same database
 // as the data, so that the check and the write are one atomic step.
-import { notString } from '../core/checks.js'
+import { leaseAsGrantHint, notString } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
 import { listOf } from '../core/lists.js'
@@ -47,7 +47,7 @@ export function checkGrant(grant: unknown): asserts grant is Grant {
     throw new InvalidArgumentError('grant.token', token, `must be a whole number from 1 to 2^53 - 1${notString(token)}`)
   }
   if (typeof claim !== 'string' || claim === '') {
-    throw new InvalidArgumentError('grant.claim', claim, 'must be a non-empty string')
+    throw new InvalidArgumentError('grant.claim', claim, `must be a non-empty string${leaseAsGrantHint(grant)}`)
   }
   if (limit !== 1) {
     throw new InvalidArgumentError(

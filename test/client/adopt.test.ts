@@ -103,6 +103,11 @@ describe('adopt', () => {
     expect(net.calls).toEqual([])
   })
 
+  it.each([{}, { prefix: 'p/' }])('adopt advises passing lease.grant in place of a lease, with %j', async (options) => {
+    const leases = setUp().client(options)
+    await expect(leases.adopt((await leases.acquire('k')) as never)).rejects.toThrow('pass lease.grant')
+  })
+
   it('adopt rejects with an unknown outcome if the store cannot tell whether it renewed the lease', async () => {
     const { memory, client, holder } = setUp()
     const { grant } = await client().acquire('k')

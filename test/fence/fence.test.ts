@@ -2,6 +2,7 @@
 import { expect, it } from 'vitest'
 import { admits, inKeyOrder, resourceOf } from '../../src/fence/fence.js'
 import type { Grant } from '../../src/protocol/contract.js'
+import { setUp } from '../client/world.js'
 
 const grant: Grant = { key: 'k', token: 1, claim: 'a', holder: 'test' }
 const invalid = (option: string) => expect.objectContaining({ name: 'InvalidArgumentError', option })
@@ -30,6 +31,12 @@ it.each<[string, unknown]>([
   ['grant.limit', { ...grant, limit: 2 }],
 ])('a fence names %s as invalid in %j, also behind a valid grant', (option, other) => {
   expect(() => inKeyOrder([grant, other as Grant])).toThrow(invalid(option))
+})
+
+it('a fence advises passing lease.grant only if it was given a lease', async () => {
+  const lease = await setUp().client().acquire('k')
+  expect(() => inKeyOrder([lease as never])).toThrow('pass lease.grant')
+  expect(() => inKeyOrder([{ ...grant, claim: '' }])).toThrow('must be a non-empty string; got')
 })
 
 it('a fence rejects an empty resource and a misspelt option', () => {
