@@ -4,7 +4,8 @@ import { keyInMessage, pathInMessage } from './names.js'
 import type { CacheKey } from './types.js'
 
 const ADVICE = {
-  loader: 'raise loadTimeoutMs, and check that the loader does not read its own key from the cache',
+  loader:
+    'check that the database responds and that the loader does not read its own key from the cache, or raise loadTimeoutMs',
   transaction:
     'it ran inside a transaction, so the connection pool is probably exhausted. ' +
     "Pass get() a loader that uses the transaction's client, or set hitsInTransactions: true on the namespace",

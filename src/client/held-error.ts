@@ -55,7 +55,7 @@ export class HeldErrors {
     const inspection =
       this.#inspections.get(key) ??
       caller
-        .run('an inspect', INSPECT_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
+        .run('an inspection', INSPECT_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
         .catch(() => null)
         .finally(() => this.#inspections.delete(key))
     this.#inspections.set(key, inspection)

@@ -5,10 +5,8 @@ import type { CallObserver } from '../core/store-call.js'
 import type { Timeline } from '../core/timeline.js'
 import type { Trouble } from '../core/warnings.js'
 
-const LATE_RENEWAL = 'Check the connection to the store, look for a blocked event loop, or raise ttlMs'
-
 const NEXT_STEPS: Partial<Record<LostReason, string>> = {
-  deadline: LATE_RENEWAL,
+  deadline: 'Look for a paused process or a blocked event loop, or raise ttlMs',
   revoked: 'If this is unexpected, look for calls of `holdfast revoke` or leases.revoke',
   closing:
     'Stop the work and release the lease when its signal aborts, or raise drainMs, and any timeoutMs that you pass to shutdownOnSignals',
@@ -22,10 +20,13 @@ export function lostLease(error: LeaseLostError, renewalError: unknown): Trouble
     key: error.key,
     summary: describeLoss(error.key, error.token, error.reason),
     cause: renewalError,
-    nextStep:
-      NEXT_STEPS[error.reason] ??
-      'Run `holdfast doctor` to check whether the store can lose data in a restart or failover',
+    nextStep: adviceAfterLoss(error.reason, renewalError),
   }
+}
+
+function adviceAfterLoss(reason: LostReason, renewalError: unknown): string {
+  if (reason === 'deadline' && renewalError !== undefined) return 'To survive longer outages, raise ttlMs'
+  return NEXT_STEPS[reason] ?? 'Run `holdfast doctor` to check whether the store can lose data in a restart or failover'
 }
 
 /** Shorter outages, such as a reconnect, are not worth a report. */

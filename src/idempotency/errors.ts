@@ -94,7 +94,7 @@ export class NotRecordedError extends HoldfastError {
     const why = messageOf(cause)
     super(
       'NOT_RECORDED',
-      `the work for "${key}" ran, but its outcome could not be recorded: ${why}; take it from error.outcome instead of repeating the work`,
+      `the work for "${key}" ran, so use error.outcome instead of repeating it. Its outcome could not be recorded: ${why}`,
       { cause },
     )
     this.key = key

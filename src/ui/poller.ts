@@ -95,7 +95,7 @@ export class Poller {
 
   async inspect(key: string): Promise<LeaseRecord | undefined> {
     const { caller, store, prefix } = this.#context
-    const record = await caller.run('an inspect', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
+    const record = await caller.run('an inspection', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
     this.history.see(key, record ?? undefined, this.now())
     return record ?? undefined
   }

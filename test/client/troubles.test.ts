@@ -28,6 +28,7 @@ it('an outage prints the failing store and the lost lease once each, with the ke
     expect.stringMatching(/^HOLDFAST_STORE_FAILING: .*"report".*query failed; caused by: connection refused\. /),
     expect.stringMatching(/^HOLDFAST_LEASE_LOST: .*"report".*deadline.*query failed; caused by: connection refused\. /),
   ])
+  expect(printed[1]).toMatch(/refused\. To survive longer outages, raise ttlMs\.$/)
 })
 
 it('a waiter prints a store that keeps failing', async () => {

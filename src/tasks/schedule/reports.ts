@@ -22,7 +22,7 @@ export const SKIP_REASONS: Record<SkipCause, Explanation> = {
   'still-running': ['the previous run was still in progress', 'If that run hangs, limit it with maxHoldMs'],
   'too-late': [
     'no process could start it in time',
-    'Keep a process running: only the latest missed time is started, and only within maxLateMs',
+    'Check for stopped or stalled processes. Only the latest missed run starts late, within maxLateMs',
   ],
   'no-permit': ['it was still waiting for a permit at the next scheduled time', 'Raise limit, or shorten the runs'],
   'store-failed': ['the store failed', 'Check the store with `holdfast doctor`'],
@@ -80,7 +80,7 @@ export class Reports {
     const because = cause === 'no-permit' ? 'too-late' : cause
     if (cause === 'no-permit') telemetry.observer?.skippedForPermit?.(key)
     const [why, remedy] = SKIP_REASONS[cause]
-    const nextStep = `${remedy}. Make up for the run with ${this.#commandFor(time)}`
+    const nextStep = `${remedy}. To start the skipped run now, use ${this.#commandFor(time)}`
     this.#events.report(
       { type: 'run-skipped', key, scheduledFor: new Date(time), because },
       { code: 'HOLDFAST_RUN_SKIPPED', key, summary: `${this.#run(time)} was skipped: ${why}`, nextStep },
