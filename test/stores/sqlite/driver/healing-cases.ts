@@ -9,7 +9,7 @@ async function repairsDuring(run: () => unknown): Promise<string[]> {
   const messages: string[] = []
   const listener = (warning: Error & { code?: string }) => {
     // The count of an earlier case's repeats is printed a minute later, during whichever case then runs.
-    const isCount = warning.message.includes('in the last minute')
+    const isCount = /^\d+ more times? /.test(warning.message)
     if (warning.code === 'HOLDFAST_TABLES_REPAIRED' && !isCount) messages.push(warning.message)
   }
   await new Promise((resolve) => setImmediate(resolve)) // Lets the warnings of the previous case pass.

@@ -40,7 +40,7 @@ it('an outage during a wait for a permit is blamed on the store, and not on the 
   await world.advanceTo(14 * MINUTE)
   expect(world.minutesOf('short')).toEqual([12])
   expect(printed).toContainEqual(expect.stringMatching(/"sync:short" for \S+00:11\S+ was skipped: the store failed/))
-  expect(printed).toContainEqual(expect.stringMatching(/a background step of "sync:short" failed/))
+  expect(printed).toContainEqual(expect.stringMatching(/Holdfast could not coordinate "sync:short"/))
   expect(printed.join()).not.toMatch(/Raise limit|the work for/)
 })
 
@@ -65,7 +65,9 @@ it('a failing list is printed once a minute, and an invalid entry once', async (
     expect.stringMatching(/^HOLDFAST_SCHEDULE_MISCONFIGURED: the entry "sync:7" does not run: cron must/),
     expect.stringMatching(/^HOLDFAST_LIST_BROKEN: the set "sync" has invalid rows\. 1 entry does not run: "7"/),
     ...Array(3).fill(
-      expect.stringMatching(/^HOLDFAST_WORK_FAILED: the list of the set "sync" could not be read: no conn/),
+      expect.stringMatching(
+        /^HOLDFAST_WORK_FAILED: (\d+ more .* ago: )?the list of the set "sync" could not be read: no conn/,
+      ),
     ),
   ])
   expect(printed.join()).not.toContain('secret')
