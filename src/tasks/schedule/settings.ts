@@ -29,6 +29,13 @@ export function checkName({ context: { prefix, store }, checkKey: checkWholeKey 
   checkKey('key', prefix + name, keyBytesMaxOf(store) - PROGRESS_SUFFIX.length)
 }
 
+/** Rejects a time zone among the options, with `advice` on where it belongs. `checkOptions` would only list the options. */
+export function rejectTimezoneOption(options: unknown, advice: string): void {
+  for (const [name, value] of Object.entries(options ?? {})) {
+    if (/^(timezone|tz)$/i.test(name)) throw new InvalidArgumentError(name, value, `is not an option here: ${advice}`)
+  }
+}
+
 export function timingOf(when: Schedule): Timing {
   const next = isCron(when) ? sharedCron(when).next : nextTimeOf(when)
   return { next, description: descriptionOf(when) }

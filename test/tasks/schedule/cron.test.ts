@@ -2,7 +2,7 @@
 import { Cron } from 'croner'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { heapBytes } from '../../../bench/harness/heap.js'
-import type { CronSchedule, Schedule } from '../../../src/index.js'
+import { type CronSchedule, type Schedule, scheduleEach } from '../../../src/index.js'
 import { parseCron, sharedCron, timetableOf } from '../../../src/tasks/schedule/cron.js'
 import { nextTimeOf, timesBetween } from '../../../src/tasks/schedule/times.js'
 import { Cluster } from '../cluster.js'
@@ -146,6 +146,17 @@ it.each([
   [{ cron: 5 }, /cron must be a string/],
 ])('schedule throws at once for %j', (when, message) => {
   expect(() => new Cluster().start().leases.schedule('report', when as never, () => {})).toThrow(message)
+})
+
+it.each(['timezone', 'timeZone', 'tz'])('the error for %s among the options shows where the zone belongs', (name) => {
+  const { leases } = new Cluster().start()
+  const options = { [name]: 'Europe/Berlin' }
+  expect(() => leases.schedule('report', '@daily', options, () => {})).toThrow(
+    `${name} is not an option here: pass { cron, timezone } as the second argument; got "Europe/Berlin"`,
+  )
+  expect(() => scheduleEach(leases, 'reports', { ...options, list: () => [] }, () => {})).toThrow(
+    `${name} is not an option here: return { id, cron, timezone } for each entry of list`,
+  )
 })
 
 it.each<[Schedule, RegExp[]]>([

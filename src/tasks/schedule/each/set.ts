@@ -10,7 +10,7 @@ import { withTimeLimit } from '../../../core/time-limit.js'
 import { BackgroundTask, type TaskHost } from '../../task.js'
 import { Reports } from '../reports.js'
 import type { Schedules } from '../schedules.js'
-import { SCHEDULE_OPTIONS, type Settings, settingsOf } from '../settings.js'
+import { rejectTimezoneOption, SCHEDULE_OPTIONS, type Settings, settingsOf } from '../settings.js'
 import { EmptyList } from './empty-list.js'
 import { Entries } from './entries.js'
 import { describeMisspelling, misspellingsOf } from './misspellings.js'
@@ -54,6 +54,7 @@ export class LocalSet implements ScheduleSet {
     host.checkKey(name)
     host.checkKey(name + PERMITS_SUFFIX)
     checkWorkIsLast(options, work)
+    rejectTimezoneOption(options, 'return { id, cron, timezone } for each entry of list')
     checkOptions(options, ['list', 'limit', ...SCHEDULE_OPTIONS])
     const { list, limit, ...scheduleOptions } = options
     checkFunction('list', list)
