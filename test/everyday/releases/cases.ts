@@ -117,6 +117,22 @@ on(ALL, "a schedule keeps its history and its pause, and serves the other's requ
   expect([times, (await details(a))?.runs.at(-1)]).toEqual([[failed.scheduledFor], failed])
 })
 
+// Releases up to 1.9.0 do not know the `local` field that a run in a time zone stores, and drop it when they write.
+on(ALL, "a schedule in a time zone continues after the other's run, and repeats none", async (a, b) => {
+  const everySecond = { cron: '* * * * * *', timezone: 'Asia/Kolkata' }
+  const times: number[] = []
+  for (const { leases, store, holder, isThisVersion } of [a, b, a]) {
+    const runsBefore = times.length
+    const task = leases.schedule('zoned', everySecond, ({ scheduledFor }) => void times.push(scheduledFor.getTime()))
+    await waitUntil(`${holder} runs`, () => times.length > runsBefore).finally(() => task.stop())
+
+    const { last, local, past } = Object((await store.inspect('zoned#last', { timeoutMs: 30_000 })).meta)
+    if (isThisVersion) expect(local).toEqual({ time: last, timezone: 'Asia/Kolkata', offsetMs: 5.5 * 3_600_000 })
+    if (runsBefore > 0) expect(past.runs).toContainEqual(expect.objectContaining({ time: times[runsBefore - 1] }))
+  }
+  expect(times).toEqual([...new Set(times)].sort((first, second) => first - second))
+})
+
 on(
   DATABASES,
   "a set of schedules waits for the other's permits",

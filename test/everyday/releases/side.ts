@@ -7,6 +7,7 @@ import pg from 'pg'
 import type { FenceEvent } from '../../../src/fence/waits.js'
 import type { Records } from '../../../src/idempotency/index.js'
 import type { Grant } from '../../../src/index.js'
+import { ROOT } from '../../runner/projects.js'
 import type { StoreKind } from '../feature.js'
 import { type Servers, urlOf } from '../servers.js'
 import { OPENERS } from './builds.js'
@@ -85,6 +86,8 @@ export async function open(root: string, holder: string, kind: Kind, servers: Se
   return {
     api,
     holder,
+    isThisVersion: root === ROOT,
+    store,
     leases,
     cache,
     sql,
