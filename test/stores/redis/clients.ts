@@ -17,7 +17,7 @@ export interface ClientKind {
   /** New clients, without listeners and not awaited. */
   readonly create: {
     standalone(port: number, options?: object): RedisClient
-    cluster(cluster: Pick<RedisCluster, 'ports'>): RedisClient
+    cluster(cluster: Pick<RedisCluster, 'ports'>, options?: object): RedisClient
     sentinel(replication: { readonly name: string; readonly sentinelPorts: readonly number[] }): RedisClient
   }
   standalone(port: number, user?: { username: string; password: string }): Promise<Connected>
@@ -61,7 +61,11 @@ const ioredis = (name: string, Redis: typeof Redis6, Cluster: typeof Cluster6): 
   name,
   create: {
     standalone: (port, options) => new Redis({ host, port, ...options }),
-    cluster: ({ ports }) => new Cluster(ports.map((port) => ({ host, port }))),
+    cluster: ({ ports }, options) =>
+      new Cluster(
+        ports.map((port) => ({ host, port })),
+        options && { redisOptions: options },
+      ),
     sentinel: ({ name, sentinelPorts }) =>
       new Redis({ name, sentinels: sentinelPorts.map((port) => ({ host, port })) }),
   },
@@ -97,7 +101,11 @@ const nodeRedis = (name: string, driver: typeof nodeRedis6): ClientKind => ({
   name,
   create: {
     standalone: (port, options) => driver.createClient({ url: `redis://${host}:${port}`, ...options }),
-    cluster: ({ ports }) => driver.createCluster({ rootNodes: ports.map((port) => ({ socket: { host, port } })) }),
+    cluster: ({ ports }, options) =>
+      driver.createCluster({
+        rootNodes: ports.map((port) => ({ socket: { host, port } })),
+        ...(options && { defaults: options }),
+      }),
     sentinel: ({ name, sentinelPorts }) =>
       driver.createSentinel({ name, sentinelRootNodes: sentinelPorts.map((port) => ({ host, port })) }),
   },
