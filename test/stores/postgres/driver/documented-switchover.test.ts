@@ -1,0 +1,42 @@
+// Follows the switchover steps of docs/stores/postgres.md with a streaming standby, using the SQL that they print.
+import pg from 'pg'
+import { expect, it, onTestFinished } from 'vitest'
+import { postgresStore } from '../../../../src/stores/postgres/index.js'
+import { tcpProxy } from '../../../../src/testing/proxy.js'
+import { hasStandbys, PostgresServer, waitUntil } from '../../../servers/postgres.js'
+import { sectionWith } from '../../page-section.js'
+import { errorOf, granted, request } from '../harness.js'
+
+const steps = sectionWith('stores/postgres.md', 'alter database NAME').replaceAll('NAME', 'postgres')
+const [retireOldPrimary = '', ...prepareNewPrimary] = steps.match(/(?<=`)[^`]*alter database postgres[^`]*/g) ?? []
+
+it.skipIf(!hasStandbys)('after the documented switchover, only the promoted standby grants locks', async () => {
+  const primary = await PostgresServer.start()
+  onTestFinished(() => primary.stop())
+  const standby = await PostgresServer.start({ standbyOf: { primary, name: 'standby' } })
+  onTestFinished(() => standby.stop())
+  const target = { port: primary.port }
+  const address = await tcpProxy(target)
+  onTestFinished(() => address.close())
+  const pool = new pg.Pool({ host: '127.0.0.1', port: address.port, user: 'postgres' }).on('error', () => {})
+  onTestFinished(() => pool.end())
+  const store = postgresStore(pool, { listen: false })
+  onTestFinished(() => store.close())
+  await granted(store, 'before', 'a')
+
+  await primary.sql(retireOldPrimary)
+  await primary.sql(`select pg_terminate_backend(pid) from pg_stat_activity
+    where datname = current_database() and pid <> pg_backend_pid()`)
+  await waitUntil('the end of the sessions', () => pool.totalCount === 0)
+  expect(String(await errorOf(store.acquire(request('during', 'a'))))).toContain('default_transaction_read_only')
+
+  await waitUntil('the standby', async () => (await standby.sql('select from pg_db_role_setting')).length > 0)
+  await standby.promote()
+  for (const sql of prepareNewPrimary) await standby.sql(sql)
+  target.port = standby.port
+
+  await standby.sql('create table orders (id int)') // the application can write too
+  await waitUntil('a grant from the new primary', () => granted(store, 'after', 'a').catch(() => undefined))
+  expect(await store.acquire(request('before', 'b'))).toMatchObject({ is: 'held' })
+  expect(await primary.sql('select key from holdfast_lease')).toEqual([{ key: 'before' }])
+})
