@@ -4,7 +4,8 @@ import { describe, expect, it, vi } from 'vitest'
 import { deferred } from '../../../src/core/deferred.js'
 import type { LeaseEvent, OperatorClient, ScheduleOptions } from '../../../src/index.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
-import { parseProgress } from '../../../src/tasks/schedule/progress.js'
+import { sharedCron } from '../../../src/tasks/schedule/cron.js'
+import { dueAfter, parseProgress } from '../../../src/tasks/schedule/progress.js'
 import { faultyStore, VirtualClock } from '../../../src/testing/index.js'
 
 type Library = typeof import('../../../src/index.js')
@@ -222,6 +223,13 @@ describe('the stored local time', () => {
     await fleet.runUntil('10T10:20', early, '@hourly', { timezone })
     const progress = Object((await fleet.clock.advanceUntil(fleet.store.inspect('job:a#last')))?.meta)
     expect([progress.last, progress.local]).toEqual([local.time, expected])
+  })
+
+  it('a shift never marks the stored next time as started', () => {
+    const { next, timezone } = sharedCron({ cron: '0,30 3 * * *', timezone: ZONE })
+    const rules = { next, timezone, maxLateMs: HOUR, minHoldMs: 0, restartInterrupted: false, upSinceMs: 0 }
+    const progress = { last: local.time, local, next: parseTime('10T10:30') }
+    expect(dueAfter(progress, rules)).toBe(progress.next - 1)
   })
 
   it.each([null, { ...local, time: 1e16 }, { ...local, timezone: 7 }, { ...local, offsetMs: '0' }])(
