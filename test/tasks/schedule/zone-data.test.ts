@@ -144,6 +144,23 @@ describe.each(['schedule', 'scheduleEach'] as const)('%s with different time zon
     expect(fleet.log).toEqual(['10T10:00', '11T11:00'])
   })
 
+  it('after downtime at the old 3:00, a rollback before the new 3:00 still starts the run', async () => {
+    const fleet = new Fleet(method)
+    await fleet.runUntil('11T09:55', early, NIGHTLY)
+    await fleet.advanceTo('11T10:05')
+    await fleet.runUntil('11T10:20', late, NIGHTLY)
+    await fleet.runUntil('11T12:10', early, NIGHTLY)
+    expect(fleet.log).toEqual(['10T10:00', '11T10:00'])
+  })
+
+  it('an upgrade after both times keeps a planned retry', async () => {
+    const fleet = new Fleet(method)
+    const retryFailed = (): number => 2 * HOUR
+    await fleet.runUntil('10T11:20', early, NIGHTLY, { retryFailed, work: () => Promise.reject(new Error('broken')) })
+    await fleet.runUntil('10T12:20', late, NIGHTLY, { retryFailed })
+    expect(fleet.log).toEqual(['10T10:00', '10T10:00'])
+  })
+
   it("the early process's 3:30 run does not count for a 3:00 that has not run", async () => {
     const fleet = new Fleet(method)
     fleet.start(late, '0,30 3 * * *')
