@@ -3,6 +3,7 @@ import type pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
 import { once } from '../../../../src/idempotency/index.js'
+import { executorOf } from '../../../../src/stores/postgres/driver/application.js'
 import { MIGRATION_CALL } from '../../../../src/stores/postgres/driver/catalog.js'
 import { PostgresDriver } from '../../../../src/stores/postgres/driver/driver.js'
 import { namesOf } from '../../../../src/stores/postgres/driver/names.js'
@@ -89,6 +90,8 @@ async function openIn(schema: string): Promise<string[]> {
 
 const leaseTables = (schema: string) => tablesOf(namesOf({ schema })).map((table) => table.replaceAll('"', ''))
 const lockLikeBackup = (tables: readonly string[]) => begin(bench, `lock ${tables.join()} in access share mode`)
+const lockInstallation = (schema: string) =>
+  begin(bench, 'select pg_advisory_xact_lock(hashtextextended($1, 0))', [namesOf({ schema }).channel])
 
 /** Returns a function that lists the tables in the warnings about `schema`. */
 function watchWarnings(schema: string): () => string[] {
@@ -139,6 +142,31 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
         expect(warned()).toEqual(remaining)
       },
     )
+
+    it.each([
+      { role: 'postgres', open: 0 },
+      { role: 'app', open: 5 },
+    ])("a start as $role inside the application's transaction keeps its writes", async ({ role, open }) => {
+      const [schema, client, orders] = [await exposedSchema(leases), connect(), fresh('orders')]
+      const application = executorOf(client)
+      await admin.query(`create table ${orders} (id int)`)
+      await application.query('begin')
+      await application.query(`insert into ${orders} values (1)`)
+      await application.query(`set local role ${role}`)
+      await restart(leases, client, schema)
+      await application.query('commit')
+      expect((await admin.query(`select id from ${orders}`)).rows).toEqual([{ id: 1 }])
+      expect(await openIn(schema)).toHaveLength(open)
+    })
+
+    it("a start stops waiting for the installation's lock, warns, and frees its connection", async () => {
+      const schema = await exposedSchema(leases)
+      const [warned, client] = [watchWarnings(schema), connect()]
+      await lockInstallation(schema)
+      await restart(leases, client, schema)
+      expect(warned()).toEqual(leaseTables(schema).sort())
+      expect((await executorOf(client).query('show lock_timeout')).rows).toEqual([['0']])
+    })
   })
 })
 
@@ -193,11 +221,12 @@ it('the warning of a start leaves out a table on which the API has no privilege'
   expect(warned()).toEqual(others.sort())
 })
 
-it("a start waits for the installation's lock, and warns if its attempts time out", async () => {
+it("a second attempt that times out inside the application's transaction leaves it usable", async () => {
   const schema = await exposedSchema(leases)
   const [warned, pool] = [watchWarnings(schema), poolAs()]
-  await begin(bench, 'select pg_advisory_xact_lock(hashtextextended($1, 0))', [namesOf({ schema }).channel])
-  await pool.query('set lock_timeout = 50')
-  await restart(leases, pool, schema)
+  await lockInstallation(schema)
+  // The BEGIN queues behind the first attempt.
+  await restart(() => leases(pool, schema).then(() => pool.query('begin')), pool, schema)
+  expect((await pool.query('commit')).command).toBe('COMMIT')
   expect(warned()).toEqual(leaseTables(schema).sort())
 })
