@@ -1,13 +1,20 @@
 // An HTTP API is enabled after the tables were created. A restart hides them, or warns about those that stay exposed.
 import type pg from 'pg'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
+import { createCache } from '../../../../src/cache/index.js'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
 import { once } from '../../../../src/idempotency/index.js'
 import { executorOf } from '../../../../src/stores/postgres/driver/application.js'
 import { MIGRATION_CALL } from '../../../../src/stores/postgres/driver/catalog.js'
 import { PostgresDriver } from '../../../../src/stores/postgres/driver/driver.js'
 import { namesOf } from '../../../../src/stores/postgres/driver/names.js'
-import { type PostgresClient, postgresJournal, postgresRecords } from '../../../../src/stores/postgres/index.js'
+import {
+  type PostgresClient,
+  postgresChanges,
+  postgresFence,
+  postgresJournal,
+  postgresRecords,
+} from '../../../../src/stores/postgres/index.js'
 import { tablesOf } from '../../../../src/stores/postgres/leases/schema.js'
 import { printedWarnings } from '../../../core/printed.js'
 import { PgBouncer, waitUntil } from '../../../servers/postgres.js'
@@ -48,6 +55,16 @@ const journal: Start = (client, schema) =>
     { namespace: 'n', prefix: '', meets: [] },
     [{ name: 'k', text: '["k","v"]', needs: [] }],
   )
+const fence: Start = async (client, schema) => {
+  const grant = { key: fresh(), holder: 'a', claim: 'a', token: 1 }
+  await postgresFence({ schema }).transaction(client, grant, async () => {})
+}
+const changes: Start = async (client, schema) => {
+  const [cache, table] = [createCache(), `followed_${schema}`]
+  await admin.query(`create table if not exists ${table} (id int primary key)`)
+  await cache.follow(postgresChanges(client, { schema }), { [table]: () => {} })
+  await cache.close()
+}
 const install: Start = (client, schema) => bench.store({ schema, clock: lenientClock() }, client).install()
 
 /** With one connection, a feature's own statements cannot lock a table while it is being hidden. */
@@ -111,7 +128,7 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
       return client
     }
 
-    it.each(Object.entries({ leases, records, journal }))(
+    it.each(Object.entries({ leases, records, journal, fence, changes }))(
       'a start of the %s hides the tables in one request',
       async (_, start) => {
         const schema = await exposedSchema(start)
@@ -170,7 +187,7 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
   })
 })
 
-describe.each(Object.entries({ leases, records, journal }))('a start of the %s', (_, start) => {
+describe.each(Object.entries({ leases, records, journal, fence, changes }))('a start of the %s', (_, start) => {
   it('warns about tables of another role', async () => {
     const schema = await exposedSchema(start)
     const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
