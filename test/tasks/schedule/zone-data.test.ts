@@ -249,6 +249,15 @@ describe('the stored local time', () => {
     expect(dueAfter(progress, rules)).toBe(progress.next - 1)
   })
 
+  it('a process with the same data does not convert it when it replaces a due time', async () => {
+    const fleet = new Fleet('schedule')
+    await fleet.runUntil('10T10:20', early, '@hourly')
+    await fleet.advanceTo('10T11:05')
+    await fleet.runUntil('10T11:10', early, '@hourly', { timezone: 'Asia/Kolkata' })
+    const record = await fleet.clock.advanceUntil(fleet.store.inspect('job:a#last'))
+    expect(record?.meta).toMatchObject({ last: local.time, local, next: parseTime('10T11:30') })
+  })
+
   it.each([null, { ...local, time: 1e16 }, { ...local, timezone: 7 }, { ...local, offsetMs: '0' }])(
     'the malformed value %j is ignored',
     (malformed) => expect(parseProgress({ last: 1, local: malformed })).toEqual({ last: 1 }),
