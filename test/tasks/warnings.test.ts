@@ -1,6 +1,6 @@
 // The warnings of failing tasks, in virtual time.
 import { beforeEach, expect, it } from 'vitest'
-import { StoreError } from '../../src/index.js'
+import { StoreError, scheduleEach } from '../../src/index.js'
 import { printedWarnings } from '../core/printed.js'
 import { Cluster, type Node, untilAborted } from './cluster.js'
 
@@ -21,6 +21,18 @@ it('failing partitions do not hide a failed schedule, and their events still nam
     expect.stringMatching(/"report" failed: no printer\. .*Fix the cause first\.$/),
   ])
   expect(new Set(cluster.events('work-failed').map(({ key }) => key)).size).toBe(9)
+})
+
+it('failing entries of a schedule set do not hide a failed schedule', async () => {
+  const printed = printedWarnings()
+  const list = () => Array.from({ length: 8 }, (_, id) => ({ id, cron: '10 0 0 * * *' }))
+  scheduleEach(node.leases, 'digest', { list }, () => Promise.reject(new Error('no mail')))
+  node.leases.schedule('report', '30 0 0 * * *', () => Promise.reject(new Error('no printer')))
+  await cluster.advance(40_000)
+  expect(printed).toEqual([
+    ...Array(5).fill(expect.stringMatching(/"digest:\d" failed: no mail/)),
+    expect.stringMatching(/"report" failed: no printer/),
+  ])
 })
 
 it('overdue partitions share one warning', async () => {
