@@ -11,7 +11,6 @@ import { namesOf } from '../../../../src/stores/postgres/driver/names.js'
 import {
   type PostgresClient,
   postgresChanges,
-  postgresFence,
   postgresJournal,
   postgresRecords,
 } from '../../../../src/stores/postgres/index.js'
@@ -55,10 +54,6 @@ const journal: Start = (client, schema) =>
     { namespace: 'n', prefix: '', meets: [] },
     [{ name: 'k', text: '["k","v"]', needs: [] }],
   )
-const fence: Start = async (client, schema) => {
-  const grant = { key: fresh(), holder: 'a', claim: 'a', token: 1 }
-  await postgresFence({ schema }).transaction(client, grant, async () => {})
-}
 const changes: Start = async (client, schema) => {
   const [cache, table] = [createCache(), `followed_${schema}`]
   await admin.query(`create table if not exists ${table} (id int primary key)`)
@@ -128,7 +123,7 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
       return client
     }
 
-    it.each(Object.entries({ leases, records, journal, fence, changes }))(
+    it.each(Object.entries({ leases, records, journal, changes }))(
       'a start of the %s hides the tables in one request',
       async (_, start) => {
         const schema = await exposedSchema(start)
@@ -187,7 +182,7 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
   })
 })
 
-describe.each(Object.entries({ leases, records, journal, fence, changes }))('a start of the %s', (_, start) => {
+describe.each(Object.entries({ leases, records, journal, changes }))('a start of the %s', (_, start) => {
   it('warns about tables of another role', async () => {
     const schema = await exposedSchema(start)
     const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
