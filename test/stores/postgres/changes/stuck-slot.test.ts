@@ -71,7 +71,7 @@ describe('a failed poll rethrows its error', () => {
     async function failWith(code: string, message: string): Promise<void> {
       const error = Object.assign(new Error(message), { code })
       vi.spyOn(tables.driver, 'transaction').mockRejectedValue(error)
-      await expect(replication.refill(state)).rejects.toBe(error)
+      await expect(replication.fillInbox(state)).rejects.toBe(error)
     }
     return { ...database, failWith }
   }
