@@ -1,10 +1,10 @@
 // The buttons of a key. Those that stop a holder or free a key name the token that the user saw.
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
-import { duration } from '../src/tasks/health/words.js'
+import { formatRoughDuration } from '../src/tasks/health/format.js'
 import type { KeyView, LeaseAction, TaskAction } from '../src/ui/views.js'
-import { moment, shown } from './format.js'
-import { act, messageOf } from './server.js'
+import { describeRequestError, postAction } from './api.js'
+import { escapeUnprintable, formatTimestamp } from './format.js'
 
 type Action = LeaseAction | TaskAction
 
@@ -31,8 +31,8 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
   const { key, kind, holders, schedule, partitions } = row
   const run = (action: Action, token?: number) => {
     if (action === 'forget') onResult('Checking that no process is using it. This can take 30 seconds.')
-    void act(action, key, token)
-      .then((isDone) => RESULTS[action][isDone ? 0 : 1], messageOf)
+    void postAction(action, key, token)
+      .then((isDone) => RESULTS[action][isDone ? 0 : 1], describeRequestError)
       .then(onResult)
   }
   const button = (text: string, onClick: () => void, { isDisabled = false, isBad = false } = {}) => (
@@ -47,7 +47,7 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
   return (
     <div class="actions">
       {schedule?.retryableMs !== undefined &&
-        button(`Retry the run scheduled for ${moment(schedule.retryableMs, nowMs)}`, () => run('retry'), {
+        button(`Retry the run scheduled for ${formatTimestamp(schedule.retryableMs, nowMs)}`, () => run('retry'), {
           isDisabled: isRequested,
         })}
       {schedule && button('Run now', () => run('runNow'), { isDisabled: isRequested })}
@@ -67,16 +67,21 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
       {question?.action === 'free' && (
         <Confirm
           {...dialog}
-          title={`Force release ${shown(key)}?`}
+          title={`Force release ${escapeUnprintable(key)}?`}
           verb="Release the key"
           onYes={() => run('free', question.token)}
         >
-          {shown(question.holder)} may still be working. Until it notices (up to {duration(question.ttlMs)}), two
-          processes can work at the same time. Only fenced writes are safe.
+          {escapeUnprintable(question.holder)} may still be working. Until it notices (up to{' '}
+          {formatRoughDuration(question.ttlMs)}), two processes can work at the same time. Only fenced writes are safe.
         </Confirm>
       )}
       {question?.action === 'forget' && (
-        <Confirm {...dialog} title={`Forget ${shown(key)}?`} verb="Delete its records" onYes={() => run('forget')}>
+        <Confirm
+          {...dialog}
+          title={`Forget ${escapeUnprintable(key)}?`}
+          verb="Delete its records"
+          onYes={() => run('forget')}
+        >
           Do this after you have removed it from the code. This deletes its history and paused state. Nothing is deleted
           while a process still uses it.
         </Confirm>
@@ -116,7 +121,7 @@ function Confirm({ name, title, verb, children, onYes, onClose }: ConfirmProps) 
           <button type="button" onClick={() => dialog.current?.close()}>
             Cancel
           </button>
-          <button type="submit" class="is-bad" disabled={typed !== shown(name)}>
+          <button type="submit" class="is-bad" disabled={typed !== escapeUnprintable(name)}>
             {verb}
           </button>
         </div>

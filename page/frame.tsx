@@ -1,12 +1,12 @@
 // The parts that both views have: the header, the state of the connection, and the legend.
 import type { ComponentChildren } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
-import { duration } from '../src/tasks/health/words.js'
-import type { Status } from '../src/ui/views.js'
-import { colourOf, shown } from './format.js'
-import type { Polled } from './server.js'
+import { formatRoughDuration } from '../src/tasks/health/format.js'
+import type { PollStatus } from '../src/ui/views.js'
+import type { PollResult } from './api.js'
+import { escapeUnprintable, processColourClass } from './format.js'
 
-export function Frame({ polled, children }: { polled: Polled<Status>; children: ComponentChildren }) {
+export function Frame({ polled, children }: { polled: PollResult<PollStatus>; children: ComponentChildren }) {
   const { view, failure, nowMs } = polled
   const trouble = failure ?? view?.error
   return (
@@ -17,14 +17,14 @@ export function Frame({ polled, children }: { polled: Polled<Status>; children: 
             <img src="?file=icon" alt="" width="26" height="26" />
             Holdfast
           </a>
-          {view && <span class="store">{shown(view.store)}</span>}
+          {view && <span class="store">{escapeUnprintable(view.store)}</span>}
           <span class={trouble ? 'age is-failing' : 'age'}>{ageText(view?.polledMs, nowMs)}</span>
         </div>
       </header>
       <main>
         {failure && (
           <p class="notice is-bad" role="alert">
-            {shown(failure)}
+            {escapeUnprintable(failure)}
           </p>
         )}
         {children}
@@ -50,7 +50,9 @@ function Footer() {
 
 function ageText(polledMs: number | undefined, nowMs: number): string {
   if (polledMs === undefined) return 'Reading the store…'
-  return nowMs - polledMs < 4_000 ? 'Live' : `Updated ${duration(nowMs - polledMs)} ago`
+  return nowMs - polledMs < 4_000 ? 'Live' : `Updated ${formatRoughDuration(nowMs - polledMs)} ago`
 }
 
-export const Process = ({ name }: { name: string }) => <span class={`process ${colourOf(name)}`}>{shown(name)}</span>
+export const ProcessLabel = ({ name }: { name: string }) => (
+  <span class={`process ${processColourClass(name)}`}>{escapeUnprintable(name)}</span>
+)

@@ -1,8 +1,9 @@
 // The problems: in the list each leads to its key, and there it comes with advice.
+
+import { describeStuckKey } from '../src/tasks/health/format.js'
 import type { ProblemName } from '../src/tasks/health/problem-names.js'
-import { stuckText } from '../src/tasks/health/words.js'
-import type { Fold, ProblemLine, ProblemView } from '../src/ui/views.js'
-import { linkTo, shown, withCommas } from './format.js'
+import type { ProblemGroup, ProblemLine, ProblemView } from '../src/ui/views.js'
+import { escapeUnprintable, linkTo, withCommas } from './format.js'
 
 const ADVICE: Record<ProblemName, string> = {
   'Store down': 'The data below may be stale. Check the server and the credentials with "holdfast doctor".',
@@ -68,7 +69,7 @@ function Lines({ problems, nowMs, count = 0, isOfKey = false }: ProblemsProps) {
             ) : (
               <a class="problem" href={linkTo(key)}>
                 <strong class="warning">{name}</strong>
-                <span class="key">{shown(key)}</span>
+                <span class="key">{escapeUnprintable(key)}</span>
                 <span>{detailOf(problem, nowMs)}</span>
               </a>
             )}
@@ -82,15 +83,16 @@ function Lines({ problems, nowMs, count = 0, isOfKey = false }: ProblemsProps) {
 
 type LineProps = { problem: ProblemView; nowMs: number }
 
-const Folded = ({ problem, fold, nowMs }: LineProps & { fold: Fold }) => (
+const Folded = ({ problem, fold, nowMs }: LineProps & { fold: ProblemGroup }) => (
   <details>
     <summary class="problem">
       <strong class="warning">{problem.name}</strong>
       <span>
-        <span class="key">{shown(fold.prefix)}…</span> <span class="tag">{withCommas(fold.count)} keys</span>
+        <span class="key">{escapeUnprintable(fold.prefix)}…</span>{' '}
+        <span class="tag">{withCommas(fold.count)} keys</span>
       </span>
       <span>
-        <span class="quiet">For example, {shown(problem.key)}:</span> {detailOf(problem, nowMs)}
+        <span class="quiet">For example, {escapeUnprintable(problem.key)}:</span> {detailOf(problem, nowMs)}
       </span>
     </summary>
     <Lines problems={fold.problems} count={fold.count} nowMs={nowMs} />
@@ -114,4 +116,4 @@ const Explained = ({ problem, nowMs }: LineProps) => (
 )
 
 const detailOf = ({ detail, hold }: ProblemView, nowMs: number): string =>
-  shown(hold ? stuckText(hold.holder, nowMs - hold.sinceMs, hold.waiters) : detail)
+  escapeUnprintable(hold ? describeStuckKey(hold.holder, nowMs - hold.sinceMs, hold.waiters) : detail)

@@ -1,8 +1,8 @@
 // Bars that show which process held a key when. Screen readers skip them, because a table says the same.
-import type { Status, Term } from '../src/ui/views.js'
-import { OUTCOMES } from './cells.js'
-import { colourOf, shown, timeOfDay } from './format.js'
-import { Process } from './frame.js'
+import type { PollStatus, Term } from '../src/ui/views.js'
+import { OUTCOME_LABELS } from './cells.js'
+import { escapeUnprintable, formatTimeOfDay, processColourClass } from './format.js'
+import { ProcessLabel } from './frame.js'
 
 const LANES_MAX = 5
 const PROCESSES_MAX = 20
@@ -10,7 +10,7 @@ const TICKS = 6
 /** Partitions that a process gets or loses within this time have moved together. */
 const TOGETHER_MS = 1_500
 
-export interface Range {
+export interface TimeRange {
   readonly nowMs: number
   readonly rangeMs: number
   /** The page knows nothing of the time before, except how long the first holders had held their keys. */
@@ -22,15 +22,15 @@ export interface Range {
 const CURRENT_MS = 5_000
 
 /** False if the polls fail or lag behind. */
-export const isCurrent = ({ sinceMs, polledMs = sinceMs, error }: Status, nowMs: number): boolean =>
+export const isDataFresh = ({ sinceMs, polledMs = sinceMs, error }: PollStatus, nowMs: number): boolean =>
   error === undefined && nowMs - polledMs < CURRENT_MS
 
-export function rangeOf(status: Status, nowMs: number, rangeMs: number): Range {
+export function buildTimeRange(status: PollStatus, nowMs: number, rangeMs: number): TimeRange {
   const { sinceMs, polledMs = sinceMs } = status
-  return { nowMs, rangeMs, sinceMs, untilMs: isCurrent(status, nowMs) ? nowMs : polledMs }
+  return { nowMs, rangeMs, sinceMs, untilMs: isDataFresh(status, nowMs) ? nowMs : polledMs }
 }
 
-const percent = ({ nowMs, rangeMs }: Range, ms: number): number =>
+const percent = ({ nowMs, rangeMs }: TimeRange, ms: number): number =>
   Math.min(100, Math.max(0, 100 - (100 * (nowMs - ms)) / rangeMs))
 
 export interface TermGroup extends Term {
@@ -39,7 +39,7 @@ export interface TermGroup extends Term {
 }
 
 /** Joins the terms of partitions that one process got together and lost together. `terms` is sorted by start. */
-export function groupPartitions(terms: readonly Term[]): TermGroup[] {
+export function groupPartitionTerms(terms: readonly Term[]): TermGroup[] {
   const groups: TermGroup[] = []
   for (const term of terms) {
     const { holder, partition, startMs, end } = term
@@ -57,7 +57,7 @@ export function groupPartitions(terms: readonly Term[]): TermGroup[] {
 }
 
 /** Terms that overlap get separate lanes. */
-export function Track({ terms, range }: { terms: readonly Term[]; range: Range }) {
+export function Track({ terms, range }: { terms: readonly Term[]; range: TimeRange }) {
   const laneEnds: number[] = []
   const bars = terms.map((term) => {
     const free = laneEnds.findIndex((endMs) => endMs <= term.startMs + 600)
@@ -76,9 +76,9 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: Range }
         return (
           <span
             key={`${partition} ${token}`}
-            class={`term ${colourOf(holder)} is-${end?.how ?? 'held'} ${isUnsuccessful ? 'is-unsuccessful' : ''}`}
+            class={`term ${processColourClass(holder)} is-${end?.how ?? 'held'} ${isUnsuccessful ? 'is-unsuccessful' : ''}`}
             style={{ right: `${100 - to}%`, width: `${to - from}%`, top: `${lane * height}%`, height: `${height}%` }}
-            title={`${shown(holder)}, from ${timeOfDay(startMs)}${run ? `: ${OUTCOMES[run.outcome]}` : ''}`}
+            title={`${escapeUnprintable(holder)}, from ${formatTimeOfDay(startMs)}${run ? `: ${OUTCOME_LABELS[run.outcome]}` : ''}`}
           />
         )
       })}
@@ -87,7 +87,7 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: Range }
 }
 
 /** One line for each process, and a time axis. */
-export function Timeline({ terms, range }: { terms: readonly Term[]; range: Range }) {
+export function Timeline({ terms, range }: { terms: readonly Term[]; range: TimeRange }) {
   const holders = [...new Set(terms.map(({ holder }) => holder))].slice(-PROCESSES_MAX)
   const unitMs = range.rangeMs > 60_000 ? 60_000 : 1_000
   const stepMs = Math.ceil(range.rangeMs / TICKS / unitMs) * unitMs
@@ -96,7 +96,7 @@ export function Timeline({ terms, range }: { terms: readonly Term[]; range: Rang
     <div class="timeline" aria-hidden="true">
       {holders.map((name) => (
         <div class="line" key={name}>
-          <Process name={name} />
+          <ProcessLabel name={name} />
           <Track terms={terms.filter(({ holder }) => holder === name)} range={range} />
         </div>
       ))}
@@ -107,7 +107,7 @@ export function Timeline({ terms, range }: { terms: readonly Term[]; range: Rang
             .filter((ms) => Math.abs(percent(range, ms) - 50) < 44)
             .map((ms) => (
               <span key={ms} class={(ms / stepMs) % 2 ? 'is-minor' : ''} style={{ left: `${percent(range, ms)}%` }}>
-                {timeOfDay(ms).slice(0, stepMs < 60_000 ? 8 : 5)}
+                {formatTimeOfDay(ms).slice(0, stepMs < 60_000 ? 8 : 5)}
               </span>
             ))}
         </div>

@@ -1,6 +1,6 @@
 // The main entry of the package: everything that can be imported from `holdfast`.
 
-export type { Leases, TryHeld, Work } from './client/create-leases.js'
+export type { Leases, TryHeld, Work } from './client/client.js'
 export type {
   Holder,
   LastRun,

@@ -1,6 +1,6 @@
 // The errors that only the cache throws.
 import { HoldfastError, registerError } from '../core/errors.js'
-import { keyInMessage, pathInMessage } from './names.js'
+import { describeCacheKey, describeValuePath } from './names.js'
 import type { CacheKey } from './types.js'
 
 const ADVICE = {
@@ -19,7 +19,10 @@ export class LoadTimeoutError extends HoldfastError {
 
   constructor(namespace: string, key: CacheKey, timeoutMs: number, where: keyof typeof ADVICE = 'loader') {
     const advice = ADVICE[where]
-    super('LOAD_TIMEOUT', `loading ${keyInMessage(key)} of "${namespace}" took longer than ${timeoutMs} ms: ${advice}`)
+    super(
+      'LOAD_TIMEOUT',
+      `loading ${describeCacheKey(key)} of "${namespace}" took longer than ${timeoutMs} ms: ${advice}`,
+    )
     this.namespace = namespace
     this.key = key
   }
@@ -33,7 +36,7 @@ export class NotCacheableError extends HoldfastError {
   readonly path: string
 
   constructor(path: string, reason: string, options?: { cause?: unknown }) {
-    super('NOT_CACHEABLE', `value${pathInMessage(path)} cannot be cached: ${reason}`, options)
+    super('NOT_CACHEABLE', `value${describeValuePath(path)} cannot be cached: ${reason}`, options)
     this.path = path
   }
 }

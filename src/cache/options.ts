@@ -1,16 +1,23 @@
 // Checks the options of a cache and of a namespace.
-import { checkBoolean, checkDuration, checkFunction, checkInteger, notString, type Range } from '../core/checks.js'
+import {
+  checkBoolean,
+  checkDuration,
+  checkFunction,
+  checkInteger,
+  type NumberRange,
+  notAStringHint,
+} from '../core/checks.js'
 import type { Clock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import { warn } from '../core/warnings.js'
-import { type Converter, versionOf } from './converters.js'
-import { mistake } from './trouble.js'
+import { type Converter, converterVersion } from './converters.js'
 import type { CacheOptions, CacheTypes, NamespaceOptions } from './types.js'
+import { buildMistakeWarning } from './warnings.js'
 
 /** Every entry must expire, because if an invalidation is lost, only the TTL removes the stale value. */
-export const DURATION_RANGE: Range = { max: 3_650 * 86_400_000, maxText: 'ten years' }
-const TIMEOUT_RANGE: Range = { ...DURATION_RANGE, min: 1 }
+export const DURATION_RANGE: NumberRange = { max: 3_650 * 86_400_000, maxText: 'ten years' }
+const TIMEOUT_RANGE: NumberRange = { ...DURATION_RANGE, min: 1 }
 const LEVELS: readonly unknown[] = [undefined, 'eventual', 'read-after-write', 'strong']
 
 export function checkCacheOptions(options: CacheOptions): void {
@@ -40,13 +47,17 @@ export function checkCacheOptions(options: CacheOptions): void {
   if (onEvent !== undefined) checkFunction('onEvent', onEvent)
   if (storeTimeoutMs !== undefined) checkDuration('storeTimeoutMs', storeTimeoutMs, TIMEOUT_RANGE)
   for (const name of ['maxFallbackLoads', 'maxMemoryBytes'] as const) {
-    if (options[name] !== undefined) checkInteger(name, options[name], { endless: true })
+    if (options[name] !== undefined) checkInteger(name, options[name], { allowsInfinity: true })
   }
 }
 
 function checkVerifyRate(rate: unknown): void {
   if (rate === undefined || (typeof rate === 'number' && rate >= 0 && rate <= 1)) return
-  throw new InvalidArgumentError('verifyRate', rate, `must be a fraction from 0 to 1, such as 0.01${notString(rate)}`)
+  throw new InvalidArgumentError(
+    'verifyRate',
+    rate,
+    `must be a fraction from 0 to 1, such as 0.01${notAStringHint(rate)}`,
+  )
 }
 
 function checkTypes(types: CacheTypes): void {
@@ -150,7 +161,7 @@ function checkWriters<Key, Value>(options: NamespaceOptions<Key, Value>): void {
 }
 
 /** `option` is the name of the `version` in the warning. */
-export function warnOfIgnoredVersion(clock: Clock, option: string, converter: Converter | undefined): void {
-  if (converter?.version === undefined || versionOf(converter) !== undefined) return
-  warn(clock, mistake(option, `${option} is ignored`, 'Use a number or a non-empty string'))
+export function warnIfVersionIgnored(clock: Clock, option: string, converter: Converter | undefined): void {
+  if (converter?.version === undefined || converterVersion(converter) !== undefined) return
+  warn(clock, buildMistakeWarning(option, `${option} is ignored`, 'Use a number or a non-empty string'))
 }

@@ -7,12 +7,12 @@ import { Timeline } from '../core/timeline.js'
  * relies on the answer until `TRUST_MS` after it sent the request. Counting from the arrival of the answer would be
  * unsafe: a process that was paused in between would treat an old answer as new.
  */
-export const TRUST_MS = 800
-export const REFRESH_MS = TRUST_MS / 2
+export const STATUS_TRUST_MS = 800
+export const STATUS_REFRESH_MS = STATUS_TRUST_MS / 2
 /** How long `clear` waits, so that no process still trusts the old epoch. */
-export const CLEAR_MS = 1_000
+export const CLEAR_PROPAGATION_MS = 1_000
 
-export class Time {
+export class CacheTime {
   readonly clock: Clock
   readonly #timeline: Timeline
   #lastMs: number
@@ -38,7 +38,7 @@ export class Time {
   }
 
   /** Sets a timer that does not keep the process alive. */
-  inBackground(delayMs: number, run: () => void): Timer {
+  setBackgroundTimer(delayMs: number, run: () => void): Timer {
     const timer = this.clock.setTimer(delayMs, run)
     timer.keepAlive(false)
     return timer

@@ -36,12 +36,12 @@ type Found<Name extends keyof Packages> = {
 const beside = [import.meta.url]
 
 /** Makes the search include the packages that `script` can import. `script` is a file URL. */
-export function lookBeside(script: string): void {
+export function addClientSearchPath(script: string): void {
   beside.push(script)
 }
 
 /** The scripts that `lookBeside` has added, to be passed on to child processes. */
-export const scriptsBeside = (): readonly string[] => beside.slice(1)
+export const extraClientSearchPaths = (): readonly string[] => beside.slice(1)
 
 function places(): readonly string[] {
   try {

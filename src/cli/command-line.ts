@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs'
 import { Command, CommanderError } from 'commander'
 import { hidePasswords } from '../core/passwords.js'
-import { lookBeside } from './clients.js'
+import { addClientSearchPath } from './clients.js'
 import { addActions } from './commands/actions.js'
 import { addCheck } from './commands/check.js'
 import { addDemo } from './commands/demo.js'
@@ -18,10 +18,10 @@ import { addShow } from './commands/show.js'
 import { addUi } from './commands/ui.js'
 import { addWatch } from './commands/watch.js'
 import { EXIT, usageError } from './exit.js'
-import { cliFile } from './files.js'
+import { resolveCliFile } from './files.js'
 import { SCHEMES } from './stores/index.js'
 import { log } from './text.js'
-import { logOwnWarning } from './warnings.js'
+import { logHoldfastWarning } from './warnings.js'
 
 const HELP = `
 The store is taken from --store URL, then HOLDFAST_STORE, then { "store": "URL" } in
@@ -33,7 +33,7 @@ Store URLs:
 A failure prints one line; HOLDFAST_DEBUG=1 adds the stack trace. See also: holdfast COMMAND --help`
 
 function program(): Command {
-  const { version } = JSON.parse(readFileSync(cliFile('../../package.json'), 'utf8')) as {
+  const { version } = JSON.parse(readFileSync(resolveCliFile('../../package.json'), 'utf8')) as {
     version: string
   }
   const root = new Command('holdfast')
@@ -76,8 +76,8 @@ function program(): Command {
 }
 
 export async function runAndExit(clientsBeside: string | undefined): Promise<never> {
-  if (clientsBeside !== undefined) lookBeside(clientsBeside)
-  if (!process.env.HOLDFAST_DEBUG) process.removeAllListeners('warning').on('warning', logOwnWarning)
+  if (clientsBeside !== undefined) addClientSearchPath(clientsBeside)
+  if (!process.env.HOLDFAST_DEBUG) process.removeAllListeners('warning').on('warning', logHoldfastWarning)
   process.stdout.on('error', exitWithoutOutput)
   process.stderr.on('error', () => {})
   try {

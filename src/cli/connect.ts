@@ -6,10 +6,10 @@ import { systemClock } from '../core/clock.js'
 import { warn } from '../core/warnings.js'
 import { configFiles, readConfig } from './config.js'
 import { CliError, EXIT } from './exit.js'
-import { silenceUrlAdvice } from './stores/foreign-parameters.js'
-import { openUrl } from './stores/index.js'
-import type { Connection, OpenOptions } from './stores/scheme.js'
-import { defaultPath, sqlitePath, sqliteUrl } from './stores/sqlite/url.js'
+import { openStoreUrl } from './stores/index.js'
+import type { OpenOptions, StoreConnection } from './stores/scheme.js'
+import { defaultStorePath, pathToSqliteUrl, sqliteUrlToPath } from './stores/sqlite/url.js'
+import { silenceUrlWarnings } from './stores/url-warnings.js'
 import { log } from './text.js'
 
 export interface StoreChoice {
@@ -31,7 +31,7 @@ export function chooseStore(
   const configured = readConfig(files)
   if (url === '') warnOfEmptyVariable(configured?.file)
   if (configured !== undefined) return { ...configured, isDefault: false }
-  return { url: sqliteUrl(defaultPath(env)), isDefault: true }
+  return { url: pathToSqliteUrl(defaultStorePath(env)), isDefault: true }
 }
 
 /**
@@ -51,9 +51,9 @@ function warnOfEmptyVariable(file: string | undefined): void {
 export async function connect(
   { url, isDefault, file }: StoreChoice,
   { reads = false, forDoctor = false }: OpenOptions & { forDoctor?: boolean } = {},
-): Promise<Connection> {
-  if (isDefault && !reads) makeFolder(dirname(sqlitePath(url)))
-  const connection = await openUrl(url, { reads }).catch((cause: unknown) => {
+): Promise<StoreConnection> {
+  if (isDefault && !reads) makeFolder(dirname(sqliteUrlToPath(url)))
+  const connection = await openStoreUrl(url, { reads }).catch((cause: unknown) => {
     if (file === undefined || !(cause instanceof CliError)) throw cause
     throw new CliError(cause.exitCode, `${file}: ${cause.message}`, { cause })
   })
@@ -73,10 +73,10 @@ export async function connect(
 export async function connectAs(
   flags: { store?: string; quiet?: boolean },
   { keepsRunning = false, ...options }: OpenOptions & { keepsRunning?: boolean } = {},
-): Promise<Connection> {
-  if (flags.quiet) silenceUrlAdvice()
+): Promise<StoreConnection> {
+  if (flags.quiet) silenceUrlWarnings()
   const choice = chooseStore(flags.store)
-  const namesStore = choice.isDefault && (!flags.quiet || keepsRunning || !existsSync(sqlitePath(choice.url)))
+  const namesStore = choice.isDefault && (!flags.quiet || keepsRunning || !existsSync(sqliteUrlToPath(choice.url)))
   const connection = await connect(choice, options)
   if (namesStore) log(`using ${connection.shown} (choose another store with --store or HOLDFAST_STORE)`)
   return connection

@@ -1,6 +1,6 @@
 // The exit codes and errors of `holdfast`. The codes follow sysexits.h where possible, so that they rarely collide with
 // a code that `run` passes on from its command.
-import { hidePasswordsIn } from '../core/passwords.js'
+import { hidePasswordsInError } from '../core/passwords.js'
 
 export const EXIT = {
   ok: 0,
@@ -38,7 +38,7 @@ export class CliError extends Error {
 
   constructor(exitCode: number, message: string, options?: { cause?: unknown; summary?: string }) {
     super(message, options)
-    hidePasswordsIn(options?.cause)
+    hidePasswordsInError(options?.cause)
     this.name = 'CliError'
     this.exitCode = exitCode
     this.summary = options?.summary ?? message

@@ -2,4 +2,4 @@
 import { fileURLToPath } from 'node:url'
 
 /** `path` is relative to the folder `cli/`. A program that is started this way must be listed in the build script. */
-export const cliFile = (path: string): string => fileURLToPath(new URL(`../cli/${path}`, import.meta.url))
+export const resolveCliFile = (path: string): string => fileURLToPath(new URL(`../cli/${path}`, import.meta.url))

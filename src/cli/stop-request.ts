@@ -2,7 +2,7 @@
 // `npm start` or `npx` passes its own copy on.
 
 /** Signals within this time of the first one belong to the same request. */
-export const ONE_REQUEST_MS = 1_000
+export const DUPLICATE_SIGNAL_WINDOW_MS = 1_000
 
 /** Calls `stop` at a request to stop. A second request ends the process, as if there were no handler. */
 export function onStopRequest(stop: () => void): void {
@@ -11,7 +11,7 @@ export function onStopRequest(stop: () => void): void {
     for (const signal of signals) process.off(signal, listener)
   }
   const listener = (): void => {
-    setTimeout(restoreDefault, ONE_REQUEST_MS).unref()
+    setTimeout(restoreDefault, DUPLICATE_SIGNAL_WINDOW_MS).unref()
     stop()
   }
   for (const signal of signals) process.on(signal, listener)

@@ -7,7 +7,7 @@ export const REPEAT_CAUTION = 'the job must be safe to run twice'
 const UNIT_MS: Readonly<Record<string, number>> = { s: 1_000, m: 60_000, h: 3_600_000 }
 
 /** Formats a duration as a user would type it on the command line, such as `90s` or `2h`. */
-export function exactDuration(ms: number): string {
+export function formatExactDuration(ms: number): string {
   for (const unit of ['h', 'm', 's']) {
     const factor = UNIT_MS[unit] ?? 1
     if (ms >= factor && ms % factor === 0) return `${ms / factor}${unit}`
@@ -21,7 +21,7 @@ export { describeDuration as roughDuration } from '../core/durations.js'
 const UNPRINTABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu
 
 /** Makes text safe for a terminal by writing control characters as `\u{…}`. */
-export const printable = (text: string): string =>
+export const escapeUnprintable = (text: string): string =>
   text.replace(UNPRINTABLE, (character) => `\\u{${(character.codePointAt(0) ?? 0).toString(16)}}`)
 
 let hasStatus = false
@@ -31,7 +31,7 @@ export function showStatus(text: string): void {
   const erase = hasStatus ? '\r\x1b[K' : ''
   hasStatus = text !== ''
   // Line wrapping is turned off for the text, because only one row can be erased.
-  process.stderr.write(hasStatus ? `${erase}\x1b[?7lholdfast: ${printable(text)}\x1b[?7h` : erase)
+  process.stderr.write(hasStatus ? `${erase}\x1b[?7lholdfast: ${escapeUnprintable(text)}\x1b[?7h` : erase)
 }
 
 /**
@@ -40,29 +40,29 @@ export function showStatus(text: string): void {
  */
 export function log(...clauses: readonly string[]): void {
   showStatus('')
-  process.stderr.write(`holdfast: ${printable(clauses.map(hidePasswords).join('; '))}\n`)
+  process.stderr.write(`holdfast: ${escapeUnprintable(clauses.map(hidePasswords).join('; '))}\n`)
 }
 
 /** Formats the output of `--json`. */
-export const jsonText = (value: unknown): string => `${JSON.stringify(value, null, 2)}\n`
+export const formatJson = (value: unknown): string => `${JSON.stringify(value, null, 2)}\n`
 
 /** Formats a name. Backslashes are escaped too, so that different names never look the same. */
-export const shownName = (name: string): string => printable(name.replaceAll('\\', '\\\\'))
+export const escapeName = (name: string): string => escapeUnprintable(name.replaceAll('\\', '\\\\'))
 
 /** Quotes user input for a message, without passwords and shortened to 80 characters. */
 export function quote(input: string): string {
   const text = hidePasswords(input)
-  return JSON.stringify(printable(text.length > 80 ? `${text.slice(0, 77)}...` : text))
+  return JSON.stringify(escapeUnprintable(text.length > 80 ? `${text.slice(0, 77)}...` : text))
 }
 
 /** The space between the columns of a table. */
-export const GAP = '  '
+export const COLUMN_GAP = '  '
 
 export const columnWidths = (heading: readonly string[], rows: readonly (readonly string[])[]): number[] =>
   heading.map((title, column) => rows.reduce((widest, row) => Math.max(widest, width(row[column] ?? '')), width(title)))
 
 /** Formats rows as a table. A column is right-aligned if its heading is in `right`. */
-export function table(
+export function formatTable(
   heading: readonly string[],
   rows: readonly (readonly string[])[],
   right: ReadonlySet<string> = new Set(),
@@ -74,7 +74,7 @@ export function table(
         const padding = ' '.repeat(Math.max(0, (widths[column] ?? 0) - width(cell)))
         return right.has(heading[column] ?? '') ? padding + cell : cell + padding
       })
-      .join(GAP)
+      .join(COLUMN_GAP)
       .trimEnd()
   return [heading, ...rows].map((cells) => `${line(cells)}\n`).join('')
 }

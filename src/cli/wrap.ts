@@ -1,5 +1,5 @@
 // Wraps `doctor`'s report to the width of the terminal. In a pipe nothing is wrapped, so that `grep` finds whole findings.
-import { columnWidths, GAP } from './text.js'
+import { COLUMN_GAP, columnWidths } from './text.js'
 
 const INDENT = '  '
 /** A narrower column is harder to read than a line that overflows. */
@@ -22,7 +22,7 @@ function linesOf(text: string, width: number): string[] {
 }
 
 /** Wraps with a hanging indent. The text after "run: " is a command to copy, so it stays on one line. */
-export function paragraph(text: string, width: number = terminalWidth()): string {
+export function wrapParagraph(text: string, width: number = terminalWidth()): string {
   if (text.length <= width) return `${text}\n`
   const [, prose = text, ...command] = /^(.*? run:) (.*)$/.exec(text) ?? []
   return `${[...linesOf(prose, width - INDENT.length), ...command].join(`\n${INDENT}`)}\n`
@@ -36,7 +36,7 @@ export function wrapColumn(
 ): string[][] {
   const column = heading.indexOf(title)
   const others = columnWidths(heading, rows).filter((_, i) => i !== column)
-  const width = others.reduce((left, other) => left - other - GAP.length, terminalWidth())
+  const width = others.reduce((left, other) => left - other - COLUMN_GAP.length, terminalWidth())
   return rows.flatMap((row) =>
     linesOf(row[column] ?? '', width).map((line, number) =>
       row.map((cell, i) => (i === column ? line : number === 0 ? cell : '')),

@@ -2,32 +2,32 @@
 // is inspected for the details.
 import { LeaseHeldError } from '../core/errors.js'
 import type { LeaseRecord } from '../protocol/contract.js'
-import type { Context } from './context.js'
+import type { ClientContext } from './context.js'
 import type { LeaseSettings } from './options.js'
-import { storedNumber } from './task-kinds.js'
-import type { Taken } from './waiter.js'
+import { readTaskStateNumber } from './task-kinds.js'
+import type { KeyHeldResult } from './waiter.js'
 
 /** Short, because the caller's `waitMs` is already over. After this timeout, the error is made without the details. */
 const INSPECT_TIMEOUT_MS = 250
 
-export class HeldErrors {
-  readonly #context: Context
+export class HeldErrorFactory {
+  readonly #context: ClientContext
   /**
    * The inspections in flight, by key. If several callers stop waiting for a key together, they share one inspection.
    */
   readonly #inspections = new Map<string, Promise<LeaseRecord | null>>()
 
-  constructor(context: Context) {
+  constructor(context: ClientContext) {
     this.#context = context
   }
 
-  async of(taken: Taken, { limit }: LeaseSettings): Promise<LeaseHeldError> {
+  async create(taken: KeyHeldResult, { limit }: LeaseSettings): Promise<LeaseHeldError> {
     const isObserved = this.#context.store.capabilities.clock === 'observed'
     const [details, task] = await Promise.all([this.#detailsOf(taken, limit), this.#taskOf(taken.key)])
     return new LeaseHeldError(taken.key, { ...taken, ...details, task }, taken.waitedMs, isObserved)
   }
 
-  async #detailsOf(taken: Taken, limit: number): Promise<object> {
+  async #detailsOf(taken: KeyHeldResult, limit: number): Promise<object> {
     // A call that has not waited for this client's own lease fails without a request.
     if (taken.own !== undefined && taken.waitedMs < INSPECT_TIMEOUT_MS) return taken.own
     const record = await this.#inspect(taken.key)
@@ -45,8 +45,8 @@ export class HeldErrors {
     const [, name, suffix] = /^(.+)#(last|plan|members|0|[1-9]\d{0,3})$/su.exec(key) ?? []
     if (name === undefined) return undefined
     if (suffix === 'last')
-      return storedNumber(await this.#inspect(key), 'last') === undefined ? undefined : `the schedule "${name}"`
-    const count = storedNumber(await this.#inspect(`${name}#plan`), 'count')
+      return readTaskStateNumber(await this.#inspect(key), 'last') === undefined ? undefined : `the schedule "${name}"`
+    const count = readTaskStateNumber(await this.#inspect(`${name}#plan`), 'count')
     return count === undefined || Number(suffix) >= count ? undefined : `the partitions "${name}"`
   }
 
@@ -63,7 +63,11 @@ export class HeldErrors {
   }
 }
 
-function detailsOf(record: LeaseRecord | null, taken: Taken, limit: number): { heldMs?: number; permits?: number } {
+function detailsOf(
+  record: LeaseRecord | null,
+  taken: KeyHeldResult,
+  limit: number,
+): { heldMs?: number; permits?: number } {
   if (record?.state !== 'held' || record.holder !== taken.holder) return {}
   const holders = record.holders ?? []
   const permits = Math.min(limit, ...holders.map((holder) => holder.limit))

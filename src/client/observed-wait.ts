@@ -2,14 +2,18 @@
 import { HoldfastError } from '../core/errors.js'
 import type { ObservedWait } from '../core/telemetry.js'
 import type { LeaseSettings } from './options.js'
-import { type Callbacks, isTaken } from './waiter.js'
+import { isKeyHeldResult, type WaiterCallbacks } from './waiter.js'
 
-export function observedCallbacks(wait: ObservedWait, settings: LeaseSettings, callbacks: Callbacks): Callbacks {
+export function withWaitTelemetry(
+  wait: ObservedWait,
+  settings: LeaseSettings,
+  callbacks: WaiterCallbacks,
+): WaiterCallbacks {
   return {
     ...callbacks,
     onHeld: (holder) => wait.heldBy(holder),
     resolve(result) {
-      if (!isTaken(result)) wait.granted(result)
+      if (!isKeyHeldResult(result)) wait.granted(result)
       else if (settings.waitMs === 0) wait.dropped(true)
       else wait.gaveUp('LEASE_HELD')
       callbacks.resolve(result)

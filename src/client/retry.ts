@@ -2,7 +2,7 @@
 // policy is a pure function of the situation: the number of attempts, the time, and the last result.
 
 import { backoffMs } from '../core/backoff.js'
-import { checkDuration, checkInteger, notString } from '../core/checks.js'
+import { checkDuration, checkInteger, notAStringHint } from '../core/checks.js'
 import { InvalidArgumentError, type StoreError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import type { QueueRequest } from '../protocol/contract.js'
@@ -30,7 +30,7 @@ export interface Situation {
 export type RetryPolicy = (situation: Situation) => number | null
 
 /** Calls the policy of the option `option`, and checks its result. */
-export function askPolicy(option: string, policy: RetryPolicy, situation: Situation): number | null {
+export function callRetryPolicy(option: string, policy: RetryPolicy, situation: Situation): number | null {
   const delayMs: unknown = policy(situation)
   if (delayMs === null || (typeof delayMs === 'number' && delayMs >= 0)) return delayMs
   // An async policy gets the error below. Its own rejection must not end the process.
@@ -63,7 +63,7 @@ export function fixed(options: { readonly delayMs: number } & AttemptLimit): Ret
   checkOptions(options, ['delayMs', 'maxAttempts'])
   const { delayMs, maxAttempts = Number.POSITIVE_INFINITY } = options
   checkDuration('delayMs', delayMs)
-  checkInteger('maxAttempts', maxAttempts, { min: 1, endless: true })
+  checkInteger('maxAttempts', maxAttempts, { min: 1, allowsInfinity: true })
   return ({ attempt }) => (attempt >= maxAttempts ? null : delayMs)
 }
 
@@ -85,8 +85,8 @@ export function exponential(
   checkDuration('maxMs', maxMs)
   if (maxMs < minMs) throw new InvalidArgumentError('maxMs', maxMs, `must not be below minMs (${minMs})`)
   if (typeof jitter !== 'number' || !(jitter >= 0 && jitter <= 1))
-    throw new InvalidArgumentError('jitter', jitter, `must be a number from 0 to 1${notString(jitter)}`)
-  checkInteger('maxAttempts', maxAttempts, { min: 1, endless: true })
+    throw new InvalidArgumentError('jitter', jitter, `must be a number from 0 to 1${notAStringHint(jitter)}`)
+  checkInteger('maxAttempts', maxAttempts, { min: 1, allowsInfinity: true })
   return ({ attempt, random }) => (attempt >= maxAttempts ? null : backoffMs(attempt, { minMs, maxMs, jitter }, random))
 }
 
@@ -100,7 +100,7 @@ export const defaultRetry: RetryPolicy = ({ attempt, error, random }) =>
  * The default policy while the store notifies a waiting client of every write to the key. The delays can be long,
  * because the client polls only in case the notifications stop without an error.
  */
-export const watchedRetry: RetryPolicy = ({ random }) => 2_000 * (1 + random)
+export const retryWhileWatching: RetryPolicy = ({ random }) => 2_000 * (1 + random)
 
 /** A client that waits in the store's queue repeats its request at this interval, to show that the client is alive. */
 export const QUEUE_POLL_MS = 1_000
@@ -115,5 +115,5 @@ export const QUEUE_REQUEST: QueueRequest = { pollMs: 1_500 }
 /** Polls are aligned to ticks of this length, so that the store can batch the polls of many keys. */
 const POLL_TICK_MS = 50
 
-export const untilNextPollMs = (nowMs: number): number =>
+export const nextPollDelayMs = (nowMs: number): number =>
   Math.floor((nowMs + QUEUE_POLL_MS) / POLL_TICK_MS) * POLL_TICK_MS - nowMs

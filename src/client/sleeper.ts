@@ -1,8 +1,8 @@
 // The sleep between two attempts to acquire a key. When the key may have become free, the store sends a wake-up, which
 // ends the sleep early. If the wake-up is lost, a timer still ends the sleep, so the caller is only delayed (G8).
 
-import { untraced } from '../core/telemetry.js'
-import type { Context } from './context.js'
+import { runUntraced } from '../core/telemetry.js'
+import type { ClientContext } from './context.js'
 
 /** The pause before a failed watch is reopened. */
 const REWATCH_MS = 1_000
@@ -10,7 +10,7 @@ const REWATCH_MS = 1_000
 const WAIT_ENDED = new Error('the wait is over')
 
 export class Sleeper {
-  readonly #context: Context
+  readonly #context: ClientContext
   readonly #key: string
   #watch: AbortController | undefined
   #failedMs = Number.NEGATIVE_INFINITY
@@ -18,12 +18,12 @@ export class Sleeper {
   /** A wake-up arrived between two sleeps, so the next sleep is skipped. */
   #isPending = false
 
-  constructor(context: Context, key: string) {
+  constructor(context: ClientContext, key: string) {
     this.#context = context
     this.#key = key
   }
 
-  hasFailedRecently(nowMs: number): boolean {
+  hasWatchFailedRecently(nowMs: number): boolean {
     return nowMs - this.#failedMs <= 2 * REWATCH_MS
   }
 
@@ -52,7 +52,7 @@ export class Sleeper {
     this.#watch = new AbortController()
     const { signal } = this.#watch
     // The store may open a connection for this subscription, and keep it for later callers.
-    void untraced(() => this.#listen(claim, signal))
+    void runUntraced(() => this.#listen(claim, signal))
   }
 
   /** Ends the subscription and the current sleep. */

@@ -3,7 +3,7 @@
 // lock is a problem.
 import { PERMITS_SUFFIX } from '../core/keys.js'
 import { type LeaseKind, telemetry } from '../core/telemetry.js'
-import { LEADER_MARK, PERMIT_MARK } from '../protocol/claims.js'
+import { LEADER_CLAIM_SUFFIX, PERMIT_CLAIM_SUFFIX } from '../protocol/claims.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 
 const YEAR_MS = 365 * 86_400_000
@@ -13,7 +13,7 @@ const YEAR_MS = 365 * 86_400_000
  * function reads one number from that state. An application could use the same key for an ordinary lock, so the result
  * is undefined unless the ttl is over a year and the field is a number.
  */
-export function storedNumber(record: LeaseRecord | null | undefined, field: string): number | undefined {
+export function readTaskStateNumber(record: LeaseRecord | null | undefined, field: string): number | undefined {
   const value: unknown = record && record.ttlMs > YEAR_MS ? Object(record.meta)[field] : undefined
   return typeof value === 'number' ? value : undefined
 }
@@ -67,8 +67,8 @@ export class TaskKinds {
 
   /** The text to append to a new claim for this key. */
   markOf(key: string): string {
-    if (this.isPermits(key)) return PERMIT_MARK
-    return this.#tasks.size > 0 && this.#tasks.get(key)?.kind === 'leader' ? LEADER_MARK : ''
+    if (this.isPermits(key)) return PERMIT_CLAIM_SUFFIX
+    return this.#tasks.size > 0 && this.#tasks.get(key)?.kind === 'leader' ? LEADER_CLAIM_SUFFIX : ''
   }
 
   all(): [name: string, kind: LeaseKind][] {

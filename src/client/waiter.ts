@@ -1,20 +1,20 @@
 // One call that waits for a lease: its options, its timeout and abort signal, and the state of its retry policy.
 
+import type { Alarm } from '../core/alarms.js'
 import { StoreError } from '../core/errors.js'
-import type { Place } from '../core/fifo.js'
-import type { Alarm } from '../core/timers.js'
+import type { FifoNode } from '../core/fifo.js'
 import type { Refused } from '../protocol/contract.js'
-import type { Context } from './context.js'
+import type { ClientContext } from './context.js'
 import type { LeaseHandle } from './lease-handle.js'
 import type { LeaseSettings } from './options.js'
-import { askPolicy, type RetryPolicy } from './retry.js'
+import { callRetryPolicy, type RetryPolicy } from './retry.js'
 
 /** Why an attempt did not get the lease: the key is taken, or the store failed. */
-export type Refusal = (Pick<Refused, 'is' | 'holder' | 'remainingMs'> & Pick<Taken, 'own'>) | Failure
-export type Failure = { readonly is: 'failed'; readonly error: unknown }
+export type Refusal = (Pick<Refused, 'is' | 'holder' | 'remainingMs'> & Pick<KeyHeldResult, 'own'>) | FailedAttempt
+export type FailedAttempt = { readonly is: 'failed'; readonly error: unknown }
 
 /** The result of a wait that ended while the key was taken. It is cheaper to make than a `LeaseHeldError`. */
-export interface Taken {
+export interface KeyHeldResult {
   readonly key: string
   readonly holder: string
   readonly remainingMs: number
@@ -26,11 +26,11 @@ export interface Taken {
   readonly own?: { readonly isOwn: true; readonly heldMs: number; readonly permits?: number } | undefined
 }
 
-export const isTaken = (result: object): result is Taken => 'waitedMs' in result
+export const isKeyHeldResult = (result: object): result is KeyHeldResult => 'waitedMs' in result
 
 /** How a waiter gets its result. Exactly one of the functions is called, once. */
-export interface Callbacks {
-  resolve(result: LeaseHandle | Taken): void
+export interface WaiterCallbacks {
+  resolve(result: LeaseHandle | KeyHeldResult): void
   reject(error: unknown): void
   /**
    * True for a caller of `coalesce`. Such callers all share one run of the work, so `maxLocalWaiters` does not count
@@ -43,13 +43,13 @@ export interface Callbacks {
 
 export class Waiter {
   readonly settings: LeaseSettings
-  readonly callbacks: Callbacks
-  readonly startedMs: number
+  readonly callbacks: WaiterCallbacks
+  readonly startedAtMs: number
   /** When `waitMs` ends. */
-  readonly untilMs: number
+  readonly deadlineMs: number
   /** The waiter's place in the local queue, while it is queued. */
-  place: Place<Waiter> | undefined
-  readonly #context: Context
+  queueNode: FifoNode<Waiter> | undefined
+  readonly #context: ClientContext
   readonly #key: string
   #attempts = 0
   #nextAttemptMs = Number.NEGATIVE_INFINITY
@@ -57,43 +57,43 @@ export class Waiter {
   #alarm: Alarm | undefined
   #stopListening: (() => void) | undefined
 
-  constructor(context: Context, key: string, settings: LeaseSettings, callbacks: Callbacks) {
+  constructor(context: ClientContext, key: string, settings: LeaseSettings, callbacks: WaiterCallbacks) {
     this.#context = context
     this.#key = key
     this.settings = settings
     this.callbacks = callbacks
-    this.startedMs = context.timeline.now()
-    this.untilMs = this.startedMs + settings.waitMs
+    this.startedAtMs = context.timeline.now()
+    this.deadlineMs = this.startedAtMs + settings.waitMs
   }
 
   /** Calls `fn` at `atMs`, or at the end of `waitMs` if that is sooner. Replaces the previous timer. */
   setTimer(atMs: number, fn: () => void): void {
     this.#context.alarms.cancel(this.#alarm)
-    const dueMs = Math.min(atMs, this.untilMs)
+    const dueMs = Math.min(atMs, this.deadlineMs)
     if (dueMs < Number.POSITIVE_INFINITY) this.#alarm = this.#context.alarms.set(dueMs, fn)
   }
 
-  onAbort(fn: (failure: Failure) => void): void {
+  onAbort(fn: (failure: FailedAttempt) => void): void {
     const { signal } = this.settings
     this.#stopListening = signal && this.#context.aborts.on(signal, () => fn({ is: 'failed', error: signal.reason }))
   }
 
   /** Cancels the timer and the abort listener. */
-  disarm(): void {
+  clearTimerAndListener(): void {
     this.#context.alarms.cancel(this.#alarm)
     this.#stopListening?.()
   }
 
   /** Returns the delay until the next attempt, from the caller's policy or from `byDefault`. Null ends the wait. */
-  retryDelayMs(refusal: Refusal, nowMs: number, byDefault: RetryPolicy): number | null {
-    if (nowMs >= this.untilMs) return null
+  planRetryDelayMs(refusal: Refusal, nowMs: number, byDefault: RetryPolicy): number | null {
+    if (nowMs >= this.deadlineMs) return null
     // The client may ask the store before the policy's delay is over: after a wake-up, or to keep its place in the
     // store's queue. Such a request does not count as an attempt, so the rest of the delay is returned.
     if (this.#nextAttemptMs - nowMs >= 1) return this.#nextAttemptMs - nowMs
     const held = refusal.is === 'held' ? refusal : undefined
-    const delayMs = askPolicy('retry', this.settings.retry ?? byDefault, {
+    const delayMs = callRetryPolicy('retry', this.settings.retry ?? byDefault, {
       attempt: ++this.#attempts,
-      elapsedMs: nowMs - this.startedMs,
+      elapsedMs: nowMs - this.startedAtMs,
       holder: held?.holder,
       remainingMs: held?.remainingMs,
       error: refusal.is === 'failed' && refusal.error instanceof StoreError ? refusal.error : undefined,
@@ -105,7 +105,7 @@ export class Waiter {
   }
 
   /** Emits the event `waiting` the first time that the store reports the key as taken. */
-  announce(refusal: Refusal): void {
+  emitWaitingOnce(refusal: Refusal): void {
     if (this.#isAnnounced || refusal.is !== 'held') return
     this.#isAnnounced = true
     const { holder, remainingMs } = refusal
@@ -115,13 +115,13 @@ export class Waiter {
 
   grant(lease: LeaseHandle): void {
     const { key, token, receivedMs } = lease
-    this.#context.events.emit({ type: 'acquired', key, token, waitedMs: receivedMs - this.startedMs })
+    this.#context.events.emit({ type: 'acquired', key, token, waitedMs: receivedMs - this.startedAtMs })
     this.callbacks.resolve(lease)
   }
 
   refuse(refusal: Refusal): void {
     if (refusal.is === 'held') {
-      const waitedMs = this.#context.timeline.now() - this.startedMs
+      const waitedMs = this.#context.timeline.now() - this.startedAtMs
       const { holder, remainingMs, own } = refusal
       this.callbacks.resolve({ key: this.#key, holder, remainingMs, waitedMs, own })
     } else this.callbacks.reject(refusal.error)

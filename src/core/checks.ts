@@ -2,7 +2,7 @@
 import { InvalidArgumentError } from './errors.js'
 
 /** The allowed values, including both ends. */
-export interface Range {
+export interface NumberRange {
   /** Default: 0. */
   readonly min?: number
   /** Default: no limit. */
@@ -10,29 +10,29 @@ export interface Range {
   /** How messages name `max`, such as 'ten years'. Default: the number. */
   readonly maxText?: string
   /** Also allows `Infinity`. */
-  readonly endless?: boolean | undefined
+  readonly allowsInfinity?: boolean | undefined
 }
 
 /** Returns `value` if it is a number of ms in the range. */
-export function checkDuration(option: string, value: unknown, range?: Range): number {
+export function checkDuration(option: string, value: unknown, range?: NumberRange): number {
   if (typeof value === 'number' && isInRange(value, Number.isFinite(value), range)) return value
-  const finite = range?.endless === true || range?.max !== undefined ? '' : 'finite '
+  const finite = range?.allowsInfinity === true || range?.max !== undefined ? '' : 'finite '
   throw new InvalidArgumentError(
     option,
     value,
-    `must be a ${finite}number of ms${describeRange(range)}${notString(value)}`,
+    `must be a ${finite}number of ms${describeRange(range)}${notAStringHint(value)}`,
   )
 }
 
 /** Returns `value` if it is a whole number in the range. */
-export function checkInteger(option: string, value: unknown, range?: Range): number {
-  const isWhole = range?.endless === true ? Number.isInteger : Number.isSafeInteger
+export function checkInteger(option: string, value: unknown, range?: NumberRange): number {
+  const isWhole = range?.allowsInfinity === true ? Number.isInteger : Number.isSafeInteger
   if (typeof value === 'number' && isInRange(value, isWhole(value), range)) return value
   const unit = option.endsWith('Ms') ? ' of ms' : ''
   throw new InvalidArgumentError(
     option,
     value,
-    `must be a whole number${unit}${describeRange(range)}${notString(value)}`,
+    `must be a whole number${unit}${describeRange(range)}${notAStringHint(value)}`,
   )
 }
 
@@ -53,7 +53,7 @@ export function checkWorkIsLast(options: unknown, work: unknown): void {
 }
 
 /** Splits the last arguments of a call, which are a function with optional options before it. */
-export function optionsAndWork<Options, Work>(rest: [Work] | [Options, Work]): [Options | undefined, Work] {
+export function splitOptionsAndWork<Options, Work>(rest: [Work] | [Options, Work]): [Options | undefined, Work] {
   if (rest.length === 1) return [undefined, rest[0]]
   checkWorkIsLast(rest[0], rest[1])
   return rest
@@ -70,14 +70,14 @@ export const hasMethods = (object: object, ...methods: readonly string[]): boole
   methods.every((name) => typeof (object as Record<string, unknown>)[name] === 'function')
 
 /** Ends the rule for a number, since '5000' from an environment variable looks like one. */
-export const notString = (value: unknown): string => (typeof value === 'string' ? ', not a string' : '')
+export const notAStringHint = (value: unknown): string => (typeof value === 'string' ? ', not a string' : '')
 
-function isInRange(value: number, isWellFormed: boolean, range: Range | undefined): boolean {
-  if (value === Number.POSITIVE_INFINITY) return range?.endless === true
+function isInRange(value: number, isWellFormed: boolean, range: NumberRange | undefined): boolean {
+  if (value === Number.POSITIVE_INFINITY) return range?.allowsInfinity === true
   return isWellFormed && value >= (range?.min ?? 0) && value <= (range?.max ?? value)
 }
 
-function describeRange({ min = 0, max, maxText, endless = false }: Range = {}): string {
+function describeRange({ min = 0, max, maxText, allowsInfinity: endless = false }: NumberRange = {}): string {
   return `${max === undefined ? `, ${min} or more` : ` from ${min} to ${maxText ?? max}`}${endless ? ' (Infinity is allowed)' : ''}`
 }
 

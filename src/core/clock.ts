@@ -1,6 +1,6 @@
 // The only file of the library that reads a clock or sets a timer. All other code receives a Clock, so that tests and
 // the simulation can control time.
-import { untraced } from './telemetry.js'
+import { runUntraced } from './telemetry.js'
 
 /** A timer that has been set. */
 export interface Timer {
@@ -41,7 +41,7 @@ export const systemClock: Clock = {
       if (!alive) unref(handle)
     }
     // Polls and retries set their next timer from the previous one, and would stay in their first caller's trace.
-    untraced(arm)
+    runUntraced(arm)
     return {
       cancel: () => clearTimeout(handle),
       keepAlive(on) {

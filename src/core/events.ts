@@ -3,9 +3,9 @@
 import { checkBoolean } from './checks.js'
 import { type Clock, systemClock } from './clock.js'
 import type { LostReason } from './errors.js'
-import { hidePasswordsIn } from './passwords.js'
+import { hidePasswordsInError } from './passwords.js'
 import { telemetry } from './telemetry.js'
-import { type Trouble, warn } from './warnings.js'
+import { type Warning, warn } from './warnings.js'
 
 /** Something that happened to a lease, or on its behalf in the background. */
 export type LeaseEvent =
@@ -117,7 +117,7 @@ function channelOf(type: string): Channel | undefined {
 }
 
 /** Delivers events to a listener and to the diagnostics channels. */
-export class Events<Event extends { readonly type: string } = LeaseEvent> {
+export class EventDispatcher<Event extends { readonly type: string } = LeaseEvent> {
   readonly #onEvent: ((event: Event) => void) | undefined
   readonly #clock: Clock
   readonly #keepWarnings: boolean
@@ -134,7 +134,7 @@ export class Events<Event extends { readonly type: string } = LeaseEvent> {
   }
 
   /** Emits an event that means trouble. Without a listener it prints a warning, so that trouble is never silent. */
-  report(event: Event, trouble: Trouble): void {
+  report(event: Event, trouble: Warning): void {
     telemetry.observer?.trouble(event)
     const isWanted = this.wanted(event.type)
     if (!isWanted || this.#keepWarnings) warn(this.#clock, trouble)
@@ -142,7 +142,7 @@ export class Events<Event extends { readonly type: string } = LeaseEvent> {
   }
 
   /** Prints a warning that sums up events of this type, if those events are printed too. */
-  sumUp(type: Event['type'], trouble: Trouble): void {
+  sumUp(type: Event['type'], trouble: Warning): void {
     if (!this.wanted(type) || this.#keepWarnings) warn(this.#clock, trouble)
   }
 
@@ -152,7 +152,7 @@ export class Events<Event extends { readonly type: string } = LeaseEvent> {
   }
 
   #deliver(event: Event): void {
-    if ('cause' in event) hidePasswordsIn(event.cause)
+    if ('cause' in event) hidePasswordsInError(event.cause)
     publish(event)
     if (this.#onEvent === undefined) return
     const failed = (cause: unknown) => {

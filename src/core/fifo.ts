@@ -1,16 +1,16 @@
 // A queue from which any entry can be removed in constant time, for waiters that give up. It is a doubly linked list.
 
 /** An entry of the queue. */
-export interface Place<T> {
+export interface FifoNode<T> {
   readonly value: T
-  before: Place<T> | undefined
-  after: Place<T> | undefined
+  previous: FifoNode<T> | undefined
+  next: FifoNode<T> | undefined
   isQueued: boolean
 }
 
 export class Fifo<T> {
-  #first: Place<T> | undefined
-  #last: Place<T> | undefined
+  #first: FifoNode<T> | undefined
+  #last: FifoNode<T> | undefined
   #size = 0
 
   get size(): number {
@@ -21,10 +21,10 @@ export class Fifo<T> {
     return this.#first?.value
   }
 
-  push(value: T): Place<T> {
-    const place: Place<T> = { value, before: this.#last, after: undefined, isQueued: true }
+  push(value: T): FifoNode<T> {
+    const place: FifoNode<T> = { value, previous: this.#last, next: undefined, isQueued: true }
     if (this.#last === undefined) this.#first = place
-    else this.#last.after = place
+    else this.#last.next = place
     this.#last = place
     this.#size++
     return place
@@ -37,17 +37,17 @@ export class Fifo<T> {
     return place.value
   }
 
-  remove(place: Place<T>): void {
+  remove(place: FifoNode<T>): void {
     if (!place.isQueued) return
     place.isQueued = false
-    if (place.before === undefined) this.#first = place.after
-    else place.before.after = place.after
-    if (place.after === undefined) this.#last = place.before
-    else place.after.before = place.before
+    if (place.previous === undefined) this.#first = place.next
+    else place.previous.next = place.next
+    if (place.next === undefined) this.#last = place.previous
+    else place.next.previous = place.previous
     this.#size--
   }
 
   *[Symbol.iterator](): IterableIterator<T> {
-    for (let place = this.#first; place !== undefined; place = place.after) yield place.value
+    for (let place = this.#first; place !== undefined; place = place.next) yield place.value
   }
 }

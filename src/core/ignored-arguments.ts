@@ -3,12 +3,12 @@
 import type { Clock } from './clock.js'
 import { warn } from './warnings.js'
 
-export function warnOfArgument(clock: Clock, name: string, summary: string, nextStep: string): void {
+export function warnIgnoredArgument(clock: Clock, name: string, summary: string, nextStep: string): void {
   warn(clock, { code: 'HOLDFAST_ARGUMENT_IGNORED', key: name, summary, nextStep })
 }
 
 /** An environment variable gives the string 'false', which is truthy. */
 export function warnUnlessBoolean(clock: Clock, name: string, value: unknown, countsAs = Boolean(value)): void {
   if (typeof value === 'boolean' || value === undefined) return
-  warnOfArgument(clock, name, `${name} is not a boolean, and counts as ${countsAs}`, 'Pass true or false')
+  warnIgnoredArgument(clock, name, `${name} is not a boolean, and counts as ${countsAs}`, 'Pass true or false')
 }

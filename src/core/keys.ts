@@ -6,7 +6,7 @@ import { InvalidArgumentError } from './errors.js'
 export const KEY_BYTES_MAX = 512
 
 /** The longest key on this store, whose own limit can be lower. */
-export const keyBytesMaxOf = (store: { readonly capabilities: { readonly keyBytesMax: number } }): number =>
+export const maxKeyBytes = (store: { readonly capabilities: { readonly keyBytesMax: number } }): number =>
   Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
 
 /** The permits of a set of schedules have the key `NAME#permits`. The names of its entries have a colon in that place. */
@@ -26,7 +26,7 @@ export function checkKey(option: string, key: unknown, bytesMax = KEY_BYTES_MAX)
     throw new InvalidArgumentError(
       option,
       key,
-      `must be at most ${bytesMax} bytes of UTF-8, prefix included (it is ${utf8Bytes(key)})`,
+      `must be at most ${bytesMax} bytes of UTF-8, prefix included (it is ${utf8ByteLength(key)})`,
     )
   }
 }
@@ -42,11 +42,11 @@ export function checkHolder(holder: unknown): asserts holder is string {
 }
 
 const encoder = new TextEncoder()
-export const utf8Bytes = (text: string): number => encoder.encode(text).length
+export const utf8ByteLength = (text: string): number => encoder.encode(text).length
 
 /** A UTF-16 unit takes at most three bytes in UTF-8, so the bytes of a short text need not be counted. */
 export const exceedsBytes = (text: string, bytesMax: number): boolean =>
-  text.length * 3 > bytesMax && utf8Bytes(text) > bytesMax
+  text.length * 3 > bytesMax && utf8ByteLength(text) > bytesMax
 
 /**
  * Half a surrogate pair cannot be encoded in UTF-8. Stores would write a replacement character, so two different keys
@@ -59,7 +59,7 @@ export const isWellFormed: (text: string) => boolean =
     : (text) => !LONE_SURROGATE.test(text)
 
 /** Compares two strings by their UTF-8 bytes, which is the order of their code points. */
-export function byText(a: string, b: string): number {
+export function compareUtf8(a: string, b: string): number {
   const length = Math.min(a.length, b.length)
   for (let i = 0; i < length; i++) {
     const [left, right] = [a.charCodeAt(i), b.charCodeAt(i)]

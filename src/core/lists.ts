@@ -2,7 +2,7 @@
 import { getOrInsert } from './maps.js'
 
 /** Splits a list into parts of at most `size` items. */
-export function chunks<Item>(items: readonly Item[], size: number): (readonly Item[])[] {
+export function splitIntoChunks<Item>(items: readonly Item[], size: number): (readonly Item[])[] {
   const parts: (readonly Item[])[] = []
   for (let at = 0; at < items.length; at += size) parts.push(items.slice(at, at + size))
   return parts
@@ -15,5 +15,5 @@ export function groupBy<Item, Group>(items: Iterable<Item>, groupOf: (item: Item
 }
 
 /** Accepts one item or an array of them. */
-export const listOf = <Item>(items: Item | readonly Item[]): readonly Item[] =>
+export const ensureArray = <Item>(items: Item | readonly Item[]): readonly Item[] =>
   Array.isArray(items) ? items : [items as Item]

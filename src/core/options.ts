@@ -21,7 +21,7 @@ export function checkOptions<Options extends object, const Names extends readonl
   if (!isPlainObject(options)) return
   for (const name of Object.keys(options)) {
     if (names.includes(name)) continue
-    const similar = mostSimilar(name, names)
+    const similar = findSimilarName(name, names)
     const advice = similar === undefined ? `use one of ${names.join(', ')}` : `use ${similar}`
     throw new InvalidArgumentError(name, options[name as keyof Options], `is not an option here: ${advice}`)
   }
@@ -37,7 +37,7 @@ export function isPlainObject(value: object): boolean {
  * The known name that was probably meant, or undefined if none is close. Letter case and a unit suffix such as `Ms` are
  * ignored.
  */
-export function mostSimilar(name: string, known: readonly string[]): string | undefined {
+export function findSimilarName(name: string, known: readonly string[]): string | undefined {
   const wordOf = (text: string) => text.toLowerCase().replace(/(ms|millis|milliseconds|secs?|seconds)$/, '')
   const word = wordOf(name)
   const [best] = known

@@ -42,7 +42,7 @@ export function hideSecrets(text: string): string {
 }
 
 /** `meta` as JSON for a person to read, without secrets. */
-export function metaText(meta: unknown, indent?: number): string {
+export function formatRedactedMeta(meta: unknown, indent?: number): string {
   const hide = (name: string, value: unknown): unknown => {
     if (isSecret(name, typeof value === 'number')) return '***'
     // Headers are often pairs of a name and a value.

@@ -1,5 +1,5 @@
 // Recognizes the socket, DNS and TLS errors after which a request cannot have reached its server.
-import { causesOf } from './causes.js'
+import { causeChain } from './causes.js'
 
 /**
  * Codes of a failed attempt to connect. An open connection can fail with these codes too, so `wasNeverSent` also checks
@@ -17,7 +17,7 @@ const BAD_CERTIFICATE = /^(ERR_TLS_CERT_|CERT_|DEPTH_ZERO_|SELF_SIGNED_|UNABLE_T
  * have applied the request.
  */
 export function wasNeverSent(error: unknown): boolean {
-  return causesOf(error).some((cause) => {
+  return causeChain(error).some((cause) => {
     const { code, syscall, errors } = Object(cause) as { code?: unknown; syscall?: unknown; errors?: unknown }
     // Node tries each address of a host, and reports all their errors.
     if (Array.isArray(errors) && errors.length > 0) return errors.every(wasNeverSent)

@@ -35,7 +35,7 @@ export interface ObservedWait {
  * A process can load two versions of Holdfast, and the first `holdfast/otel` observes both. The optional members are
  * missing from the observer of 0.3.
  */
-export interface Observer {
+export interface TelemetryObserver {
   /** Called in the caller's async context. */
   waitBegan(key: string, kind: LeaseKind): ObservedWait
   /** `remainingShare`: how much of the ttl was left when the renewal succeeded or failed. */
@@ -57,7 +57,7 @@ export interface Observer {
 }
 
 /** A current measurement of a client or a cache. `name` is a key, the name of a task, or a namespace. */
-export type Reading =
+export type MetricReading =
   | { readonly is: 'held'; readonly name: string; readonly kind: LeaseKind; readonly ageMs?: number }
   | { readonly is: 'task'; readonly name: string; readonly kind: LeaseKind }
   | HealthReading
@@ -99,14 +99,14 @@ export type CacheCounter =
   | 'discardedLoads'
 
 /** A client or a cache. `readings()` is called each time metrics are collected. */
-export interface Readable {
-  readings(): Iterable<Reading>
+export interface MetricSource {
+  readings(): Iterable<MetricReading>
   storeReading?(): StoreReading | undefined
 }
 
 interface Telemetry {
-  observer: Observer | undefined
-  readonly readables: Set<WeakRef<Readable>>
+  observer: TelemetryObserver | undefined
+  readonly readables: Set<WeakRef<MetricSource>>
   /** The names of this process's sets of schedules. Metrics count the entries of a set under its name. */
   sets?: string[]
 }
@@ -119,7 +119,7 @@ shared[SLOT] ??= { observer: undefined, readables: new Set() }
 export const telemetry: Telemetry = shared[SLOT]
 
 /** Calls `fn` outside the caller's trace, so that the store commands of background work belong to no request. */
-export const untraced = <T>(fn: () => T): T =>
+export const runUntraced = <T>(fn: () => T): T =>
   telemetry.observer?.untraced === undefined ? fn() : telemetry.observer.untraced(fn)
 
 /** Calls the application's function for a lease, inside the span of that lease. */
@@ -130,13 +130,13 @@ export const inLeaseSpan = <Held, T>(grant: object | undefined, work: (lease: He
 export const inOnceSpan = <Run extends ObservedRun, T>(work: (run: Run) => T, run: Run): T =>
   telemetry.observer?.runOnce === undefined ? work(run) : telemetry.observer.runOnce(run, () => work(run))
 
-let collected: FinalizationRegistry<WeakRef<Readable>> | undefined
+let collected: FinalizationRegistry<WeakRef<MetricSource>> | undefined
 
 /**
  * Registers `readable` even if there is no observer yet, because `holdfast/otel` may be imported later. The reference
  * is weak, so `readable` can still be garbage-collected.
  */
-export function addReadable(readable: Readable): void {
+export function registerMetricSource(readable: MetricSource): void {
   if (typeof FinalizationRegistry !== 'function') return // as on some edge platforms
   const reference = new WeakRef(readable)
   collected ??= new FinalizationRegistry((gone) => telemetry.readables.delete(gone))

@@ -1,10 +1,10 @@
 // The rule that every fence applies (G7). For each resource, a fence stores the token and the claim of the newest
 // holder that has written to it. The fence refuses a write with a lower token. The fence is kept in the same database
 // as the data, so that the check and the write are one atomic step.
-import { leaseAsGrantHint, notString } from '../core/checks.js'
+import { leaseAsGrantHint, notAStringHint } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
-import { listOf } from '../core/lists.js'
+import { ensureArray } from '../core/lists.js'
 import { checkOptions } from '../core/options.js'
 import type { Grant } from '../protocol/contract.js'
 
@@ -44,7 +44,11 @@ export function checkGrant(grant: unknown): asserts grant is Grant {
   const { key, token, claim, limit = 1 } = grant as Record<string, unknown>
   checkKey('grant.key', key)
   if (typeof token !== 'number' || !Number.isSafeInteger(token) || token < 1) {
-    throw new InvalidArgumentError('grant.token', token, `must be a whole number from 1 to 2^53 - 1${notString(token)}`)
+    throw new InvalidArgumentError(
+      'grant.token',
+      token,
+      `must be a whole number from 1 to 2^53 - 1${notAStringHint(token)}`,
+    )
   }
   if (typeof claim !== 'string' || claim === '') {
     throw new InvalidArgumentError('grant.claim', claim, `must be a non-empty string${leaseAsGrantHint(grant)}`)
@@ -59,7 +63,7 @@ export function checkGrant(grant: unknown): asserts grant is Grant {
 }
 
 /** The name under which the fence stores the token. */
-export function resourceOf(grant: Grant, options: AdmitOptions = {}): string {
+export function resolveResource(grant: Grant, options: AdmitOptions = {}): string {
   checkOptions(options, ['resource'])
   const { resource = grant.key } = options
   checkKey('resource', resource)
@@ -70,8 +74,8 @@ export function resourceOf(grant: Grant, options: AdmitOptions = {}): string {
  * Checks one grant or several, and returns them sorted by key. Transactions that lock their rows in the same order
  * cannot deadlock.
  */
-export function inKeyOrder(grants: Grant | readonly Grant[], options?: AdmitOptions): readonly Grant[] {
-  const list = listOf(grants)
+export function checkAndSortGrants(grants: Grant | readonly Grant[], options?: AdmitOptions): readonly Grant[] {
+  const list = ensureArray(grants)
   if (list.length === 0)
     throw new InvalidArgumentError('grant', grants, 'must be a grant, or a non-empty array of grants')
   if (list.length > 1 && options?.resource !== undefined) {

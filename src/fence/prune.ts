@@ -24,10 +24,10 @@ export interface FencePruneOptions {
  * 1973. So a smaller token must come from a counter, and says nothing about when it was issued. The tokens of
  * Kubernetes are about twice the current timestamp, so they never look old.
  */
-export const CLOCK_TOKEN_MIN = 1e14
+export const TIMESTAMP_TOKEN_MIN = 1e14
 
 /** The most entries that one statement deletes. A fenced transaction can have to wait for that statement. */
-export const PRUNE_BATCH = 500
+export const PRUNE_BATCH_SIZE = 500
 
 /** The checked options of `prune`. */
 export interface PruneRequest {
@@ -36,7 +36,7 @@ export interface PruneRequest {
   readonly prefix: string
 }
 
-export function pruneRequestOf(options: FencePruneOptions): PruneRequest {
+export function parsePruneOptions(options: FencePruneOptions): PruneRequest {
   checkOptions(options, ['olderThanMs', 'prefix'])
   const { olderThanMs, prefix = '' } = options
   checkDuration('olderThanMs', olderThanMs)

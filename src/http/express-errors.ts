@@ -3,7 +3,7 @@
 // 500, and could not tell it from a 500 that the handler sent on purpose. So this file appends an error handler to the
 // route. That error handler notifies the middleware and passes the error on.
 import type { ExpressRequest } from './express-types.js'
-import { hasStatus } from './node-request.js'
+import { hasHttpStatus } from './node-request.js'
 
 /** An Express route. It also has functions that append a handler: one for each HTTP method, and `all`. */
 type Route = { readonly methods?: Readonly<Record<string, boolean>> } & Readonly<Record<string, unknown>>
@@ -39,6 +39,6 @@ function watch(route: Route, requested: string): void {
 
 /** Express recognizes an error handler by its four parameters. */
 function notifyListener(error: unknown, req: object, _res: unknown, next: (error: unknown) => void): void {
-  if (!hasStatus(error)) listeners.get(req)?.()
+  if (!hasHttpStatus(error)) listeners.get(req)?.()
   next(error)
 }

@@ -22,12 +22,12 @@ const routeOf = (request: RoutedRequest): object => request.routeOptions?.config
 /** Uses the route's pattern, because the URL of a request can contain secrets. */
 const nameOf = ({ method, routeOptions }: RoutedRequest): string => `${method} ${routeOptions?.url ?? '(no route)'}`
 
-export function notePreHandler(request: RoutedRequest): void {
+export function markPreHandlerRan(request: RoutedRequest): void {
   routesWithPreHandler.add(routeOf(request))
 }
 
 /** Only a 2xx counts: on a correct route, a login or a validator can redirect or reject before `preHandler` runs. */
-export function checkPreHandlerRan(clock: Clock, request: RoutedRequest, status: number): void {
+export function warnIfPreHandlerMissing(clock: Clock, request: RoutedRequest, status: number): void {
   if (status >= 300 || routesWithPreHandler.has(routeOf(request))) return
   warnUnprotected(
     clock,
@@ -37,7 +37,12 @@ export function checkPreHandlerRan(clock: Clock, request: RoutedRequest, status:
 }
 
 /** An error response does not count: if an earlier `onSend` hook throws, Fastify skips the later hooks. */
-export function checkOnSendRuns(clock: Clock, request: RoutedRequest, raw: RawResponse, hasRun: () => boolean): void {
+export function watchForMissingOnSend(
+  clock: Clock,
+  request: RoutedRequest,
+  raw: RawResponse,
+  hasRun: () => boolean,
+): void {
   raw.once('close', () => {
     const { writableEnded, statusCode = 200 } = raw
     if (hasRun() || !writableEnded || statusCode >= 400) return

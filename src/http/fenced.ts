@@ -9,9 +9,9 @@ import { checkOptions } from '../core/options.js'
 import type { Grant } from '../protocol/contract.js'
 import { checkHeaderName } from './fenced-fetch.js'
 import { GRANT_HEADER, parseGrant } from './grant-header.js'
-import { type Problem, problemAnswer } from './problem.js'
+import { buildProblemResponse, type ProblemDetails } from './problem.js'
 import { warnUnprotected } from './unprotected.js'
-import { rejectUnread } from './unread-body.js'
+import { rejectAndDrainBody } from './unread-body.js'
 
 /** Options of `fenced`. */
 export interface FencedOptions {
@@ -139,5 +139,5 @@ export function fenced(options: FencedOptions): {
       guard(request, (grant) => handler(request, grant, ...further))
 }
 
-const refusal = (request: Request, problem: Problem): Response =>
-  rejectUnread(request, problemAnswer(problem), systemClock)
+const refusal = (request: Request, problem: ProblemDetails): Response =>
+  rejectAndDrainBody(request, buildProblemResponse(problem), systemClock)

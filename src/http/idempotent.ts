@@ -5,11 +5,11 @@ import { InvalidArgumentError } from '../core/errors.js'
 import type { Records } from '../idempotency/contract.js'
 import type { RunInfo } from '../idempotency/options.js'
 import { readBounded } from './byte-streams.js'
-import { Gate, type IdempotentOptions, type Incoming, TOO_LARGE } from './gate.js'
-import { uploadAborted } from './node-request.js'
-import { responseOf } from './problem.js'
-import type { Captured } from './stored-response.js'
-import { rejectUnread } from './unread-body.js'
+import { BODY_TOO_LARGE, IdempotencyGate, type IdempotentOptions, type IncomingRequest } from './idempotency-gate.js'
+import { uploadAbortedError } from './node-request.js'
+import { toWebResponse } from './problem.js'
+import type { CapturedResponse } from './stored-response.js'
+import { rejectAndDrainBody } from './unread-body.js'
 
 /**
  * A web-standard handler. If the request needs no idempotency key, `run` is undefined. `further` holds the arguments
@@ -68,23 +68,25 @@ export function idempotent(
     handler: IdempotentHandler,
   ): (request: Request) => Promise<Response>
 } {
-  const gate = new Gate(records, options)
+  const gate = new IdempotencyGate(records, options)
   return <Req extends Request, Further extends unknown[]>(handler: IdempotentHandler<Req, Further>) =>
     async (request: Req, ...further: Further) => {
-      const incoming = incomingOf(
+      const incoming = adaptWebRequest(
         request,
         () => options.scope(request),
-        (bytesMax) => peekBody(request, bytesMax),
+        (bytesMax) => peekWebBody(request, bytesMax),
       )
       const respond = (run: RunInfo | undefined) => handler(request, run, ...further)
-      const result = await gate.handle(incoming, async (run) => capture(await respond(run), gate.responseBytesMax))
-      return result === undefined ? await respond(undefined) : responseTo(request, result, gate.clock)
+      const result = await gate.handle(incoming, async (run) =>
+        captureResponse(await respond(run), gate.responseBytesMax),
+      )
+      return result === undefined ? await respond(undefined) : gateResultToResponse(request, result, gate.clock)
     }
 }
 
 /** Turns the result of `Gate.handle` into a web-standard response. */
-export const responseTo = (request: Request, result: Captured, clock: Clock): Response =>
-  result.leavesBodyUnread ? rejectUnread(request, result, clock) : responseOf(result)
+export const gateResultToResponse = (request: Request, result: CapturedResponse, clock: Clock): Response =>
+  result.leavesBodyUnread ? rejectAndDrainBody(request, result, clock) : toWebResponse(result)
 
 /**
  * Keeps each clone alive as long as the body of its original. Some releases of Node, such as 20.19.0, cancel that body
@@ -96,7 +98,7 @@ const clonesByBody = new WeakMap<ReadableStream, Request>()
  * Reads the body from a clone, so that the handler can read it from the framework's own request. `new Request(request)`
  * would throw for a wrapper or a proxy, and would lose the framework's members.
  */
-export async function peekBody(request: Request, bytesMax: number): Promise<Uint8Array | typeof TOO_LARGE> {
+export async function peekWebBody(request: Request, bytesMax: number): Promise<Uint8Array | typeof BODY_TOO_LARGE> {
   if (request.bodyUsed) {
     throw new InvalidArgumentError(
       'request.body',
@@ -105,26 +107,26 @@ export async function peekBody(request: Request, bytesMax: number): Promise<Uint
     )
   }
   const announced = Number(request.headers.get('content-length') ?? 0)
-  if (announced > bytesMax) return TOO_LARGE
+  if (announced > bytesMax) return BODY_TOO_LARGE
   const clone = request.clone()
   if (request.body !== null) clonesByBody.set(request.body, clone)
   const { bytes, rest } = await readBounded(clone.body, bytesMax)
-  if ((bytes.length < announced || isBodyMissing(request, bytes)) && request.signal.aborted) throw uploadAborted()
+  if ((bytes.length < announced || isBodyMissing(request, bytes)) && request.signal.aborted) throw uploadAbortedError()
   if (rest === undefined) return bytes
   // The clone would otherwise buffer all that is read from the original. The upload itself goes on.
   rest.cancel().catch(() => {})
-  return TOO_LARGE
+  return BODY_TOO_LARGE
 }
 
 /** Once the client has hung up or has its response, a server can pass an empty body in place of the announced one. */
 export const isBodyMissing = ({ headers }: Request, bytes: Uint8Array): boolean =>
   bytes.length === 0 && (headers.has('transfer-encoding') || Number(headers.get('content-length')) > 0)
 
-export function incomingOf(
+export function adaptWebRequest(
   request: Request,
   scope: () => string | Promise<string>,
   body: (bytesMax: number) => Promise<unknown>,
-): Incoming {
+): IncomingRequest {
   const { pathname, search } = new URL(request.url)
   return {
     method: request.method,
@@ -139,7 +141,7 @@ export function incomingOf(
 }
 
 /** Reads a handler's response up to the size limit. */
-export async function capture(response: Response, bytesMax: number): Promise<Captured> {
+export async function captureResponse(response: Response, bytesMax: number): Promise<CapturedResponse> {
   const { bytes, rest } = await readBounded(response.body, bytesMax)
   // The server adds `content-length` when it sends a buffered body. Clients refuse a response that has both
   // `content-length` and `transfer-encoding`.

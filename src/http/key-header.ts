@@ -4,7 +4,7 @@
 const KEY_LENGTH_MAX = 255
 
 /** The key in the header's value; undefined when it is malformed. */
-export function parseKey(value: string): string | undefined {
+export function parseIdempotencyKey(value: string): string | undefined {
   const trimmed = value.trim()
   const quoted = /^"((?:[\x20\x21\x23-\x5b\x5d-\x7e]|\\["\\]){1,255})"[\t ]*(?:;[\x20-\x7e]*)?$/.exec(trimmed)
   const key = quoted

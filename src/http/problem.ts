@@ -2,14 +2,14 @@
 import { prependBytes } from './byte-streams.js'
 
 /** A response in a form that is independent of the framework. */
-export interface Answer {
+export interface PlainResponse {
   readonly status: number
   readonly headers: readonly (readonly [string, string])[]
   readonly body: Uint8Array
 }
 
 /** The content of a problem document. */
-export interface Problem {
+export interface ProblemDetails {
   readonly status: number
   /** The machine-readable name of the problem, such as `KEY_MISSING`. The document's `type` is derived from it. */
   readonly code: string
@@ -21,7 +21,13 @@ export interface Problem {
 
 const encoder = new TextEncoder()
 
-export function problemAnswer({ status, code, title, detail, retryAfterSeconds }: Problem): Answer {
+export function buildProblemResponse({
+  status,
+  code,
+  title,
+  detail,
+  retryAfterSeconds,
+}: ProblemDetails): PlainResponse {
   const type = `urn:holdfast:${code.toLowerCase().replaceAll('_', '-')}`
   const headers: [string, string][] = [
     ['content-type', 'application/problem+json'],
@@ -32,7 +38,9 @@ export function problemAnswer({ status, code, title, detail, retryAfterSeconds }
 }
 
 /** The answer as a web-standard Response. */
-export function responseOf(answer: Answer & { readonly rest?: ReadableStream<Uint8Array> | undefined }): Response {
+export function toWebResponse(
+  answer: PlainResponse & { readonly rest?: ReadableStream<Uint8Array> | undefined },
+): Response {
   const { status, headers, body, rest } = answer
   const bytes = body.length === 0 ? null : (body as Uint8Array<ArrayBuffer>) // 204 and 304 require a null body
   const content = rest === undefined ? bytes : prependBytes(body, rest)

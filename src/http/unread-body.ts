@@ -2,7 +2,7 @@
 // the server closes a connection with unread data, the client can get a reset instead of the response.
 import type { Clock } from '../core/clock.js'
 import { waitAtMost } from '../core/time-limit.js'
-import { type Answer, responseOf } from './problem.js'
+import { type PlainResponse, toWebResponse } from './problem.js'
 
 /** An upload that goes on after so many discarded bytes loses its connection. */
 export const DISCARD_BYTES_MAX = 64 * 2 ** 20
@@ -17,14 +17,14 @@ const BUFFERED_BYTES = 16 * 2 ** 10
  *
  * The response has no `content-length`, because a middleware that replaces the body would inherit that header.
  */
-export function rejectUnread(request: Request, answer: Answer, clock: Clock): Response {
+export function rejectAndDrainBody(request: Request, answer: PlainResponse, clock: Clock): Response {
   const { headers } = request
   const isLong = headers.get('transfer-encoding') !== null || Number(headers.get('content-length')) > BUFFERED_BYTES
-  if (!isLong || request.bodyUsed) return responseOf(answer)
+  if (!isLong || request.bodyUsed) return toWebResponse(answer)
   // Without a queue, `pull` runs only when the response is read. Until then, a middleware can still read the request.
   const pull = (controller: ReadableStreamDefaultController): Promise<void> =>
     discard(request, clock).then(() => controller.close())
-  return responseOf({
+  return toWebResponse({
     ...answer,
     headers: [...answer.headers, ['connection', 'close']],
     rest: new ReadableStream({ pull }, { highWaterMark: 0 }),

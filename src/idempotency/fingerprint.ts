@@ -26,7 +26,7 @@ const VERSION = 'h1'
  * ```
  */
 export function fingerprintOf(value: unknown): string {
-  return `${VERSION}-${sha256(toPlainJson(value, { what: 'value', canonical: true }))}`
+  return `${VERSION}-${sha256(toPlainJson(value, { rootName: 'value', canonical: true }))}`
 }
 
 /**

@@ -10,8 +10,8 @@ import { failureCodec } from './codec.js'
 import type { BeginRequest, Begun, StoredEnd, SyncTransactionRecords, TransactionRecords } from './contract.js'
 import { InProgressError, KeyReusedError, UnknownOutcomeError } from './errors.js'
 import type { RunInfo } from './options.js'
-import { type RecordOptions, type RecordSettings, recordSettingsOf } from './options.js'
-import { decodeEnd, encodeResult } from './stored.js'
+import { type RecordOptions, type RecordSettings, resolveRecordSettings } from './options.js'
+import { encodeResult, replayOutcome } from './stored-outcome.js'
 
 /** The argument that `onceInTransaction` passes to `work`. */
 export type TransactionRun = Omit<RunInfo, 'signal'>
@@ -77,7 +77,7 @@ function inSync<Transaction, T>(
   work: (run: TransactionRun) => T,
 ): T {
   checkWorkIsLast(options, work)
-  const settings = recordSettingsOf(options)
+  const settings = resolveRecordSettings(options)
   checkFunction('work', work)
   const request = requestOf(settings)
   const begun = inSyncTransaction.begin(tx, request)
@@ -109,7 +109,7 @@ async function inAsync<Transaction, T>(
     'must be records that support transactions, such as postgresRecords(pool)',
   )
   checkWorkIsLast(options, work)
-  const settings = recordSettingsOf(options)
+  const settings = resolveRecordSettings(options)
   checkFunction('work', work)
   const request = requestOf(settings)
   const begun = await records.inTransaction.begin(tx, request)
@@ -139,7 +139,7 @@ const infoOf = (key: string, { token, attempt, afterUnknown }: Begun & { is: 'ru
 
 function replayOrThrow<T>(begun: Exclude<Begun, { is: 'run' }>, settings: RecordSettings<T>): T {
   const { key, codec } = settings
-  if (begun.is === 'done') return decodeEnd(begun.end, { codec, failureCodec })
+  if (begun.is === 'done') return replayOutcome(begun.end, { codec, failureCodec })
   if (begun.is === 'reused') throw new KeyReusedError(key, begun.state)
   if (begun.is === 'unknown') throw new UnknownOutcomeError(key, begun)
   throw new InProgressError(key, begun.is === 'running' ? begun : { holder: 'another', remainingMs: 0 }, 0)

@@ -1,14 +1,20 @@
 // The options of `once`, their defaults and their checks, which run before any command is sent.
 
-import { holderLabel } from '../client/options.js'
+import { resolveHolderName } from '../client/options.js'
 import { checkDuration, checkFunction, checkInteger, checkMethods } from '../core/checks.js'
 import { type Clock, systemClock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
+import { defaultLateMs } from '../core/hedged-call.js'
 import { checkHolder, checkKey } from '../core/keys.js'
-import { defaultCallTimeoutMs, defaultMarginMs, TEN_YEARS_MS, TTL_MS, WAIT_MS } from '../core/lease-times.js'
+import {
+  DEFAULT_TTL_MS,
+  DEFAULT_WAIT_MS,
+  defaultCallTimeoutMs,
+  defaultMarginMs,
+  TEN_YEARS_MS,
+} from '../core/lease-defaults.js'
 import { checkOptions } from '../core/options.js'
 import { type Random, systemRandom } from '../core/random.js'
-import { lateMsOf } from '../core/repeats.js'
 import { type Codec, failureCodec, plainCodec } from './codec.js'
 import { FINGERPRINT_LENGTH_MAX, type Records } from './contract.js'
 
@@ -151,11 +157,11 @@ const forgetUnlessInterrupted = (_: unknown, { interrupted }: FailureInfo): Fail
 let label: string | undefined
 
 function thisProcess(): string {
-  label ??= holderLabel(undefined)
+  label ??= resolveHolderName(undefined)
   return label
 }
 
-export function recordSettingsOf<T>(options: RecordOptions<T>): RecordSettings<T> {
+export function resolveRecordSettings<T>(options: RecordOptions<T>): RecordSettings<T> {
   checkOptions(options, ONCE_OPTIONS)
   const { key, fingerprint, retentionMs = DAY_MS, codec, resultBytesMax = RESULT_BYTES_MAX, holder } = options
   checkKey('key', key)
@@ -173,15 +179,15 @@ export function recordSettingsOf<T>(options: RecordOptions<T>): RecordSettings<T
   }
 }
 
-export function onceSettingsOf<T>(options: OnceOptions<T>): OnceSettings<T> {
-  const { key, fingerprint, retentionMs, codec, resultBytesMax, holder } = recordSettingsOf(options)
+export function resolveOnceSettings<T>(options: OnceOptions<T>): OnceSettings<T> {
+  const { key, fingerprint, retentionMs, codec, resultBytesMax, holder } = resolveRecordSettings(options)
   const {
     signal,
     onUnknown = 'stop',
     onFailure = forgetUnlessInterrupted,
     failureCodec: failures = failureCodec,
   } = options
-  const ttlMs = wholeMs('ttlMs', options.ttlMs ?? TTL_MS, TTL_MS_MIN)
+  const ttlMs = wholeMs('ttlMs', options.ttlMs ?? DEFAULT_TTL_MS, TTL_MS_MIN)
   const marginMs = defaultMarginMs(ttlMs)
   const callTimeoutMs = checkDuration('callTimeoutMs', options.callTimeoutMs ?? defaultCallTimeoutMs(ttlMs))
   if (callTimeoutMs <= 0 || ttlMs / 2 + callTimeoutMs >= ttlMs - marginMs) {
@@ -205,12 +211,12 @@ export function onceSettingsOf<T>(options: OnceOptions<T>): OnceSettings<T> {
     codec,
     resultBytesMax,
     holder,
-    waitMs: checkDuration('waitMs', options.waitMs ?? WAIT_MS, { endless: true }),
+    waitMs: checkDuration('waitMs', options.waitMs ?? DEFAULT_WAIT_MS, { allowsInfinity: true }),
     signal,
     ttlMs,
     marginMs,
     callTimeoutMs,
-    lateMs: options.callTimeoutMs === undefined ? lateMsOf(ttlMs, callTimeoutMs) : 0,
+    lateMs: options.callTimeoutMs === undefined ? defaultLateMs(ttlMs, callTimeoutMs) : 0,
     onUnknown,
     onFailure,
     failureCodec: failures,

@@ -34,7 +34,7 @@ export interface RecordState {
 export const ENDED_RETENTION_MS = 60_000
 
 /** The answer and the next record. If nothing changed, `record` is the object that was passed in. */
-export interface RecordStep<Answer> {
+export interface RecordTransition<Answer> {
   readonly record: RecordState | undefined
   readonly answer: Answer
 }
@@ -45,9 +45,9 @@ export function begin(
   request: BeginRequest,
   nowMs: number,
   nextToken: (previous: number) => number,
-): RecordStep<Begun> {
+): RecordTransition<Begun> {
   const { key: _, takeOver, ttlMs, retentionMs, ...asked } = request
-  const run = (attempt: number, token: number, afterUnknown: boolean): RecordStep<Begun> => ({
+  const run = (attempt: number, token: number, afterUnknown: boolean): RecordTransition<Begun> => ({
     record: {
       ...asked,
       state: 'running',
@@ -60,7 +60,7 @@ export function begin(
     },
     answer: { is: 'run', token, attempt, afterUnknown },
   })
-  const unchanged = (answer: Begun): RecordStep<Begun> => ({ record: before, answer })
+  const unchanged = (answer: Begun): RecordTransition<Begun> => ({ record: before, answer })
 
   if (before === undefined || nowMs >= before.keepMs) return run(1, nextToken(before?.token ?? 0), false)
   const { state, token, attempt, holder } = before
@@ -91,7 +91,7 @@ export function extend(
   ttlMs: number,
   retentionMs: number,
   nowMs: number,
-): RecordStep<'extended' | 'lost'> {
+): RecordTransition<'extended' | 'lost'> {
   if (before?.state !== 'running' || before.claim !== claim || nowMs >= before.runEndsMs) {
     return { record: before, answer: 'lost' }
   }
@@ -106,7 +106,7 @@ export function finish(
   end: End,
   retentionMs: number,
   nowMs: number,
-): RecordStep<'recorded' | 'lost'> {
+): RecordTransition<'recorded' | 'lost'> {
   if (before === undefined || before.claim !== claim || nowMs >= before.keepMs)
     return { record: before, answer: 'lost' }
   if (before.state !== 'running') {
@@ -164,7 +164,7 @@ const NOTHING: RecordState = {
 }
 
 /** The record as `inspect` returns it. Null if it has expired or never had a run. */
-export function view(key: string, record: RecordState | undefined, nowMs: number): RecordView | null {
+export function toRecordView(key: string, record: RecordState | undefined, nowMs: number): RecordView | null {
   if (record === undefined || nowMs >= record.keepMs || record.attempt === 0) return null
   const { state, fingerprint, holder, token, attempt, runEndsMs, keepMs, end } = record
   const hasExpired = state === 'running' && nowMs >= runEndsMs

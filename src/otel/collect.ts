@@ -3,15 +3,15 @@
 
 import type { Attributes } from '@opentelemetry/api'
 import { getOrInsert } from '../core/maps.js'
-import { type CacheCounter, type HealthReading, type Reading, telemetry } from '../core/telemetry.js'
-import { type Groups, isPermit } from './groups.js'
-import type { ObservedName, Point } from './instruments.js'
-import { TROUBLES } from './troubles.js'
+import { type CacheCounter, type HealthReading, type MetricReading, telemetry } from '../core/telemetry.js'
+import { isPermit, type MetricGroups } from './groups.js'
+import type { MetricPoint, ObservableMetricName } from './instruments.js'
+import { WARNING_EVENT_TYPES } from './warning-events.js'
 
 const RESULTS = { memory: 'memoryHits', store: 'hits', stale: 'staleHits', miss: 'misses' } as const
 
 /** The value that a gauge has without a measurement. Counters are missing here, because they keep their value. */
-const IDLE: Partial<Record<ObservedName, number>> = {
+const IDLE: Partial<Record<ObservableMetricName, number>> = {
   held: 0,
   oldestAge: 0,
   active: 0,
@@ -27,88 +27,89 @@ const IDLE: Partial<Record<ObservedName, number>> = {
 type CacheTotals = Readonly<Record<CacheCounter | 'returnedLoads', number>>
 
 /** Holds one value (a point) for each combination of metric and attributes. */
-export class Points {
-  readonly #points = new Map<string, Point>()
+export class MetricPoints {
+  readonly #points = new Map<string, MetricPoint>()
 
   /** Returns the point for this metric and these attributes. A missing point is created with its idle value. */
-  at(name: ObservedName, attributes: Attributes): Point {
+  getOrCreate(name: ObservableMetricName, attributes: Attributes): MetricPoint {
     const id = `${name}\0${Object.values(attributes).join('\0')}`
     return getOrInsert(this.#points, id, () => ({ name, attributes, value: IDLE[name] ?? 0 }))
   }
 
   /** Several measurements can belong to one point of a gauge. The highest one is kept. */
-  raise(name: ObservedName, attributes: Attributes, value: number): void {
-    const point = this.at(name, attributes)
+  recordMax(name: ObservableMetricName, attributes: Attributes, value: number): void {
+    const point = this.getOrCreate(name, attributes)
     point.value = Math.max(point.value, value)
   }
 
-  all(): Iterable<Point> {
+  all(): Iterable<MetricPoint> {
     return this.#points.values()
   }
 }
 
-export class Collector {
+export class MetricCollector {
   /**
    * The points are kept from one collection to the next. So when a cache is garbage-collected, its counts remain in the
    * totals.
    */
-  readonly totals = new Points()
-  readonly #groups: Groups
+  readonly totals = new MetricPoints()
+  readonly #groups: MetricGroups
   readonly #counted = new WeakMap<object, CacheTotals>()
 
-  constructor(groups: Groups) {
+  constructor(groups: MetricGroups) {
     this.#groups = groups
     // Prometheus detects an increase by comparing two samples. It would miss the first event of a counter that first
     // appeared with the value 1. So the counters of rare events are created in advance, at 0.
-    for (const type of TROUBLES) this.totals.at('troubles', { 'error.type': type })
+    for (const type of WARNING_EVENT_TYPES) this.totals.getOrCreate('troubles', { 'error.type': type })
   }
 
   /**
    * Returns all points. If a time series were left out, the OpenTelemetry SDK would repeat its last value: a released
    * lease would still count as held. So a series without a current measurement is reported with its idle value.
    */
-  collect(): Iterable<Point> {
+  collect(): Iterable<MetricPoint> {
     for (const point of this.totals.all()) point.value = IDLE[point.name] ?? point.value
     for (const reference of telemetry.readables) {
       const readable = reference.deref()
       for (const reading of readable?.readings() ?? []) this.#add(reading)
       const store = readable?.storeReading?.()
-      if (store !== undefined) this.totals.at('storeUp', { 'holdfast.store': store.name }).value *= Number(store.isUp)
+      if (store !== undefined)
+        this.totals.getOrCreate('storeUp', { 'holdfast.store': store.name }).value *= Number(store.isUp)
     }
     return this.totals.all()
   }
 
-  #add(reading: Reading): void {
+  #add(reading: MetricReading): void {
     const { totals } = this
     if (reading.is === 'stats') this.#addStats(reading.name, reading.stats, reading.runningLoads ?? 0)
     else if (reading.is === 'health') this.#addHealth(reading)
     else if ('ms' in reading) {
       const name = reading.is === 'follow-lag' ? 'followLag' : 'unsavedAge'
-      totals.raise(name, this.#groups.ofCache(reading.name), reading.ms / 1_000)
+      totals.recordMax(name, this.#groups.cacheAttributes(reading.name), reading.ms / 1_000)
     } else {
       const { is, name, kind } = reading
-      const attributes = this.#groups.ofLease(name, kind)
+      const attributes = this.#groups.leaseAttributes(name, kind)
       // The processes that divide a set of partitions among themselves each hold a lease on the key `<name>#members`,
       // to announce their presence. That lease is not a partition, so it is not counted.
       const isMembership = kind === 'partition' && name.endsWith('#members')
-      totals.at('held', attributes).value += is === 'held' && !isMembership && !isPermit(name, kind) ? 1 : 0
-      if (is === 'task') totals.at('active', attributes).value++
-      else if (kind === 'lease') totals.raise('oldestAge', attributes, (reading.ageMs ?? 0) / 1_000)
+      totals.getOrCreate('held', attributes).value += is === 'held' && !isMembership && !isPermit(name, kind) ? 1 : 0
+      if (is === 'task') totals.getOrCreate('active', attributes).value++
+      else if (kind === 'lease') totals.recordMax('oldestAge', attributes, (reading.ageMs ?? 0) / 1_000)
       if (kind !== 'schedule') return
       for (const because of ['too-late', 'still-running', 'store-failed'])
-        totals.at('skips', { ...attributes, 'error.type': because })
-      if (telemetry.sets?.includes(attributes['holdfast.group'])) totals.at('permitSkips', attributes)
+        totals.getOrCreate('skips', { ...attributes, 'error.type': because })
+      if (telemetry.sets?.includes(attributes['holdfast.group'])) totals.getOrCreate('permitSkips', attributes)
     }
   }
 
   #addHealth({ name, kind, problems, partitions, lastSuccessMs, failuresInARow, isPaused }: HealthReading): void {
     const { totals } = this
-    const attributes = this.#groups.ofLease(name, kind)
-    for (const problem of problems) totals.raise('problem', { ...attributes, 'holdfast.problem': problem }, 1)
-    if (partitions !== undefined) totals.raise('partitions', attributes, partitions)
-    if (lastSuccessMs !== undefined) totals.raise('lastSuccess', attributes, lastSuccessMs / 1_000)
-    if (failuresInARow !== undefined) totals.raise('failures', attributes, failuresInARow)
-    if (isPaused !== undefined) totals.raise('paused', attributes, Number(isPaused))
+    const attributes = this.#groups.leaseAttributes(name, kind)
+    for (const problem of problems) totals.recordMax('problem', { ...attributes, 'holdfast.problem': problem }, 1)
+    if (partitions !== undefined) totals.recordMax('partitions', attributes, partitions)
+    if (lastSuccessMs !== undefined) totals.recordMax('lastSuccess', attributes, lastSuccessMs / 1_000)
+    if (failuresInARow !== undefined) totals.recordMax('failures', attributes, failuresInARow)
+    if (isPaused !== undefined) totals.recordMax('paused', attributes, Number(isPaused))
   }
 
   /** `stats` has the running totals of one cache namespace. Adds their increase since the previous collection. */
@@ -118,13 +119,13 @@ export class Collector {
     const now = { ...stats, returnedLoads: stats.loads - runningLoads - stats.failedLoads }
     this.#counted.set(stats, now)
     const more = (counter: keyof CacheTotals): number => now[counter] - (before?.[counter] ?? 0)
-    const group = this.#groups.ofCache(namespace)
+    const group = this.#groups.cacheAttributes(namespace)
     for (const [result, counter] of Object.entries(RESULTS))
-      totals.at('requests', { ...group, 'holdfast.cache.result': result }).value += more(counter)
-    totals.at('loads', group).value += more('returnedLoads')
-    totals.at('loads', { ...group, 'error.type': 'failed' }).value += more('failedLoads')
-    totals.at('loads', { ...group, 'error.type': 'discarded' }).value += more('discardedLoads')
-    totals.at('loadTime', group).value += more('loadMs') / 1_000
-    totals.at('staleEntries', group)
+      totals.getOrCreate('requests', { ...group, 'holdfast.cache.result': result }).value += more(counter)
+    totals.getOrCreate('loads', group).value += more('returnedLoads')
+    totals.getOrCreate('loads', { ...group, 'error.type': 'failed' }).value += more('failedLoads')
+    totals.getOrCreate('loads', { ...group, 'error.type': 'discarded' }).value += more('discardedLoads')
+    totals.getOrCreate('loadTime', group).value += more('loadMs') / 1_000
+    totals.getOrCreate('staleEntries', group)
   }
 }

@@ -22,7 +22,7 @@ const ID = /(?<![a-z\d])(\d+(?![a-z\d])|[a-f\d]{8}|(?=[a-z]*\d+[a-z])[a-z\d]{8})
 /** The attributes that every metric of a lease has. */
 export type LeaseAttributes = { readonly 'holdfast.group': string; readonly 'holdfast.kind': LeaseKind }
 
-export class Groups {
+export class MetricGroups {
   /**
    * The group names in use. Each kind has its own limit, so an election gets its own group even if locks have reached
    * their limit.
@@ -40,12 +40,12 @@ export class Groups {
    *   sum would not show which election has no leader.
    * - The entries and permits of `scheduleEach` count under the name of their set.
    */
-  ofLease(key: string, kind: LeaseKind): LeaseAttributes {
+  leaseAttributes(key: string, kind: LeaseKind): LeaseAttributes {
     const group = kind === 'lease' ? this.#ofLock(key) : this.#limited(kind, taskNameOf(key, kind))
     return { 'holdfast.group': group, 'holdfast.kind': kind }
   }
 
-  ofCache(namespace: string): { readonly 'holdfast.group': string } {
+  cacheAttributes(namespace: string): { readonly 'holdfast.group': string } {
     return { 'holdfast.group': this.#limited('cache', namespace) }
   }
 

@@ -33,10 +33,10 @@ const OBSERVED = {
   unsavedAge: ['cache.unsaved.age', 'Gauge', 's', 'Age of the oldest write that write-behind has not saved'],
 } as const
 
-export type ObservedName = keyof typeof OBSERVED
+export type ObservableMetricName = keyof typeof OBSERVED
 
-export interface Point {
-  readonly name: ObservedName
+export interface MetricPoint {
+  readonly name: ObservableMetricName
   readonly attributes: Attributes
   value: number
 }
@@ -48,7 +48,7 @@ export interface Histograms {
 }
 
 /** Creates all metrics and returns the histograms. The SDK gets the values of the other metrics from `collect`. */
-export function createInstruments(provider: MeterProvider, collect: () => Iterable<Point>): Histograms {
+export function createInstruments(provider: MeterProvider, collect: () => Iterable<MetricPoint>): Histograms {
   const meter = provider.getMeter('holdfast')
   const observables = new Map<string, Observable>()
   for (const [id, [name, type, unit, description]] of Object.entries(OBSERVED))

@@ -2,19 +2,19 @@
 // observer turns those calls into OpenTelemetry metrics and spans.
 import { context, type MeterProvider, metrics, ROOT_CONTEXT } from '@opentelemetry/api'
 import { systemClock } from '../core/clock.js'
-import type { LeaseKind, ObservedLease, ObservedRun, ObservedWait, Observer } from '../core/telemetry.js'
-import { Collector } from './collect.js'
-import { Groups, isPermit } from './groups.js'
+import type { LeaseKind, ObservedLease, ObservedRun, ObservedWait, TelemetryObserver } from '../core/telemetry.js'
+import { MetricCollector } from './collect.js'
+import { isPermit, MetricGroups } from './groups.js'
 import { createInstruments, type Histograms } from './instruments.js'
-import { runOnce, Spans } from './spans.js'
-import { TROUBLES, WRITE_REJECTED } from './troubles.js'
+import { LeaseSpans, traceIdempotentRun } from './spans.js'
+import { WARNING_EVENT_TYPES, WRITE_REJECTED } from './warning-events.js'
 
 const PROVIDER_CHECK_MS = 1_000
 
-export class OtelObserver implements Observer {
-  readonly #groups = new Groups()
-  readonly #collector = new Collector(this.#groups)
-  readonly #spans = new Spans()
+export class OtelObserver implements TelemetryObserver {
+  readonly #groups = new MetricGroups()
+  readonly #collector = new MetricCollector(this.#groups)
+  readonly #spans = new LeaseSpans()
   readonly #failedGrants = new WeakSet<object>()
   #instruments: { readonly provider: MeterProvider; readonly histograms: Histograms } | undefined
 
@@ -32,10 +32,10 @@ export class OtelObserver implements Observer {
   }
 
   waitBegan(key: string, kind: LeaseKind): ObservedWait {
-    const attributes = this.#groups.ofLease(key, kind)
-    const waiting = this.#collector.totals.at('waiting', attributes)
+    const attributes = this.#groups.leaseAttributes(key, kind)
+    const waiting = this.#collector.totals.getOrCreate('waiting', attributes)
     // Created with the first wait, so that Prometheus sees the counter at 0 before the first refusal.
-    const refusals = kind === 'lease' ? this.#collector.totals.at('refusals', attributes) : { value: 0 }
+    const refusals = kind === 'lease' ? this.#collector.totals.getOrCreate('refusals', attributes) : { value: 0 }
     const parent = context.active()
     const startMs = systemClock.monoMs()
     let previousHolder: string | undefined
@@ -73,12 +73,12 @@ export class OtelObserver implements Observer {
   }
 
   runWork<T>(grant: object | undefined, work: () => T): T {
-    const groupOf = ({ key, kind }: ObservedLease) => this.#groups.ofLease(key, kind)['holdfast.group']
+    const groupOf = ({ key, kind }: ObservedLease) => this.#groups.leaseAttributes(key, kind)['holdfast.group']
     return grant === undefined ? work() : this.#spans.runWork(grant, work, groupOf)
   }
 
   runOnce<T>(run: ObservedRun, work: () => T): T {
-    return runOnce(run, work)
+    return traceIdempotentRun(run, work)
   }
 
   untraced<T>(fn: () => T): T {
@@ -86,7 +86,7 @@ export class OtelObserver implements Observer {
   }
 
   renewal({ key, kind }: ObservedLease, remainingShare: number, hasFailed: boolean): void {
-    const attributes = withError(this.#groups.ofLease(key, kind), hasFailed ? 'failed' : undefined)
+    const attributes = withError(this.#groups.leaseAttributes(key, kind), hasFailed ? 'failed' : undefined)
     this.#histograms().renewal.record(remainingShare, attributes)
   }
 
@@ -100,30 +100,34 @@ export class OtelObserver implements Observer {
   holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void {
     if (isPermit(lease.key, lease.kind)) return
     const error = lostReason ?? (this.#failedGrants.has(lease.grant) ? 'failed' : undefined)
-    this.#histograms().hold.record(heldMs / 1_000, withError(this.#groups.ofLease(lease.key, lease.kind), error))
+    this.#histograms().hold.record(
+      heldMs / 1_000,
+      withError(this.#groups.leaseAttributes(lease.key, lease.kind), error),
+    )
     this.#spans.holdEnded(lease.grant, lostReason)
   }
 
   writeRefused(resource: string): void {
-    this.#collector.totals.at('rejections', this.#groups.ofLease(String(resource), 'lease')).value++
+    this.#collector.totals.getOrCreate('rejections', this.#groups.leaseAttributes(String(resource), 'lease')).value++
     this.trouble({ type: WRITE_REJECTED })
   }
 
   skippedForPermit(key: string): void {
-    this.#collector.totals.at('permitSkips', this.#groups.ofLease(key, 'schedule')).value++
+    this.#collector.totals.getOrCreate('permitSkips', this.#groups.leaseAttributes(key, 'schedule')).value++
   }
 
   trouble(event: { readonly type: string }): void {
     const { totals } = this.#collector
     const { type, key, because, namespace } = event as Record<'type' | 'key' | 'because' | 'namespace', string>
-    totals.at('troubles', { 'error.type': type }).value++
-    if (type === 'run-skipped') totals.at('skips', withError(this.#groups.ofLease(key, 'schedule'), because)).value++
-    if (type === 'stale-entry') totals.at('staleEntries', this.#groups.ofCache(namespace)).value++
+    totals.getOrCreate('troubles', { 'error.type': type }).value++
+    if (type === 'run-skipped')
+      totals.getOrCreate('skips', withError(this.#groups.leaseAttributes(key, 'schedule'), because)).value++
+    if (type === 'stale-entry') totals.getOrCreate('staleEntries', this.#groups.cacheAttributes(namespace)).value++
   }
 
   event(event: { readonly type: string }): void {
     // `lost` has no warning only if a lease with `renew: false` has expired as intended.
-    if (event.type !== 'lost' && TROUBLES.has(event.type)) this.trouble(event)
+    if (event.type !== 'lost' && WARNING_EVENT_TYPES.has(event.type)) this.trouble(event)
   }
 
   /**

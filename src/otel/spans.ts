@@ -16,7 +16,7 @@ export interface EndedWait {
 
 const tracer = () => trace.getTracer('holdfast')
 
-export class Spans {
+export class LeaseSpans {
   /** The open span of each lease, by its grant. */
   readonly #open = new WeakMap<object, Span>()
   /** A schedule also takes its lease without running anything, so its span starts only with the work. */
@@ -63,7 +63,7 @@ export class Spans {
 }
 
 /** A synchronous result stays synchronous, as the transactions of SQLite require. */
-export function runOnce<T>({ key, token, attempt }: ObservedRun, work: () => T): T {
+export function traceIdempotentRun<T>({ key, token, attempt }: ObservedRun, work: () => T): T {
   const attributes = { 'holdfast.key': key, 'holdfast.token': token, 'holdfast.attempt': attempt }
   const span = tracer().startSpan('once', { attributes })
   const fail = (error: unknown): void => markError(span, classOf(error)).end()

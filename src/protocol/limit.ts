@@ -1,7 +1,7 @@
 // Decides which requests may hold one key together. Each request has a `limit`: the most holders that it tolerates,
 // including itself. If all requests use the same limit, the key is a semaphore. If readers use a high limit and writers
 // use 1, the key is a read/write lock.
-import { isHeldExclusively, type KeyState, sharedHolders } from './state.js'
+import { isHeldExclusively, type KeyState, liveSharedHolders } from './state.js'
 
 /**
  * Whether the claim can be granted. Counts the holders, the waiters ahead of the claim and the claim itself. Each of
@@ -10,7 +10,7 @@ import { isHeldExclusively, type KeyState, sharedHolders } from './state.js'
  */
 export function hasRoom(state: KeyState, claim: string, limit: number, nowMs: number): boolean {
   if (isHeldExclusively(state, nowMs)) return false
-  const holders = sharedHolders(state, nowMs)
+  const holders = liveSharedHolders(state, nowMs)
   let count = holders.length + 1
   let smallest = limit
   for (const holder of holders) smallest = Math.min(smallest, holder.limit)
@@ -26,7 +26,7 @@ export function hasRoom(state: KeyState, claim: string, limit: number, nowMs: nu
 /** The claims in the queue for which `hasRoom` is true, found in one pass. */
 export function waitersWithRoom(state: KeyState, nowMs: number): string[] {
   if (isHeldExclusively(state, nowMs)) return []
-  const holders = sharedHolders(state, nowMs)
+  const holders = liveSharedHolders(state, nowMs)
   let places = Math.min(...holders.map((holder) => holder.limit))
   const claims: string[] = []
   for (const { claim, limit = 1, freshUntilMs } of state.queue) {

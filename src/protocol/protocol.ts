@@ -17,15 +17,15 @@ import { LIMIT_MAX } from './contract.js'
 import { hasRoom, waitersWithRoom } from './limit.js'
 import {
   checkToken,
-  type Ended,
+  type EndedClaim,
   isHeld,
   isHeldExclusively,
   type KeyState,
+  type KeyTransition,
+  liveSharedHolders,
   nextToken,
-  type Rules,
   type SharedHolder,
-  type Step,
-  sharedHolders,
+  type StoreRules,
 } from './state.js'
 
 export { record } from './record.js'
@@ -35,8 +35,8 @@ export function acquire(
   before: KeyState,
   request: AcquireRequest,
   nowMs: number,
-  rules: Rules,
-): Step<Granted | Refused> {
+  rules: StoreRules,
+): KeyTransition<Granted | Refused> {
   const { claim, replaces } = request
   if (hasEnded(before, claim)) return { state: before, answer: refusal(before, 'ended', nowMs) }
 
@@ -52,7 +52,12 @@ export function acquire(
   return turnPassed ? { state, answer, wake: waitersWithRoom(state, nowMs) } : { state, answer }
 }
 
-function decide(state: KeyState, request: AcquireRequest, nowMs: number, rules: Rules): Step<Granted | Refused> {
+function decide(
+  state: KeyState,
+  request: AcquireRequest,
+  nowMs: number,
+  rules: StoreRules,
+): KeyTransition<Granted | Refused> {
   const { claim, ttlMs, limit = 1, tokenFloor = 0 } = request
   const own = leaseOf(state, claim, nowMs)
   if (own !== undefined) {
@@ -91,14 +96,14 @@ function grant(state: KeyState, request: AcquireRequest, token: number, nowMs: n
   }
   if (limit === 1) return exclusive
   const added: SharedHolder = { claim, holder, token, limit, grantedMs: nowMs, expiresMs, revoked: false, meta }
-  return { ...exclusive, claim: '', expiresMs: 0, shared: [...sharedHolders(state, nowMs), added] }
+  return { ...exclusive, claim: '', expiresMs: 0, shared: [...liveSharedHolders(state, nowMs), added] }
 }
 
 export function renew(
   before: KeyState,
   { claim, ttlMs, succeeds, last }: Pick<RenewRequest, 'claim' | 'ttlMs' | 'succeeds' | 'last'>,
   nowMs: number,
-): Step<RenewOutcome> {
+): KeyTransition<RenewOutcome> {
   const state = succeeds === undefined ? before : handOver(before, claim, succeeds, nowMs)
   const lease = leaseOf(state, claim, nowMs)
   if (lease === undefined) {
@@ -107,7 +112,7 @@ export function renew(
   }
   if (lease.revoked) return { state, answer: { is: 'lost', reason: 'revoked' } }
   const expiresMs = last === true ? nowMs + ttlMs : Math.max(lease.expiresMs, nowMs + ttlMs)
-  const renewed: Step<RenewOutcome> = {
+  const renewed: KeyTransition<RenewOutcome> = {
     state: updateLease({ ...state, ttlMs }, claim, { expiresMs }),
     answer: { is: 'renewed', ttlMs },
   }
@@ -115,7 +120,7 @@ export function renew(
   return expiresMs < lease.expiresMs ? { ...renewed, wake: [state.queue[0]?.claim ?? ''] } : renewed
 }
 
-export function release(state: KeyState, claim: string, nowMs: number): Step<ReleaseOutcome> {
+export function release(state: KeyState, claim: string, nowMs: number): KeyTransition<ReleaseOutcome> {
   if (leaseOf(state, claim, nowMs) === undefined) {
     const answer: ReleaseOutcome = wasReleased(state, claim)
       ? { is: 'released' }
@@ -125,12 +130,12 @@ export function release(state: KeyState, claim: string, nowMs: number): Step<Rel
   return freed(endClaim(state, claim, nowMs), { is: 'released' }, nowMs)
 }
 
-export function withdraw(state: KeyState, claim: string, nowMs: number, rules: Rules): Step<undefined> {
+export function withdraw(state: KeyState, claim: string, nowMs: number, rules: StoreRules): KeyTransition<undefined> {
   return freed(forget(state, claim, nowMs, rules, false), undefined, nowMs)
 }
 
 /** Revokes all current holders. The answer says whether there were any. */
-export function revoke(state: KeyState, force: boolean, nowMs: number, rules: Rules): Step<boolean> {
+export function revoke(state: KeyState, force: boolean, nowMs: number, rules: StoreRules): KeyTransition<boolean> {
   const holders = holdersOf(state, nowMs)
   if (holders.length === 0) return { state, answer: false }
   let next = state
@@ -164,7 +169,7 @@ export function mayBeFree(state: KeyState, claim: string, nowMs: number): boolea
 type Lease = Omit<SharedHolder, 'limit'>
 
 const holdersOf = (state: KeyState, nowMs: number): readonly Lease[] =>
-  isHeldExclusively(state, nowMs) ? [state] : sharedHolders(state, nowMs)
+  isHeldExclusively(state, nowMs) ? [state] : liveSharedHolders(state, nowMs)
 
 /** The lease of a claim, unless it has expired: an expired lease can be neither renewed nor released (G4). */
 const leaseOf = (state: KeyState, claim: string, nowMs: number) =>
@@ -201,14 +206,18 @@ function endClaim(state: KeyState, claim: string, nowMs: number): KeyState {
   const next = leaveQueue(state, claim)
   if (next.claim === claim) return { ...next, claim: '', expiresMs: 0, revoked: false, lastEnded: claim }
   if (leaseOf(next, claim, nowMs) === undefined) return next
-  return { ...next, shared: sharedHolders(next, nowMs).filter((holder) => holder.claim !== claim), lastEnded: claim }
+  return {
+    ...next,
+    shared: liveSharedHolders(next, nowMs).filter((holder) => holder.claim !== claim),
+    lastEnded: claim,
+  }
 }
 
 /**
  * Ends a claim, and lists it in `ended` for at least `endedRetentionMs`. An acquire of this claim may still be on its
  * way to the store. The entry makes the store refuse that acquire (G6).
  */
-function forget(state: KeyState, claim: string, nowMs: number, rules: Rules, revoked: boolean): KeyState {
+function forget(state: KeyState, claim: string, nowMs: number, rules: StoreRules, revoked: boolean): KeyState {
   const untilMs = nowMs + Math.max(rules.endedRetentionMs, 2 * state.ttlMs)
   const others = sweep(state.ended, nowMs).filter((entry) => entry.claim !== claim)
   return { ...endClaim(state, claim, nowMs), ended: [...others, { claim, untilMs, revoked }] }
@@ -258,7 +267,7 @@ function handOver(state: KeyState, claim: string, handover: HandoverRequest, now
 }
 
 /** After a claim has ended, reserves the key for the first waiter and lists the waiters to wake. */
-function freed<Answer>(before: KeyState, answer: Answer, nowMs: number): Step<Answer> {
+function freed<Answer>(before: KeyState, answer: Answer, nowMs: number): KeyTransition<Answer> {
   if (isHeldExclusively(before, nowMs)) return { state: before, answer }
   const state = passTurn(before, nowMs)
   return { state, answer, wake: state.queue.length === 0 ? [''] : waitersWithRoom(state, nowMs) }
@@ -291,5 +300,5 @@ function joinQueue(state: KeyState, request: AcquireRequest, { pollMs }: QueueRe
   return { ...state, queue: [...state.queue.filter((waiter) => waiter.freshUntilMs > nowMs), entry] }
 }
 
-const sweep = (ended: readonly Ended[], nowMs: number): readonly Ended[] =>
+const sweep = (ended: readonly EndedClaim[], nowMs: number): readonly EndedClaim[] =>
   ended.length === 0 ? ended : ended.filter((entry) => entry.untilMs > nowMs)

@@ -1,12 +1,12 @@
 // Turns the stored state of a key into the record that `inspect` and `list` show.
 import type { HolderRecord, LeaseRecord } from './contract.js'
-import { isHeld, type KeyState, type SharedHolder, sharedHolders } from './state.js'
+import { isHeld, type KeyState, liveSharedHolders, type SharedHolder } from './state.js'
 
 /** Returns null for a key that was never granted and has no queue. */
 export function record(key: string, state: KeyState, nowMs: number): LeaseRecord | null {
   if (state.changes === 0 && state.queue.length === 0) return null
   const held = isHeld(state, nowMs)
-  const shared = sharedHolders(state, nowMs)
+  const shared = liveSharedHolders(state, nowMs)
   const oldest = shared[0] ?? state
   const expiresMs = Math.max(oldest.expiresMs, ...shared.map((holder) => holder.expiresMs))
   return {

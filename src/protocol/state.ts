@@ -18,9 +18,9 @@ export interface KeyState {
   /** The claim that was released most recently. A delayed acquire request with this claim is refused. */
   readonly lastEnded: string
   /** Withdrawn claims. Each is refused until its `untilMs`. */
-  readonly ended: readonly Ended[]
+  readonly ended: readonly EndedClaim[]
   /** The waiting clients, in the order of their arrival. */
-  readonly queue: readonly Waiter[]
+  readonly queue: readonly QueuedWaiter[]
   /** A free key can be reserved for the first waiter. This is the time when the reservation ends, or 0. */
   readonly reservedUntilMs: number
   /**
@@ -38,13 +38,13 @@ export type SharedHolder = Pick<
   readonly limit: number
 }
 
-export interface Ended {
+export interface EndedClaim {
   readonly claim: string
   readonly untilMs: number
   readonly revoked: boolean
 }
 
-export interface Waiter {
+export interface QueuedWaiter {
   readonly claim: string
   readonly holder: string
   /** The `limit` in the waiter's latest request. A limit of 1 is not stored. */
@@ -56,7 +56,7 @@ export interface Waiter {
 }
 
 /** The parts of the protocol that differ between stores. */
-export interface Rules {
+export interface StoreRules {
   /**
    * Returns the token for a new grant. It must be above `previous`, and at least `floor`, which is the request's
    * `tokenFloor` or 0.
@@ -69,7 +69,7 @@ export interface Rules {
 }
 
 /** The result of one operation. If nothing changed, `state` is the same object as before. */
-export interface Step<Answer> {
+export interface KeyTransition<Answer> {
   readonly state: KeyState
   readonly answer: Answer
   /** The claims to wake. The empty string wakes every watcher of the key. */
@@ -83,7 +83,7 @@ export const ENDED_RETENTION_MS = 60_000
  * The state of a key without a record. `token` is the highest token that the key may have had before its record was
  * deleted.
  */
-export const unknownKey = (token = 0): KeyState => ({
+export const emptyKeyState = (token = 0): KeyState => ({
   token,
   claim: '',
   holder: '',
@@ -119,7 +119,7 @@ export const isHeldExclusively = (state: KeyState, nowMs: number): boolean =>
   state.claim !== '' && nowMs < state.expiresMs
 
 /** The shared holders that have not expired. */
-export const sharedHolders = (state: KeyState, nowMs: number): readonly SharedHolder[] =>
+export const liveSharedHolders = (state: KeyState, nowMs: number): readonly SharedHolder[] =>
   state.shared.length === 0 ? state.shared : state.shared.filter((holder) => holder.expiresMs > nowMs)
 
 /**
@@ -127,7 +127,7 @@ export const sharedHolders = (state: KeyState, nowMs: number): readonly SharedHo
  * waiter, and the store may never learn of that. So with `localHandover`, this function skips `previous + 1`. A request
  * with a `floor` needs no skip, because it comes from a quorum, and a quorum has no local handovers.
  */
-export function nextToken(previous: number, floor: number, nowMs: number, rules: Rules): number {
+export function nextToken(previous: number, floor: number, nowMs: number, rules: StoreRules): number {
   const left = rules.localHandover === true && previous > 0 && floor === 0 ? 1 : 0
   return rules.nextToken(previous + left, floor, nowMs)
 }

@@ -7,7 +7,7 @@ import { checkOptions } from '../core/options.js'
 import { type NodeServer, SERVER_METHODS } from './server.js'
 
 /** The client's hidden property. The symbol is global, because a process can load the library twice. */
-export const DRAIN_MS: unique symbol = Symbol.for('holdfast.drainMs')
+export const DRAIN_MS_SYMBOL: unique symbol = Symbol.for('holdfast.drainMs')
 
 /** The default `timeoutMs` exceeds `drainMs` by this much. The usual sum fits into the 30 s that Kubernetes gives. */
 const BEYOND_DRAIN_MS = 15_000
@@ -34,14 +34,14 @@ export interface ShutdownSettings extends Readonly<ShutdownOptions> {
   readonly timeoutMs: number
 }
 
-export function settingsOf(options: ShutdownOptions): ShutdownSettings {
+export function resolveShutdownSettings(options: ShutdownOptions): ShutdownSettings {
   checkOptions(options, ['leases', 'server', 'workers', 'close', 'timeoutMs'])
   // checkOptions accepts any instance of a class, so a client or a server would pass for options with only `close`.
-  if (DRAIN_MS in options || 'listen' in options)
+  if (DRAIN_MS_SYMBOL in options || 'listen' in options)
     throw new InvalidArgumentError('options', options, 'must be an object such as { leases, server }')
   const { leases, server, workers, close } = options
   // Without `leases`, `close` may still close a client.
-  const drainMs: unknown = leases === undefined ? DEFAULT_DRAIN_MS : Object(leases)[DRAIN_MS]
+  const drainMs: unknown = leases === undefined ? DEFAULT_DRAIN_MS : Object(leases)[DRAIN_MS_SYMBOL]
   if (typeof drainMs !== 'number')
     throw new InvalidArgumentError('leases', leases, 'must be a client from createLeases')
   if (server !== undefined) {

@@ -21,9 +21,9 @@
 // error is logged and sets that code too, unless the program has its own listener (uncaught-errors.ts).
 import { type Clock, systemClock } from '../core/clock.js'
 import { describeDuration } from '../core/durations.js'
-import { hidePasswords, hidePasswordsIn } from '../core/passwords.js'
+import { hidePasswords, hidePasswordsInError } from '../core/passwords.js'
 import { waitAtMost } from '../core/time-limit.js'
-import { type ShutdownOptions, type ShutdownSettings, settingsOf } from './options.js'
+import { resolveShutdownSettings, type ShutdownOptions, type ShutdownSettings } from './options.js'
 import { WatchedServer } from './server.js'
 import { handleSignals, type NodeProcess, type SignalHandler } from './signals.js'
 import { surviveUncaughtErrors } from './uncaught-errors.js'
@@ -66,7 +66,7 @@ export function shutdownOnSignals(options: ShutdownOptions = {}): void {
 }
 
 export function installShutdown(process: NodeProcess, clock: Clock, options: ShutdownOptions): void {
-  handleSignals(process, clock, new Shutdown(process, clock, settingsOf(options)))
+  handleSignals(process, clock, new Shutdown(process, clock, resolveShutdownSettings(options)))
 }
 
 class Shutdown implements SignalHandler {
@@ -174,7 +174,7 @@ class Shutdown implements SignalHandler {
   }
 
   #failWith(message: string, error: unknown): void {
-    hidePasswordsIn(error)
+    hidePasswordsInError(error)
     this.#fail(message, typeof error === 'string' ? hidePasswords(error) : error)
   }
 

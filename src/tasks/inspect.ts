@@ -1,24 +1,24 @@
 // Shows schedules in `inspect` and `list`, and hides the registers of tasks. A register is a long-lived lease whose
 // `meta` holds a value that the task's processes share.
-import type { Context } from '../client/context.js'
-import { infoOf, inspectRecord, type LeaseInfo } from '../client/inspect.js'
-import { storedNumber } from '../client/task-kinds.js'
-import { byText } from '../core/keys.js'
-import type { CallTimes } from '../core/repeats.js'
+import type { ClientContext } from '../client/context.js'
+import { inspectRecord, type LeaseInfo, toLeaseInfo } from '../client/inspect.js'
+import { readTaskStateNumber } from '../client/task-kinds.js'
+import type { CallTimeouts } from '../core/hedged-call.js'
+import { compareUtf8 } from '../core/keys.js'
 import type { LeaseRecord } from '../protocol/contract.js'
-import { fitsStore, isEmptied } from './cas-register.js'
-import { isRegister, type Records, scheduleFactsOf } from './health/records.js'
-import { CONTROL_SUFFIX, unlessDenied } from './schedule/control.js'
+import { isTombstone, keyFitsStore } from './cas-register.js'
+import { buildScheduleStatus, isTaskRegister, type RecordLookup } from './health/records.js'
+import { CONTROL_SUFFIX, rethrowUnlessDenied } from './schedule/control.js'
 import { PROGRESS_SUFFIX } from './schedule/progress.js'
 
 const dateOf = (ms: number | undefined): Date | undefined => (ms === undefined ? undefined : new Date(ms))
 
 /** The fields that a `LeaseInfo` has for a schedule. */
-export type ScheduleFields = Required<Pick<LeaseInfo, 'schedule' | 'scheduleDetails'>>
+export type ScheduleInfoFields = Required<Pick<LeaseInfo, 'schedule' | 'scheduleDetails'>>
 
 /** Describes the scheduled job `name`. Returns undefined if there is none. */
-export function scheduleInfoOf(name: string, records: Records): ScheduleFields | undefined {
-  const facts = scheduleFactsOf(name, records)
+export function buildScheduleInfo(name: string, records: RecordLookup): ScheduleInfoFields | undefined {
+  const facts = buildScheduleStatus(name, records)
   if (facts === undefined) return undefined
   const runs = facts.runs.map(
     ({ scheduledMs, startMs, durationMs, holder, outcome, error, isRequested, isRetry, attempt = 1 }) => ({
@@ -48,22 +48,26 @@ export function scheduleInfoOf(name: string, records: Records): ScheduleFields |
   return { schedule: { lastRun, nextRun: dateOf(facts.nextMs) }, scheduleDetails }
 }
 
-export async function inspectWithSchedule(context: Context, key: string, times: CallTimes): Promise<LeaseInfo> {
+export async function inspectWithSchedule(
+  context: ClientContext,
+  key: string,
+  times: CallTimeouts,
+): Promise<LeaseInfo> {
   const records = new Map<string, LeaseRecord | null>()
   const read = async (each: string): Promise<void> => {
-    if (fitsStore(context, each)) records.set(each, await inspectRecord(context, context.prefix + each, times))
+    if (keyFitsStore(context, each)) records.set(each, await inspectRecord(context, context.prefix + each, times))
   }
   await Promise.all([read(key), read(key + PROGRESS_SUFFIX)])
-  if (records.get(key + PROGRESS_SUFFIX)) await read(key + CONTROL_SUFFIX).catch(unlessDenied)
-  const schedule = scheduleInfoOf(key, (each) => records.get(each))
-  return { ...infoOf(context, key, records.get(key) ?? null), ...schedule }
+  if (records.get(key + PROGRESS_SUFFIX)) await read(key + CONTROL_SUFFIX).catch(rethrowUnlessDenied)
+  const schedule = buildScheduleInfo(key, (each) => records.get(each))
+  return { ...toLeaseInfo(context, key, records.get(key) ?? null), ...schedule }
 }
 
 /** A key of a listing. `record` is null for a schedule that is not running. */
-export interface Listed {
+export interface ListedKey {
   readonly key: string
   readonly record: LeaseRecord | null
-  readonly schedule?: ScheduleFields
+  readonly schedule?: ScheduleInfoFields
   /**
    * True for the key of a partition (`name#3`), and for the key that lists the participating processes
    * (`name#members`).
@@ -78,7 +82,7 @@ export interface Listed {
 export async function* withoutRegisters(
   records: AsyncIterable<LeaseRecord> | Iterable<LeaseRecord>,
   prefix: string,
-): AsyncIterable<Listed> {
+): AsyncIterable<ListedKey> {
   // The keys of one task, such as `job` and `job#last`, must be handled together. Other keys can sort between them:
   // `job 2` does, because a space sorts before `#`. So this function collects all keys that have the same stem. The
   // stem ends before the first character that is `#` or sorts before `#`. In the example, all three keys have the stem
@@ -97,20 +101,20 @@ export async function* withoutRegisters(
   yield* fold(related, prefix)
 }
 
-function fold(records: ReadonlyMap<string, LeaseRecord>, prefix: string): Listed[] {
-  const listed = new Map<string, Listed>()
+function fold(records: ReadonlyMap<string, LeaseRecord>, prefix: string): ListedKey[] {
+  const listed = new Map<string, ListedKey>()
   for (const [key, record] of records) {
     const [, name = '', suffix] = /^(.+)#(last|ctrl|terms|health|plan|members|0|[1-9]\d*)$/su.exec(key) ?? []
-    const isHidden = suffix === 'ctrl' || suffix === 'terms' || suffix === 'health' || isEmptied(record)
-    if (isHidden && isRegister(key, record)) continue
+    const isHidden = suffix === 'ctrl' || suffix === 'terms' || suffix === 'health' || isTombstone(record)
+    if (isHidden && isTaskRegister(key, record)) continue
     const lease = records.get(name) ?? null
-    const schedule = suffix === 'last' ? scheduleInfoOf(name, (each) => records.get(each)) : undefined
-    const count = suffix === undefined ? undefined : storedNumber(records.get(`${name}#plan`), 'count')
+    const schedule = suffix === 'last' ? buildScheduleInfo(name, (each) => records.get(each)) : undefined
+    const count = suffix === undefined ? undefined : readTaskStateNumber(records.get(`${name}#plan`), 'count')
     if (schedule !== undefined) {
       if (name.startsWith(prefix)) listed.set(name, { key: name, record: lease, schedule })
     } else if (count === undefined) listed.set(key, { key, record })
     else if (suffix !== 'plan')
       listed.set(key, { key, record, isOfPartitions: suffix === 'members' || Number(suffix) < count })
   }
-  return [...listed.values()].sort((a, b) => byText(a.key, b.key))
+  return [...listed.values()].sort((a, b) => compareUtf8(a.key, b.key))
 }

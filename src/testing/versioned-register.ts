@@ -5,19 +5,19 @@
 // A write succeeds only if it names the record's current version. The database numbers all writes. When a write grants
 // a lease, the number of that write becomes the lease's fencing token.
 import { getOrInsert } from '../core/maps.js'
-import type { ObservedRecord, Versioned, VersionedRecords, WriteKind } from '../stores/shared/versioned/entries.js'
+import type { RecordSnapshot, StoredRecord, VersionedBackend, WriteKind } from '../stores/shared/versioned/backend.js'
 
 /** The database. Several stores can share it: each store calls `connect()`. */
 export class VersionedRegister {
-  readonly #records = new Map<string, Versioned>()
+  readonly #records = new Map<string, RecordSnapshot>()
   readonly #watchers = new Map<string, Set<() => void>>()
   #writes = 0
 
-  read(key: string): Versioned | null {
+  read(key: string): RecordSnapshot | null {
     return this.#records.get(key) ?? null
   }
 
-  write(key: string, record: ObservedRecord, over: Versioned | null, kind: WriteKind): Versioned | undefined {
+  write(key: string, record: StoredRecord, over: RecordSnapshot | null, kind: WriteKind): RecordSnapshot | undefined {
     if (this.#records.get(key)?.version !== over?.version) return undefined
     const number = ++this.#writes
     const token = kind === 'grant' ? number : record.token
@@ -42,7 +42,7 @@ export class VersionedRegister {
   }
 
   /** Returns a connection to this database. All connections see the same records. */
-  connect(): VersionedRecords {
+  connect(): VersionedBackend {
     return {
       read: async (key) => this.read(key),
       write: async (key, record, over, kind) => this.write(key, record, over, kind),
@@ -57,7 +57,7 @@ export class VersionedRegister {
     }
   }
 
-  async *#watch(key: string, signal: AbortSignal): AsyncGenerator<Versioned | null> {
+  async *#watch(key: string, signal: AbortSignal): AsyncGenerator<RecordSnapshot | null> {
     let pending = true
     let stir: (() => void) | undefined
     const wake = () => {

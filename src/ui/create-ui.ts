@@ -1,12 +1,12 @@
 // `createUi` makes the HTTP request handler that serves the dashboard page. The handler accepts both Node's requests
 // and web-standard requests.
-import type { ClientInternals, LockClient } from '../client/create-leases.js'
+import type { ClientInternals, LockClient } from '../client/client.js'
 import { checkBoolean } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
-import { THRESHOLDS } from '../tasks/health/problems.js'
+import { DEFAULT_THRESHOLDS } from '../tasks/health/problems.js'
 import { Dashboard, type DashboardOptions } from './dashboard.js'
-import { type Answer, route } from './routes.js'
+import { type RouteResponse, route } from './routes.js'
 
 const LINGER_MS = 3_600_000
 
@@ -54,10 +54,10 @@ export interface Ui {
 export function createUi(options: UiOptions): Ui {
   checkOptions(options, ['leases', 'actions'])
   const { leases, actions = false } = options
-  return uiOf(dashboardOf(leases, { hasActions: checkBoolean('actions', actions) }))
+  return createUiHandler(createDashboard(leases, { hasActions: checkBoolean('actions', actions) }))
 }
 
-export function internalsOf(leases: LockClient): ClientInternals {
+export function getClientInternals(leases: LockClient): ClientInternals {
   // `instanceof` would fail if the client comes from the ES module build and this code from CommonJS, or the reverse.
   const internals: ClientInternals | undefined = Object(leases).internals
   if (internals?.context === undefined) throw new InvalidArgumentError('leases', leases, 'must be made by createLeases')
@@ -65,19 +65,19 @@ export function internalsOf(leases: LockClient): ClientInternals {
 }
 
 /** `settings` lets the command-line tool set options that `createUi` does not offer. */
-export function dashboardOf(leases: LockClient, settings: Partial<DashboardOptions>): Dashboard {
-  const internals = internalsOf(leases)
+export function createDashboard(leases: LockClient, settings: Partial<DashboardOptions>): Dashboard {
+  const internals = getClientInternals(leases)
   const { store, prefix } = internals.context
   const storeName = prefix === '' ? store.name : `${store.name} · ${prefix}`
-  const defaults = { hasActions: false, storeName, thresholds: THRESHOLDS, lingerMs: LINGER_MS }
+  const defaults = { hasActions: false, storeName, thresholds: DEFAULT_THRESHOLDS, lingerMs: LINGER_MS }
   return new Dashboard({ leases, internals, ...defaults, ...settings })
 }
 
-export function uiOf(dashboard: Dashboard): Ui {
+export function createUiHandler(dashboard: Dashboard): Ui {
   const handle = ({ method = 'GET', url = '', headers }: UiRequest, response: UiResponse): void => {
     const header = (name: string): string | undefined => headers[name]?.toString()
     route(dashboard, { method, url, header })
-      .then((answer) => send(answer, response))
+      .then((answer) => sendNodeResponse(answer, response))
       // Sending runs the hooks of other middlewares. An unhandled rejection would end the process.
       .catch((error: unknown) => (response as { destroy?(error: unknown): void }).destroy?.(error))
   }
@@ -89,7 +89,7 @@ export function uiOf(dashboard: Dashboard): Ui {
   return Object.assign(handle, { fetch })
 }
 
-export function send({ status, headers, body }: Answer, response: UiResponse): void {
+export function sendNodeResponse({ status, headers, body }: RouteResponse, response: UiResponse): void {
   // Other code, such as a timeout middleware, may have sent a response while the page waited for the store.
   if (response.headersSent) return
   response.statusCode = status

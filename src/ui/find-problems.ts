@@ -1,9 +1,9 @@
 // `findProblems` gives a program the problems that the page and `holdfast check` show.
-import type { LockClient } from '../client/create-leases.js'
+import type { LockClient } from '../client/client.js'
 import { ClosedError } from '../core/errors.js'
-import { problemsOf, THRESHOLDS } from '../tasks/health/problems.js'
-import { FactsReader, factsOfFailure } from '../tasks/health/reader.js'
-import { internalsOf } from './create-ui.js'
+import { HealthReader, storeDownSnapshot } from '../tasks/health/health-reader.js'
+import { DEFAULT_THRESHOLDS, detectProblems } from '../tasks/health/problems.js'
+import { getClientInternals } from './create-ui.js'
 
 /** A problem, with the fields of `holdfast check --json`. */
 export interface Problem {
@@ -29,11 +29,11 @@ export interface Problem {
  * ```
  */
 export async function findProblems(leases: LockClient): Promise<Problem[]> {
-  const { context } = internalsOf(leases)
+  const { context } = getClientInternals(leases)
   if (context.closed) throw new ClosedError()
-  const facts = await new FactsReader(context).read().catch((error: unknown) => {
+  const facts = await new HealthReader(context).read().catch((error: unknown) => {
     if (context.closed) throw new ClosedError()
-    return factsOfFailure(error, context.timeline.wallMs)
+    return storeDownSnapshot(error, context.timeline.wallMs)
   })
-  return problemsOf(facts, THRESHOLDS, context.prefix)
+  return detectProblems(facts, DEFAULT_THRESHOLDS, context.prefix)
 }

@@ -2,10 +2,10 @@
 // which one holder had the key. A store does not say how a lease ended. The ending is inferred from the last poll that
 // saw the lease and the first poll that did not.
 import type { LeaseRecord } from '../protocol/contract.js'
-import type { RunFacts } from '../tasks/health/facts.js'
-import { LATE_SHARE } from '../tasks/health/records.js'
-import { listProblemOf } from '../tasks/health/set-record.js'
-import type { Ending, Term } from './views.js'
+import { LATE_RENEWAL_TTL_FRACTION } from '../tasks/health/records.js'
+import { parseListProblem } from '../tasks/health/set-record.js'
+import type { RunStatus } from '../tasks/health/status.js'
+import type { LeaseEnding, Term } from './views.js'
 
 const KEPT_MS = 86_400_000
 const TERMS_PER_KEY_MAX = 200
@@ -26,7 +26,7 @@ const BREAK_MS = 10_000
 /** A run starts within this time of the grant of its lease. */
 const SAME_START_MS = 900
 
-export interface SeenTerm extends Term {
+export interface ObservedTerm extends Term {
   end: Term['end']
   run?: Term['run']
   /** The time left at the last poll. */
@@ -47,11 +47,11 @@ export class KeyHistory {
   record: LeaseRecord | undefined
   seenMs = Number.NEGATIVE_INFINITY
   /** Oldest first. */
-  terms: SeenTerm[] = []
+  terms: ObservedTerm[] = []
   #waiting: { readonly sinceMs: number; readonly seenMs: number } | undefined
   #changes: number | undefined
 
-  get openTerms(): SeenTerm[] {
+  get openTerms(): ObservedTerm[] {
     return this.terms.filter(({ end }) => end === undefined)
   }
 
@@ -64,10 +64,10 @@ export class KeyHistory {
    * Updates the history with a record that was read at `atMs`. A slow listing can report on a key after a newer
    * `inspect` call has read the same key. In that case the listing's older result is ignored.
    */
-  see(record: LeaseRecord | undefined, atMs: number): void {
+  observe(record: LeaseRecord | undefined, atMs: number): void {
     if (atMs < this.seenMs) return
     // The health record of a set has no terms, so the history drops its key when it expires.
-    const isLease = record?.state === 'held' && listProblemOf(record.key, record) === undefined
+    const isLease = record?.state === 'held' && parseListProblem(record.key, record) === undefined
     const holders = isLease ? (record.holders ?? [record]) : []
     const tokens = new Set(holders.map(({ token }) => token))
     const open = new Map(this.openTerms.map((term) => [term.token, term]))
@@ -91,7 +91,7 @@ export class KeyHistory {
         term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
         term.remainingMs = remainingMs
         term.isRevoked ||= record.revoked
-        if (term.isRenewed && remainingMs < ttlMs * LATE_SHARE)
+        if (term.isRenewed && remainingMs < ttlMs * LATE_RENEWAL_TTL_FRACTION)
           term.unrenewedMs = Math.max(term.unrenewedMs ?? 0, ttlMs - remainingMs)
       }
       this.#changes = changes
@@ -102,22 +102,22 @@ export class KeyHistory {
   }
 
   /** Notes each term's run. The store records only a schedule's last runs, and a timeline reaches back further. */
-  seeRuns(runs: readonly RunFacts[]): void {
-    for (const term of this.terms) term.run = runOf(term, runs)
+  attachRuns(runs: readonly RunStatus[]): void {
+    for (const term of this.terms) term.run = findRunForTerm(term, runs)
   }
 
   /**
    * Adds a term, and removes any earlier term with the same token. Such a duplicate arises when a quorum omits a live
    * lease from one listing. The history ends the term by mistake, and the next listing shows the lease again.
    */
-  #begin(term: SeenTerm): SeenTerm {
+  #begin(term: ObservedTerm): ObservedTerm {
     this.terms = [...this.terms.filter(({ token }) => token !== term.token), term]
     const oldest = this.terms.length > TERMS_PER_KEY_MAX ? this.terms.findIndex(({ end }) => end !== undefined) : -1
     if (oldest >= 0) this.terms.splice(oldest, 1)
     return term
   }
 
-  #endOf(term: SeenTerm, atMs: number, nextStartMs: number): NonNullable<Term['end']> {
+  #endOf(term: ObservedTerm, atMs: number, nextStartMs: number): NonNullable<Term['end']> {
     const { seenMs } = this
     const goneMs = Math.max(seenMs, nextStartMs)
     const how = endingOf(term, atMs - seenMs)
@@ -140,8 +140,8 @@ export class KeyHistory {
 }
 
 /** The run of the term's holder that started closest to the term. It may be the one that the term already has. */
-export function runOf(term: Term, runs: readonly RunFacts[]): Term['run'] {
-  const distanceOf = ({ startMs }: Pick<RunFacts, 'startMs'>): number => Math.abs(startMs - term.startMs)
+export function findRunForTerm(term: Term, runs: readonly RunStatus[]): Term['run'] {
+  const distanceOf = ({ startMs }: Pick<RunStatus, 'startMs'>): number => Math.abs(startMs - term.startMs)
   let { run } = term
   for (const { holder, startMs, outcome } of runs) {
     const isCloser = distanceOf({ startMs }) <= (run === undefined ? SAME_START_MS : distanceOf(run))
@@ -151,11 +151,11 @@ export function runOf(term: Term, runs: readonly RunFacts[]): Term['run'] {
 }
 
 /** Whether the holder has renewed the lease, and its next renewal is not late. */
-export const isBeingRenewed = ({ remainingMs, ttlMs, isRenewed, isRevoked }: SeenTerm): boolean =>
-  isRenewed && !isRevoked && remainingMs >= ttlMs * LATE_SHARE
+export const isBeingRenewed = ({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm): boolean =>
+  isRenewed && !isRevoked && remainingMs >= ttlMs * LATE_RENEWAL_TTL_FRACTION
 
 /** Infers how a lease ended. `gapMs` is the time from the last poll that saw the lease to the poll that missed it. */
-function endingOf({ remainingMs, ttlMs, isRenewed, isRevoked }: SeenTerm, gapMs: number): Ending {
+function endingOf({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm, gapMs: number): LeaseEnding {
   if (isRevoked) return 'revoked'
   const isOverdue = remainingMs < ttlMs * OVERDUE_SHARE
   if (isOverdue && remainingMs <= gapMs + EXPIRY_ERROR_MS) return isRenewed ? 'stopped-renewing' : 'expired'
@@ -163,15 +163,15 @@ function endingOf({ remainingMs, ttlMs, isRenewed, isRevoked }: SeenTerm, gapMs:
 }
 
 /** The histories of all keys. The keys are stored without the client's prefix. */
-export class History {
+export class StoreHistory {
   readonly keys = new Map<string, KeyHistory>()
 
   /** Returns the latest record of a key. */
   readonly recordOf = (key: string): LeaseRecord | undefined => this.keys.get(key)?.record
 
-  see(key: string, record: LeaseRecord | undefined, atMs: number): void {
+  observe(key: string, record: LeaseRecord | undefined, atMs: number): void {
     if (record !== undefined && !this.keys.has(key)) this.keys.set(key, new KeyHistory())
-    this.keys.get(key)?.see(record, atMs)
+    this.keys.get(key)?.observe(record, atMs)
   }
 
   /**
@@ -183,7 +183,7 @@ export class History {
     const ends: number[] = []
     let count = 0
     for (const [key, history] of this.keys) {
-      if (history.record !== undefined && !listed.has(key)) history.see(undefined, startMs)
+      if (history.record !== undefined && !listed.has(key)) history.observe(undefined, startMs)
       count += history.terms.length
       for (const { end } of history.terms) if (end !== undefined) ends.push(end.atMs)
     }

@@ -1,14 +1,14 @@
 // Polls the store for the dashboard page. Each poll is a listing of all keys. All browsers share the same polls, so
 // more browsers do not put more load on the store.
-import type { Context } from '../client/context.js'
+import type { ClientContext } from '../client/context.js'
+import type { Alarm } from '../core/alarms.js'
 import { deferred } from '../core/deferred.js'
 import { singleFlight } from '../core/single-flight.js'
 import { waitAtMost } from '../core/time-limit.js'
-import type { Alarm } from '../core/timers.js'
 import type { LeaseRecord } from '../protocol/contract.js'
-import type { Facts } from '../tasks/health/facts.js'
-import { FactsReader, factsOfFailure } from '../tasks/health/reader.js'
-import { History } from './history.js'
+import { HealthReader, storeDownSnapshot } from '../tasks/health/health-reader.js'
+import type { HealthSnapshot } from '../tasks/health/status.js'
+import { StoreHistory } from './history.js'
 
 const POLL_MS = 1_000
 const UNWATCHED_POLL_MS = 10_000
@@ -29,13 +29,13 @@ const WAIT_MS = 2_000
 const FIRST_KEYS = 1_000
 
 export class Poller {
-  readonly history = new History()
+  readonly history = new StoreHistory()
   sinceMs: number | undefined
   polledMs: number | undefined
   /** The result of the latest poll that has ended. */
-  facts: Facts | undefined
-  readonly #reader: FactsReader
-  readonly #context: Context
+  health: HealthSnapshot | undefined
+  readonly #reader: HealthReader
+  readonly #context: ClientContext
   readonly #lingerMs: number
   /**
    * The durations of the last three listings. The pause is computed from the shortest, because a single slow listing
@@ -54,9 +54,9 @@ export class Poller {
   readonly #firstWait = deferred()
 
   /** Polling starts with the first visit, and stops `lingerMs` after the last. */
-  constructor(context: Context, lingerMs: number) {
+  constructor(context: ClientContext, lingerMs: number) {
     this.#context = context
-    this.#reader = new FactsReader(context)
+    this.#reader = new HealthReader(context)
     this.#lingerMs = lingerMs
   }
 
@@ -68,7 +68,7 @@ export class Poller {
   }
 
   /** Notes that a browser is open, and waits for a poll if one is due. */
-  async visit(): Promise<void> {
+  async noteVisitAndPoll(): Promise<void> {
     this.sinceMs ??= this.now()
     this.#visitedMs = this.#context.timeline.now()
     if (this.#visitedMs < this.#dueMs) return
@@ -81,7 +81,7 @@ export class Poller {
    * a direct read can tell who held a free key last. The second is that the latest listing is old, which is common with
    * a large store.
    */
-  async refresh(key: string): Promise<LeaseRecord | undefined> {
+  async inspectIfNeeded(key: string): Promise<LeaseRecord | undefined> {
     if (this.history.keys.get(key)?.terms.length && this.now() - (this.polledMs ?? 0) < 2 * POLL_MS) return undefined
     const { alarms, timeline } = this.#context
     const inspection =
@@ -96,7 +96,7 @@ export class Poller {
   async inspect(key: string): Promise<LeaseRecord | undefined> {
     const { caller, store, prefix } = this.#context
     const record = await caller.run('an inspection', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
-    this.history.see(key, record ?? undefined, this.now())
+    this.history.observe(key, record ?? undefined, this.now())
     return record ?? undefined
   }
 
@@ -104,15 +104,15 @@ export class Poller {
     const { alarms, timeline } = this.#context
     alarms.cancel(this.#alarm)
     if (this.#context.closing) {
-      this.facts = factsOfFailure('the client is closed: pass an open client to createUi', this.now())
+      this.health = storeDownSnapshot('the client is closed: pass an open client to createUi', this.now())
       return
     }
     const startMs = timeline.now()
-    this.facts = await this.#list().catch((error: unknown) => factsOfFailure(error, this.now()))
+    this.health = await this.#list().catch((error: unknown) => storeDownSnapshot(error, this.now()))
     const endMs = timeline.now()
     // The duration of a listing serves as a measure of the store's size. A failed listing may have waited for a
     // timeout, so its duration is not recorded.
-    if (this.facts.storeError === undefined) this.#durationsMs = [...this.#durationsMs.slice(1), endMs - startMs]
+    if (this.health.storeError === undefined) this.#durationsMs = [...this.#durationsMs.slice(1), endMs - startMs]
     this.#dueMs = endMs + Math.max(POLL_MS, PAUSE_FACTOR * Math.min(...this.#durationsMs))
     const unvisitedMs = endMs - this.#visitedMs
     if (unvisitedMs > this.#lingerMs) return
@@ -120,18 +120,18 @@ export class Poller {
     this.#alarm = alarms.set(nextMs, () => void this.#poll(), false)
   })
 
-  async #list(): Promise<Facts> {
+  async #list(): Promise<HealthSnapshot> {
     const startMs = this.now()
     const listed = new Set<string>()
     const facts = await this.#reader.read({
       onRecord: (record) => {
         listed.add(record.key)
-        this.history.see(record.key, record, this.now())
+        this.history.observe(record.key, record, this.now())
         if (listed.size === FIRST_KEYS) this.#firstWait.resolve()
       },
     })
     this.history.finishListing(listed, startMs)
-    for (const task of facts.tasks) if (task.kind === 'schedule') this.history.keys.get(task.key)?.seeRuns(task.runs)
+    for (const task of facts.tasks) if (task.kind === 'schedule') this.history.keys.get(task.key)?.attachRuns(task.runs)
     this.polledMs = startMs
     return facts
   }

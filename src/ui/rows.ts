@@ -1,18 +1,18 @@
 // Turns the store's keys into the rows of the page. A schedule or a partitioned job has several keys and one row.
 import { getOrInsert } from '../core/maps.js'
-import type { ScheduleFacts, TaskFacts } from '../tasks/health/facts.js'
-import { waitingRunOf } from '../tasks/health/permit-waits.js'
+import { inferRunAwaitingPermit } from '../tasks/health/permit-waits.js'
 import { PROBLEM_NAMES, type Problem } from '../tasks/health/problem-names.js'
-import { nameOf, partitionCount, taskFactsOf } from '../tasks/health/records.js'
-import { type History, type KeyHistory, runOf } from './history.js'
-import type { Kind, Partitions, ProblemView, Row, Schedule, Term } from './views.js'
+import { buildTaskStatus, partitionCount, resolveTaskName } from '../tasks/health/records.js'
+import type { ScheduleStatus, TaskStatus } from '../tasks/health/status.js'
+import { findRunForTerm, type KeyHistory, type StoreHistory } from './history.js'
+import type { PartitionsView, ProblemView, Row, RowKind, ScheduleView, Term } from './views.js'
 
 const WAITERS_SHOWN = 10
-const ORDER: readonly Kind[] = ['leader', 'schedule', 'partition', 'lease']
+const ORDER: readonly RowKind[] = ['leader', 'schedule', 'partition', 'lease']
 
 /** The state of the store at one poll. */
-export interface Snapshot {
-  readonly history: History
+export interface PollSnapshot {
+  readonly history: StoreHistory
   readonly hasQueues: boolean
   readonly nowMs: number
   /** The problems of each key, most urgent first. */
@@ -23,16 +23,16 @@ export interface Snapshot {
  * Returns the rows to show in `current`, starting with the rows that have problems. `ended` lists the keys of locks
  * that were used earlier, but have no holder and no waiter any more.
  */
-export function allRows(snapshot: Snapshot): { readonly current: Row[]; readonly ended: string[] } {
+export function buildAllRows(snapshot: PollSnapshot): { readonly current: Row[]; readonly ended: string[] } {
   const { history } = snapshot
   const names = new Set<string>()
-  for (const key of history.keys.keys()) names.add(nameOf(key, history.recordOf))
+  for (const key of history.keys.keys()) names.add(resolveTaskName(key, history.recordOf))
   const current: Row[] = []
   const ended: string[] = []
   for (const name of names) {
     const record = history.keys.get(name)?.record
-    if (record?.state === 'held' || record?.waiters.length || taskOf(snapshot, name) !== undefined)
-      current.push(rowOf(snapshot, name))
+    if (record?.state === 'held' || record?.waiters.length || findTaskStatus(snapshot, name) !== undefined)
+      current.push(buildRow(snapshot, name))
     else if (history.keys.has(name)) ended.push(name)
   }
   current.sort(
@@ -49,12 +49,12 @@ const urgencyOf = (problem: Problem | undefined): number =>
   problem === undefined ? PROBLEM_NAMES.length : PROBLEM_NAMES.indexOf(problem.name)
 
 /** Returns undefined for a lock. */
-export const taskOf = ({ history, nowMs }: Snapshot, key: string): TaskFacts | undefined =>
-  taskFactsOf(key, history.recordOf, nowMs)
+export const findTaskStatus = ({ history, nowMs }: PollSnapshot, key: string): TaskStatus | undefined =>
+  buildTaskStatus(key, history.recordOf, nowMs)
 
-export function rowOf(snapshot: Snapshot, key: string): Row {
+export function buildRow(snapshot: PollSnapshot, key: string): Row {
   const { history, hasQueues, problems } = snapshot
-  const task = taskOf(snapshot, key)
+  const task = findTaskStatus(snapshot, key)
   const own = history.keys.get(key)
   const nowMs = Math.max(snapshot.nowMs, own?.seenMs ?? 0)
   const waiters = own?.record?.waiters ?? []
@@ -77,7 +77,7 @@ export function rowOf(snapshot: Snapshot, key: string): Row {
  * Returns the terms of a row, oldest first. A term is the period for which one holder had the key. Terms that had ended
  * by `afterMs` are left out. If more than `most` terms remain, those that ended first are left out too.
  */
-export function termsOf(snapshot: Snapshot, { key, kind }: Row, afterMs: number, most: number): Term[] {
+export function collectTerms(snapshot: PollSnapshot, { key, kind }: Row, afterMs: number, most: number): Term[] {
   const { history } = snapshot
   const histories = kind === 'partition' ? partitionsOf(history, key) : [history.keys.get(key)]
   const seen = histories.flatMap((each, partition) =>
@@ -86,7 +86,7 @@ export function termsOf(snapshot: Snapshot, { key, kind }: Row, afterMs: number,
       return kind === 'partition' ? { ...term, partition } : term
     }),
   )
-  const task = kind === 'schedule' ? taskOf(snapshot, key) : undefined
+  const task = kind === 'schedule' ? findTaskStatus(snapshot, key) : undefined
   const terms = task?.kind === 'schedule' ? withRuns(seen, task) : seen
   const endOf = ({ end }: Term): number => end?.atMs ?? Number.MAX_SAFE_INTEGER
   return terms
@@ -100,8 +100,8 @@ export function termsOf(snapshot: Snapshot, { key, kind }: Row, afterMs: number,
  * Gives each term its run, and adds the recorded runs that no poll has seen, because they were short or came before the
  * first poll.
  */
-function withRuns(terms: readonly Term[], { runs }: ScheduleFacts): Term[] {
-  const seen = terms.map((term) => ({ ...term, run: runOf(term, runs) }))
+function withRuns(terms: readonly Term[], { runs }: ScheduleStatus): Term[] {
+  const seen = terms.map((term) => ({ ...term, run: findRunForTerm(term, runs) }))
   const unseen = runs.flatMap(({ holder, startMs, durationMs = 0, outcome }): Term[] => {
     if (outcome === 'running' || seen.some(({ run }) => run?.startMs === startMs)) return []
     const end = { atMs: startMs + durationMs, how: 'released' } as const
@@ -110,20 +110,20 @@ function withRuns(terms: readonly Term[], { runs }: ScheduleFacts): Term[] {
   return [...seen, ...unseen]
 }
 
-function partitionsOf(history: History, name: string): (KeyHistory | undefined)[] {
+function partitionsOf(history: StoreHistory, name: string): (KeyHistory | undefined)[] {
   const length = partitionCount(name, history.recordOf)
   return Array.from({ length }, (_, number) => history.keys.get(`${name}#${number}`))
 }
 
-function summaryOf(facts: ScheduleFacts, nowMs: number): Schedule {
+function summaryOf(facts: ScheduleStatus, nowMs: number): ScheduleView {
   const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = facts
   const { nextAttemptMs, mayWaitForPermit, isRemoved } = facts
-  const permit = mayWaitForPermit && { mayWaitForPermit, waitingRun: waitingRunOf(facts, nowMs) }
+  const permit = mayWaitForPermit && { mayWaitForPermit, waitingRun: inferRunAwaitingPermit(facts, nowMs) }
   const next = { nextMs, nextAttemptMs, ...permit, ...(isRemoved && { isRemoved }) }
   return { lastRun: runs[0], pattern, timezone, ...next, pausedMs, requestedMs, retryMs, retryableMs }
 }
 
-function ownersOf(histories: readonly (KeyHistory | undefined)[]): Partitions {
+function ownersOf(histories: readonly (KeyHistory | undefined)[]): PartitionsView {
   const owned = new Map<string, number[]>()
   const unowned: number[] = []
   for (const [partition, history] of histories.entries()) {

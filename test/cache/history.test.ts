@@ -1,7 +1,7 @@
 // Real processes read and write while Redis goes back in time. A read is old if it returns a lower version than a write
 // that had ended before the read began. A naive cache-aside runs in the same processes, and has to fail.
 import { expect, it, onTestFinished, type TestContext } from 'vitest'
-import { slotOf } from '../../src/stores/redis/driver/slot.js'
+import { hashSlot } from '../../src/stores/redis/driver/slot.js'
 import { bundled } from '../bundled.js'
 import { cli, cliOrNothing, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
@@ -97,9 +97,9 @@ it('in a planned Sentinel failover, no read is old from two seconds after the pr
 it('when a lagging replica takes over in a Cluster, no read is old from two seconds after the move', async (context) => {
   const cluster = await started(RedisCluster.start({ replicas: true }))
   // The node that fails has entries, and another node has their epoch.
-  const meta = await cluster.ownerOf(slotOf('{meta}'))
-  const key = (await cluster.ownerOf(slotOf('a'))).port === meta.port ? 'b' : 'a'
-  const { node, replica } = await cluster.shardOf(slotOf(key))
+  const meta = await cluster.ownerOf(hashSlot('{meta}'))
+  const key = (await cluster.ownerOf(hashSlot('a'))).port === meta.port ? 'b' : 'a'
+  const { node, replica } = await cluster.shardOf(hashSlot(key))
   expect(node.port).not.toBe(meta.port)
   const { write, judge } = await application('cluster', cluster.ports)
   const keys = (server: RedisServer) => cli(server.port, 'dbsize')

@@ -4,7 +4,7 @@ import fc from 'fast-check'
 import { ObjectId } from 'mongodb'
 import { describe, expect, expectTypeOf, it } from 'vitest'
 import type { CacheKey, Namespace } from '../../src/cache/index.js'
-import { keyInMessage, keyText } from '../../src/cache/names.js'
+import { describeCacheKey, encodeCacheKey } from '../../src/cache/names.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { printedWarnings } from '../core/printed.js'
 import { openCache } from './helpers.js'
@@ -29,33 +29,33 @@ it('an ObjectId of `types` reaches the loader, is cached in values, and is the s
   await things.invalidate([a.toHexString(), { ids: [new ObjectId(a)] }])
   await things.getMany(keys)
   expect(things.stats).toMatchObject({ loads: 5, hits: 4 })
-  expect(keyInMessage({ id: a })).toBe(`id=${a.toHexString().slice(0, 8)}...`)
+  expect(describeCacheKey({ id: a })).toBe(`id=${a.toHexString().slice(0, 8)}...`)
   await expect(openCache().namespace('things').get(a, String)).rejects.toThrow('a class in createCache({ types })')
 })
 
 it('no key has a brace or a space in its name, which would break hash tags and messages', () => {
   const parts = fc.anything({ withBigInt: true, maxDepth: 3, values: [fc.string(), fc.boolean(), fc.integer()] })
   fc.assert(
-    fc.property(parts, (part) => !/[{}\s]/.test(keyText({ part }))),
+    fc.property(parts, (part) => !/[{}\s]/.test(encodeCacheKey({ part }))),
     { seed: 1 },
   )
 })
 
 it('the names of strings, numbers and flat objects are those that earlier releases use', () => {
   const keys = [42, 'a b', 2n, {}, { org: 7, id: 'x&y' }, { org: 7, id: undefined }]
-  expect(keys.map(keyText)).toEqual(['42', 'a%20;b', '2', '&', 'id=x%26;y&org=7', 'org=7'])
+  expect(keys.map(encodeCacheKey)).toEqual(['42', 'a%20;b', '2', '&', 'id=x%26;y&org=7', 'org=7'])
   expect(
     [
       { a1: 1, a: 2 },
       { b: 3, a: 2, a1: 1 },
-    ].map(keyText),
+    ].map(encodeCacheKey),
   ).toEqual(['a1=1&a=2', 'a1=1&a=2&b=3'])
 })
 
 it('a key that contains itself is refused', () => {
   const key: Record<string, unknown> = {}
   key.self = key
-  expect(() => keyText(key)).toThrow('nested deeper than 32 levels')
+  expect(() => encodeCacheKey(key)).toThrow('nested deeper than 32 levels')
 })
 
 it('a caller that changes its key during the load does not change what the loader gets', async () => {

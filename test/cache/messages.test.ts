@@ -2,7 +2,7 @@
 import { getEventListeners } from 'node:events'
 import { expect, it } from 'vitest'
 import { createCache, type LoadTimeoutError, NotCacheableError } from '../../src/cache/index.js'
-import { keyInMessage, nameInMessage } from '../../src/cache/names.js'
+import { describeCacheKey, describeEntryName } from '../../src/cache/names.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { printedWarnings } from '../core/printed.js'
 import { range } from './helpers.js'
@@ -19,11 +19,11 @@ it.each([
   [Buffer.alloc(32, 1), '%x010101...'],
   [{ ids: range(1_000) }, expect.stringMatching(/^ids=.{76}\.\.\.$/)],
 ])('a message shows a key as at most the start of each part: %#', (key, shown) => {
-  expect(keyInMessage(key)).toEqual(shown)
+  expect(describeCacheKey(key)).toEqual(shown)
 })
 
 it('the name of an entry keeps its whole namespace in a message', () => {
-  expect(nameInMessage(`{sessions-of-customers:${TOKEN}}`)).toBe('{sessions-of-customers:sess_4f9...}')
+  expect(describeEntryName(`{sessions-of-customers:${TOKEN}}`)).toBe('{sessions-of-customers:sess_4f9...}')
 })
 
 it('warnings and errors shorten the key, and error.key keeps it', async () => {

@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import { formatEntry, parseEntry } from '../../src/cache/backend/entry.js'
 import { MemoryCacheStore } from '../../src/cache/backend/memory-store.js'
 import { MemoryBudget } from '../../src/cache/local/memory-budget.js'
-import { shapeOf } from '../../src/cache/names.js'
+import { computeShape } from '../../src/cache/names.js'
 import type { CacheCodec, CacheTypes, NamespaceOptions } from '../../src/cache/types.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { openCache } from './helpers.js'
@@ -96,5 +96,8 @@ it('only an entry without a shape has the first format, and a header without a t
 
 it('a codec and a type without a version have the shapes of Holdfast 1.0.0', () => {
   const codec = { encode: String, decode: Number }
-  expect([shapeOf(undefined, codec, {}), shapeOf(2, undefined, typesWith(codec))]).toEqual(['h4042c2d1', 'v2&24866840'])
+  expect([computeShape(undefined, codec, {}), computeShape(2, undefined, typesWith(codec))]).toEqual([
+    'h4042c2d1',
+    'v2&24866840',
+  ])
 })

@@ -3,12 +3,12 @@
 import { randomUUID } from 'node:crypto'
 import { Readable } from 'node:stream'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { type Backend, ticketOf } from '../../src/cache/backend/contract.js'
+import { type CacheBackend, formatTicket } from '../../src/cache/backend/contract.js'
 import { MemoryCacheStore } from '../../src/cache/backend/memory-store.js'
 import type { CacheKey, CacheStore, NamespaceOptions } from '../../src/cache/index.js'
 import { MemoryBudget } from '../../src/cache/local/memory-budget.js'
 import { systemClock } from '../../src/core/clock.js'
-import { slotOf } from '../../src/stores/redis/driver/slot.js'
+import { hashSlot } from '../../src/stores/redis/driver/slot.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
@@ -45,7 +45,7 @@ it('a Cluster counts as down for as long as any primary is silent, so that reads
   const { client, close } = await clientKind('ioredis 6').cluster(cluster)
   onTestFinished(close)
   const cache = openCache({ store: redisCacheStore(client, { prefix: 'silent:' }), storeTimeoutMs: 300 })
-  const meta = await cluster.ownerOf(slotOf('{meta}'))
+  const meta = await cluster.ownerOf(hashSlot('{meta}'))
   const silent = cluster.nodes.find(({ port }) => port !== meta.port) as RedisServer
   await silent.freeze()
   onTestFinished(() => silent.thaw())
@@ -65,7 +65,7 @@ it.each([
   onTestFinished(close)
   for (const isFollower of [false, true]) {
     const prefix = `${randomUUID()}:`
-    const observer = redisCacheStore(client, { prefix }) as Backend
+    const observer = redisCacheStore(client, { prefix }) as CacheBackend
     const before = await observer.tagVersions([], 0)
     const cache = openCache({ store: redisCacheStore(client, { prefix }), clock: new VirtualClock() })
     const products = cache.namespace('products')
@@ -240,7 +240,7 @@ describe.each(setups)('$name', ({ connect }) => {
     let count = 0
     const increment = async () => {
       const before = count
-      await (newStore() as Backend).probe()
+      await (newStore() as CacheBackend).probe()
       count = before + 1
     }
     await Promise.all(range(10).flatMap(() => [a.update([1, 2], increment), b.update([2, 1], increment)]))
@@ -345,16 +345,16 @@ describe.each(setups)('$name', ({ connect }) => {
 
   describe('the store', () => {
     const name = '{rows:1}'
-    const claim = async (store: Backend, token: string, timeoutMs = LONG_MS) => {
+    const claim = async (store: CacheBackend, token: string, timeoutMs = LONG_MS) => {
       const [answer] = await store.claim([{ name, unusable: '' }], token, timeoutMs)
       if (answer?.is !== 'granted') return undefined
-      return { name, ticket: ticketOf(token, answer.atMs), text: '1 text', expiresAtMs: answer.atMs + LONG_MS }
+      return { name, ticket: formatTicket(token, answer.atMs), text: '1 text', expiresAtMs: answer.atMs + LONG_MS }
     }
-    const granted = (store: Backend, token: string, timeoutMs?: number) =>
+    const granted = (store: CacheBackend, token: string, timeoutMs?: number) =>
       waitUntil('a ticket', () => claim(store, token, timeoutMs))
 
     it('lets a ticket expire, after which its process can neither fill nor end the next ticket', async () => {
-      const store = newStore() as Backend
+      const store = newStore() as CacheBackend
       const expired = await granted(store, 'a', 5)
       const next = await granted(store, 'b')
       await store.abandon([name], 'a')
@@ -362,7 +362,7 @@ describe.each(setups)('$name', ({ connect }) => {
       expect(await store.fill([next])).toEqual([true])
     })
 
-    it.each<[string, (store: Backend) => Promise<unknown>]>([
+    it.each<[string, (store: CacheBackend) => Promise<unknown>]>([
       [
         'set',
         (store) =>
@@ -371,14 +371,14 @@ describe.each(setups)('$name', ({ connect }) => {
       ['the start of a write', (store) => store.beginWrite({ name, token: 'w', timeoutMs: LONG_MS, lock: false })],
       ['the end of a write', (store) => store.invalidate([{ kind: 'end-write', name, token: 'w', keepMarker: false }])],
     ])('revokes a ticket at %s', async (_, revoke) => {
-      const store = newStore() as Backend
+      const store = newStore() as CacheBackend
       const fill = await granted(store, 'a')
       await revoke(store)
       expect(await store.fill([fill])).toEqual([false])
     })
 
     it('lets a lock expire, after which its process cannot release the next lock', async () => {
-      const store = newStore() as Backend
+      const store = newStore() as CacheBackend
       const lock = (token: string, timeoutMs = LONG_MS) => store.beginWrite({ name, token, timeoutMs, lock: true })
       await lock('a', 5)
       await waitUntil('the lock', () => lock('b'))
@@ -387,7 +387,7 @@ describe.each(setups)('$name', ({ connect }) => {
     })
 
     it('publishes invalidations with the number that its status shows, to open subscriptions only', async () => {
-      const store = newStore() as Backend
+      const store = newStore() as CacheBackend
       const messages = new Map<number, readonly string[]>()
       const afterClose: number[] = []
       store.subscribe((sequence) => afterClose.push(sequence))()

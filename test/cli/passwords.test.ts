@@ -7,7 +7,7 @@ import { Redis } from 'ioredis'
 import postgresJs from 'postgres'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createCache } from '../../src/cache/index.js'
-import { openUrl } from '../../src/cli/stores/index.js'
+import { openStoreUrl } from '../../src/cli/stores/index.js'
 import { once } from '../../src/idempotency/index.js'
 import { createLeases, type LeaseStore, StoreError } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
@@ -127,7 +127,7 @@ describe.each(Object.entries(STORES))('%s refuses the login', (store, start) => 
   it('no error, event or warning has the password', async () => {
     for (const [name, value] of Object.entries(server.env ?? {})) vi.stubEnv(name, value)
     onTestFinished(() => void vi.unstubAllEnvs())
-    const { store, ready } = await openUrl(server.url)
+    const { store, ready } = await openStoreUrl(server.url)
     onTestFinished(() => store.close())
     expect(logged(await ready?.().catch((error) => error))).not.toContain(PASSWORD)
     expect(await failuresOn(store)).not.toContain(PASSWORD)

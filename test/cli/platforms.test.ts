@@ -3,7 +3,7 @@ import { existsSync } from 'node:fs'
 import { homedir } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { expect, it, vi } from 'vitest'
-import { defaultPath, sqlitePath } from '../../src/cli/stores/sqlite/url.js'
+import { defaultStorePath, sqliteUrlToPath } from '../../src/cli/stores/sqlite/url.js'
 import { place, preload, waitUntil } from './harness.js'
 
 it.each([
@@ -23,7 +23,7 @@ it.each([
   ['win32', 'AppData/Local'],
 ] as const)('on %s, the default store is in %s', (name, folder) => {
   const spy = vi.spyOn(process, 'platform', 'get').mockReturnValue(name)
-  const path = defaultPath({})
+  const path = defaultStorePath({})
   spy.mockRestore()
   expect(path).toBe(join(homedir(), folder, 'holdfast/leases.db'))
 })
@@ -39,7 +39,7 @@ it('a user without a home directory is asked to choose a store', async () => {
 })
 
 it('outside Windows, a drive letter and a backslash are ordinary parts of a file name', () => {
-  expect(['file:///C:/a.db', 'sqlite:~\\a.db'].map(sqlitePath)).toEqual(['/C:/a.db', resolve('~\\a.db')])
+  expect(['file:///C:/a.db', 'sqlite:~\\a.db'].map(sqliteUrlToPath)).toEqual(['/C:/a.db', resolve('~\\a.db')])
 })
 
 it.each(['demo', 'ui --demo'])('without a usable temporary folder, %s names TMPDIR', async (words) => {

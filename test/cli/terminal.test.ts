@@ -1,6 +1,6 @@
 // The report of `doctor` is wrapped to the width of a terminal, and stays on single lines in a pipe.
 import { expect, it } from 'vitest'
-import { paragraph } from '../../src/cli/wrap.js'
+import { wrapParagraph } from '../../src/cli/wrap.js'
 import { MAIN, type Place, place, shellOnTerminal, waitUntil } from './harness.js'
 import { inProcess } from './in-process.js'
 
@@ -34,7 +34,7 @@ it("check keeps a job's error on one line, so that a script under `ssh -t` can s
 })
 
 it('wrapped advice keeps the command after "run:" on one line', () => {
-  expect(paragraph('the functions are outdated. As their owner, run: holdfast schema postgres | psql app', 30)).toBe(
-    'the functions are outdated.\n  As their owner, run:\n  holdfast schema postgres | psql app\n',
-  )
+  expect(
+    wrapParagraph('the functions are outdated. As their owner, run: holdfast schema postgres | psql app', 30),
+  ).toBe('the functions are outdated.\n  As their owner, run:\n  holdfast schema postgres | psql app\n')
 })

@@ -5,10 +5,10 @@ import { describe, expect, it, vi } from 'vitest'
 import { chooseStore } from '../../src/cli/connect.js'
 import { parseDuration } from '../../src/cli/duration.js'
 import { CliError } from '../../src/cli/exit.js'
-import { durations } from '../../src/cli/run/durations.js'
-import { openUrl } from '../../src/cli/stores/index.js'
-import { sqlitePath } from '../../src/cli/stores/sqlite/url.js'
-import { exactDuration, printable, roughDuration, shownName, table } from '../../src/cli/text.js'
+import { resolveJobDurations } from '../../src/cli/run/durations.js'
+import { openStoreUrl } from '../../src/cli/stores/index.js'
+import { sqliteUrlToPath } from '../../src/cli/stores/sqlite/url.js'
+import { escapeName, escapeUnprintable, formatExactDuration, formatTable, roughDuration } from '../../src/cli/text.js'
 
 const usage = (message: RegExp) => expect.objectContaining({ exitCode: 64, message: expect.stringMatching(message) })
 
@@ -80,7 +80,7 @@ describe('durations', () => {
   })
 
   it('writes them as options would, and roughly', () => {
-    expect([750, 1_000, 90_000, 3_600_000, 0].map(exactDuration)).toEqual(['750ms', '1s', '90s', '1h', '0ms'])
+    expect([750, 1_000, 90_000, 3_600_000, 0].map(formatExactDuration)).toEqual(['750ms', '1s', '90s', '1h', '0ms'])
     expect([0, 0.2, 950, 29_460, 300_000, 9_000_000].map(roughDuration)).toEqual([
       '0 ms',
       '1 ms',
@@ -94,14 +94,14 @@ describe('durations', () => {
 
 describe('names', () => {
   it('are printed with control characters escaped, and stay distinct', () => {
-    expect(printable('a\x1b[2J\x9bb\u200b\u2028')).toBe('a\\u{1b}[2J\\u{9b}b\\u{200b}\\u{2028}')
-    expect(shownName('\\u{1b}')).not.toBe(shownName('\x1b'))
-    expect(printable('plain text, ü 漢 🎉')).toBe('plain text, ü 漢 🎉')
+    expect(escapeUnprintable('a\x1b[2J\x9bb\u200b\u2028')).toBe('a\\u{1b}[2J\\u{9b}b\\u{200b}\\u{2028}')
+    expect(escapeName('\\u{1b}')).not.toBe(escapeName('\x1b'))
+    expect(escapeUnprintable('plain text, ü 漢 🎉')).toBe('plain text, ü 漢 🎉')
   })
 
   it('stand in aligned columns, numbers to the right', () => {
     expect(
-      table(
+      formatTable(
         ['A', 'N'],
         [
           ['long', '1'],
@@ -120,13 +120,17 @@ describe('the durations of run', () => {
     [30_000, 6_000, 3_000],
     [600_000, 120_000, 10_000],
   ])('of a ttl of %i ms are a margin of %i and a grace of %i', (ttlMs, marginMs, graceMs) => {
-    expect(durations(ttlMs, undefined)).toEqual({ ttlMs, marginMs, graceMs })
+    expect(resolveJobDurations(ttlMs, undefined)).toEqual({ ttlMs, marginMs, graceMs })
   })
 
   it('leave 250 ms between SIGKILL and the expiry', () => {
-    expect(durations(30_000, 5_750).graceMs).toBe(5_750)
-    expect(thrownBy(() => durations(30_000, 5_751))).toEqual(usage(/^--grace must be at most 5750ms with --ttl 30s/))
-    expect(thrownBy(() => durations(2_999, undefined))).toEqual(usage(/^--ttl must be at least 3s, got 2999ms/))
+    expect(resolveJobDurations(30_000, 5_750).graceMs).toBe(5_750)
+    expect(thrownBy(() => resolveJobDurations(30_000, 5_751))).toEqual(
+      usage(/^--grace must be at most 5750ms with --ttl 30s/),
+    )
+    expect(thrownBy(() => resolveJobDurations(2_999, undefined))).toEqual(
+      usage(/^--ttl must be at least 3s, got 2999ms/),
+    )
   })
 })
 
@@ -144,7 +148,7 @@ describe('store URLs', () => {
     ['sqlite:/a%20b%25%23%3F/x.db', '/a b%#?/x.db'],
     ['sqlite:/a b/ü.db', '/a b/ü.db'],
   ])('%s names a file', (url, path) => {
-    expect(sqlitePath(url)).toBe(path)
+    expect(sqliteUrlToPath(url)).toBe(path)
   })
 
   it.each([
@@ -178,7 +182,7 @@ describe('store URLs', () => {
     ['//db:6379', /; for a server/],
     ['/run/redis.sock', /; for a server/],
   ])('%s is refused, and no password is repeated', async (url, message) => {
-    const error = await openUrl(url).catch((thrown: unknown) => thrown)
+    const error = await openStoreUrl(url).catch((thrown: unknown) => thrown)
     expect(error).toBeInstanceOf(CliError)
     expect(error).toEqual(usage(message))
     expect((error as Error).message).not.toContain('secret')
@@ -186,14 +190,14 @@ describe('store URLs', () => {
 
   it('the default is in the home directory of the user, also when HOME is empty', () => {
     vi.stubEnv('HOME', '')
-    expect(sqlitePath(chooseStore(undefined, {}).url)).toMatch(userInfo().homedir)
+    expect(sqliteUrlToPath(chooseStore(undefined, {}).url)).toMatch(userInfo().homedir)
     vi.unstubAllEnvs()
   })
 
   it('the URL of the default store survives special characters in its path', () => {
     const { url, isDefault } = chooseStore(undefined, { XDG_STATE_HOME: '/odd %23 #?/x' })
     expect(isDefault).toBe(true)
-    if (process.platform === 'linux') expect(sqlitePath(url)).toBe('/odd %23 #?/x/holdfast/leases.db')
+    if (process.platform === 'linux') expect(sqliteUrlToPath(url)).toBe('/odd %23 #?/x/holdfast/leases.db')
     expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:a' })).toEqual({ url: 'sqlite:a', isDefault: false })
     expect(chooseStore('sqlite:b', { HOLDFAST_STORE: 'sqlite:a' })).toEqual({ url: 'sqlite:b', isDefault: false })
     expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:a \r' }).url).toBe('sqlite:a')

@@ -1,7 +1,7 @@
 // The CLI prints the library's warnings in words that suit a shell job.
 import { expect, it, vi } from 'vitest'
-import { logOwnWarning } from '../../src/cli/warnings.js'
-import { REPEAT_CAUTION } from '../../src/tasks/schedule/reports.js'
+import { logHoldfastWarning } from '../../src/cli/warnings.js'
+import { REPEAT_CAUTION } from '../../src/tasks/schedule/job-reporter.js'
 
 it.each([
   [`the run was abandoned. ${REPEAT_CAUTION}`, 'the run was abandoned. Caution: the job must be safe to run twice'],
@@ -9,7 +9,7 @@ it.each([
   ['a release was not sent: the server is down', 'a release was not sent: the server is down'],
 ])('the warning "%s" is logged as "%s"', (message, logged) => {
   const write = vi.spyOn(process.stderr, 'write').mockReturnValue(true)
-  logOwnWarning({ name: 'HoldfastWarning', message, code: 'CODE' })
+  logHoldfastWarning({ name: 'HoldfastWarning', message, code: 'CODE' })
   const output = write.mock.calls.join('')
   write.mockRestore()
   expect(output).toBe(`holdfast: warning: ${logged} [CODE]\n`)

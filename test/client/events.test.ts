@@ -1,7 +1,7 @@
 // Events go to `onEvent` and to diagnostics channels. A failing listener does not affect leases (G9).
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { describe, expect, it } from 'vitest'
-import { Context } from '../../src/client/context.js'
+import { ClientContext } from '../../src/client/context.js'
 import type { LeaseEvent, LeaseStore } from '../../src/index.js'
 import { setUp, track } from './world.js'
 
@@ -99,7 +99,7 @@ describe('events', () => {
 
   it('a timer of the client that throws is reported as an event', async () => {
     const { clock, memory, events } = setUp()
-    const { alarms } = new Context({ store: memory, clock, onEvent: (event) => events.push(event) })
+    const { alarms } = new ClientContext({ store: memory, clock, onEvent: (event) => events.push(event) })
     const cause = new Error('mine')
     alarms.setTimer(10, () => {
       throw cause

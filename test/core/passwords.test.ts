@@ -1,7 +1,7 @@
 // Passwords in text, in refused arguments, and in the errors of clients.
 import { inspect } from 'node:util'
 import { expect, it } from 'vitest'
-import { Events } from '../../src/core/events.js'
+import { EventDispatcher } from '../../src/core/events.js'
 import { hidePasswords } from '../../src/core/passwords.js'
 import { InvalidArgumentError, StoreError } from '../../src/index.js'
 import { etcdStore } from '../../src/stores/etcd/index.js'
@@ -88,7 +88,7 @@ it("a client's error keeps its identity as a cause, and loses its passwords", ()
 
 it("a client's error in an event has no passwords", () => {
   const seen: unknown[] = []
-  new Events((event) => seen.push(event)).emit({ type: 'watch-failed', key: 'k', cause: errorOfClient() })
+  new EventDispatcher((event) => seen.push(event)).emit({ type: 'watch-failed', key: 'k', cause: errorOfClient() })
   expect(inspect(seen, { depth: 10 })).toContain('WRONGPASS')
   expect(inspect(seen, { depth: 10 })).not.toContain('tulip')
 })

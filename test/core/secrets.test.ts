@@ -1,6 +1,6 @@
 // The rule for secrets in the errors of tasks and in `meta`.
 import { expect, it } from 'vitest'
-import { hideSecrets, metaText } from '../../src/core/secrets.js'
+import { formatRedactedMeta, hideSecrets } from '../../src/core/secrets.js'
 
 it.each([
   'GET https://x.test/v1?page=2&api_key=%&access_token=% failed',
@@ -51,5 +51,5 @@ it('meta is shown without secret fields, headers and parameters', () => {
     passenger: 'bob',
     tokens: 12,
   })
-  expect(metaText(meta('hunter2'))).toBe(JSON.stringify(meta('***')))
+  expect(formatRedactedMeta(meta('hunter2'))).toBe(JSON.stringify(meta('***')))
 })

@@ -1,7 +1,7 @@
 // One table of tests for every way into a fence: `fence.transaction`, and `admit` with each driver and ORM. Guarantee G7.
 import { beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, StaleTokenError } from '../../src/core/errors.js'
-import { type FenceEvent, IDLE_LIMIT } from '../../src/fence/waits.js'
+import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../src/fence/lock-wait-monitor.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { pass, waitUntil } from '../servers/waiting.js'
 
@@ -69,7 +69,7 @@ function signal<T = void>() {
 function scene(engine: Engine, client: Client, { concurrent = false, idleMs = undefined as number | undefined } = {}) {
   const key = `entrance ${++names} '?$1 "ü\\`
   const events: FenceEvent[] = []
-  const options = { concurrent, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: idleMs }
+  const options = { concurrent, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: idleMs }
   const fence = engine.fence(options)
   const grant = (n: number): Grant => ({ key, token: TOKEN + n, claim: `claim ${n}`, holder: 'a test' })
   const row = (

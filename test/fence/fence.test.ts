@@ -1,6 +1,6 @@
 // The checks that all fences share.
 import { expect, it } from 'vitest'
-import { admits, inKeyOrder, resourceOf } from '../../src/fence/fence.js'
+import { admits, checkAndSortGrants, resolveResource } from '../../src/fence/fence.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { setUp } from '../client/world.js'
 
@@ -30,30 +30,32 @@ it.each<[string, unknown]>([
   ['grant.claim', { ...grant, claim: 7 }],
   ['grant.limit', { ...grant, limit: 2 }],
 ])('a fence names %s as invalid in %j, also behind a valid grant', (option, other) => {
-  expect(() => inKeyOrder([grant, other as Grant])).toThrow(invalid(option))
+  expect(() => checkAndSortGrants([grant, other as Grant])).toThrow(invalid(option))
 })
 
 it('a fence advises passing lease.grant only if it was given a lease', async () => {
   const lease = await setUp().client().acquire('k')
-  expect(() => inKeyOrder([lease as never])).toThrow('pass lease.grant')
-  expect(() => inKeyOrder([{ ...grant, claim: '' }])).toThrow('must be a non-empty string; got')
+  expect(() => checkAndSortGrants([lease as never])).toThrow('pass lease.grant')
+  expect(() => checkAndSortGrants([{ ...grant, claim: '' }])).toThrow('must be a non-empty string; got')
 })
 
 it('a fence rejects an empty resource and a misspelt option', () => {
-  expect(() => resourceOf(grant, { resource: '' })).toThrow(invalid('resource'))
-  expect(() => resourceOf(grant, { resuorce: 'orders' } as never)).toThrow('resuorce')
+  expect(() => resolveResource(grant, { resource: '' })).toThrow(invalid('resource'))
+  expect(() => resolveResource(grant, { resuorce: 'orders' } as never)).toThrow('resuorce')
 })
 
 it('a resource can be named for one grant, but not for several', () => {
-  expect(inKeyOrder(grant, { resource: 'orders' })).toEqual([grant])
-  expect(() => inKeyOrder([grant, { ...grant, key: 'other' }], { resource: 'orders' })).toThrow(invalid('resource'))
+  expect(checkAndSortGrants(grant, { resource: 'orders' })).toEqual([grant])
+  expect(() => checkAndSortGrants([grant, { ...grant, key: 'other' }], { resource: 'orders' })).toThrow(
+    invalid('resource'),
+  )
 })
 
 it('grants are sorted by key, and those of one key keep their order', () => {
   const grants = ['b', 'c', 'a', 'b'].map((key, i) => ({ ...grant, key, token: i + 1 }))
-  expect(inKeyOrder(grants).map(({ key, token }) => key + token)).toEqual(['a3', 'b1', 'b4', 'c2'])
+  expect(checkAndSortGrants(grants).map(({ key, token }) => key + token)).toEqual(['a3', 'b1', 'b4', 'c2'])
 })
 
 it('an empty list of grants is refused, because it would fence nothing', () => {
-  expect(() => inKeyOrder([])).toThrow('must be a grant, or a non-empty array of grants')
+  expect(() => checkAndSortGrants([])).toThrow('must be a grant, or a non-empty array of grants')
 })

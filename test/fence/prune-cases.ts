@@ -1,7 +1,7 @@
 // `fence.prune` on every engine. The age of a resource is in its token, so no test has to wait.
 import { expect, it } from 'vitest'
 import { StaleTokenError } from '../../src/core/errors.js'
-import { CLOCK_TOKEN_MIN, type FencePruneOptions, PRUNE_BATCH } from '../../src/fence/prune.js'
+import { type FencePruneOptions, PRUNE_BATCH_SIZE, TIMESTAMP_TOKEN_MIN } from '../../src/fence/prune.js'
 import type { Grant } from '../../src/protocol/contract.js'
 
 export const DAY_MS = 86_400_000
@@ -37,8 +37,8 @@ export function intercepting<Client extends object>(
 export function pruneCases(open: () => Subject | Promise<Subject>): void {
   it('prune deletes old timestamps, and keeps recent ones, counters and tokens of Kubernetes', async () => {
     const fence = await open()
-    const kept = { counter: CLOCK_TOKEN_MIN - 1, kubernetes: Math.floor(OLD / 1e6) * 2 ** 21, recent: RECENT }
-    for (const [key, token] of Object.entries({ ...kept, old: OLD, oldest: CLOCK_TOKEN_MIN })) {
+    const kept = { counter: TIMESTAMP_TOKEN_MIN - 1, kubernetes: Math.floor(OLD / 1e6) * 2 ** 21, recent: RECENT }
+    for (const [key, token] of Object.entries({ ...kept, old: OLD, oldest: TIMESTAMP_TOKEN_MIN })) {
       await fence.write(grantAt(key, token))
     }
     await fence.seed(['zero'], 0)
@@ -61,7 +61,7 @@ export function pruneCases(open: () => Subject | Promise<Subject>): void {
 
   it('after an interrupted prune, the next one passes recent resources and deletes the rest', async () => {
     const fence = await open()
-    const many = (start: string) => Array.from({ length: PRUNE_BATCH + 100 }, (_, i) => `${start}:${i}`)
+    const many = (start: string) => Array.from({ length: PRUNE_BATCH_SIZE + 100 }, (_, i) => `${start}:${i}`)
     await fence.write(grantAt('z', OLD))
     await fence.seed(many('b'), OLD)
     let deletes = 0

@@ -1,8 +1,8 @@
 // `fence.transaction` on a connection that stops responding. The server is real, and the time limits are virtual.
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { deferred } from '../../src/core/deferred.js'
-import { LimitedResponses, RESPONSE_CLOCK } from '../../src/fence/responses.js'
-import type { FenceEvent } from '../../src/fence/waits.js'
+import type { FenceEvent } from '../../src/fence/lock-wait-monitor.js'
+import { FenceResponseTimeouts, RESPONSE_CLOCK_OPTION } from '../../src/fence/response-timeouts.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { printedWarnings } from '../core/printed.js'
@@ -40,7 +40,7 @@ export async function stage(way: SilentWay, max = 3) {
   const [clock, address] = [new VirtualClock(), await Address.of({ port: way.port() })]
   const events: FenceEvent[] = []
   const client = way.open(address.port, max, {
-    [RESPONSE_CLOCK]: clock,
+    [RESPONSE_CLOCK_OPTION]: clock,
     onEvent: (event: FenceEvent) => events.push(event),
   })
   const direct = way.open(way.port(), 1, {})
@@ -71,16 +71,16 @@ export async function stage(way: SilentWay, max = 3) {
 export async function expectToWait(way: SilentWay, ms: number): Promise<void> {
   const { clock, address, client, direct, grant, keepOpen } = await stage(way)
   const commit = await keepOpen(direct)
-  const limit = vi.spyOn(LimitedResponses.prototype, 'limit')
+  const limit = vi.spyOn(FenceResponseTimeouts.prototype, 'withTimeout')
   onTestFinished(() => limit.mockRestore())
   const stalling = address.stallAt(way.wait)
   const next = client.transaction({ ...grant, token: 2 }, () => 'in')
   const stalled = await stalling
-  const responses = limit.mock.contexts.at(-1) as LimitedResponses
+  const responses = limit.mock.contexts.at(-1) as FenceResponseTimeouts
   await clock.advance(ms)
   stalled.resume()
   await commit()
-  expect([await next, responses.silence]).toEqual(['in', undefined])
+  expect([await next, responses.timeoutError]).toEqual(['in', undefined])
 }
 
 export function silenceCases(way: SilentWay): void {

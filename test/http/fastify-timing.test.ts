@@ -6,7 +6,7 @@ import { Readable } from 'node:stream'
 import type { FastifyReply, RouteHandlerMethod, RouteShorthandOptions } from 'fastify'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { deferred } from '../../src/core/deferred.js'
-import { withoutDelay } from '../../src/http/fastify-timing.js'
+import { resolveSynchronously } from '../../src/http/fastify-timing.js'
 import { type FastifyIdempotentHooks, fastifyIdempotent } from '../../src/http/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
 import { FASTIFY_RELEASES } from './fastify-releases.js'
@@ -19,14 +19,14 @@ const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(reso
 describe('withoutDelay', () => {
   it('passes its value synchronously through a chain of then, catch and finally', () => {
     const [onError, cleanUp, use] = [vi.fn(), vi.fn(), vi.fn()]
-    void withoutDelay(1).then(String).then(undefined, onError).catch(onError).finally(cleanUp).then(use)
+    void resolveSynchronously(1).then(String).then(undefined, onError).catch(onError).finally(cleanUp).then(use)
     expect([onError.mock.calls, cleanUp.mock.calls, use.mock.calls]).toEqual([[], [[]], [['1']]])
   })
 
   it('waits for a promise that a callback returns, and rejects if a callback throws', async () => {
-    const later = withoutDelay(1).then(async (value) => value + 1)
+    const later = resolveSynchronously(1).then(async (value) => value + 1)
     expect(await later.then(String)).toBe('2')
-    await expect(withoutDelay('no number').then(BigInt)).rejects.toThrow(SyntaxError)
+    await expect(resolveSynchronously('no number').then(BigInt)).rejects.toThrow(SyntaxError)
   })
 })
 

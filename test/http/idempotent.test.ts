@@ -4,7 +4,7 @@ import type { AddressInfo } from 'node:net'
 import express from 'express'
 import { describe, expect, it } from 'vitest'
 import { expressIdempotent, type IdempotentOptions, idempotent } from '../../src/http/index.js'
-import { keptByDefault, responseCodec } from '../../src/http/stored-response.js'
+import { isHeaderKeptByDefault, responseCodec } from '../../src/http/stored-response.js'
 import type { Records } from '../../src/idempotency/contract.js'
 import { StoreError } from '../../src/index.js'
 import { memoryRecords } from '../../src/stores/memory/index.js'
@@ -411,7 +411,7 @@ it('refuses a parsed body that JSON cannot represent, such as a Map', async () =
 
 describe('a stored response', () => {
   it('has no hop-by-hop headers, including those that Connection lists', () => {
-    const codec = responseCodec(keptByDefault, 1_000)
+    const codec = responseCodec(isHeaderKeptByDefault, 1_000)
     const headers = [
       ['Connection', 'x-hop, keep-alive'],
       ['X-Hop', '1'],

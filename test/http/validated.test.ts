@@ -1,6 +1,6 @@
 // The fingerprint of a body in which a validator has converted fields to dates and other values.
 import { describe, expect, it } from 'vitest'
-import { fingerprintOfRequest } from '../../src/http/payload.js'
+import { fingerprintOfRequest } from '../../src/http/request-fingerprint.js'
 
 class Decimal {
   readonly #digits: string

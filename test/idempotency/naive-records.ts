@@ -3,7 +3,7 @@ import type { Begun, End, Records } from '../../src/idempotency/contract.js'
 import * as protocol from '../../src/idempotency/protocol.js'
 import type { VirtualClock } from '../../src/testing/index.js'
 
-type Step<Answer> = protocol.RecordStep<Answer>
+type Step<Answer> = protocol.RecordTransition<Answer>
 type State = protocol.RecordState | undefined
 
 /** A deliberate bug: what it does in place of the protocol. */
@@ -237,7 +237,7 @@ export function naiveRecords(bug: DeliberateBug, clock: VirtualClock): Records {
     inspect: (key) =>
       step(key, (before, nowMs) => ({
         record: before,
-        answer: protocol.view(key, bug.inspect === undefined ? before : bug.inspect(before), nowMs),
+        answer: protocol.toRecordView(key, bug.inspect === undefined ? before : bug.inspect(before), nowMs),
       })),
     async prune() {
       if (bug.prune === 'nothing') return 0

@@ -1,6 +1,6 @@
 // The rules of records at the exact instants when a run or a record expires, which a real server's clock cannot hit.
 import { expect, it } from 'vitest'
-import { begin, extend, finish, view, withdraw } from '../../src/idempotency/protocol.js'
+import { begin, extend, finish, toRecordView, withdraw } from '../../src/idempotency/protocol.js'
 
 const TTL_MS = 100
 const RETENTION_MS = 1_000
@@ -25,8 +25,8 @@ it('a run can be extended only before its TTL has elapsed', () => {
 })
 
 it('as soon as a run expires, it is shown as unknown, with the time until its record expires', () => {
-  expect(view('k', running, TTL_MS - 1)).toMatchObject({ state: 'running', remainingMs: 1 })
-  expect(view('k', running, TTL_MS)).toMatchObject({ state: 'unknown', remainingMs: RETENTION_MS })
+  expect(toRecordView('k', running, TTL_MS - 1)).toMatchObject({ state: 'running', remainingMs: 1 })
+  expect(toRecordView('k', running, TTL_MS)).toMatchObject({ state: 'unknown', remainingMs: RETENTION_MS })
 })
 
 it('in the last millisecond of its retention, a record still blocks a new run and accepts the outcome', () => {
@@ -38,7 +38,7 @@ it.each([
   ['has just expired', running],
   ['was deleted', undefined],
 ])('if a record %s, its run is lost and every operation finds the key unused', (_, record) => {
-  expect(view('k', record, KEPT_UNTIL_MS)).toBe(null)
+  expect(toRecordView('k', record, KEPT_UNTIL_MS)).toBe(null)
   expect(extend(record, 'a', TTL_MS, RETENTION_MS, KEPT_UNTIL_MS).answer).toBe('lost')
   expect(finish(record, 'a', DONE, RETENTION_MS, KEPT_UNTIL_MS).answer).toBe('lost')
   expect(begun(record, 'b', KEPT_UNTIL_MS).answer).toMatchObject({ is: 'run', attempt: 1 })

@@ -1,10 +1,11 @@
 // The label `holdfast.group` contains no ids, and its values are limited.
 import { afterEach, expect, it, vi } from 'vitest'
-import { Groups } from '../../src/otel/groups.js'
+import { MetricGroups } from '../../src/otel/groups.js'
 
 afterEach(() => vi.restoreAllMocks())
 
-const groupOf = (key: string, groups = new Groups()): string => groups.ofLease(key, 'lease')['holdfast.group']
+const groupOf = (key: string, groups = new MetricGroups()): string =>
+  groups.leaseAttributes(key, 'lease')['holdfast.group']
 /** A different word of letters for each number. */
 const word = (number: number): string => String(number).replace(/\d/g, (digit) => 'ghijklmnop'.charAt(Number(digit)))
 
@@ -32,7 +33,7 @@ it.each([
 })
 
 it('after ten keys with the same first word, further keys are counted under that word', () => {
-  const groups = new Groups()
+  const groups = new MetricGroups()
   const names = Array.from({ length: 300 }, (_, i) => groupOf(`signup-${word(i)}`, groups))
   expect(new Set(names).size).toBe(11)
   expect(names.at(-1)).toBe('signup')
@@ -41,13 +42,13 @@ it('after ten keys with the same first word, further keys are counted under that
 
 it('keys without a prefix leave groups for other keys, and one warning says how to name keys', () => {
   const printed = vi.spyOn(process, 'emitWarning').mockImplementation(() => {})
-  const groups = new Groups()
+  const groups = new MetricGroups()
   const plain = Array.from({ length: 200 }, (_, i) => groupOf(word(i), groups))
   expect(groupOf('payout:1', groups)).toBe('payout')
   const prefixed = Array.from({ length: 200 }, (_, i) => groupOf(`${word(i)}:1`, groups))
   expect(new Set([...plain, 'payout', ...prefixed]).size).toBe(101)
   expect(prefixed.at(-1)).toBe('other')
-  expect(groups.ofLease('mailer-7', 'leader')['holdfast.group']).toBe('mailer-7')
+  expect(groups.leaseAttributes('mailer-7', 'leader')['holdfast.group']).toBe('mailer-7')
   expect(printed.mock.calls).toMatchObject([
     [expect.stringContaining('after a colon'), { code: 'HOLDFAST_TOO_MANY_GROUPS' }],
   ])

@@ -7,9 +7,9 @@ import { BasicTracerProvider, InMemorySpanExporter, SimpleSpanProcessor } from '
 import { afterEach, expect, it, vi } from 'vitest'
 import { createCache } from '../../src/cache/index.js'
 import { deferred } from '../../src/core/deferred.js'
-import { addReadable, type Reading } from '../../src/core/telemetry.js'
+import { type MetricReading, registerMetricSource } from '../../src/core/telemetry.js'
 import { createLeases, StaleTokenError } from '../../src/index.js'
-import { TROUBLES } from '../../src/otel/troubles.js'
+import { WARNING_EVENT_TYPES } from '../../src/otel/warning-events.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { faultyStore, VirtualClock } from '../../src/testing/index.js'
 import { waitUntil } from '../servers/waiting.js'
@@ -150,9 +150,9 @@ it.each([
   ['follow-lag', 'cache.follow.lag'],
   ['unsaved-age', 'cache.unsaved.age'],
 ] as const)('the gauge for %s shows the highest reading in seconds, and 0 when none is left', async (is, gauge) => {
-  const readings: Reading[] = [500, 2_500, 1_000].map((ms) => ({ is, name: is, ms }))
+  const readings: MetricReading[] = [500, 2_500, 1_000].map((ms) => ({ is, name: is, ms }))
   const source = { readings: () => readings }
-  addReadable(source)
+  registerMetricSource(source)
   expect(await read(is)).toEqual({ [gauge]: 2.5 })
   source.readings = () => []
   expect(await read(is)).toEqual({ [gauge]: 0 })
@@ -323,7 +323,7 @@ it('every event of the reference is counted, except the five that mean no troubl
       .slice(2)
       .flatMap((row) => row.split('|')[1]?.match(/[a-z][a-z-]+/g) ?? [])
   })
-  expect(types.filter((type) => !TROUBLES.has(type))).toEqual([
+  expect(types.filter((type) => !WARNING_EVENT_TYPES.has(type))).toEqual([
     'acquired',
     'waiting',
     'renewed',

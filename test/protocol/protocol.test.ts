@@ -10,11 +10,11 @@ const POLL_MS = 100
 const STALE_MS = 2 * POLL_MS
 const polling = { queue: { pollMs: POLL_MS } }
 const patient = { queue: { pollMs: TTL_MS } }
-const rules: protocol.Rules = { nextToken: protocol.counterToken, endedRetentionMs: protocol.ENDED_RETENTION_MS }
+const rules: protocol.StoreRules = { nextToken: protocol.counterToken, endedRetentionMs: protocol.ENDED_RETENTION_MS }
 
 /** One key, whose time a test sets. Each claim is also its holder's label. */
 class Key {
-  state = protocol.unknownKey()
+  state = protocol.emptyKeyState()
   nowMs = 0
 
   at(nowMs: number): this {
@@ -39,7 +39,7 @@ class Key {
     return this.#apply(protocol.withdraw(this.state, claim, this.nowMs, rules))
   }
 
-  #apply<Answer>(step: protocol.Step<Answer>): protocol.Step<Answer> {
+  #apply<Answer>(step: protocol.KeyTransition<Answer>): protocol.KeyTransition<Answer> {
     this.state = step.state
     return step
   }

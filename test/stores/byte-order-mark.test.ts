@@ -1,6 +1,6 @@
 // TextDecoder drops a leading byte order mark by default. These stores decode their keys and holders themselves.
 import { expect, it, onTestFinished } from 'vitest'
-import { openUrl } from '../../src/cli/stores/index.js'
+import { openStoreUrl } from '../../src/cli/stores/index.js'
 import { createLeases } from '../../src/index.js'
 import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
@@ -11,7 +11,7 @@ it.each([
 ])('%s lists a key and a holder with their leading byte order mark', async (scheme, path, start) => {
   const server = await start()
   onTestFinished(() => server.stop())
-  const { store } = await openUrl(`${scheme}127.0.0.1:${server.port}${path}`)
+  const { store } = await openStoreUrl(`${scheme}127.0.0.1:${server.port}${path}`)
   onTestFinished(() => store.close())
   const leases = createLeases({ store, holder: '\ufeffme' })
   const listed: string[][] = []

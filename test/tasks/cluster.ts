@@ -9,9 +9,9 @@ import {
 } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { type FaultyStore, type FaultyStoreOptions, faultyStore, seededRandom } from '../../src/testing/index.js'
-import { Draws } from '../../src/testing/simulation/draws.js'
+import { EventQueue } from '../../src/testing/simulation/event-queue.js'
 import { SimulatedProcess } from '../../src/testing/simulation/process.js'
-import { Schedule } from '../../src/testing/simulation/schedule.js'
+import { RandomStream } from '../../src/testing/simulation/random-stream.js'
 
 /** The time of day at which every cluster starts. */
 export const MIDNIGHT = Date.UTC(2026, 0, 1)
@@ -26,7 +26,7 @@ export interface Node {
 type NodeOptions = Partial<ClientOptions> & Pick<FaultyStoreOptions, 'faults'> & { aheadMs?: number }
 
 export class Cluster {
-  readonly time = new Schedule()
+  readonly time = new EventQueue()
   readonly clock = this.#process(0).clock
   store: LeaseStore = memoryStore({ clock: this.clock })
   readonly #events: LeaseEvent[] = []
@@ -85,7 +85,13 @@ export class Cluster {
   }
 
   #process(number: number): SimulatedProcess {
-    return new SimulatedProcess(this.time, 0, number, { mono: 1, wall: 1, wallsDiffer: false }, new Draws(number))
+    return new SimulatedProcess(
+      this.time,
+      0,
+      number,
+      { mono: 1, wall: 1, wallsDiffer: false },
+      new RandomStream(number),
+    )
   }
 }
 

@@ -2,7 +2,7 @@
 // freeze, crash, close and lose messages. Then the faults end, and the work has to go on as if there had been none.
 import type { createLeases, Lease, LeaseLostError, Partitions } from '../../src/index.js'
 import type { Fault } from '../../src/testing/index.js'
-import { Draws } from '../../src/testing/simulation/draws.js'
+import { RandomStream } from '../../src/testing/simulation/random-stream.js'
 import { Cluster, MIDNIGHT, type Node } from './cluster.js'
 
 const TTL_MS = 2_000
@@ -16,14 +16,14 @@ const UNSERVED_MS_MAX = 5 * TTL_MS
 class World {
   readonly violations = new Set<string>()
   readonly cluster: Cluster
-  readonly draws: Draws
+  readonly draws: RandomStream
   readonly active = new Set<{ name: string; node: Node; lease: Lease }>()
   readonly closed = new Set<Node>()
   readonly #tokens = new Map<string, number>()
 
   constructor(seed: number, create?: typeof createLeases) {
     this.cluster = new Cluster(create)
-    this.draws = new Draws(seed)
+    this.draws = new RandomStream(seed)
   }
 
   get hasFaults(): boolean {
@@ -46,7 +46,7 @@ class World {
     const entry = { name, node, lease }
     this.active.add(entry)
     await node.process.wait(ms, lease.signal)
-    await node.process.wait(this.draws.whole(0, 150))
+    await node.process.wait(this.draws.integerBetween(0, 150))
     this.check(lease.held || wasLost(lease), 'the lease is released under running work')
     this.active.delete(entry)
   }
@@ -57,7 +57,7 @@ class World {
     let hasEnded = false
     const disturb = () => {
       if (hasEnded || !this.hasFaults || node.process.state !== 'running') return
-      const fault = draws.weighted({ freeze: 3, crash: 1, close: 1 })
+      const fault = draws.pickWeighted({ freeze: 3, crash: 1, close: 1 })
       hasEnded = fault !== 'freeze'
       if (fault === 'freeze') node.process.pause()
       else if (fault === 'crash') node.process.crash()
@@ -66,15 +66,17 @@ class World {
         void node.leases.close().catch(() => this.check(false, 'close fails'))
         cluster.time.after(20_000, () => this.check(!node.process.keepsAlive, 'a closed process stays alive'))
       }
-      cluster.time.after(draws.whole(0, 3 * TTL_MS), () => (hasEnded ? this.spawn(program) : node.process.resume()))
+      cluster.time.after(draws.integerBetween(0, 3 * TTL_MS), () =>
+        hasEnded ? this.spawn(program) : node.process.resume(),
+      )
     }
     const faults = (): Fault => {
-      const delays = { delayBeforeMs: draws.whole(1, 10), delayAfterMs: draws.whole(1, 10) }
+      const delays = { delayBeforeMs: draws.integerBetween(1, 10), delayAfterMs: draws.integerBetween(1, 10) }
       if (!this.hasFaults) return delays
       // Faults come around requests, because the short steps between two requests are the dangerous ones.
-      if (draws.chance(0.03)) cluster.time.after(draws.whole(0, 25), disturb)
+      if (draws.chance(0.03)) cluster.time.after(draws.integerBetween(0, 25), disturb)
       if (draws.chance(0.9)) return delays
-      const lateMs = draws.whole(0, 5 * TTL_MS)
+      const lateMs = draws.integerBetween(0, 5 * TTL_MS)
       const choices = [
         { dropBefore: true },
         { dropAfter: true },

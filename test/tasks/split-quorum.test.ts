@@ -1,7 +1,7 @@
 // Tasks on a quorum whose nodes have different records, because writes reached only some of them. In virtual time.
 import { beforeEach, describe, expect, it } from 'vitest'
 import { type ClientOptions, StoreError } from '../../src/index.js'
-import { merge } from '../../src/stores/quorum/leases/inspect.js'
+import { mergeRecords } from '../../src/stores/quorum/leases/inspect.js'
 import { gate } from '../client/world.js'
 import { printedWarnings } from '../core/printed.js'
 import { untilAborted } from './cluster.js'
@@ -123,11 +123,11 @@ describe('a schedule', () => {
       await node.acquire({ ...request, tokenFloor: 2 ** 52 + version })
       records.push(await node.inspect('k'))
     }
-    expect(merge('k', records, 3)).toMatchObject({ state: 'free', claim: 'v1', meta: 4 })
+    expect(mergeRecords('k', records, 3)).toMatchObject({ state: 'free', claim: 'v1', meta: 4 })
     const released = records.map((record) => record && { ...record, state: 'free' as const })
-    expect(merge('k', released, 2)?.meta, 'enough nodes agree').toBe(1)
+    expect(mergeRecords('k', released, 2)?.meta, 'enough nodes agree').toBe(1)
     const locks = records.map((record) => record && { ...record, ttlMs: MINUTE })
-    expect(merge('k', locks, 3)?.meta, 'an ordinary lock').toBe(1)
+    expect(mergeRecords('k', locks, 3)?.meta, 'an ordinary lock').toBe(1)
   })
 
   it("a frozen worker's outdated write with the highest token repeats no run", async () => {

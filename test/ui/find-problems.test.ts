@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import { ClosedError, createLeases } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
-import { adviceOnConnection, statementError } from '../../src/stores/shared/sql/failure.js'
+import { connectionAdvice, statementError } from '../../src/stores/shared/sql/failure.js'
 import { findProblems } from '../../src/ui/index.js'
 import { MINUTE, SECOND, World } from '../tasks/health/world.js'
 
@@ -49,13 +49,13 @@ it.each(['an inspection', 'a listing'])(
     const fail = (): never => {
       throw statementError('MySQL', label, new Error('refused'), {
         is: 'not sent',
-        advice: adviceOnConnection(''),
+        advice: connectionAdvice(''),
         permanent: false,
       })
     }
     const leases = createLeases({ ...QUIET, store: { ...memoryStore(), list: fail, inspect: fail } })
     expect(await findProblems(leases)).toMatchObject([
-      { name: 'Store down', detail: `${adviceOnConnection('')} (refused)` },
+      { name: 'Store down', detail: `${connectionAdvice('')} (refused)` },
     ])
     await leases.close()
   },

@@ -8,7 +8,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { createLeases } from '../../src/index.js'
 import { redisStore } from '../../src/stores/redis/index.js'
 import type { ProblemName } from '../../src/tasks/health/problem-names.js'
-import { dashboardOf, uiOf } from '../../src/ui/create-ui.js'
+import { createDashboard, createUiHandler } from '../../src/ui/create-ui.js'
 import { bundled } from '../bundled.js'
 import { place } from '../cli/harness.js'
 import { RedisServer } from '../servers/redis.js'
@@ -21,8 +21,8 @@ async function stage(...faults: string[]) {
   const [page, redis] = [await newPage(), await RedisServer.start()]
   const client = new Redis(redis.port, '127.0.0.1')
   const leases = createLeases({ store: redisStore(client), holder: 'caller', onEvent() {} })
-  const ui = uiOf(
-    dashboardOf(leases, { hasActions: true, thresholds: { stuckMs: 1_000, noLeaderMs: 2_000, missedMs: 6_000 } }),
+  const ui = createUiHandler(
+    createDashboard(leases, { hasActions: true, thresholds: { stuckMs: 1_000, noLeaderMs: 2_000, missedMs: 6_000 } }),
   )
   const server = createServer(ui)
   await once(server.listen(0, '127.0.0.1'), 'listening')

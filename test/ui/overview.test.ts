@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import type { ProblemName } from '../../src/tasks/health/problem-names.js'
 import { firstOfEachKind, foldProblems } from '../../src/ui/overview.js'
-import type { Kind, Row } from '../../src/ui/views.js'
+import type { Row, RowKind } from '../../src/ui/views.js'
 
 const problemsOf = (name: ProblemName, ...keys: string[]) => keys.map((key) => ({ name, key, detail: '' }))
 
@@ -24,7 +24,7 @@ it('problems are folded only if they have one name, and their keys agree up to t
   )
 })
 
-it.each<[Partial<Record<Kind, number>>, Partial<Record<Kind, number>>]>([
+it.each<[Partial<Record<RowKind, number>>, Partial<Record<RowKind, number>>]>([
   [
     { schedule: 2_000, partition: 1, lease: 3 },
     { schedule: 96, partition: 1, lease: 3 },

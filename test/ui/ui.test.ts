@@ -3,9 +3,9 @@ import { describe, expect, it, vi } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
 import { createLeases, type LeaseStore, StoreError, scheduleEach } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
-import { duration } from '../../src/tasks/health/words.js'
+import { formatRoughDuration } from '../../src/tasks/health/format.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { History } from '../../src/ui/history.js'
+import { StoreHistory } from '../../src/ui/history.js'
 import { createUi } from '../../src/ui/index.js'
 import { expectedWarnings } from '../core/expected-warnings.js'
 import { untilAborted } from '../tasks/cluster.js'
@@ -107,9 +107,9 @@ describe('the history', () => {
   it('ignores a listing that is older than the last inspection of a key', async () => {
     const { store } = world()
     await store.acquire({ key: 'k', claim: 'c', holder: 'a', ttlMs: 30_000 })
-    const history = new History()
-    history.see('k', Object(await store.inspect('k')), 2_000)
-    history.see('k', undefined, 1_000)
+    const history = new StoreHistory()
+    history.observe('k', Object(await store.inspect('k')), 2_000)
+    history.observe('k', undefined, 1_000)
     expect(history.keys.get('k')?.openTerms).toMatchObject([{ holder: 'a' }])
   })
 
@@ -117,13 +117,13 @@ describe('the history', () => {
     const store = memoryStore()
     await store.acquire({ key: 'k', claim: 'c', holder: 'a', ttlMs: 30_000 })
     const record = Object(await store.inspect('k'))
-    const history = new History()
+    const history = new StoreHistory()
     const count = () => [...history.keys.values()].reduce((sum, { terms }) => sum + terms.length, 0)
-    for (let token = 1; token <= 300; token++) history.see('one', { ...record, token }, token)
+    for (let token = 1; token <= 300; token++) history.observe('one', { ...record, token }, token)
     expect(count()).toBe(200)
     for (let i = 0; i < 60_000; i++) {
-      history.see(`key:${i}`, record, 1_000 + i)
-      history.see(`key:${i}`, undefined, 1_001 + i)
+      history.observe(`key:${i}`, record, 1_000 + i)
+      history.observe(`key:${i}`, undefined, 1_001 + i)
     }
     history.finishListing(new Set(), 100_000)
     expect(count()).toBe(50_000)
@@ -403,7 +403,7 @@ it.each([
   [172_799_000, '47 h'],
   [172_800_000, '2 days'],
 ])('%i ms are shown as %s', (ms, text) => {
-  expect(duration(ms)).toBe(text)
+  expect(formatRoughDuration(ms)).toBe(text)
 })
 
 describe('protection', () => {

@@ -10,9 +10,9 @@
 // text, called a bundle, so that one invalidation from any version deletes them all. A bundle has format 3, followed by
 // `<expiry> <length in bytes> <entry>` for each entry, newest first.
 import { Buffer } from 'node:buffer'
-import { fingerprintOf, formatOf, SHAPES_MAX } from './contract.js'
+import { entryPrefixForShape, extractShapeFingerprint, SHAPES_MAX } from './contract.js'
 
-export interface Entry {
+export interface CacheEntry {
   /** Identifies the `shapeVersion`, the codec and the `types` of the namespace. Empty if it has none of them. */
   readonly shape: string
   /** The epochs of the cache and of the namespace, read before the load. `clear` changes them. */
@@ -31,12 +31,21 @@ export interface Entry {
 const HEADER = /^(?:1|2 (\S+)) (\S+) (\d+) (\S*) (\d*) (\S*)\n/
 const NONE: readonly string[] = []
 
-export function formatEntry({ shape, epoch, freshUntilMs, ttlMs, tagVersions, version, tags, payload }: Entry): string {
-  const numbers = [...tagVersions, Math.floor(ttlMs).toString(36) + fingerprintOf(shape)]
-  return `${formatOf(shape)}${epoch} ${freshUntilMs} ${numbers.join()} ${version} ${tags.join()}\n${payload}`
+export function formatEntry({
+  shape,
+  epoch,
+  freshUntilMs,
+  ttlMs,
+  tagVersions,
+  version,
+  tags,
+  payload,
+}: CacheEntry): string {
+  const numbers = [...tagVersions, Math.floor(ttlMs).toString(36) + extractShapeFingerprint(shape)]
+  return `${entryPrefixForShape(shape)}${epoch} ${freshUntilMs} ${numbers.join()} ${version} ${tags.join()}\n${payload}`
 }
 
-export function parseEntry(text: string | undefined): Entry | undefined {
+export function parseEntry(text: string | undefined): CacheEntry | undefined {
   if (text === undefined) return undefined
   const header = HEADER.exec(text)
   if (header === null) return undefined
@@ -44,7 +53,7 @@ export function parseEntry(text: string | undefined): Entry | undefined {
   const tagVersions = header[6] ? (header[4] as string).split(',') : undefined
   const ttl = tagVersions === undefined ? header[4] : tagVersions.length > tags.length ? tagVersions.pop() : ''
   return {
-    shape: (header[1] ?? '') + (ttl?.includes('&') ? fingerprintOf(ttl) : ''),
+    shape: (header[1] ?? '') + (ttl?.includes('&') ? extractShapeFingerprint(ttl) : ''),
     epoch: header[2] as string,
     freshUntilMs: Number(header[3]),
     ttlMs: Number.parseInt(ttl as string, 36),
@@ -56,7 +65,7 @@ export function parseEntry(text: string | undefined): Entry | undefined {
 }
 
 /** Returns the entry with this shape from a stored text, which can be a bundle. */
-export function entryOfShape(text: string | undefined, shape: string): Entry | undefined {
+export function parseEntryForShape(text: string | undefined, shape: string): CacheEntry | undefined {
   if (text?.[0] === '3')
     return partsOf(text)
       .map(({ text }) => parseEntry(text))
@@ -66,7 +75,7 @@ export function entryOfShape(text: string | undefined, shape: string): Entry | u
 }
 
 /** A text in the store, and its expiry on the store's clock. */
-export interface Expiring {
+export interface ExpiringText {
   readonly text: string
   readonly expiresAtMs: number
 }
@@ -76,12 +85,12 @@ export interface Expiring {
  * other shapes. A stored entry that differs only by a missing fingerprint is dropped. It may come from Holdfast 0.3,
  * which can read `added`, but would overwrite a bundle.
  */
-export function withOtherShapes(added: Expiring, stored: Expiring | undefined, nowMs: number): Expiring {
+export function withOtherShapes(added: ExpiringText, stored: ExpiringText | undefined, nowMs: number): ExpiringText {
   if (stored === undefined) return added
   const own = parseEntry(added.text)?.shape ?? ''
   const others = (stored.text[0] === '3' ? partsOf(stored.text) : [stored]).filter(({ text, expiresAtMs }) => {
     const shape = parseEntry(text)?.shape ?? own
-    return expiresAtMs > nowMs && shape !== own && shape + fingerprintOf(own) !== own
+    return expiresAtMs > nowMs && shape !== own && shape + extractShapeFingerprint(own) !== own
   })
   if (others.length === 0) return added
   const parts = [added, ...others].slice(0, SHAPES_MAX)
@@ -91,9 +100,9 @@ export function withOtherShapes(added: Expiring, stored: Expiring | undefined, n
   }
 }
 
-function partsOf(bundle: string): Expiring[] {
+function partsOf(bundle: string): ExpiringText[] {
   const bytes = Buffer.from(bundle)
-  const parts: Expiring[] = []
+  const parts: ExpiringText[] = []
   for (let at = 2; ; ) {
     const [prefix, expiry, length] = /^(\d+) (\d+) /.exec(bytes.toString('latin1', at, at + 40)) ?? []
     const start = at + (prefix?.length ?? 0)
@@ -104,4 +113,4 @@ function partsOf(bundle: string): Expiring[] {
 }
 
 /** A prefix of a stored text, long enough to distinguish that text from the result of a later load. */
-export const startOf = (text: string | undefined): string => /^[ -~]{0,80}/.exec(text ?? '')?.[0] ?? ''
+export const identifyingPrefix = (text: string | undefined): string => /^[ -~]{0,80}/.exec(text ?? '')?.[0] ?? ''

@@ -1,42 +1,42 @@
 // The store of a cache that lives in one process. It follows the same rules as the Redis scripts.
 import type { Clock, Timer } from '../../core/clock.js'
 import { Timeline } from '../../core/timeline.js'
-import { bytesFor, type Item, type MemoryBudget } from '../local/memory-budget.js'
+import { type BudgetItem, estimateItemBytes, type MemoryBudget } from '../local/memory-budget.js'
 import { CACHE_EPOCH } from '../names.js'
 import {
-  type Backend,
+  type CacheBackend,
   type CheckpointMove,
-  type Claim,
-  type ClaimAnswer,
-  type Fill,
+  type ClientConnectionState,
+  type FillRequest,
+  formatTicket,
   type Invalidation,
   isSameCounter,
-  type Link,
   type MessageListener,
-  type Position,
   RECENT_TAGS_MAX,
   type Replacement,
+  type StorePosition,
   type StoreStatus,
+  type StrongWrite,
   type TagVersions,
-  ticketOf,
-  type Write,
+  type TicketRequest,
+  type TicketResponse,
 } from './contract.js'
-import { type Expiring, formatEntry, parseEntry, withOtherShapes } from './entry.js'
+import { type ExpiringText, formatEntry, parseEntry, withOtherShapes } from './entry.js'
 
 interface Marker {
   lock: boolean
   readonly expiry: Timer
 }
 
-export class MemoryCacheStore implements Backend {
+export class MemoryCacheStore implements CacheBackend {
   readonly kind = 'cache-store'
-  readonly link: Link = { breaks: 0, error: undefined }
+  readonly link: ClientConnectionState = { breaks: 0, error: undefined }
   /** Identifies the store's data. In Redis a restart or a failover changes it. Here only a simulation changes it. */
   protected history = 'memory'
   protected historyOfEpoch = this.history
   /** The texts of entries and tags. When memory runs short, only items of this map are evicted. */
-  protected readonly texts = new Map<string, Expiring & Item>()
-  protected readonly tickets = new Map<string, Expiring>()
+  protected readonly texts = new Map<string, ExpiringText & BudgetItem>()
+  protected readonly tickets = new Map<string, ExpiringText>()
   /** The markers of running writes with the consistency 'strong', by entry name and then by the write's token. */
   protected readonly markers = new Map<string, Map<string, Marker>>()
   protected readonly epochs = new Map<string, string>()
@@ -60,7 +60,7 @@ export class MemoryCacheStore implements Backend {
     return names.map((name) => this.#get(name)?.text ?? this.#checkpoints.get(name))
   }
 
-  async status(epochNames: readonly string[], seen?: Position): Promise<StoreStatus> {
+  async status(epochNames: readonly string[], seen?: StorePosition): Promise<StoreStatus> {
     const { history, sequence } = this
     const hasMoved = seen !== undefined && seen.history !== history
     const hasGoneBack = seen !== undefined && seen.sequence > sequence && isSameCounter(seen.sequence, sequence)
@@ -71,7 +71,7 @@ export class MemoryCacheStore implements Backend {
     return { epochs, history, sequence, nowMs: this.#now() }
   }
 
-  async claim(claims: readonly Claim[], token: string, timeoutMs: number): Promise<ClaimAnswer[]> {
+  async claim(claims: readonly TicketRequest[], token: string, timeoutMs: number): Promise<TicketResponse[]> {
     const atMs = this.#now()
     return claims.map(({ name, unusable }) => {
       const text = this.#get(name)?.text
@@ -79,12 +79,12 @@ export class MemoryCacheStore implements Backend {
       if (this.markers.has(name)) return { is: 'writing' }
       const ticket = this.#ticket(name)
       if (ticket !== undefined && !ticket.startsWith(`${token} `)) return { is: 'loading', ticket }
-      this.tickets.set(name, { text: ticketOf(token, atMs), expiresAtMs: atMs + timeoutMs })
+      this.tickets.set(name, { text: formatTicket(token, atMs), expiresAtMs: atMs + timeoutMs })
       return { is: 'granted', atMs }
     })
   }
 
-  async fill(fills: readonly Fill[]): Promise<boolean[]> {
+  async fill(fills: readonly FillRequest[]): Promise<boolean[]> {
     return fills.map(({ name, ticket, text, expiresAtMs }) => {
       if (this.#ticket(name) !== ticket) return false
       this.tickets.delete(name)
@@ -110,7 +110,7 @@ export class MemoryCacheStore implements Backend {
     return { counter: this.tagCounter, versions }
   }
 
-  async beginWrite({ name, token, timeoutMs, lock }: Write): Promise<boolean> {
+  async beginWrite({ name, token, timeoutMs, lock }: StrongWrite): Promise<boolean> {
     const markers = this.markers.get(name) ?? new Map<string, Marker>()
     if (lock && [...markers].some(([other, marker]) => marker.lock && other !== token)) return false
     markers.get(token)?.expiry.cancel()
@@ -204,7 +204,7 @@ export class MemoryCacheStore implements Backend {
     return this.tickets.get(name)?.text
   }
 
-  #get(name: string): Expiring | undefined {
+  #get(name: string): ExpiringText | undefined {
     const item = this.texts.get(name)
     if (item === undefined) return undefined
     item.wasRead = true
@@ -216,7 +216,7 @@ export class MemoryCacheStore implements Backend {
   #set(name: string, text: string, expiresAtMs: number): void {
     this.#budget.remove(this.texts.get(name))
     const onRemoved = () => this.texts.delete(name)
-    const item = { text, expiresAtMs, bytes: bytesFor(name, text), wasRead: false, onRemoved }
+    const item = { text, expiresAtMs, bytes: estimateItemBytes(name, text), wasRead: false, onRemoved }
     if (expiresAtMs > this.#now() && this.#budget.add(item)) this.texts.set(name, item)
   }
 

@@ -1,10 +1,10 @@
 // The invalidations that wait for the end of an outage of the store. batches.ts explains why some are sent twice.
 import type { Clock } from '../../core/clock.js'
-import { chunks } from '../../core/lists.js'
+import { splitIntoChunks } from '../../core/lists.js'
 import { sleep } from '../../core/sleep.js'
-import { CLEAR_MS } from '../time.js'
-import { BATCH_MAX, clearsNamespace, isOneStep, plain } from './batches.js'
-import { type Backend, CACHE_EPOCH, type Invalidation } from './contract.js'
+import { CLEAR_PROPAGATION_MS } from '../time.js'
+import { clearsNamespace, isAppliedAtomically, NAMES_PER_CALL_MAX, toPlainInvalidation } from './batches.js'
+import { CACHE_EPOCH, type CacheBackend, type Invalidation } from './contract.js'
 
 /** If the queue reaches this size, its contents are replaced by one invalidation that clears the whole cache. */
 const QUEUED_MAX = 100_000
@@ -14,13 +14,13 @@ type Snapshot = readonly (readonly [id: string, invalidation: Invalidation])[]
 type Send = (invalidations: readonly Invalidation[]) => Promise<void>
 
 export class OutageQueue {
-  readonly #store: Backend
+  readonly #store: CacheBackend
   readonly #clock: Clock
   readonly #undelivered: ById = new Map()
   /** These may have overtaken an undelivered invalidation. They are sent again when none is left. */
   readonly #repeats: ById = new Map()
 
-  constructor(store: Backend, clock: Clock) {
+  constructor(store: CacheBackend, clock: Clock) {
     this.#store = store
     this.#clock = clock
   }
@@ -52,17 +52,17 @@ export class OutageQueue {
 
   /** Sends the present contents of the queue. After a failure, the next call continues with the part that failed. */
   async deliver(send: Send): Promise<void> {
-    const parts = chunks([...this.#undelivered], BATCH_MAX)
+    const parts = splitIntoChunks([...this.#undelivered], NAMES_PER_CALL_MAX)
     for (const part of parts) {
       const batch = invalidationsOf(part)
       await send(batch)
       const takesEffectLate = this.size > 1 && batch.some(clearsNamespace)
-      if (takesEffectLate) await sleep(this.#clock, CLEAR_MS)
-      if (takesEffectLate || parts.length > 1 || !isOneStep(this.#store, batch)) this.#repeat(batch)
+      if (takesEffectLate) await sleep(this.#clock, CLEAR_PROPAGATION_MS)
+      if (takesEffectLate || parts.length > 1 || !isAppliedAtomically(this.#store, batch)) this.#repeat(batch)
       removeSent(this.#undelivered, part)
     }
     if (this.#undelivered.size > 0) return
-    for (const part of chunks([...this.#repeats], BATCH_MAX)) {
+    for (const part of splitIntoChunks([...this.#repeats], NAMES_PER_CALL_MAX)) {
       await send(invalidationsOf(part))
       removeSent(this.#repeats, part)
     }
@@ -75,7 +75,7 @@ export class OutageQueue {
   /** A precaution does not take the place of an invalidation that a write depends on. */
   #merged(invalidation: Invalidation): Invalidation {
     const queued = [this.#undelivered.get(invalidation.name), this.#repeats.get(invalidation.name)]
-    return plain(queued.find((one) => one !== undefined && !isPrecaution(one)) ?? invalidation)
+    return toPlainInvalidation(queued.find((one) => one !== undefined && !isPrecaution(one)) ?? invalidation)
   }
 
   #makeRoom(): void {

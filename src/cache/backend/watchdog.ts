@@ -3,7 +3,7 @@
 // passes. So a blocked event loop is not mistaken for an outage of the store.
 import type { Clock, Timer } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
-import { Fifo, type Place } from '../../core/fifo.js'
+import { Fifo, type FifoNode } from '../../core/fifo.js'
 
 const TICKS_PER_TIMEOUT = 5
 /**
@@ -17,7 +17,7 @@ interface Call {
   reject(error: unknown): void
 }
 
-export class Watchdog {
+export class TimeoutWatchdog {
   /** The number of timeouts since the store last answered a call, with a value or with an error. */
   timeoutsInARow = 0
   readonly #clock: Clock
@@ -37,11 +37,15 @@ export class Watchdog {
   }
 
   watch<Answer>(answer: Promise<Answer>): Promise<Answer> {
-    return new Promise((resolve, reject) => this.forward(answer, resolve, reject))
+    return new Promise((resolve, reject) => this.watchWithCallbacks(answer, resolve, reject))
   }
 
   /** Calls either `resolve` or `reject`, exactly once. */
-  forward<Answer>(answer: Promise<Answer>, resolve: (answer: Answer) => void, reject: (error: unknown) => void): void {
+  watchWithCallbacks<Answer>(
+    answer: Promise<Answer>,
+    resolve: (answer: Answer) => void,
+    reject: (error: unknown) => void,
+  ): void {
     const place = this.#calls.push({ sentAtTick: this.#ticks, reject })
     answer.then(
       (value) => this.#end(place) && resolve(value),
@@ -51,7 +55,7 @@ export class Watchdog {
   }
 
   /** Returns false if the call has already timed out. */
-  #end(place: Place<Call>): boolean {
+  #end(place: FifoNode<Call>): boolean {
     if (!place.isQueued) return false
     this.timeoutsInARow = 0
     this.#calls.remove(place)

@@ -2,9 +2,9 @@
 import { InvalidArgumentError } from '../../core/errors.js'
 import { isPlainObject } from '../../core/options.js'
 
-export type Columns = Readonly<Record<string, readonly string[]>>
+export type ColumnsOption = Readonly<Record<string, readonly string[]>>
 
-export function checkColumns(columns: Columns): void {
+export function checkColumns(columns: ColumnsOption): void {
   const isList = (list: unknown): boolean =>
     Array.isArray(list) && list.length > 0 && list.every((name) => typeof name === 'string')
   if (typeof columns === 'object' && columns !== null && isPlainObject(columns) && Object.values(columns).every(isList))
@@ -17,7 +17,10 @@ export function checkColumns(columns: Columns): void {
 }
 
 /** Returns the sorted column names for each table that `columns` lists. */
-export function columnsByTable(columns: Columns, tables: readonly string[]): ReadonlyMap<string, readonly string[]> {
+export function columnsByTable(
+  columns: ColumnsOption,
+  tables: readonly string[],
+): ReadonlyMap<string, readonly string[]> {
   const other = Object.keys(columns).find((table) => !tables.includes(table))
   if (other !== undefined)
     throw new InvalidArgumentError(

@@ -1,7 +1,7 @@
 // Parses JSON without rounding its integers. A rounded id would invalidate the wrong key.
 
 /** Like JSON.parse, but large integers become strings. */
-export function parseExactly(json: string): unknown {
+export function parseJsonExactly(json: string): unknown {
   if (!/\d{16}/.test(json)) return JSON.parse(json)
   let isInString = false
   const quoted = json.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {

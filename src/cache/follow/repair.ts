@@ -15,7 +15,7 @@ const PAUSE_MS = 500
  * Retries `change` while it fails because the table is locked. `change` must wait only briefly for the lock, because
  * the application's writes are blocked during that wait.
  */
-export async function whileLocked<T>(
+export async function retryWhileLocked<T>(
   clock: Clock,
   isLocked: (error: unknown) => boolean,
   change: () => Promise<T>,
@@ -29,7 +29,7 @@ export async function whileLocked<T>(
   }
 }
 
-export function warnOutdated(clock: Clock, tables: readonly string[], cause: unknown): void {
+export function warnOutdatedTriggers(clock: Clock, tables: readonly string[], cause: unknown): void {
   warn(clock, {
     code: 'HOLDFAST_TRIGGERS_OUTDATED',
     key: tables.join(),

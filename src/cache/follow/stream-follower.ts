@@ -7,13 +7,13 @@
 // is lower than the value that the follower last wrote, the follower clears the cache.
 
 import { sleep } from '../../core/sleep.js'
-import { BATCH_MAX } from '../backend/batches.js'
-import type { Context } from '../context.js'
-import { Loop } from '../loop.js'
-import type { Change } from '../write/invalidator.js'
-import { changesIn } from './formats.js'
-import { CLEAR_ALL, checkpointName, type Handlers } from './handlers.js'
-import { reportLost } from './trouble.js'
+import { NAMES_PER_CALL_MAX } from '../backend/batches.js'
+import { BackgroundLoop } from '../background-loop.js'
+import type { CacheContext } from '../context.js'
+import type { InvalidationRequest } from '../write/invalidator.js'
+import { parseChangeMessage } from './change-messages.js'
+import { CLEAR_WHOLE_CACHE, checkpointName, type HandlerRunner } from './handler-runner.js'
+import { reportChangesLost } from './warnings.js'
 
 const RETRY_MS = 200
 /**
@@ -25,23 +25,25 @@ const RETRY_MS = 200
 const REPEAT_MS = 1_000
 
 export class StreamFollower {
-  readonly #context: Context
+  readonly #context: CacheContext
   readonly #messages: AsyncIterator<unknown>
-  readonly #handlers: Handlers
+  readonly #handlers: HandlerRunner
   readonly #name: string
-  readonly #loop: Loop
+  readonly #loop: BackgroundLoop
   #count = ''
-  #recent: Change[][] = []
-  #toRepeat: Change[][] = []
+  #recent: InvalidationRequest[][] = []
+  #toRepeat: InvalidationRequest[][] = []
   #queue: Promise<unknown> = Promise.resolve()
   #waitingSinceMs: number | undefined
 
-  constructor(context: Context, messages: AsyncIterable<unknown>, handlers: Handlers) {
+  constructor(context: CacheContext, messages: AsyncIterable<unknown>, handlers: HandlerRunner) {
     this.#context = context
     this.#messages = messages[Symbol.asyncIterator]()
     this.#handlers = handlers
     this.#name = checkpointName([context.random.claim()])
-    this.#loop = new Loop(context.time, () => this.#enqueue(() => this.#checkAndRepeat()).then(() => REPEAT_MS))
+    this.#loop = new BackgroundLoop(context.time, () =>
+      this.#enqueue(() => this.#checkAndRepeat()).then(() => REPEAT_MS),
+    )
   }
 
   get lagMs(): number {
@@ -62,12 +64,12 @@ export class StreamFollower {
     this.#loop.startAfter(REPEAT_MS)
     for (let count = 1; !this.#loop.isStopped; count++) {
       // If the iterable always has a message ready, this loop could block the event loop. Pause to let timers run.
-      if (count % BATCH_MAX === 0) await sleep(time.clock, 0)
+      if (count % NAMES_PER_CALL_MAX === 0) await sleep(time.clock, 0)
       if (this.#loop.isStopped) return
       const { done, value } = await this.#messages.next()
       if (done || this.#loop.isStopped) return
       this.#waitingSinceMs = time.now()
-      const changes = await this.#handlers.invalidationsFor(() => changesIn(value))
+      const changes = await this.#handlers.collectInvalidations(() => parseChangeMessage(value))
       while (!this.#loop.isStopped && !(await this.#enqueue(() => this.#send(changes))))
         await sleep(time.clock, RETRY_MS)
       if (changes.length > 0) this.#recent.push(changes)
@@ -86,9 +88,9 @@ export class StreamFollower {
     const { connection, events } = this.#context
     const stored = (await connection.read([this.#name])).get(this.#name) ?? ''
     const hasLostData = Number(stored) < Number(this.#count)
-    await this.#advance(hasLostData ? [CLEAR_ALL] : [], stored)
+    await this.#advance(hasLostData ? [CLEAR_WHOLE_CACHE] : [], stored)
     if (hasLostData)
-      reportLost(
+      reportChangesLost(
         events,
         this.#handlers.tables,
         new Error('the store has lost recent writes, probably in a restart or a failover'),
@@ -98,14 +100,14 @@ export class StreamFollower {
     this.#recent = []
   }
 
-  async #send(changes: readonly Change[]): Promise<void> {
-    for (const part of this.#context.invalidator.partsOf(changes)) await this.#advance(part, this.#count)
+  async #send(changes: readonly InvalidationRequest[]): Promise<void> {
+    for (const part of this.#context.invalidator.splitIntoStoreCalls(changes)) await this.#advance(part, this.#count)
     if (!this.#loop.isStopped) this.#context.invalidator.reloadInBackground(changes)
   }
 
-  async #advance(changes: readonly Change[], from: string): Promise<void> {
+  async #advance(changes: readonly InvalidationRequest[], from: string): Promise<void> {
     const to = String(Number(this.#count) + 1)
-    await this.#context.invalidator.advance(changes, { name: this.#name, from, to })
+    await this.#context.invalidator.sendWithCheckpoint(changes, { name: this.#name, from, to })
     this.#count = to
   }
 

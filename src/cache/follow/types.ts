@@ -56,7 +56,7 @@ export interface RowChange {
   readonly omitted?: readonly string[]
 }
 
-export interface ChangeDatabase extends ChangeSource {
+export interface ChangeSourceBackend extends ChangeSource {
   open(tables: readonly string[]): Promise<ChangeLog>
 }
 
@@ -74,7 +74,7 @@ export interface ChangeLog {
   rewind(position: string, byMs: number): Promise<string>
   /** Deletes old batches, and repairs the tables and triggers of the log. */
   maintain(): Promise<void>
-  inspect(): Promise<Inspection>
+  inspect(): Promise<TableInspection>
   /** Says that the reader is still working. Without that, the log may free the resources of a reader that is slow. */
   keepOpen?(): void
   /** Frees the resources needed for reading, so that another process can read. A later `read` acquires them again. */
@@ -85,7 +85,7 @@ export interface ChangeLog {
  * The state of the followed tables, read from the database's catalog. The follower compares successive inspections to
  * find out whether changes may be missing from the log. The strings contain no spaces.
  */
-export interface Inspection {
+export interface TableInspection {
   /** This text changes when columns or triggers are altered, or when a write could not be recorded. */
   readonly structure: string
   /** This text changes when a partition of a table is added, emptied or removed, which is routine. */

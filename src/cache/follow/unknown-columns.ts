@@ -3,10 +3,10 @@
 // during a migration.
 import { isProxy } from 'node:util/types'
 import type { Clock } from '../../core/clock.js'
-import { INSPECT } from '../../core/inspect-symbol.js'
+import { INSPECT_SYMBOL } from '../../core/inspect-symbol.js'
 import { isPlainObject } from '../../core/options.js'
 import { warn } from '../../core/warnings.js'
-import { mistake } from '../trouble.js'
+import { buildMistakeWarning } from '../warnings.js'
 import type { ChangedRow, ChangeHandlers } from './types.js'
 
 type Handler = ChangeHandlers[string]
@@ -18,7 +18,7 @@ const PROBED_BY_JAVASCRIPT: readonly string[] = ['then', 'toJSON']
  * Wraps a handler, so that each unknown column is reported once. A read of a missing property reaches the row's
  * prototype, which is a proxy while the handler runs. `structuredClone` would reject a proxy of the row itself.
  */
-export function warningOfUnknownColumns(clock: Clock, table: string, handler: Handler): Handler {
+export function withUnknownColumnWarnings(clock: Clock, table: string, handler: Handler): Handler {
   const ignored = new Set(PROBED_BY_JAVASCRIPT)
   return async (row) => {
     const prototype: object | null = Object.getPrototypeOf(row)
@@ -26,7 +26,7 @@ export function warningOfUnknownColumns(clock: Clock, table: string, handler: Ha
     if (!isPlainObject(row) || isProxy(prototype)) return handler(row)
     let isRunning = true
     const get = (inherited: object, name: string | symbol, receiver: ChangedRow): unknown => {
-      if (name === INSPECT) return () => ({ ...receiver })
+      if (name === INSPECT_SYMBOL) return () => ({ ...receiver })
       if (isRunning && typeof name === 'string' && !(name in row) && !ignored.has(name)) {
         ignored.add(name)
         warnOfColumn(clock, table, name, Object.keys(row))
@@ -47,5 +47,5 @@ export function warningOfUnknownColumns(clock: Clock, table: string, handler: Ha
 function warnOfColumn(clock: Clock, table: string, name: string, columns: readonly string[]): void {
   const summary = `the follow handler for ${table} reads ${name}, which is not a column of the row, so entries may stay stale`
   const nextStep = `Use the database's column names (${columns.join(', ')}), or test for an optional column with the in operator`
-  warn(clock, mistake(`${table}.${name}`, summary, nextStep))
+  warn(clock, buildMistakeWarning(`${table}.${name}`, summary, nextStep))
 }

@@ -1,9 +1,9 @@
 // Limits the memory of the entries that a cache keeps in its process. Eviction follows the CLOCK algorithm. Items wait
 // in a queue, and a read only sets the item's flag `wasRead`. To make room, the item at the front is evicted. If that
 // item has the flag, it loses the flag and moves to the back instead.
-import { Fifo, type Place } from '../../core/fifo.js'
+import { Fifo, type FifoNode } from '../../core/fifo.js'
 
-export interface Item {
+export interface BudgetItem {
   readonly bytes: number
   wasRead: boolean
   /** Removes the item from the maps in which its owner keeps it. */
@@ -11,13 +11,13 @@ export interface Item {
 }
 
 /** Estimates an item's memory: two bytes for each character, plus a fixed amount for the objects that hold the item. */
-export const bytesFor = (name: string, text: string): number => 2 * (name.length + text.length) + 400
+export const estimateItemBytes = (name: string, text: string): number => 2 * (name.length + text.length) + 400
 
 /**
  * Estimates the memory of the objects, arrays and properties that decoding `text` creates. A Date needs extra memory,
  * because `deepFreeze` overrides every setter on each Date instance.
  */
-export function objectBytesFor(text: string): number {
+export function estimateDecodedBytes(text: string): number {
   const count = (part: string): number => {
     let found = 0
     for (let at = text.indexOf(part); at >= 0; at = text.indexOf(part, at + 1)) found++
@@ -28,8 +28,8 @@ export function objectBytesFor(text: string): number {
 
 export class MemoryBudget {
   readonly #maxBytes: number
-  readonly #queue = new Fifo<Item>()
-  readonly #places = new Map<Item, Place<Item>>()
+  readonly #queue = new Fifo<BudgetItem>()
+  readonly #places = new Map<BudgetItem, FifoNode<BudgetItem>>()
   #bytes = 0
 
   constructor(maxBytes: number) {
@@ -37,10 +37,10 @@ export class MemoryBudget {
   }
 
   /** Makes room for an item. Returns false if it is larger than the whole budget. */
-  add(item: Item): boolean {
+  add(item: BudgetItem): boolean {
     if (item.bytes > this.#maxBytes) return false
     while (this.#bytes + item.bytes > this.#maxBytes) {
-      const oldest = this.#queue.shift() as Item
+      const oldest = this.#queue.shift() as BudgetItem
       if (oldest.wasRead) this.#places.set(oldest, this.#queue.push(oldest))
       else this.remove(oldest)
       oldest.wasRead = false
@@ -50,7 +50,7 @@ export class MemoryBudget {
     return true
   }
 
-  remove(item: Item | undefined): void {
+  remove(item: BudgetItem | undefined): void {
     const place = item && this.#places.get(item)
     if (item === undefined || place === undefined) return
     this.#queue.remove(place)

@@ -6,16 +6,22 @@
 // lease and acquires the partition again, the copy stays invalid. Another owner may have written the row in between.
 import { deferred } from '../../core/deferred.js'
 import { InvalidArgumentError } from '../../core/errors.js'
-import type { KeyOwners, PartitionLease, Partitions } from '../../tasks/partitions/types.js'
-import type { Context } from '../context.js'
+import type { PartitionLease, Partitions, PartitionsForCache } from '../../tasks/partitions/types.js'
+import type { CacheContext } from '../context.js'
 import { tagName } from '../names.js'
-import type { Epoch } from '../read/epoch.js'
-import type { Payload } from '../read/outcome.js'
-import type { Answer } from '../read/reader.js'
-import { type Loader, perLoad, perRound, type Source, type Target } from '../read/source.js'
-import type { Cached } from '../read/verifier.js'
+import type { EpochTracker } from '../read/epoch-tracker.js'
+import type { Payload } from '../read/flight-outcome.js'
+import {
+  type Loader,
+  type NamespaceSource,
+  splitIntoConcurrentRounds,
+  splitPerLoaderCall,
+  type Target,
+} from '../read/source.js'
+import type { ReadResult } from '../read/store-reader.js'
+import type { PeekedEntry } from '../read/verifier.js'
 import type { CacheKey } from '../types.js'
-import { bytesFor, type Item } from './memory-budget.js'
+import { type BudgetItem, estimateItemBytes } from './memory-budget.js'
 
 /**
  * How long a write's entries are not cached after the write has failed in this process. The write may still commit
@@ -25,7 +31,7 @@ import { bytesFor, type Item } from './memory-budget.js'
 const FAILED_WRITE_MS = 30_000
 
 interface Copy {
-  readonly item: Item
+  readonly item: BudgetItem
   readonly lease: PartitionLease
   readonly epoch: string
   readonly loadedMs: number
@@ -40,29 +46,29 @@ interface OwnedWrite {
 }
 
 export class OwnedKeys<Key extends CacheKey, Value> {
-  readonly #context: Context
-  readonly #source: Source<Key, Value>
-  readonly #owners: KeyOwners
-  readonly #epoch: Epoch
+  readonly #context: CacheContext
+  readonly #source: NamespaceSource<Key, Value>
+  readonly #owners: PartitionsForCache
+  readonly #epoch: EpochTracker
   readonly #copies = new Map<string, Copy>()
   /** The running loads that have not been invalidated, by entry name. Each resolves to the encoded value. */
   readonly #loads = new Map<string, Promise<Payload>>()
   /** How many writes of each entry are running. */
   readonly #writes = new Map<string, number>()
 
-  constructor(context: Context, source: Source<Key, Value>, owners: Partitions) {
+  constructor(context: CacheContext, source: NamespaceSource<Key, Value>, owners: Partitions) {
     this.#context = context
     this.#source = source
-    this.#owners = owners as KeyOwners
-    this.#epoch = context.epochOf(source.namespace)
+    this.#owners = owners as PartitionsForCache
+    this.#epoch = context.epochTrackerFor(source.namespace)
   }
 
-  async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Answer<Value>[]> {
+  async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<ReadResult<Value>[]> {
     const { subscriber, time } = this.#context
     // Values of this namespace are never put into the cache's store. The store is needed only for the epoch, and to
     // deliver the invalidations of other processes.
-    const status = this.#epoch.known(time.now()) ?? (await this.#epoch.ask().catch(() => undefined))
-    if (status !== undefined) subscriber.listen()
+    const status = this.#epoch.statusIfTrusted(time.now()) ?? (await this.#epoch.fetchStatus().catch(() => undefined))
+    if (status !== undefined) subscriber.ensureSubscribed()
     const payloads = new Map<string, Payload | undefined>(
       targets.map((target) => [target.name, this.#cached(target, status?.epoch)]),
     )
@@ -72,16 +78,16 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     const { verifier } = this.#source
     if (verifier !== undefined)
       for (const { key, name } of targets) if (payloads.get(name) !== undefined) verifier.onHit(key)
-    for (const part of perRound(loader, misses)) {
+    for (const part of splitIntoConcurrentRounds(loader, misses)) {
       const loaded = await this.#resolve(part, loader, status?.epoch)
       for (const [i, { name }] of part.entries()) payloads.set(name, loaded[i])
     }
     return targets.map(({ name }) => ({ value: this.#source.decode(payloads.get(name) as Payload) }))
   }
 
-  async peek(targets: readonly Target<Key>[]): Promise<(Cached | undefined)[]> {
+  async peek(targets: readonly Target<Key>[]): Promise<(PeekedEntry | undefined)[]> {
     const { time } = this.#context
-    const { epoch } = this.#epoch.known(time.now()) ?? (await this.#epoch.ask())
+    const { epoch } = this.#epoch.statusIfTrusted(time.now()) ?? (await this.#epoch.fetchStatus())
     return targets.map((target) => {
       const copy = this.#cached(target, epoch) === undefined ? undefined : this.#copies.get(target.name)
       return copy && { version: copy, payload: copy.payload, ageMs: time.now() - copy.loadedMs }
@@ -114,18 +120,20 @@ export class OwnedKeys<Key extends CacheKey, Value> {
    * new row as soon as it is committed. This process learns of the commit slightly later. If it kept a copy, it could
    * return the old row after another process has returned the new row.
    */
-  suspend(names: readonly string[]): void {
+  suspendCaching(names: readonly string[]): void {
     const { copies, time, transactions } = this.#context
     const count = (change: number): void => {
       for (const name of names) {
         const writes = (this.#writes.get(name) ?? 0) + change
         if (writes === 0) this.#writes.delete(name)
         else this.#writes.set(name, writes)
-        copies.drop(name)
+        copies.invalidate(name)
       }
     }
     count(1)
-    transactions.atEnd((hasFailed) => (hasFailed ? time.inBackground(FAILED_WRITE_MS, () => count(-1)) : count(-1)))
+    transactions.atEnd((hasFailed) =>
+      hasFailed ? time.setBackgroundTimer(FAILED_WRITE_MS, () => count(-1)) : count(-1),
+    )
   }
 
   #cached({ key, name }: Target<Key>, epoch: string | undefined): string | undefined {
@@ -153,7 +161,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     const payloads = new Map(misses.map((miss) => [miss.name, this.#cached(miss, epoch) ?? this.#loads.get(miss.name)]))
     const distinct = [...new Map(misses.map((miss) => [miss.name, miss])).values()]
     const left = distinct.filter(({ name }) => payloads.get(name) === undefined)
-    for (const part of perLoad(loader, left)) {
+    for (const part of splitPerLoaderCall(loader, left)) {
       const loading = this.#load(part, loader, epoch)
       for (const [i, { name }] of part.entries()) {
         const payload = loading.then((all) => all[i] as Payload)
@@ -181,14 +189,14 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     const leases = targets.map(({ key }) => this.#owners.leaseOf(idOf(key)))
     const since = copies.generation
     const startMs = time.now()
-    const values = await source.loads.run(targets, loader)
+    const values = await source.loadRunner.run(targets, loader)
     return targets.map(({ key, name }, i) => {
       const { payload, tags, ttlMs } = source.prepareLoaded(key, values[i] as Value)
       if (typeof payload !== 'string') return payload
       const lease = leases[i]
       if (lease === undefined || epoch === undefined || ttlMs === 0 || this.#writes.has(name)) return payload
       copies.remove(this.#copies.get(name)?.item)
-      const item = copies.add([name, ...tags.map(tagName)], since, bytesFor(name, payload), () =>
+      const item = copies.add([name, ...tags.map(tagName)], since, estimateItemBytes(name, payload), () =>
         this.#copies.delete(name),
       )
       if (item === undefined) source.stats.discardedLoads++

@@ -6,15 +6,15 @@
 // from which all tag versions come. If a tag's version was issued after that read, the tag may have been invalidated
 // during the load. Values with such a tag are not stored.
 
-import { chunks } from '../../core/lists.js'
-import { BATCH_MAX } from '../backend/batches.js'
+import { splitIntoChunks } from '../../core/lists.js'
+import { NAMES_PER_CALL_MAX } from '../backend/batches.js'
 import { isSameCounter } from '../backend/contract.js'
-import { type Entry, formatEntry } from '../backend/entry.js'
-import type { Context } from '../context.js'
+import { type CacheEntry, formatEntry } from '../backend/entry.js'
+import type { CacheContext } from '../context.js'
 import { tagName } from '../names.js'
 import type { CacheKey } from '../types.js'
-import type { Payload } from './outcome.js'
-import type { Prepared, Source } from './source.js'
+import type { Payload } from './flight-outcome.js'
+import type { NamespaceSource, PreparedValue } from './source.js'
 
 /** A ttl is shortened by up to this fraction, so that entries that were loaded together expire at different times. */
 const JITTER = 0.1
@@ -26,25 +26,25 @@ const JITTER = 0.1
  */
 const TAG_EXTRA_MS = 600_000
 
-export interface Loaded extends Prepared<Payload> {
+export interface LoadedValue extends PreparedValue<Payload> {
   readonly name: string
   readonly ticket: string
   readonly grantedAtMs: number
 }
 
 /** The state of the store before the load began. */
-export interface Before {
+export interface StateBeforeLoad {
   readonly epoch: string
   readonly tagCounter: number
 }
 
 /** Returns the stored entries by name. The map is empty if the store fails. */
-export async function storeLoaded<Key extends CacheKey, Value>(
-  context: Context,
-  { shape, staleMs, stats }: Source<Key, Value>,
-  loaded: readonly Loaded[],
-  { epoch, tagCounter }: Before,
-): Promise<Map<string, Entry>> {
+export async function storeLoadedValues<Key extends CacheKey, Value>(
+  context: CacheContext,
+  { shape, staleRetentionMs: staleMs, stats }: NamespaceSource<Key, Value>,
+  loaded: readonly LoadedValue[],
+  { epoch, tagCounter }: StateBeforeLoad,
+): Promise<Map<string, CacheEntry>> {
   try {
     const versions = await unchangedTags(context, loaded, tagCounter, staleMs)
     const fills = loaded
@@ -55,7 +55,7 @@ export async function storeLoaded<Key extends CacheKey, Value>(
         // process cannot postpone the expiry.
         const freshUntilMs = grantedAtMs + Math.floor(ttlMs * (1 - JITTER * context.random.unit()))
         const tagVersions = tags.map((tag) => String(versions.get(tag)))
-        const entry: Entry = { shape, epoch, freshUntilMs, ttlMs, version, tags, tagVersions, payload }
+        const entry: CacheEntry = { shape, epoch, freshUntilMs, ttlMs, version, tags, tagVersions, payload }
         // With a ttl of 0, nothing is stored. The request is still sent, because it removes the previous, expired
         // value.
         if (ttlMs === 0) return { name, ticket, entry, text: '', expiresAtMs: 0 }
@@ -72,15 +72,15 @@ export async function storeLoaded<Key extends CacheKey, Value>(
 
 /** Returns the versions of the tags that are certainly unchanged since the global tag counter was `before`. */
 async function unchangedTags(
-  { connection }: Context,
-  loaded: readonly Loaded[],
+  { connection }: CacheContext,
+  loaded: readonly LoadedValue[],
   before: number,
   staleMs: number,
 ): Promise<Map<string, number>> {
   const tags = [...new Set(loaded.flatMap((one) => one.tags))]
   const keepMs = Math.ceil(Math.max(...loaded.map(({ ttlMs }) => ttlMs))) + staleMs + TAG_EXTRA_MS
   const unchanged = new Map<string, number>()
-  for (const part of chunks(tags, BATCH_MAX)) {
+  for (const part of splitIntoChunks(tags, NAMES_PER_CALL_MAX)) {
     const names = part.map(tagName)
     const { counter, versions } = await connection.call((store) => store.tagVersions(names, keepMs, before))
     if (counter < before || !isSameCounter(counter, before)) return new Map()

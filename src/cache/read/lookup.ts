@@ -2,12 +2,12 @@
 // tags. Its shape (`shapeVersion`, codec and `types`), tags and ttl must also agree with the namespace's options in this
 // process. They can disagree if another version of the application wrote the entry.
 
-import { type Entry, entryOfShape } from '../backend/entry.js'
-import type { Context } from '../context.js'
+import { type CacheEntry, parseEntryForShape } from '../backend/entry.js'
+import type { CacheContext } from '../context.js'
 import { tagName } from '../names.js'
 import type { CacheKey } from '../types.js'
-import type { Epoch, Status } from './epoch.js'
-import type { Source, Target } from './source.js'
+import type { EpochStatus, EpochTracker } from './epoch-tracker.js'
+import type { NamespaceSource, Target } from './source.js'
 
 /** The maps `#knownTags` and `#judged` are each cleared when they reach this size. */
 const KNOWN_ENTRIES_MAX = 10_000
@@ -18,49 +18,49 @@ const SKEW_MS = 1_000
 
 type Texts = ReadonlyMap<string, string | undefined>
 
-export interface Hit<Value> {
+export interface CacheHit<Value> {
   readonly value: Value
-  readonly entry: Entry
+  readonly entry: CacheEntry
   /** How long ago the ttl ended. Negative while the value is fresh. */
-  readonly expiredMs: number
+  readonly msSinceExpiry: number
 }
 
-export interface Found<Value> {
-  readonly status: Status
+export interface LookupResult<Value> {
+  readonly status: EpochStatus
   readonly texts: Texts
-  readonly hits: (Hit<Value> | undefined)[]
+  readonly hits: (CacheHit<Value> | undefined)[]
 }
 
-export class Lookup<Key extends CacheKey, Value> {
-  readonly #context: Context
-  readonly #source: Source<Key, Value>
-  readonly #epoch: Epoch
+export class EntryLookup<Key extends CacheKey, Value> {
+  readonly #context: CacheContext
+  readonly #source: NamespaceSource<Key, Value>
+  readonly #epoch: EpochTracker
   /** The tag names of recently read entries. Reading the tags together with their entry saves a round trip. */
   readonly #knownTags = new Map<string, readonly string[]>()
   #knownTagCount = 0
   readonly #judged = new Map<string, { freshUntilMs: number; tagCount: number; excessMs: number }>()
 
-  constructor(context: Context, source: Source<Key, Value>) {
+  constructor(context: CacheContext, source: NamespaceSource<Key, Value>) {
     this.#context = context
     this.#source = source
-    this.#epoch = context.epochOf(source.namespace)
+    this.#epoch = context.epochTrackerFor(source.namespace)
   }
 
   /** Rejects if the store is down. */
-  find(targets: readonly Target<Key>[]): Promise<Found<Value>> {
+  find(targets: readonly Target<Key>[]): Promise<LookupResult<Value>> {
     const { connection, time } = this.#context
     const names = targets.map(({ name }) => name)
-    const status = this.#epoch.known(time.roughNow())
+    const status = this.#epoch.statusIfTrusted(time.roughNow())
     const reading = connection.read(this.#knownTags.size === 0 ? names : this.#withKnownTags(names))
     if (status !== undefined) return reading.then((texts) => this.validate(targets, texts))
-    return Promise.all([reading, this.#epoch.ask()]).then(([texts]) => this.validate(targets, texts))
+    return Promise.all([reading, this.#epoch.fetchStatus()]).then(([texts]) => this.validate(targets, texts))
   }
 
   /** Decodes the valid entries among `texts`. Returns a promise only if it has to ask the store for more. */
-  validate(targets: readonly Target<Key>[], texts: Texts): Found<Value> | Promise<Found<Value>> {
+  validate(targets: readonly Target<Key>[], texts: Texts): LookupResult<Value> | Promise<LookupResult<Value>> {
     const unread: string[] = []
     const entries = targets.map(({ name }) => {
-      const entry = entryOfShape(texts.get(name), this.#source.shape)
+      const entry = parseEntryForShape(texts.get(name), this.#source.shape)
       if (entry === undefined) return undefined
       if (entry.tags.length > 0) this.#collectUnreadTags(name, entry, texts, unread)
       return entry
@@ -76,14 +76,14 @@ export class Lookup<Key extends CacheKey, Value> {
    */
   #withStatus(
     targets: readonly Target<Key>[],
-    entries: readonly (Entry | undefined)[],
+    entries: readonly (CacheEntry | undefined)[],
     texts: Texts,
     later: Texts,
-  ): Found<Value> | Promise<Found<Value>> {
+  ): LookupResult<Value> | Promise<LookupResult<Value>> {
     const { time } = this.#context
     const versionOf = (tag: string) => (later.has(tag) ? later : texts).get(tag)
-    const decode = (status: Status, nowMs: number): Found<Value> => {
-      const storeNowMs = status.storeMs + nowMs - status.answeredMs
+    const decode = (status: EpochStatus, nowMs: number): LookupResult<Value> => {
+      const storeNowMs = status.storeTimeMs + nowMs - status.receivedAtMs
       const hits = entries.map((entry, i) => {
         if (entry?.epoch !== status.epoch) return undefined
         if (entry.tags.some((tag, i) => versionOf(tagName(tag)) !== entry.tagVersions[i])) return undefined
@@ -92,19 +92,21 @@ export class Lookup<Key extends CacheKey, Value> {
       return { status, texts, hits }
     }
     const nowMs = time.now()
-    const status = this.#epoch.known(nowMs)
-    return status === undefined ? this.#epoch.ask().then((asked) => decode(asked, time.now())) : decode(status, nowMs)
+    const status = this.#epoch.statusIfTrusted(nowMs)
+    return status === undefined
+      ? this.#epoch.fetchStatus().then((asked) => decode(asked, time.now()))
+      : decode(status, nowMs)
   }
 
-  #hit(target: Target<Key>, stored: Entry, storeNowMs: number): Hit<Value> | undefined {
+  #hit(target: Target<Key>, stored: CacheEntry, storeNowMs: number): CacheHit<Value> | undefined {
     try {
       const value = this.#source.decode(stored.payload)
-      const excessMs = this.#source.hasFunctions
+      const excessMs = this.#source.hasComputedTtlOrTags
         ? this.#judgeOnce(target, stored, value, storeNowMs)
         : this.#judge(target, stored, value, storeNowMs)
       if (Number.isNaN(excessMs)) return undefined
       const entry = excessMs === 0 ? stored : { ...stored, freshUntilMs: stored.freshUntilMs - excessMs }
-      return { value, entry, expiredMs: storeNowMs - entry.freshUntilMs }
+      return { value, entry, msSinceExpiry: storeNowMs - entry.freshUntilMs }
     } catch {
       return undefined // the codec, `tags` or `ttlMs` threw: treat the entry as a miss, so that a load replaces it
     }
@@ -119,13 +121,13 @@ export class Lookup<Key extends CacheKey, Value> {
    * entry's ttl is only shortened to the function's result. A function such as `expiresAt - Date.now()` returns less as
    * the entry ages. So if the result covers the entry's remaining time, the entry's age is not subtracted from it.
    */
-  #judge({ key }: Target<Key>, entry: Entry, value: Value, storeNowMs: number): number {
+  #judge({ key }: Target<Key>, entry: CacheEntry, value: Value, storeNowMs: number): number {
     const source = this.#source
     if (source.options.tags !== undefined) {
       const stored = new Set(entry.tags)
-      if (source.tagsOf(key, value).some((tag) => !stored.has(tag))) return Number.NaN
+      if (source.computeTags(key, value).some((tag) => !stored.has(tag))) return Number.NaN
     }
-    const ttlMs = source.ttlOf(key, value)
+    const ttlMs = source.computeTtlMs(key, value)
     const excessMs = Math.max(0, entry.ttlMs - ttlMs)
     if (!(excessMs > 0)) return excessMs
     if (typeof source.options.ttlMs !== 'function') return Number.NaN
@@ -134,7 +136,7 @@ export class Lookup<Key extends CacheKey, Value> {
   }
 
   /** Remembers the result of `#judge` for each entry, so that most hits do not call the user's functions. */
-  #judgeOnce(target: Target<Key>, entry: Entry, value: Value, storeNowMs: number): number {
+  #judgeOnce(target: Target<Key>, entry: CacheEntry, value: Value, storeNowMs: number): number {
     const { freshUntilMs, tags } = entry
     const known = this.#judged.get(target.name)
     if (known?.freshUntilMs === freshUntilMs && known.tagCount === tags.length) return known.excessMs
@@ -150,7 +152,7 @@ export class Lookup<Key extends CacheKey, Value> {
     return all
   }
 
-  #collectUnreadTags(name: string, entry: Entry, texts: Texts, unread: string[]): void {
+  #collectUnreadTags(name: string, entry: CacheEntry, texts: Texts, unread: string[]): void {
     const tags = entry.tags.map(tagName)
     if (this.#knownTags.has(name) && tags.every((tag) => texts.has(tag))) return
     for (const tag of tags) if (!texts.has(tag)) unread.push(tag)

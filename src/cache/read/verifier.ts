@@ -1,12 +1,12 @@
 // Implements `verifyRate`, which finds entries that the application forgot to invalidate. For a random sample of the
 // hits, the verifier loads the value again and compares it with the entry. One mismatch proves nothing: a correct
 // writer may have just committed and be about to invalidate. So a mismatched entry is checked a second time later.
-import { detached } from '../async-slot.js'
-import type { Context } from '../context.js'
+import { runOutsideAsyncContext } from '../async-slot.js'
+import type { CacheContext } from '../context.js'
 import { epochName, tagName } from '../names.js'
-import { report } from '../trouble.js'
 import type { CacheKey } from '../types.js'
-import type { Loader, Source, Target } from './source.js'
+import { reportCacheEvent } from '../warnings.js'
+import type { Loader, NamespaceSource, Target } from './source.js'
 
 const RECHECK_MS = 10_000
 /**
@@ -22,7 +22,7 @@ const BATCH_MAX = 100
 const SLOW_MS = 100
 
 /** A valid entry. Its `version` changes when the key is loaded again, even if the value stays the same. */
-export interface Cached {
+export interface PeekedEntry {
   readonly version: unknown
   readonly payload: string
   /**
@@ -33,30 +33,35 @@ export interface Cached {
 }
 
 /** What the verifier needs from its namespace. */
-export interface Verified<Key, Value> {
+export interface VerifierDeps<Key, Value> {
   readonly loader: Loader<Key, Value>
   /** Reads entries without loading or counting them. */
-  peek(targets: readonly Target<Key>[]): Promise<(Cached | undefined)[]>
+  peek(targets: readonly Target<Key>[]): Promise<(PeekedEntry | undefined)[]>
   invalidate(key: Key): Promise<void>
 }
 
 interface Check<Key> extends Target<Key> {
   /** The entry that differed at the first check. */
-  readonly suspect?: Cached
+  readonly suspect?: PeekedEntry
 }
 
 /** Each namespace has its own verifier, which runs one load at a time. */
 export class Verifier<Key extends CacheKey, Value> {
-  readonly #context: Context
-  readonly #source: Source<Key, Value>
-  readonly #namespace: Verified<Key, Value>
+  readonly #context: CacheContext
+  readonly #source: NamespaceSource<Key, Value>
+  readonly #namespace: VerifierDeps<Key, Value>
   readonly #rate: number
   readonly #queue: Check<Key>[] = []
   /** The names of the entries that are queued, being checked, waiting for their second check, or pausing. */
   readonly #pending = new Set<string>()
   #isWorking = false
 
-  constructor(context: Context, source: Source<Key, Value>, rate: number, namespace: Verified<Key, Value>) {
+  constructor(
+    context: CacheContext,
+    source: NamespaceSource<Key, Value>,
+    rate: number,
+    namespace: VerifierDeps<Key, Value>,
+  ) {
     this.#context = context
     this.#source = source
     this.#rate = rate
@@ -65,7 +70,7 @@ export class Verifier<Key extends CacheKey, Value> {
 
   onHit(key: Key): void {
     if (this.#context.random.unit() >= this.#rate || this.#pending.size >= PENDING_MAX) return
-    const target = this.#source.target(key)
+    const target = this.#source.createTarget(key)
     if (this.#pending.has(target.name)) return
     this.#pending.add(target.name)
     this.#queue.push(target)
@@ -76,7 +81,7 @@ export class Verifier<Key extends CacheKey, Value> {
     if (this.#isWorking) return
     this.#isWorking = true
     // In the caller's async context, an ORM would run the check inside the caller's transaction.
-    detached(() => this.#context.time.inBackground(0, () => void this.#work()))
+    runOutsideAsyncContext(() => this.#context.time.setBackgroundTimer(0, () => void this.#work()))
   }
 
   async #work(): Promise<void> {
@@ -93,9 +98,9 @@ export class Verifier<Key extends CacheKey, Value> {
         for (const { name } of done) this.#pending.delete(name)
       }
       if (time.now() - startMs < SLOW_MS) release()
-      else time.inBackground(RECHECK_MS, release)
+      else time.setBackgroundTimer(RECHECK_MS, release)
       if (suspects.length === 0) continue
-      time.inBackground(RECHECK_MS, () => {
+      time.setBackgroundTimer(RECHECK_MS, () => {
         this.#queue.unshift(...suspects)
         this.#wake()
       })
@@ -113,15 +118,17 @@ export class Verifier<Key extends CacheKey, Value> {
       return cached !== undefined && isSame(check.suspect ?? cached, cached) ? [{ check, cached }] : []
     })
     if (valid.length === 0) return []
-    const values = await this.#source.loads.run(
+    const values = await this.#source.loadRunner.run(
       valid.map(({ check }) => check),
       {
         ...loader,
         isBackground: true,
-        run: (...args) => this.#context.transactions.isolate(() => loader.run(...args)),
+        run: (...args) => this.#context.transactions.runWithoutCaching(() => loader.run(...args)),
       },
     )
-    const differing = valid.filter(({ cached }, i) => this.#source.differs(cached.payload, values[i] as Value))
+    const differing = valid.filter(({ cached }, i) =>
+      this.#source.payloadDiffersFrom(cached.payload, values[i] as Value),
+    )
     if (differing.length === 0) return []
 
     const after = await peek(differing.map(({ check }) => check))
@@ -132,7 +139,7 @@ export class Verifier<Key extends CacheKey, Value> {
       else {
         const { namespace } = this.#source
         await invalidate(check.key)
-        report(this.#context.events, {
+        reportCacheEvent(this.#context.events, {
           type: 'stale-entry',
           namespace,
           key: check.key,
@@ -144,9 +151,9 @@ export class Verifier<Key extends CacheKey, Value> {
   }
 
   /** Whether a failed write, which may have committed anyway, has yet to invalidate this entry again. */
-  #awaitsInvalidation({ key, name }: Target<Key>, { payload }: Cached): boolean {
+  #awaitsInvalidation({ key, name }: Target<Key>, { payload }: PeekedEntry): boolean {
     const source = this.#source
-    const tags = source.tagsOf(key, source.decode(payload)).map(tagName)
+    const tags = source.computeTags(key, source.decode(payload)).map(tagName)
     return this.#context.invalidator.willRepeat([name, epochName(source.namespace), ...tags])
   }
 
@@ -156,9 +163,10 @@ export class Verifier<Key extends CacheKey, Value> {
    */
   get #isPaused(): boolean {
     const { isClosing, connection, loadLimit, followers } = this.#context
-    if (isClosing || connection.failure !== undefined || loadLimit.isWarmingUp) return true
+    if (isClosing || connection.outageError !== undefined || loadLimit.isWarmingUp) return true
     return [...followers].some(({ lagMs }) => lagMs > LAG_MS_MAX)
   }
 }
 
-const isSame = (a: Cached, b: Cached | undefined): boolean => a.version === b?.version && a.payload === b?.payload
+const isSame = (a: PeekedEntry, b: PeekedEntry | undefined): boolean =>
+  a.version === b?.version && a.payload === b?.payload

@@ -2,27 +2,27 @@
 // database lock, the key is set aside and retried later. That way it does not delay other keys.
 
 import { StoreError } from '../../core/errors.js'
-import type { Events } from '../../core/events.js'
+import type { EventDispatcher } from '../../core/events.js'
 import { sleep } from '../../core/sleep.js'
-import { addReadable, type Reading } from '../../core/telemetry.js'
+import { type MetricReading, registerMetricSource } from '../../core/telemetry.js'
 import { withTimeLimit } from '../../core/time-limit.js'
-import { Loop } from '../loop.js'
-import { keyInMessage } from '../names.js'
+import { BackgroundLoop } from '../background-loop.js'
+import { describeCacheKey } from '../names.js'
 import type { Target } from '../read/source.js'
-import type { Time } from '../time.js'
+import type { CacheTime } from '../time.js'
 import type { CacheEvent, CacheKey } from '../types.js'
 import {
-  afterEmptyJournal,
-  afterFailure,
-  afterSuccess,
   type BatchPolicy,
-  batchSize,
-  beforeBatch,
-  initialPolicy,
+  initialBatchPolicy,
+  nextBatchSize,
+  policyAfterEmptyJournal,
+  policyAfterFailure,
+  policyAfterSuccess,
+  policyBeforeBatch,
 } from './batch-policy.js'
-import type { Backlog, JournalBackend, JournalEntry, JournalScope } from './journal.js'
-import { warnOfLeft, warnOfStranded } from './stranded.js'
-import type { Transactions } from './transactions.js'
+import type { JournalBackend, JournalBacklog, JournalEntry, JournalScope } from './journal.js'
+import { warnBlockedEntriesAtClose, warnIfEntriesStranded } from './journal-warnings.js'
+import type { TransactionScopes } from './transactions.js'
 
 /** If `save` fails for an entry, the entry is retried after `RETRY_ROUNDS * everyMs`. */
 const RETRY_ROUNDS = 10
@@ -53,15 +53,15 @@ const TURN_MS = 50
 const TURNS_END_MS = 5_000
 
 interface SaverContext {
-  readonly time: Time
-  readonly events: Events<CacheEvent>
-  readonly transactions: Transactions
+  readonly time: CacheTime
+  readonly events: EventDispatcher<CacheEvent>
+  readonly transactions: TransactionScopes
 }
 
 /** Reads the text of journal entries. */
-export interface EntryReader<Key, Value> {
-  keyOf(entry: JournalEntry): Key
-  valueOf(entry: JournalEntry): Value
+export interface JournalEntryDecoder<Key, Value> {
+  decodeKey(entry: JournalEntry): Key
+  decodeValue(entry: JournalEntry): Value
 }
 
 /** A key whose last save failed. */
@@ -75,12 +75,12 @@ interface Failure<Key> extends Target<Key> {
   retryAtMs: number | undefined
 }
 
-export class Saver<Key extends CacheKey, Value> {
+export class JournalSaver<Key extends CacheKey, Value> {
   readonly #context: SaverContext
   readonly #journal: JournalBackend<Key, Value>
   readonly #scope: JournalScope
-  readonly #entries: EntryReader<Key, Value>
-  readonly #loop: Loop
+  readonly #entries: JournalEntryDecoder<Key, Value>
+  readonly #loop: BackgroundLoop
   /** `close` has a time limit for saving the remaining entries. This controller aborts when that limit is reached. */
   readonly #closed = new AbortController()
   readonly #failures = new Map<string, Failure<Key>>()
@@ -88,7 +88,7 @@ export class Saver<Key extends CacheKey, Value> {
   /** When the oldest unsaved entry was written, as of the last round. Undefined if there was none. */
   #oldestMs: number | undefined
   /** The result of the last look at the journal. */
-  #backlog: Backlog | undefined
+  #backlog: JournalBacklog | undefined
   /** Until this time, another release counts as saving too (see `TURN_MS`). */
   #takesTurnsUntilMs = 0
   /** Before this time, no retry waits for a locked row (see `LOCK_WAIT_FACTOR`). */
@@ -100,20 +100,20 @@ export class Saver<Key extends CacheKey, Value> {
     context: SaverContext,
     journal: JournalBackend<Key, Value>,
     scope: JournalScope,
-    entries: EntryReader<Key, Value>,
+    entries: JournalEntryDecoder<Key, Value>,
   ) {
     this.#context = context
     this.#journal = journal
     this.#scope = scope
     this.#entries = entries
-    this.#policy = initialPolicy(journal.maxEntries)
+    this.#policy = initialBatchPolicy(journal.maxEntries)
     this.#saveAtMs = context.time.now() + journal.everyMs
-    this.#loop = new Loop(context.time, () => this.#step())
+    this.#loop = new BackgroundLoop(context.time, () => this.#step())
     this.#loop.startAfter(Math.min(journal.everyMs, FIRST_LOOK_MS))
-    addReadable(this)
+    registerMetricSource(this)
   }
 
-  readings(): Reading[] {
+  readings(): MetricReading[] {
     const ms = this.#oldestMs === undefined ? 0 : this.#context.time.now() - this.#oldestMs
     return [{ is: 'unsaved-age', name: this.#scope.namespace, ms }]
   }
@@ -133,7 +133,7 @@ export class Saver<Key extends CacheKey, Value> {
       if (!timeUp.aborted) await this.#saveAll({ wait: true })
     }
     for (const { key, cause } of locked()) this.#report(key, cause)
-    if (this.#backlog?.isBlocked) warnOfLeft(this.#context.time.clock, this.#scope)
+    if (this.#backlog?.isBlocked) warnBlockedEntriesAtClose(this.#context.time.clock, this.#scope)
     this.#oldestMs = undefined
   }
 
@@ -151,11 +151,11 @@ export class Saver<Key extends CacheKey, Value> {
     return Math.max(0, Math.min(this.#saveAtMs - time.now(), LOOK_MS))
   }
 
-  async #look(): Promise<Backlog> {
+  async #look(): Promise<JournalBacklog> {
     const { time } = this.#context
     const backlog = await this.#unlessClosed(() => this.#journal.backlog(this.#scope))
     this.#oldestMs = backlog.ageMs === undefined ? undefined : time.now() - backlog.ageMs
-    warnOfStranded(time.clock, this.#scope, backlog, this.#backlog === undefined)
+    warnIfEntriesStranded(time.clock, this.#scope, backlog, this.#backlog === undefined)
     const isMoving = backlog.foreign?.id !== this.#backlog?.foreign?.id
     if (backlog.isBlocked && isMoving) this.#takesTurnsUntilMs = time.now() + TURNS_END_MS
     this.#backlog = backlog
@@ -181,9 +181,9 @@ export class Saver<Key extends CacheKey, Value> {
     const { time, transactions } = this.#context
     const { maxEntries, saveTimeoutMs } = this.#journal
     const except = await this.#startDueRetries()
-    const limit = batchSize(this.#policy)
+    const limit = nextBatchSize(this.#policy)
     const startMs = time.now()
-    const timedOut = (): StoreError => saveTimedOut(saveTimeoutMs)
+    const timedOut = (): StoreError => saveTimeoutError(saveTimeoutMs)
     let taken: Target<Key>[] = []
     // Stays false if another process is saving.
     let hadJournalLock = false
@@ -196,7 +196,7 @@ export class Saver<Key extends CacheKey, Value> {
     const take = (signal: AbortSignal): Promise<boolean> =>
       this.#journal.take({ ...this.#scope, limit, except, wait, signal, lockTimeoutMs }, async (tx, entries) => {
         hadJournalLock = true
-        taken = entries.map((entry) => ({ name: entry.name, key: this.#entries.keyOf(entry) }))
+        taken = entries.map((entry) => ({ name: entry.name, key: this.#entries.decodeKey(entry) }))
         await this.#save(tx, entries)
         // After the save, the row can still differ from the cached value. For example, `save` may have updated nothing
         // because the application had deleted the row. So the keys are invalidated.
@@ -210,13 +210,13 @@ export class Saver<Key extends CacheKey, Value> {
       // No more entries are waiting. If a failed key is still due for its retry, its entry has left the journal:
       // another process has saved the entry, or it was deleted.
       if (hadJournalLock && !hasMore) this.#forgetDue()
-      this.#policy = afterSuccess(this.#policy, { entries: taken.length, hasMore }, maxEntries)
+      this.#policy = policyAfterSuccess(this.#policy, { entries: taken.length, hasMore }, maxEntries)
       return hasMore ? 'more' : 'done'
     } catch (cause) {
       const [first] = taken
       if (first === undefined || this.#closed.signal.aborted) throw cause
       const tookMs = time.now() - startMs
-      this.#policy = afterFailure(this.#policy, { entries: taken.length, tookMs }, saveTimeoutMs)
+      this.#policy = policyAfterFailure(this.#policy, { entries: taken.length, tookMs }, saveTimeoutMs)
       if (taken.length > 1) return 'more'
       this.#setAside(first, cause, tookMs)
       return 'set-aside'
@@ -239,7 +239,7 @@ export class Saver<Key extends CacheKey, Value> {
     const { mayRetry } = this.#policy
     const due = failures.filter(({ retryAtMs }) => mayRetry && retryAtMs !== undefined && retryAtMs <= nowMs)
     for (const failure of due) failure.retryAtMs = undefined
-    this.#policy = beforeBatch(this.#policy, { isRetry: due.length > 0 })
+    this.#policy = policyBeforeBatch(this.#policy, { isRetry: due.length > 0 })
     // An operator may have deleted a failed entry from the journal. Its value would then never be saved, but would
     // still be in the cache. So each key is invalidated before its retry.
     await this.#invalidate(due)
@@ -250,7 +250,7 @@ export class Saver<Key extends CacheKey, Value> {
   #forgetFailures(): Promise<void> {
     const failures = [...this.#failures.values()]
     this.#failures.clear()
-    this.#policy = afterEmptyJournal(this.#policy)
+    this.#policy = policyAfterEmptyJournal(this.#policy)
     return this.#invalidate(failures)
   }
 
@@ -280,7 +280,7 @@ export class Saver<Key extends CacheKey, Value> {
   async #save(tx: never, entries: readonly JournalEntry[]): Promise<void> {
     const pairs = new Map<string, readonly [Key, Value]>()
     for (const [i, entry] of entries.entries()) {
-      pairs.set(entry.name, [this.#entries.keyOf(entry), this.#entries.valueOf(entry)])
+      pairs.set(entry.name, [this.#entries.decodeKey(entry), this.#entries.decodeValue(entry)])
       const next = entries[i + 1]
       if (next !== undefined && !pairs.has(next.name)) continue
       await this.#journal.save(tx, [...pairs.values()])
@@ -292,7 +292,7 @@ export class Saver<Key extends CacheKey, Value> {
   async #invalidate(targets: readonly Target<Key>[]): Promise<void> {
     const { namespace } = this.#scope
     if (targets.length === 0) return
-    await this.#context.transactions.submit(
+    await this.#context.transactions.sendOrDefer(
       targets.map(({ key, name }) => ({ invalidation: { kind: 'entry', name, isPrecaution: true }, namespace, key })),
     )
   }
@@ -307,7 +307,7 @@ export class Saver<Key extends CacheKey, Value> {
 
   #report(key: Key | undefined, cause: unknown): void {
     const { namespace } = this.#scope
-    const what = key === undefined ? 'the values' : `the key ${keyInMessage(key)}`
+    const what = key === undefined ? 'the values' : `the key ${describeCacheKey(key)}`
     const subject = `${what} of ${JSON.stringify(namespace)}`
     this.#context.events.report(
       { type: 'save-failed', namespace, key, cause },
@@ -325,7 +325,7 @@ export class Saver<Key extends CacheKey, Value> {
   }
 }
 
-export const saveTimedOut = (ms: number): StoreError =>
+export const saveTimeoutError = (ms: number): StoreError =>
   new StoreError(
     `the transaction did not finish within saveTimeoutMs (${ms} ms): look for slow queries or locked rows, or raise saveTimeoutMs`,
     { outcome: 'unknown' },

@@ -10,14 +10,14 @@
 // at the transaction's first call of the cache, and ends when the application reports the end of the transaction.
 import type { Timer } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
-import type { Events } from '../../core/events.js'
+import type { EventDispatcher } from '../../core/events.js'
 import { groupBy } from '../../core/lists.js'
 import { getOrInsert } from '../../core/maps.js'
-import { AsyncSlot, detached } from '../async-slot.js'
-import type { Time } from '../time.js'
+import { AsyncSlot, runOutsideAsyncContext } from '../async-slot.js'
+import type { CacheTime } from '../time.js'
 import type { AmbientTransactions, CacheEvent, CacheKey } from '../types.js'
-import type { Change, Invalidator } from './invalidator.js'
-import type { Hold, WriteLocks } from './write-locks.js'
+import type { InvalidationRequest, Invalidator } from './invalidator.js'
+import type { HeldMarker, WriteLocks } from './write-locks.js'
 
 /**
  * The application may fail to report the end of a transaction. So an invalidation that has waited this long for that
@@ -26,7 +26,7 @@ import type { Hold, WriteLocks } from './write-locks.js'
 const OVERDUE_MS = 30_000
 
 /** A key that a transaction has loaded. `loaded` resolves to undefined if that load fails. */
-export interface Missed {
+export interface TransactionMiss {
   readonly key: CacheKey
   /** How many of the namespace's fills in a row had differed when this load began. */
   readonly differingFills: number
@@ -34,7 +34,7 @@ export interface Missed {
 }
 
 /** Reads keys into the cache, and never rejects. */
-export type Fill = (byEntryName: ReadonlyMap<string, Missed>) => Promise<void>
+export type DeferredFill = (byEntryName: ReadonlyMap<string, TransactionMiss>) => Promise<void>
 
 /** The state that an outermost scope shares with all scopes inside it. */
 interface ScopeTree {
@@ -44,17 +44,17 @@ interface ScopeTree {
   /** The names of the entries, tags and epochs that any of the scopes has invalidated. */
   readonly invalidated: Set<string>
   /** The locks and markers that `hold` has set, by entry name. They are kept until the last scope has ended. */
-  readonly locks: Map<string, Promise<Hold[]>>
-  readonly markers: Map<string, Promise<Hold[]>>
+  readonly locks: Map<string, Promise<HeldMarker[]>>
+  readonly markers: Map<string, Promise<HeldMarker[]>>
   readonly atEnd: ((hasFailed: boolean) => void)[]
   /** The keys to load after the last scope has ended, by entry name. */
-  readonly fills: Map<Fill, Map<string, Missed>>
+  readonly fills: Map<DeferredFill, Map<string, TransactionMiss>>
 }
 
 interface Scope {
   readonly parent: Scope | undefined
   readonly tree: ScopeTree
-  readonly changes: Map<string, Change>
+  readonly changes: Map<string, InvalidationRequest>
   isOpen: boolean
   /** The scope of the application's transaction: this scope itself, or the nearest one that encloses it. */
   ambient: Scope | undefined
@@ -66,12 +66,12 @@ type Collection = Pick<Scope, 'changes' | 'isOpen'>
 interface TransactionsContext {
   readonly invalidator: Invalidator
   readonly writeLocks: WriteLocks
-  readonly time: Time
-  readonly events: Events<CacheEvent>
+  readonly time: CacheTime
+  readonly events: EventDispatcher<CacheEvent>
   readonly ambientTransactions: AmbientTransactions | undefined
 }
 
-export class Transactions {
+export class TransactionScopes {
   readonly #context: TransactionsContext
   readonly #current = new AsyncSlot<Scope>()
   readonly #collection = new AsyncSlot<Collection>()
@@ -83,7 +83,7 @@ export class Transactions {
     this.#context = context
   }
 
-  get isInside(): boolean {
+  get isInTransaction(): boolean {
     return this.#scope() !== undefined
   }
 
@@ -101,7 +101,7 @@ export class Transactions {
    * Runs `work`, and returns its invalidations instead of sending them. Invalidations that `work` makes inside a scope
    * are not collected: that scope sends them as usual.
    */
-  async collect(work: () => Promise<void>): Promise<Change[]> {
+  async collect(work: () => Promise<void>): Promise<InvalidationRequest[]> {
     const collection: Collection = { changes: new Map(), isOpen: true }
     try {
       await this.#collection.run(collection, work)
@@ -119,13 +119,13 @@ export class Transactions {
   }
 
   /** Calls `fill` in the background when the outermost scope has ended and its invalidations have been sent. */
-  fillAtEnd(fill: Fill, name: string, missed: Missed): void {
+  fillAtEnd(fill: DeferredFill, name: string, missed: TransactionMiss): void {
     const tree = this.#scope()?.tree
     if (tree !== undefined) getOrInsert(tree.fills, fill, () => new Map()).set(name, missed)
   }
 
   /** Runs a load that has lost its caller's async context. The reads that its loader makes cache nothing. */
-  isolate<Result>(load: () => Promise<Result>): Promise<Result> {
+  runWithoutCaching<Result>(load: () => Promise<Result>): Promise<Result> {
     return this.run(() => load().finally(() => this.#scope()?.tree.fills.clear()))
   }
 
@@ -145,7 +145,7 @@ export class Transactions {
   }
 
   /** Adds changes to the caller's scope. Outside of a scope, sends them at once. */
-  async submit(changes: readonly Change[]): Promise<void> {
+  async sendOrDefer(changes: readonly InvalidationRequest[]): Promise<void> {
     const scope = this.#scope()
     for (const { invalidation } of changes) scope?.tree.invalidated.add(invalidation.name)
     if (scope !== undefined && scope === scope.ambient) this.#watch(scope)
@@ -160,7 +160,7 @@ export class Transactions {
    * store that the key is being written, and makes reads of the key go to the database. A lock is a marker that only
    * one writer can have at a time. Outside of a scope, this method does nothing.
    */
-  async hold(names: readonly string[], timeoutMs: number, lock: boolean): Promise<Hold[]> {
+  async markOrLockEntries(names: readonly string[], timeoutMs: number, lock: boolean): Promise<HeldMarker[]> {
     const tree = this.#scope()?.tree
     if (tree === undefined) return []
     const held = lock ? tree.locks : tree.markers
@@ -229,7 +229,7 @@ export class Transactions {
 
   #watch(scope: Scope): void {
     const { events, invalidator, time } = this.#context
-    scope.overdue ??= time.inBackground(OVERDUE_MS, () => {
+    scope.overdue ??= time.setBackgroundTimer(OVERDUE_MS, () => {
       scope.overdue = undefined
       const changes = [...scope.changes.values()]
       const cause = new Error(`the application has not reported the end of a transaction after ${OVERDUE_MS} ms`)
@@ -264,7 +264,7 @@ export class Transactions {
     const collection = this.#collection.get()
     if (outer === undefined && collection?.isOpen && collection.changes.size > 0) addTo(collection, changes)
 
-    const holds: Hold[] = []
+    const holds: HeldMarker[] = []
     const isLast = --tree.openScopes === 0
     if (isLast) {
       for (const callback of tree.atEnd) callback(tree.hasFailed)
@@ -273,7 +273,7 @@ export class Transactions {
       }
     }
     await writeLocks.release(holds, changes, tree.hasFailed)
-    if (isLast) for (const [fill, missed] of tree.fills) void detached(() => fill(missed))
+    if (isLast) for (const [fill, missed] of tree.fills) void runOutsideAsyncContext(() => fill(missed))
     // A reload needs its caller's async context, which must not hold the application's finished transaction.
     if (outer === undefined && scope.ambient === undefined) await invalidator.reload(changes)
   }
@@ -285,7 +285,7 @@ function nearestOpen(scope: Scope | undefined): Scope | undefined {
 }
 
 /** A change replaces the earlier change of the same name, unless the earlier change asks for a reload. */
-function addTo(scope: Collection, changes: readonly Change[]): void {
+function addTo(scope: Collection, changes: readonly InvalidationRequest[]): void {
   const followsOthers = scope.changes.size > 0
   for (const change of changes) {
     const { name } = change.invalidation

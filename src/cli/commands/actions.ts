@@ -2,11 +2,11 @@
 import { type Command, Option } from 'commander'
 import { createLeases, InvalidArgumentError } from '../../index.js'
 import { Operator } from '../../tasks/operator.js'
-import { type RunNowOptions, wantedBy } from '../../tasks/schedule/request.js'
+import { parseRunTarget, type RunNowOptions } from '../../tasks/schedule/manual-run.js'
 import { CliError, EXIT } from '../exit.js'
-import { quote, REPEAT_CAUTION, shownName } from '../text.js'
+import { escapeName, quote, REPEAT_CAUTION } from '../text.js'
 import { checkKey } from './key.js'
-import { type StoreOptions, withOpenStore, withStore } from './options.js'
+import { addStoreOption, type StoreOptions, withOpenStore } from './options.js'
 
 const NO_SCHEDULE = `Exits with ${EXIT.nothing} if the store has no schedule with that name.`
 const RUN_NOW_HELP = `A worker starts the run within 30 seconds, or after the current run, even if the schedule is paused.
@@ -48,7 +48,7 @@ export function addActions(program: Command): void {
       .argument('<key>')
       .description(description)
       .addHelpText('after', `\n${help}`)
-  withStore(
+  addStoreOption(
     add('run-now', 'trigger a schedule now, or backfill a failed or skipped run', RUN_NOW_HELP)
       .option('--scheduled-for <time>', 'backfill the run due at this time, with a time zone: 2026-03-01T03:00:00Z')
       .addOption(
@@ -58,17 +58,17 @@ export function addActions(program: Command): void {
       ),
   ).action(runNow)
   for (const { name, description, help, done, unchanged } of ACTIONS) {
-    withStore(add(name, description, help)).action(async (key: string, options: StoreOptions) => {
+    addStoreOption(add(name, description, help)).action(async (key: string, options: StoreOptions) => {
       const hasChanged = await operate(key, options, (operator) => operator[name](key))
       if (!hasChanged && unchanged === undefined) throw unknown('schedule, election or partition set named', key)
-      process.stdout.write(`${shownName(key)} ${hasChanged ? done : unchanged}\n`)
+      process.stdout.write(`${escapeName(key)} ${hasChanged ? done : unchanged}\n`)
     })
   }
 }
 
 async function runNow(key: string, options: StoreOptions & RunNowOptions): Promise<void> {
   const { retry, scheduledFor } = options
-  const wanted = wantedBy({ retry, scheduledFor })
+  const wanted = parseRunTarget({ retry, scheduledFor })
   const result = await operate(key, options, (operator) => operator.requestRun(key, wanted))
   if (result.is === 'nothing-to-retry') {
     const why = 'each of its last ten runs has succeeded, was retried or is in progress'
@@ -85,8 +85,8 @@ async function runNow(key: string, options: StoreOptions & RunNowOptions): Promi
     result.is === 'accepted' && result.hasSucceeded ? ', which has already succeeded and will run again' : ''
   const text =
     result.is === 'accepted'
-      ? `requested a ${what} of ${shownName(key)} for ${time}${again}; check its progress with holdfast show`
-      : `a run of ${shownName(key)} for ${time} is already pending, so no ${what} was added; ${nextStep}`
+      ? `requested a ${what} of ${escapeName(key)} for ${time}${again}; check its progress with holdfast show`
+      : `a run of ${escapeName(key)} for ${time} is already pending, so no ${what} was added; ${nextStep}`
   process.stdout.write(`${text}\n`)
 }
 

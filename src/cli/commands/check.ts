@@ -1,13 +1,13 @@
 // `holdfast check`: prints the store's problems, and says in its exit code whether there are any.
 import type { Command } from 'commander'
-import { problemsOf, THRESHOLDS } from '../../tasks/health/problems.js'
-import { factsOfFailure, LOOK_MS } from '../../tasks/health/reader.js'
-import { counted, NO_TASKS_HINT } from '../../tasks/health/words.js'
+import { formatCount, NO_TASKS_HINT } from '../../tasks/health/format.js'
+import { storeDownSnapshot, WAITER_WINDOW_MS } from '../../tasks/health/health-reader.js'
+import { DEFAULT_THRESHOLDS, detectProblems } from '../../tasks/health/problems.js'
 import { parseDuration } from '../duration.js'
 import { EXIT } from '../exit.js'
-import { exactDuration, jsonText } from '../text.js'
-import { asCliError, type StoreOptions, withOpenStore, withStore } from './options.js'
-import { nextSteps, problemsTable, readerOf } from './problems.js'
+import { formatExactDuration, formatJson } from '../text.js'
+import { addStoreOption, asCliError, type StoreOptions, withOpenStore } from './options.js'
+import { createHealthReader, formatNextSteps, problemsTable } from './problems.js'
 
 const HELP = `
 Exits with ${EXIT.unhealthy} if there is a problem. An unreachable store counts as a problem.
@@ -22,24 +22,24 @@ export function addCheck(program: Command): void {
     .command('check')
     .description('report problems with locks, elections, schedules and partitions')
     .option('--prefix <text>', 'only keys with this prefix', '')
-    .option('--look <duration>', 'how long to watch keys that may be stuck', exactDuration(LOOK_MS))
+    .option('--look <duration>', 'how long to watch keys that may be stuck', formatExactDuration(WAITER_WINDOW_MS))
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)
-  withStore(command).action(async (options: StoreOptions & { prefix: string; look: string; json?: boolean }) => {
+  addStoreOption(command).action(async (options: StoreOptions & { prefix: string; look: string; json?: boolean }) => {
     const lookMs = parseDuration('--look', options.look)
     const facts = await withOpenStore(options, (_, store) =>
-      readerOf(store).look({ prefix: options.prefix }, THRESHOLDS.stuckMs, lookMs),
+      createHealthReader(store).readAndWatchStuckKeys({ prefix: options.prefix }, DEFAULT_THRESHOLDS.stuckMs, lookMs),
     ).catch((error: unknown) => {
       if (asCliError(error).exitCode !== EXIT.unavailable) throw error
-      return factsOfFailure(asCliError(error).message, Date.now())
+      return storeDownSnapshot(asCliError(error).message, Date.now())
     })
-    const problems = problemsOf(facts)
+    const problems = detectProblems(facts)
     const taskCount = facts.tasks.length
-    const seen = `${counted(problems.length, 'problem').replace(/^0/, 'no')}, ${counted(taskCount, 'task')} seen`
+    const seen = `${formatCount(problems.length, 'problem').replace(/^0/, 'no')}, ${formatCount(taskCount, 'task')} seen`
     const summary =
       taskCount === 0 && facts.storeError === undefined && !facts.sets?.length ? `${seen}. ${NO_TASKS}` : seen
-    const details = problems.length === 0 ? '' : `${problemsTable(problems)}\n${nextSteps(problems)}\n`
-    process.stdout.write(options.json ? jsonText({ problems, taskCount }) : `${details}${summary}\n`)
+    const details = problems.length === 0 ? '' : `${problemsTable(problems)}\n${formatNextSteps(problems)}\n`
+    process.stdout.write(options.json ? formatJson({ problems, taskCount }) : `${details}${summary}\n`)
     if (problems.length > 0) process.exitCode = EXIT.unhealthy
   })
 }

@@ -1,7 +1,7 @@
 // `holdfast demo`: shows with three real processes why a lease needs a fence.
 import type { Command } from 'commander'
 import { chooseStore, connect } from '../connect.js'
-import { narrator, wantsColours } from '../demo/narrator.js'
+import { createNarrator, wantsColours } from '../demo/narrator.js'
 import { type DemoStore, runDemo } from '../demo/steps.js'
 import { CliError, EXIT } from '../exit.js'
 
@@ -25,7 +25,7 @@ export function addDemo(program: Command): void {
       if (process.platform === 'win32')
         throw new CliError(EXIT.internal, 'demo needs SIGSTOP, which Windows does not have: use WSL')
       const target = options.store === undefined ? { storeUrl: null, fenced: true } : await checkStore(options.store)
-      await runDemo(target, narrator(options.json === true, wantsColours(options.color)))
+      await runDemo(target, createNarrator(options.json === true, wantsColours(options.color)))
     })
 }
 

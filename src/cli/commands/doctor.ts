@@ -4,9 +4,9 @@ import { GUARANTEE_NAMES } from '../../protocol/guarantees.js'
 import { chooseStore, connect } from '../connect.js'
 import type { Finding, Level } from '../doctor/finding.js'
 import { EXIT } from '../exit.js'
-import { jsonText, printable, table } from '../text.js'
-import { paragraph, wrapColumn } from '../wrap.js'
-import { type StoreOptions, withStore } from './options.js'
+import { escapeUnprintable, formatJson, formatTable } from '../text.js'
+import { wrapColumn, wrapParagraph } from '../wrap.js'
+import { addStoreOption, type StoreOptions } from './options.js'
 
 const HELP = `
 Levels:
@@ -22,7 +22,7 @@ export function addDoctor(program: Command): void {
     .description("check the server's configuration for settings that weaken the guarantees")
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)
-  withStore(command).action(async (options: StoreOptions & { json?: boolean }) => {
+  addStoreOption(command).action(async (options: StoreOptions & { json?: boolean }) => {
     const { shown, findings } = await examine(options.store)
     process.stdout.write(options.json ? asJson(shown, findings) : asText(shown, findings))
     process.exitCode = findings.some(({ level }) => level === 'problem') ? EXIT.problem : EXIT.ok
@@ -40,15 +40,15 @@ async function examine(option: string | undefined): Promise<{ shown: string; fin
 }
 
 const asJson = (store: string, findings: readonly Finding[]): string =>
-  jsonText({ store, problems: countOf(findings, 'problem'), findings })
+  formatJson({ store, problems: countOf(findings, 'problem'), findings })
 
 function asText(store: string, findings: readonly Finding[]): string {
   const several = findings.some(({ where }) => where !== undefined)
   const rows = findings.map(({ level, where, what, read, touches }) => [
     level,
-    ...(several ? [printable(where ?? '-')] : []),
+    ...(several ? [escapeUnprintable(where ?? '-')] : []),
     what,
-    printable(read),
+    escapeUnprintable(read),
     touches.join(' ') || '-',
   ])
   const heading = ['LEVEL', ...(several ? ['SERVER'] : []), 'CHECK', 'VALUE', 'AFFECTS']
@@ -56,14 +56,14 @@ function asText(store: string, findings: readonly Finding[]): string {
     findings
       .filter((one) => one.level === level && one.advice !== '')
       .map(({ where, what, advice }) => {
-        const which = where === undefined ? what : `${what} on ${printable(where)}`
-        return paragraph(`${level}: ${which}: ${printable(advice)}`)
+        const which = where === undefined ? what : `${what} on ${escapeUnprintable(where)}`
+        return wrapParagraph(`${level}: ${which}: ${escapeUnprintable(advice)}`)
       }),
   )
   const counts = LEVELS.map(
     (level) => `${countOf(findings, level)} ${level}${countOf(findings, level) === 1 ? '' : 's'}`,
   )
-  const checks = table(heading, wrapColumn('VALUE', heading, rows))
+  const checks = formatTable(heading, wrapColumn('VALUE', heading, rows))
   return `${store}\n\n${checks}\n${legend(findings)}${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
 }
 
@@ -73,7 +73,7 @@ function legend(findings: readonly Finding[]): string {
   const names = Object.entries({ ...GUARANTEE_NAMES, holdSurvives: 'leases survive a restart or a failover' })
     .filter(([id]) => cited.has(id))
     .map(([id, name]) => `${id} = ${name}`)
-  return names.length === 0 ? '' : `${paragraph(names.join(', '))}\n`
+  return names.length === 0 ? '' : `${wrapParagraph(names.join(', '))}\n`
 }
 
 /** The order in which advice is printed. */

@@ -1,7 +1,7 @@
 // `holdfast elect KEY -- COMMAND…`: keeps a command running on exactly one of the machines that call this.
 import type { Command } from 'commander'
 import { JobFailure } from '../run/failure.js'
-import { type JobOptions, readJob, splitWords, withJobOptions } from '../run/job.js'
+import { addJobOptions, type JobOptions, parseJob, splitAtDoubleDash } from '../run/job.js'
 import { serve } from '../run/service.js'
 
 const USAGE = 'holdfast elect KEY -- COMMAND…'
@@ -32,9 +32,9 @@ export function addElect(program: Command): void {
     .argument('[command...]', 'the program and its arguments, after --')
     .description('keep a command running on one machine at a time')
     .addHelpText('after', HELP)
-  withJobOptions(command).action(async () => {
+  addJobOptions(command).action(async () => {
     const options = command.opts<JobOptions>()
-    const job = readJob(splitWords(command.args, USAGE), options, USAGE)
+    const job = parseJob(splitAtDoubleDash(command.args, USAGE), options, USAGE)
     await serve(job, options, (leases, run) =>
       leases.elect(job.key, async (lease) => {
         const startedMs = performance.now()

@@ -1,14 +1,14 @@
 // `holdfast ls`: lists leases with their holders and waiters.
 import type { Command } from 'commander'
 import type { LeaseRecord } from '../../index.js'
-import type { Facts } from '../../tasks/health/facts.js'
 import type { Problem } from '../../tasks/health/problem-names.js'
-import { problemsOf } from '../../tasks/health/problems.js'
-import { type Listed, withoutRegisters } from '../../tasks/inspect.js'
-import { jsonText, log, roughDuration, shownName, table } from '../text.js'
-import { type StoreOptions, withOpenStore, withStore } from './options.js'
-import { problemsTable, readerOf } from './problems.js'
-import { leftOf, recordAsJson, waitingOf } from './records.js'
+import { detectProblems } from '../../tasks/health/problems.js'
+import type { HealthSnapshot } from '../../tasks/health/status.js'
+import { type ListedKey, withoutRegisters } from '../../tasks/inspect.js'
+import { escapeName, formatJson, formatTable, log, roughDuration } from '../text.js'
+import { formatTimeLeft, formatWaiters, recordAsJson } from './lease-info.js'
+import { addStoreOption, type StoreOptions, withOpenStore } from './options.js'
+import { createHealthReader, problemsTable } from './problems.js'
 import { SCHEDULE_FIELDS, scheduleCells } from './schedule-info.js'
 
 const HELP = `
@@ -31,18 +31,23 @@ export function addLs(program: Command): void {
     .option('--all', 'include free keys and partition keys, such as orders#7')
     .option('--json', 'print JSON')
     .addHelpText('after', HELP)
-  withStore(command).action(async (options: StoreOptions & { prefix: string; all?: boolean; json?: boolean }) => {
+  addStoreOption(command).action(async (options: StoreOptions & { prefix: string; all?: boolean; json?: boolean }) => {
     const { prefix, all = false } = options
     const records: LeaseRecord[] = []
     const facts = await withOpenStore(options, (_, store) =>
-      readerOf(store).read({ prefix, free: all, isPatient: true, onRecord: (record) => records.push(record) }),
+      createHealthReader(store).read({
+        prefix,
+        free: all,
+        isPatient: true,
+        onRecord: (record) => records.push(record),
+      }),
     )
-    const problems = problemsOf(facts)
-    const listed: Listed[] = []
+    const problems = detectProblems(facts)
+    const listed: ListedKey[] = []
     for await (const entry of withoutRegisters(records, prefix)) listed.push(entry)
     const shown = listed.filter(({ isOfPartitions }) => options.all || !isOfPartitions)
     if (options.json) {
-      process.stdout.write(jsonText(shown.map((entry) => asJson(entry, problems))))
+      process.stdout.write(formatJson(shown.map((entry) => asJson(entry, problems))))
       return
     }
     if (problems.length > 0) process.stdout.write(`${problemsTable(problems)}\n`)
@@ -69,34 +74,40 @@ const NO_RECORD = {
   waiters: [],
 }
 
-const asJson = ({ key, record, schedule }: Listed, problems: readonly Problem[]): object => ({
+const asJson = ({ key, record, schedule }: ListedKey, problems: readonly Problem[]): object => ({
   key,
   ...(record === null ? NO_RECORD : recordAsJson(record)),
   ...schedule,
   problems: problems.filter((problem) => problem.key === key),
 })
 
-function schedulesTable(listed: readonly Listed[], { tasks, nowMs }: Facts): string {
+function schedulesTable(listed: readonly ListedKey[], { tasks, nowMs }: HealthSnapshot): string {
   const byKey = new Map(tasks.map((task) => [task.key, task]))
   const rows = listed.flatMap(({ key, schedule }) =>
-    schedule ? [[shownName(key), ...scheduleCells(schedule, byKey.get(key), nowMs)]] : [],
+    schedule ? [[escapeName(key), ...scheduleCells(schedule, byKey.get(key), nowMs)]] : [],
   )
-  return rows.length === 0 ? '' : `\n${table(['SCHEDULE', ...SCHEDULE_FIELDS.map((name) => name.toUpperCase())], rows)}`
+  return rows.length === 0
+    ? ''
+    : `\n${formatTable(['SCHEDULE', ...SCHEDULE_FIELDS.map((name) => name.toUpperCase())], rows)}`
 }
 
 function asTable(records: readonly LeaseRecord[]): string {
   const rows = records
     .flatMap(perHolder)
     .map((record) => [
-      shownName(record.key),
-      shownName(record.holder),
+      escapeName(record.key),
+      escapeName(record.holder),
       String(record.token),
-      leftOf(record),
+      formatTimeLeft(record),
       String(record.changes),
-      waitingOf(record),
+      formatWaiters(record),
       record.state === 'held' ? roughDuration(record.heldMs) : '-',
     ])
-  return table(['KEY', 'HOLDER', 'TOKEN', 'LEFT', 'CHANGES', 'WAITING', 'HELD'], rows, new Set(['TOKEN', 'CHANGES']))
+  return formatTable(
+    ['KEY', 'HOLDER', 'TOKEN', 'LEFT', 'CHANGES', 'WAITING', 'HELD'],
+    rows,
+    new Set(['TOKEN', 'CHANGES']),
+  )
 }
 
 /**

@@ -15,7 +15,7 @@ export interface StoreOptions {
 
 const STORE_HELP = 'the store, such as postgres://host/database (default: see holdfast --help)'
 
-export const withStore = (command: Command): Command => command.option('--store <url>', STORE_HELP)
+export const addStoreOption = (command: Command): Command => command.option('--store <url>', STORE_HELP)
 
 /** These commands do not retry a request, so they give a slow server a long timeout. */
 const PATIENT: CallOptions = { timeoutMs: 5_000, lateMs: 10_000 }

@@ -1,19 +1,20 @@
 // Reads and formats problems for `check`, `ls` and `show`.
-import { Context } from '../../client/context.js'
+import { ClientContext } from '../../client/context.js'
 import type { LeaseStore } from '../../index.js'
+import { HealthReader } from '../../tasks/health/health-reader.js'
 import type { Problem, ProblemName } from '../../tasks/health/problem-names.js'
-import { FactsReader } from '../../tasks/health/reader.js'
-import { printable, REPEAT_CAUTION, shownName, table } from '../text.js'
+import { escapeName, escapeUnprintable, formatTable, REPEAT_CAUTION } from '../text.js'
 
 /** The commands report a failing store themselves, so the client's warnings are off. */
-export const readerOf = (store: LeaseStore): FactsReader => new FactsReader(new Context({ store, onEvent() {} }))
+export const createHealthReader = (store: LeaseStore): HealthReader =>
+  new HealthReader(new ClientContext({ store, onEvent() {} }))
 
 /** A problem's command has a line of its own below the detail, so that it is easy to copy. */
 export const problemsTable = (problems: readonly Problem[]): string =>
-  table(
+  formatTable(
     ['PROBLEM', 'KEY', 'DETAIL'],
     problems.flatMap(({ name, key, detail, command }) => [
-      [name, shownName(key) || '-', printable(detail)],
+      [name, escapeName(key) || '-', escapeUnprintable(detail)],
       ...(command === undefined ? [] : [['', '', command]]),
     ]),
   )
@@ -33,5 +34,5 @@ const NEXT_STEPS: Readonly<Record<ProblemName, string>> = {
 }
 
 /** One line of advice for each kind of problem. */
-export const nextSteps = (problems: readonly Problem[]): string =>
+export const formatNextSteps = (problems: readonly Problem[]): string =>
   [...new Set(problems.map(({ name }) => name))].map((name) => `${name}: ${NEXT_STEPS[name]}\n`).join('')

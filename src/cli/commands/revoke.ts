@@ -5,10 +5,10 @@ import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
 import { CliError, EXIT } from '../exit.js'
-import { jsonText, log, quote, roughDuration, shownName } from '../text.js'
+import { escapeName, formatJson, log, quote, roughDuration } from '../text.js'
 import { checkKey } from './key.js'
-import { type StoreOptions, withOpenStore, withStore } from './options.js'
-import { holderNames, holdersOf, recordAsJson } from './records.js'
+import { currentHolders, formatHolderNames, recordAsJson } from './lease-info.js'
+import { addStoreOption, type StoreOptions, withOpenStore } from './options.js'
 
 const POLL_MS = 250
 
@@ -29,7 +29,7 @@ export function addRevoke(program: Command): void {
     .option('--force', 'release the key immediately, even if its holder is still working (breaks mutual exclusion)')
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)
-  withStore(command).action(
+  addStoreOption(command).action(
     async (key: string, options: StoreOptions & { force?: boolean; wait?: boolean; json?: boolean }) => {
       checkKey(key)
       const force = options.force === true
@@ -39,14 +39,15 @@ export function addRevoke(program: Command): void {
         const before = (await store.inspect(key)) === null ? null : await store.revoke(key, { force })
         if (before === null)
           throw new CliError(EXIT.nothing, `${quote(key)} is not held: list the held keys with holdfast ls`)
-        process.stdout.write(options.json ? jsonText(recordAsJson(before)) : asText(before, force))
+        process.stdout.write(options.json ? formatJson(recordAsJson(before)) : asText(before, force))
         if (force)
           log(
             'warning: mutual exclusion is broken until the old holder tries to renew: stop that process, unless its writes are fenced',
           )
         if (!options.wait) return
         await untilEnded(store, before)
-        if (!options.json) process.stdout.write(`${shownName(key)} is not held by ${holderNames(before)} any more\n`)
+        if (!options.json)
+          process.stdout.write(`${escapeName(key)} is not held by ${formatHolderNames(before)} any more\n`)
       })
     },
   )
@@ -57,14 +58,14 @@ export function addRevoke(program: Command): void {
  * take the key as soon as it is released.
  */
 async function untilEnded(store: LeaseStore, revoked: LeaseRecord): Promise<void> {
-  const claims = new Set(holdersOf(revoked).map(({ claim }) => claim))
-  while (holdersOf(await store.inspect(revoked.key)).some(({ claim }) => claims.has(claim)))
+  const claims = new Set(currentHolders(revoked).map(({ claim }) => claim))
+  while (currentHolders(await store.inspect(revoked.key)).some(({ claim }) => claims.has(claim)))
     await sleep(systemClock, POLL_MS)
 }
 
 function asText(before: LeaseRecord, force: boolean): string {
   const token = before.holders === undefined ? ` with token ${before.token}` : ''
-  const whose = `${shownName(before.key)}, held by ${holderNames(before)}${token}`
+  const whose = `${escapeName(before.key)}, held by ${formatHolderNames(before)}${token}`
   if (force) return `freed ${whose}\n`
   return `revoked ${whose}: it cannot be renewed any more, and expires in ${roughDuration(before.remainingMs)} at the latest\n`
 }

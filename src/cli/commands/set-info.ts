@@ -2,16 +2,16 @@
 // `show` can therefore miss a set whose list is empty, or whose name is also that of a task or a held lock.
 import type { LeaseStore } from '../../index.js'
 import type { Problem } from '../../tasks/health/problem-names.js'
-import { problemsOf } from '../../tasks/health/problems.js'
-import { type Records, setFactsOf } from '../../tasks/health/records.js'
-import { unlessDenied } from '../../tasks/schedule/control.js'
-import { fitsStore } from './library-keys.js'
-import { nextSteps, problemsTable, readerOf } from './problems.js'
+import { detectProblems } from '../../tasks/health/problems.js'
+import { buildScheduleSetStatus, type RecordLookup } from '../../tasks/health/records.js'
+import { rethrowUnlessDenied } from '../../tasks/schedule/control.js'
+import { createHealthReader, formatNextSteps, problemsTable } from './problems.js'
+import { keyFitsStore } from './task-records.js'
 
 const PROBLEMS_SHOWN = 20
 
 /** The field names are those of `show --json`. */
-export interface SetInfo {
+export interface ScheduleSetInfo {
   /** How many schedules have a name that begins with `NAME:`. */
   readonly entries: number
   /** The problems of the set and of its entries. */
@@ -19,21 +19,25 @@ export interface SetInfo {
 }
 
 /** Lists the keys that begin with `name:`. Returns undefined if there is no such set. `records` are those of `name`. */
-export async function readSet(store: LeaseStore, name: string, records: Records): Promise<SetInfo | undefined> {
+export async function readScheduleSet(
+  store: LeaseStore,
+  name: string,
+  records: RecordLookup,
+): Promise<ScheduleSetInfo | undefined> {
   const prefix = `${name}:`
-  const set = setFactsOf(name, records)
-  const listed = fitsStore(store, prefix)
-    ? await readerOf(store).read({ prefix, isPatient: true }).catch(unlessDenied)
+  const set = buildScheduleSetStatus(name, records)
+  const listed = keyFitsStore(store, prefix)
+    ? await createHealthReader(store).read({ prefix, isPatient: true }).catch(rethrowUnlessDenied)
     : undefined
   const tasks = listed?.tasks.filter(({ kind }) => kind === 'schedule') ?? []
   if (set === undefined && tasks.length === 0) return undefined
-  const problems = problemsOf({ nowMs: listed?.nowMs ?? Date.now(), tasks, locks: [], sets: set ? [set] : [] })
+  const problems = detectProblems({ nowMs: listed?.nowMs ?? Date.now(), tasks, locks: [], sets: set ? [set] : [] })
   return { entries: tasks.length, problems }
 }
 
-export function setProblemsText({ problems }: SetInfo): string {
+export function formatSetProblems({ problems }: ScheduleSetInfo): string {
   if (problems.length === 0) return ''
   const more = problems.length - PROBLEMS_SHOWN
   const rest = more > 0 ? `and ${more} more; run holdfast check to see all\n` : ''
-  return `\n${problemsTable(problems.slice(0, PROBLEMS_SHOWN))}${rest}\n${nextSteps(problems)}`
+  return `\n${problemsTable(problems.slice(0, PROBLEMS_SHOWN))}${rest}\n${formatNextSteps(problems)}`
 }

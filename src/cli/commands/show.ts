@@ -1,20 +1,20 @@
 // `holdfast show KEY`: prints the holders and waiters of a key, the runs of a schedule, the problems of a set, the
 // terms of an election, or the owners of partitions.
 import type { Command } from 'commander'
-import { metaText } from '../../core/secrets.js'
+import { formatRedactedMeta } from '../../core/secrets.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
 import type { HolderRecord } from '../../protocol/contract.js'
-import type { TaskFacts } from '../../tasks/health/facts.js'
-import { setFactsOf, taskFactsOf } from '../../tasks/health/records.js'
-import { type ScheduleFields, scheduleInfoOf } from '../../tasks/inspect.js'
+import { buildScheduleSetStatus, buildTaskStatus } from '../../tasks/health/records.js'
+import type { TaskStatus } from '../../tasks/health/status.js'
+import { buildScheduleInfo, type ScheduleInfoFields } from '../../tasks/inspect.js'
 import { CliError, EXIT } from '../exit.js'
-import { jsonText, printable, quote, roughDuration, shownName } from '../text.js'
+import { escapeName, escapeUnprintable, formatJson, quote, roughDuration } from '../text.js'
 import { checkKey } from './key.js'
-import { type PartitionOwners, readPartitions, readRecords } from './library-keys.js'
-import { type StoreOptions, withOpenStore, withStore } from './options.js'
-import { leftOf, recordAsJson, waitingOf } from './records.js'
-import { rerunAdvice, runsTable, SCHEDULE_FIELDS, scheduleCells, termsTable, timeOf } from './schedule-info.js'
-import { readSet, setProblemsText } from './set-info.js'
+import { formatTimeLeft, formatWaiters, recordAsJson } from './lease-info.js'
+import { addStoreOption, type StoreOptions, withOpenStore } from './options.js'
+import { formatIsoTime, rerunAdvice, runsTable, SCHEDULE_FIELDS, scheduleCells, termsTable } from './schedule-info.js'
+import { formatSetProblems, readScheduleSet } from './set-info.js'
+import { type PartitionOwners, readPartitionOwners, readTaskRecords } from './task-records.js'
 
 export function addShow(program: Command): void {
   const command = program
@@ -24,11 +24,11 @@ export function addShow(program: Command): void {
     .description('show the holders of a key, the runs of a schedule, or the owners of partitions')
     .option('--json', 'print one JSON object')
     .addHelpText('after', `\nExits with ${EXIT.nothing} if the store has no record of the key.`)
-  withStore(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
+  addStoreOption(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
     checkKey(key)
     const { records, owners, task, set, nowMs } = await withOpenStore(options, (store) => read(store, key))
     const record = records(key)
-    const schedule = scheduleInfoOf(key, records)
+    const schedule = buildScheduleInfo(key, records)
     const terms = task?.kind === 'leader' ? task.terms : undefined
     if (!record && !owners && !schedule && !terms && !set)
       throw new CliError(
@@ -38,11 +38,11 @@ export function addShow(program: Command): void {
     if (options.json) {
       const { members, partitions } = owners ?? {}
       process.stdout.write(
-        jsonText({ key, ...(record && recordAsJson(record)), members, partitions, ...schedule, ...set, terms }),
+        formatJson({ key, ...(record && recordAsJson(record)), members, partitions, ...schedule, ...set, terms }),
       )
       return
     }
-    const lines: Line[] = [['key', shownName(key)]]
+    const lines: Line[] = [['key', escapeName(key)]]
     if (record) lines.push(...recordLines(record))
     if (schedule) lines.push(...scheduleLines(schedule, task, nowMs))
     if (set) lines.push(['entries', String(set.entries)])
@@ -52,30 +52,30 @@ export function addShow(program: Command): void {
     if (runs.length > 0) process.stdout.write(`\n${runsTable(runs)}`)
     if (task?.kind === 'schedule') process.stdout.write(rerunAdvice(task, nowMs))
     if (terms?.length) process.stdout.write(`\n${termsTable(terms)}`)
-    if (set) process.stdout.write(setProblemsText(set))
+    if (set) process.stdout.write(formatSetProblems(set))
   })
 }
 
 async function read(store: LeaseStore, key: string) {
-  const [records, owners] = await Promise.all([readRecords(store, key), readPartitions(store, key)])
+  const [records, owners] = await Promise.all([readTaskRecords(store, key), readPartitionOwners(store, key)])
   const nowMs = Date.now()
-  const task = taskFactsOf(key, records, nowMs)
+  const task = buildTaskStatus(key, records, nowMs)
   // A listing can be slow on a large store, so a key that is known as something else is spared it.
   const isKnown = task !== undefined || owners !== undefined || records(key)?.state === 'held'
-  const set = !isKnown || setFactsOf(key, records) ? await readSet(store, key, records) : undefined
+  const set = !isKnown || buildScheduleSetStatus(key, records) ? await readScheduleSet(store, key, records) : undefined
   return { records, owners, task, set, nowMs }
 }
 
 type Line = [name: string, value: string]
 
-function scheduleLines(schedule: ScheduleFields, task: TaskFacts | undefined, nowMs: number): Line[] {
+function scheduleLines(schedule: ScheduleInfoFields, task: TaskStatus | undefined, nowMs: number): Line[] {
   const { pattern = '-', timezone, lastSuccess, failuresInARow, nextAttemptAt } = schedule.scheduleDetails
   return [
-    ['schedule', printable(timezone === undefined ? pattern : `${pattern} (${timezone})`)],
-    ['last success', timeOf(lastSuccess)],
+    ['schedule', escapeUnprintable(timezone === undefined ? pattern : `${pattern} (${timezone})`)],
+    ['last success', formatIsoTime(lastSuccess)],
     ['failures', failuresInARow > 1 ? `${failuresInARow} in a row` : String(failuresInARow)],
     ...scheduleCells(schedule, task, nowMs).map((cell, i): Line => [SCHEDULE_FIELDS[i] ?? '', cell]),
-    ...(nextAttemptAt === undefined ? [] : [['next attempt', timeOf(nextAttemptAt)] satisfies Line]),
+    ...(nextAttemptAt === undefined ? [] : [['next attempt', formatIsoTime(nextAttemptAt)] satisfies Line]),
   ]
 }
 
@@ -84,32 +84,32 @@ function recordLines(record: LeaseRecord): Line[] {
     ['state', `${record.state}${record.revoked ? ', revoked' : ''}`],
     ...(record.holders?.map(sharedHolderLine) ?? soleHolderLines(record)),
     ['changes', String(record.changes)],
-    ['waiting', waitingOf(record)],
+    ['waiting', formatWaiters(record)],
   ]
-  if (record.meta !== null && !record.holders) lines.push(['meta', printable(metaText(record.meta))])
+  if (record.meta !== null && !record.holders) lines.push(['meta', escapeUnprintable(formatRedactedMeta(record.meta))])
   return lines
 }
 
 function soleHolderLines(record: LeaseRecord): Line[] {
   const held = record.state === 'held'
   return [
-    [held ? 'holder' : 'last holder', shownName(record.holder) || '-'],
+    [held ? 'holder' : 'last holder', escapeName(record.holder) || '-'],
     ['token', String(record.token)],
-    ['left', held ? `${leftOf(record)} of ${roughDuration(record.ttlMs)}` : '-'],
+    ['left', held ? `${formatTimeLeft(record)} of ${roughDuration(record.ttlMs)}` : '-'],
     ['held for', held ? roughDuration(record.heldMs) : '-'],
   ]
 }
 
 function sharedHolderLine({ holder, token, limit, heldMs, remainingMs, meta }: HolderRecord): Line {
   const times = `held for ${roughDuration(heldMs)}, ${roughDuration(remainingMs)} left`
-  const more = meta === null ? '' : `, meta ${printable(metaText(meta))}`
-  return ['holder', `${shownName(holder)} (token ${token}, limit ${limit}, ${times}${more})`]
+  const more = meta === null ? '' : `, meta ${escapeUnprintable(formatRedactedMeta(meta))}`
+  return ['holder', `${escapeName(holder)} (token ${token}, limit ${limit}, ${times}${more})`]
 }
 
 function partitionLines({ partitions, shares }: PartitionOwners): Line[] {
   const lines = shares.map(({ holder, partitions: owned }): Line => {
     const numbers = owned.join(', ')
-    return holder === null ? ['no owner', numbers] : ['owner', `${shownName(holder)}: ${numbers || 'none'}`]
+    return holder === null ? ['no owner', numbers] : ['owner', `${escapeName(holder)}: ${numbers || 'none'}`]
   })
   return [['partitions', String(partitions.length)], ...lines]
 }

@@ -1,14 +1,14 @@
 // `holdfast ui`: serves a web page on localhost that shows the store's leases, until Ctrl-C.
 import type { Command } from 'commander'
 import { createLeases } from '../../index.js'
-import { dashboardOf } from '../../ui/create-ui.js'
+import { createDashboard } from '../../ui/create-ui.js'
 import { connectAs } from '../connect.js'
 import { usageError } from '../exit.js'
 import { onStopRequest } from '../stop-request.js'
 import { quote } from '../text.js'
 import { DEMO_THRESHOLDS, Demo } from '../ui/demo.js'
 import { listen } from '../ui/server.js'
-import { type StoreOptions, withStore } from './options.js'
+import { addStoreOption, type StoreOptions } from './options.js'
 
 const HELP = `
 The web UI listens only on localhost. If the store is reachable only from a server, use a tunnel:
@@ -31,7 +31,7 @@ export function addUi(program: Command): void {
     .option('--actions', 'add buttons to stop holders, force release keys, and run, pause or forget tasks')
     .option('--demo', 'show sample processes with problems, using a temporary SQLite file')
     .addHelpText('after', HELP)
-  withStore(command).action(async (options: UiOptions) => {
+  addStoreOption(command).action(async (options: UiOptions) => {
     if (!/^\d+$/.test(options.port) || Number(options.port) > 65_535)
       throw usageError(`--port must be a number from 0 to 65535; got ${quote(options.port)}`)
     if (options.demo && options.store !== undefined) throw usageError('--demo has its own store: remove --store')
@@ -49,17 +49,17 @@ async function serve(options: UiOptions, demo: Demo | undefined, stopped: Promis
   const { store, shown } = await connectAs(demo ? { store: demo.url } : options, { reads: demo === undefined })
   const leases = createLeases({ store })
   try {
-    const dashboard = dashboardOf(leases, {
+    const dashboard = createDashboard(leases, {
       hasActions: options.actions === true,
       storeName: shown,
       lingerMs: Number.POSITIVE_INFINITY,
       ...(demo && { hasActions: true, storeName: 'demo on SQLite', thresholds: DEMO_THRESHOLDS }),
     })
     const port = await listen(dashboard, Number(options.port))
-    await dashboard.poller.visit()
+    await dashboard.poller.noteVisitAndPoll()
     // While no browser has the page open, the dashboard polls the store rarely, and would miss the demo's short leases.
     // So the demo simulates a visit every second.
-    demo?.start(() => void dashboard.poller.visit())
+    demo?.start(() => void dashboard.poller.noteVisitAndPoll())
     process.stdout.write(`${shown}\nhttp://localhost:${port}   (Ctrl-C to stop)\n`)
     await stopped
   } finally {

@@ -6,10 +6,10 @@ import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord } from '../../index.js'
 import { EXIT } from '../exit.js'
 import { onStopRequest } from '../stop-request.js'
-import { roughDuration, shownName } from '../text.js'
+import { escapeName, roughDuration } from '../text.js'
 import { checkKey } from './key.js'
-import { type StoreOptions, withOpenStore, withStore } from './options.js'
-import { holderNames, holdersOf, recordAsJson } from './records.js'
+import { currentHolders, formatHolderNames, recordAsJson } from './lease-info.js'
+import { addStoreOption, type StoreOptions, withOpenStore } from './options.js'
 
 const POLL_MS = 250
 
@@ -26,7 +26,7 @@ export function addWatch(program: Command): void {
     .description('print a line whenever a lease changes, until Ctrl-C')
     .option('--json', 'print one JSON object per line')
     .addHelpText('after', HELP)
-  withStore(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
+  addStoreOption(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
     checkKey(key)
     await withOpenStore(options, async (store) => {
       const stop = new AbortController()
@@ -51,16 +51,23 @@ export function addWatch(program: Command): void {
 function summaryOf(record: LeaseRecord | null): string {
   if (record === null) return ''
   const { state, token, changes, revoked, waiters } = record
-  return JSON.stringify([state, token, changes, revoked, holdersOf(record).length, waiters.map(({ holder }) => holder)])
+  return JSON.stringify([
+    state,
+    token,
+    changes,
+    revoked,
+    currentHolders(record).length,
+    waiters.map(({ holder }) => holder),
+  ])
 }
 
 function asLine(key: string, record: LeaseRecord | null): string {
   const time = new Date().toISOString()
-  if (record === null) return `${time}  ${shownName(key)}  unknown`
+  if (record === null) return `${time}  ${escapeName(key)}  unknown`
   const { token, changes } = record
   const waiting = record.waiters.length === 0 ? '' : `, ${record.waiters.length} waiting`
   const facts = `token ${token}, ${changes} ${changes === 1 ? 'change' : 'changes'}${waiting}`
-  if (record.state === 'free') return `${time}  ${shownName(key)}  free (${facts})`
+  if (record.state === 'free') return `${time}  ${escapeName(key)}  free (${facts})`
   const revoked = record.revoked ? ', revoked' : ''
-  return `${time}  ${shownName(key)}  held by ${holderNames(record)} (${facts}, ${roughDuration(record.remainingMs)} left${revoked})`
+  return `${time}  ${escapeName(key)}  held by ${formatHolderNames(record)} (${facts}, ${roughDuration(record.remainingMs)} left${revoked})`
 }

@@ -5,10 +5,10 @@ import { readFileSync } from 'node:fs'
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { withTimeLimit } from '../../core/time-limit.js'
-import { scriptsBeside } from '../clients.js'
+import { extraClientSearchPaths } from '../clients.js'
 import { CliError, EXIT } from '../exit.js'
-import { cliFile } from '../files.js'
-import type { DatabaseInstruction, Instruction, Reply, Setup } from './messages.js'
+import { resolveCliFile } from '../files.js'
+import type { ClientInstruction, ClientSetup, DatabaseInstruction, Reply } from './messages.js'
 
 const START_MS = 15_000
 
@@ -22,7 +22,7 @@ export class Child {
 
   constructor(name: string, file: string) {
     this.name = name
-    this.#process = fork(cliFile(`demo/${file}`), scriptsBeside(), {
+    this.#process = fork(resolveCliFile(`demo/${file}`), extraClientSearchPaths(), {
       execArgv: ['--no-warnings'],
       stdio: ['ignore', 'ignore', 'inherit', 'ipc'],
     })
@@ -45,7 +45,7 @@ export class Child {
 
   /** Sends an instruction and returns the reply. */
   async request(
-    instruction: Instruction | DatabaseInstruction,
+    instruction: ClientInstruction | DatabaseInstruction,
     timeoutMs = START_MS,
   ): Promise<Exclude<Reply, { is: 'failed' }>> {
     const timedOut = (): Error =>
@@ -55,18 +55,18 @@ export class Child {
     return reply
   }
 
-  #exchange(instruction: Instruction | DatabaseInstruction): Promise<Reply> {
+  #exchange(instruction: ClientInstruction | DatabaseInstruction): Promise<Reply> {
     return new Promise((resolve, reject) => {
       this.#answer = { resolve, reject }
       this.send(instruction)
     })
   }
 
-  start(setup: Setup) {
+  start(setup: ClientSetup) {
     return this.request({ do: 'start', name: this.name, setup })
   }
 
-  send(message: Instruction | DatabaseInstruction): void {
+  send(message: ClientInstruction | DatabaseInstruction): void {
     this.#process.send(message, () => {})
   }
 

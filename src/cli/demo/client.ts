@@ -2,19 +2,19 @@
 import { createLeases, type Lease, LeaseHeldError, type Leases, type StoreCapabilities } from '../../index.js'
 import { connect } from '../connect.js'
 import { followInstructions } from './instructions.js'
-import type { Instruction, Reply, Setup, Written } from './messages.js'
-import { type Call, dial, remoteStore } from './remote-store.js'
+import type { ClientInstruction, ClientSetup, Reply, WriteResult } from './messages.js'
+import { connectToDemoDatabase, type RpcCall, remoteStore } from './remote-store.js'
 
 let name = ''
-let setup: Setup | undefined
+let setup: ClientSetup | undefined
 let leases: Leases | undefined
-let call: Call | undefined
+let call: RpcCall | undefined
 let lease: Lease | undefined
 
 process.on('disconnect', () => process.exit())
 followInstructions(act)
 
-async function act(instruction: Instruction): Promise<Reply> {
+async function act(instruction: ClientInstruction): Promise<Reply> {
   switch (instruction.do) {
     case 'start':
       return start(instruction.name, instruction.setup)
@@ -25,7 +25,7 @@ async function act(instruction: Instruction): Promise<Reply> {
       mine().assertHeld()
       return { is: 'checked', held: true }
     case 'write':
-      return need(call)<Written>('write', instruction.register, `the report of ${name}`, mine().grant)
+      return need(call)<WriteResult>('write', instruction.register, `the report of ${name}`, mine().grant)
     case 'status':
       return { is: 'checked', held: mine().held }
     case 'release':
@@ -34,10 +34,10 @@ async function act(instruction: Instruction): Promise<Reply> {
   }
 }
 
-async function start(as: string, into: Setup): Promise<Reply> {
+async function start(as: string, into: ClientSetup): Promise<Reply> {
   name = as
   setup = into
-  const connection = await dial(into.socket)
+  const connection = await connectToDemoDatabase(into.socket)
   call = connection.call
   const store =
     into.storeUrl === null

@@ -7,32 +7,32 @@ import { createServer } from 'node:net'
 import { dirname } from 'node:path'
 import type { Grant } from '../../index.js'
 import { memoryStore } from '../../stores/memory/index.js'
-import { openUrl } from '../stores/index.js'
+import { openStoreUrl } from '../stores/index.js'
 import { followInstructions } from './instructions.js'
-import type { DatabaseInstruction, Register, Reply } from './messages.js'
-import { memoryRegisters, type Registers } from './registers.js'
+import type { DatabaseInstruction, RegisterName, Reply } from './messages.js'
+import { type DemoRegisters, memoryRegisters } from './registers.js'
 import { storeOperations } from './remote-store.js'
-import { answer, type Operations } from './rpc.js'
+import { type RpcHandlers, serveRpc } from './rpc.js'
 
 /** The time limit for removing the registers after the main process has disconnected. */
 const CLEAR_MS = 3_000
 
 const clients: number[] = []
-let registers: Registers = memoryRegisters()
+let registers: DemoRegisters = memoryRegisters()
 let folder: string | undefined
 let monoMs = 0
 const store = memoryStore({
   clock: { monoMs: () => monoMs, wallMs: () => monoMs, setTimer: () => ({ cancel() {}, keepAlive() {} }) },
 })
 
-const operations: Operations = {
+const operations: RpcHandlers = {
   ...storeOperations(store),
   capabilities: async () => store.capabilities,
   advance: async (ms: number) => {
     monoMs += ms
   },
-  write: (register: Register, text: string, grant: Grant) => registers.write(register, text, grant),
-  read: (register: Register) => registers.read(register),
+  write: (register: RegisterName, text: string, grant: Grant) => registers.write(register, text, grant),
+  read: (register: RegisterName) => registers.read(register),
 }
 
 // Ctrl-C reaches the whole process group. This process must outlive the main process to clean up.
@@ -45,7 +45,7 @@ async function act(instruction: DatabaseInstruction): Promise<Reply | undefined>
     case 'open': {
       folder = dirname(instruction.socket)
       if (instruction.storeUrl !== null) registers = await registersOf(instruction.storeUrl, instruction.name, folder)
-      const server = createServer((connection) => answer(connection, operations))
+      const server = createServer((connection) => serveRpc(connection, operations))
       await new Promise<void>((resolve) => server.listen(instruction.socket, resolve))
       return { is: 'done' }
     }
@@ -61,8 +61,8 @@ async function act(instruction: DatabaseInstruction): Promise<Reply | undefined>
   }
 }
 
-async function registersOf(url: string, name: string, folder: string): Promise<Registers> {
-  const connection = await openUrl(url)
+async function registersOf(url: string, name: string, folder: string): Promise<DemoRegisters> {
+  const connection = await openStoreUrl(url)
   if (connection.registers === undefined) {
     await connection.store.close()
     return memoryRegisters()

@@ -2,7 +2,7 @@
 // clients. The third is the database process, which keeps the two registers: the values that the clients write.
 
 /** The settings of a client process. */
-export interface Setup {
+export interface ClientSetup {
   /** The socket of the database process. */
   readonly socket: string
   readonly key: string
@@ -12,13 +12,13 @@ export interface Setup {
 }
 
 /** An instruction for a client process. */
-export type Instruction =
-  | { readonly do: 'start'; readonly name: string; readonly setup: Setup }
+export type ClientInstruction =
+  | { readonly do: 'start'; readonly name: string; readonly setup: ClientSetup }
   | { readonly do: 'acquire'; readonly waitMs: number }
   /** Assert that the lease is held, as a program would before a write. */
   | { readonly do: 'check' }
   /** Write a text with the client's name to the register, without checking the lease. */
-  | { readonly do: 'write'; readonly register: Register }
+  | { readonly do: 'write'; readonly register: RegisterName }
   /** Reply whether the lease is held. */
   | { readonly do: 'status' }
   | { readonly do: 'release' }
@@ -32,15 +32,15 @@ export type DatabaseInstruction =
   /** Remove the registers. */
   | { readonly do: 'clear' }
 
-export type Register = 'plain' | 'fenced'
+export type RegisterName = 'plain' | 'fenced'
 
 export type Reply =
   | { readonly is: 'done' }
   | { readonly is: 'granted'; readonly token: number; readonly waitedMs: number }
   | { readonly is: 'held'; readonly by: string; readonly remainingMs: number }
   | { readonly is: 'checked'; readonly held: boolean }
-  | Written
+  | WriteResult
   | { readonly is: 'failed'; readonly message: string }
 
 /** The result of a write to a register. */
-export type Written = { readonly is: 'written' } | { readonly is: 'stale'; readonly admitted: number | null }
+export type WriteResult = { readonly is: 'written' } | { readonly is: 'stale'; readonly admitted: number | null }

@@ -16,7 +16,7 @@ const COLOURS = { a: 'cyan', b: 'magenta', db: 'yellow', demo: 'gray' } as const
 export const wantsColours = (option: boolean, env: NodeJS.ProcessEnv = process.env): boolean =>
   option && process.stdout.isTTY === true && (env.NO_COLOR === undefined || env.NO_COLOR === '') && env.TERM !== 'dumb'
 
-export function narrator(json: boolean, colours: boolean): Narrator {
+export function createNarrator(json: boolean, colours: boolean): Narrator {
   let count = 0
   const write = (line: string) => process.stdout.write(`${line}\n`)
   if (json) {

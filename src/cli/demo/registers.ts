@@ -3,17 +3,17 @@
 // memory. The versions for real databases are in ../stores.
 import type { Grant } from '../../index.js'
 import { StaleTokenError } from '../../index.js'
-import type { Register, Written } from './messages.js'
+import type { RegisterName, WriteResult } from './messages.js'
 
-export interface Registers {
-  write(register: Register, text: string, grant: Grant): Promise<Written>
-  read(register: Register): Promise<string>
+export interface DemoRegisters {
+  write(register: RegisterName, text: string, grant: Grant): Promise<WriteResult>
+  read(register: RegisterName): Promise<string>
   /** Deletes the registers and closes their connection. */
   close(): Promise<void>
 }
 
 /** Registers in memory with a minimal fence: it admits a higher token, or the same token with the same claim. */
-export function memoryRegisters(): Registers {
+export function memoryRegisters(): DemoRegisters {
   const texts = { plain: '', fenced: '' }
   let admitted = { token: 0, claim: '' }
   return {
@@ -32,7 +32,7 @@ export function memoryRegisters(): Registers {
 }
 
 /** Runs a write. If the write throws StaleTokenError, returns the result `stale` instead. */
-export async function written(write: () => unknown): Promise<Written> {
+export async function tryRegisterWrite(write: () => unknown): Promise<WriteResult> {
   try {
     await write()
     return { is: 'written' }

@@ -2,20 +2,20 @@
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
 import type { LeaseRecord, LeaseStore, StoreCapabilities } from '../../index.js'
-import { type Operations, rpcClient } from './rpc.js'
+import { type RpcHandlers, rpcClient } from './rpc.js'
 
 /** Calls an operation of the database process. */
-export type Call = ReturnType<typeof rpcClient>
+export type RpcCall = ReturnType<typeof rpcClient>
 
 /** A connection to the database of the demo. */
-export async function dial(path: string): Promise<{ call: Call; socket: Socket }> {
+export async function connectToDemoDatabase(path: string): Promise<{ call: RpcCall; socket: Socket }> {
   const socket = connect(path)
   await once(socket, 'connect')
   return { call: rpcClient(socket), socket }
 }
 
 /** The store at the other end of a connection. */
-export function remoteStore(call: Call, socket: Socket, capabilities: StoreCapabilities): LeaseStore {
+export function remoteStore(call: RpcCall, socket: Socket, capabilities: StoreCapabilities): LeaseStore {
   return {
     name: 'demo',
     contract: 1,
@@ -36,7 +36,7 @@ export function remoteStore(call: Call, socket: Socket, capabilities: StoreCapab
 }
 
 /** The operations that the database process serves for `remoteStore`. */
-export const storeOperations = (store: LeaseStore): Operations => ({
+export const storeOperations = (store: LeaseStore): RpcHandlers => ({
   acquire: (request: Parameters<LeaseStore['acquire']>[0]) => store.acquire(request),
   renew: (leases: Parameters<LeaseStore['renew']>[0]) => store.renew(leases),
   release: (grant: Parameters<LeaseStore['release']>[0]) => store.release(grant),

@@ -15,7 +15,7 @@ type Answer =
   | { readonly id: number; readonly value?: unknown }
   | { readonly id: number; readonly failed: string; readonly outcome: 'none' | 'unknown' }
 
-export type Operations = Readonly<Record<string, (...args: never[]) => Promise<unknown>>>
+export type RpcHandlers = Readonly<Record<string, (...args: never[]) => Promise<unknown>>>
 
 /** An error only closes the socket. `readline` repeats each error of its input, so it needs a listener too. */
 function linesOf(socket: Socket): Interface {
@@ -24,7 +24,7 @@ function linesOf(socket: Socket): Interface {
 }
 
 /** Serves the requests that arrive on a socket. */
-export function answer(socket: Socket, operations: Operations): void {
+export function serveRpc(socket: Socket, operations: RpcHandlers): void {
   linesOf(socket).on('line', async (line) => {
     const { id, operation, args } = JSON.parse(line) as Request
     let reply: Answer

@@ -7,9 +7,9 @@ import { CliError, EXIT } from '../exit.js'
 import { createTemporaryFolder, deleteTemporaryFolder } from '../temporary-folder.js'
 import { roughDuration } from '../text.js'
 import { Child } from './child.js'
-import type { Register, Reply } from './messages.js'
+import type { RegisterName, Reply } from './messages.js'
 import type { Narrator } from './narrator.js'
-import { type Call, dial } from './remote-store.js'
+import { connectToDemoDatabase, type RpcCall } from './remote-store.js'
 
 export interface DemoStore {
   /** The user's store, or null for the demo's own store with a simulated clock. */
@@ -44,7 +44,7 @@ export async function runDemo(target: DemoStore, narrator: Narrator): Promise<vo
     const b = new Child('b', './client.js')
     children.push(a, b)
     for (const { pid } of [a, b]) db.send({ do: 'supervise', pid })
-    const connection = await dial(socket)
+    const connection = await connectToDemoDatabase(socket)
     const setup = { socket, key, ttlMs: real ? REAL_TTL_MS : TTL_MS, storeUrl: target.storeUrl }
     await Promise.all([a.start(setup), b.start(setup)])
     await runSteps({ a, b, call: connection.call, key, target, narrator })
@@ -60,7 +60,7 @@ export async function runDemo(target: DemoStore, narrator: Narrator): Promise<vo
 interface Context {
   readonly a: Child
   readonly b: Child
-  readonly call: Call
+  readonly call: RpcCall
   readonly key: string
   readonly target: DemoStore
   readonly narrator: Narrator
@@ -104,7 +104,7 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
   const second = await acquire(b, 'granted', real ? REAL_WAIT_MS : 0)
   step('b', `acquires the lease: token ${second.token}`, { did: 'acquired', token: second.token })
 
-  const registers: Register[] = target.fenced ? ['plain', 'fenced'] : ['plain']
+  const registers: RegisterName[] = target.fenced ? ['plain', 'fenced'] : ['plain']
   for (const register of registers) await write(b, register, second.token, call, narrator)
 
   // Send the instruction while `a` is frozen, so that the write is the first thing it does when it resumes.
@@ -137,7 +137,13 @@ async function runSteps({ a, b, call, key, target, narrator }: Context): Promise
   }
 }
 
-async function write(who: Child, register: Register, token: number, call: Call, narrator: Narrator): Promise<void> {
+async function write(
+  who: Child,
+  register: RegisterName,
+  token: number,
+  call: RpcCall,
+  narrator: Narrator,
+): Promise<void> {
   const reply = await who.request({ do: 'write', register })
   if (reply.is !== 'written')
     throw new CliError(
@@ -162,9 +168,9 @@ async function write(who: Child, register: Register, token: number, call: Call, 
 /** Reports the write of the former holder. */
 async function writeLate(
   answer: Promise<Reply>,
-  register: Register,
+  register: RegisterName,
   token: number,
-  call: Call,
+  call: RpcCall,
   narrator: Narrator,
 ): Promise<void> {
   const reply = await answer

@@ -12,7 +12,7 @@ export interface ClockReading {
 const ROUNDS = 15
 
 /** `readServerMs` returns the server's time in ms since 1970. */
-export async function readClock(readServerMs: () => Promise<number>): Promise<ClockReading> {
+export async function measureServerClock(readServerMs: () => Promise<number>): Promise<ClockReading> {
   await readServerMs() // warms up the connection
   let best = { offsetMs: 0, errorMs: Number.POSITIVE_INFINITY }
   const roundTripsMs: number[] = []

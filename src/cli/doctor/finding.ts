@@ -42,5 +42,5 @@ export const warning = (advice: string): Rating => ({ level: 'warning', advice }
 export const problem = (advice: string): Rating => ({ level: 'problem', advice })
 
 /** Whether a version such as `v1.14.2-eks` is older than `oldest`. Text without a number counts as older. */
-export const isOlder = (version: string, oldest: string): boolean =>
+export const isVersionOlder = (version: string, oldest: string): boolean =>
   (/\d[\d.]*/.exec(version)?.[0] ?? '0').localeCompare(oldest, 'en', { numeric: true }) < 0

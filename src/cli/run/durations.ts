@@ -2,9 +2,9 @@
 // the lease expires, and SIGKILL after the grace period. The grace period is shorter than the margin, so the command is
 // dead before the lease expires in the store.
 import { usageError } from '../exit.js'
-import { exactDuration } from '../text.js'
+import { formatExactDuration } from '../text.js'
 
-export interface Durations {
+export interface JobDurations {
   readonly ttlMs: number
   /** How long before its expiry an unrenewed lease counts as lost. The command is stopped within this time. */
   readonly marginMs: number
@@ -23,15 +23,15 @@ const GRACE_MS_DEFAULT_MAX = 10_000
 /** The margin of a ttl: a fifth, at least a second. */
 const marginOf = (ttlMs: number): number => Math.max(1_000, Math.ceil(ttlMs / 5))
 
-export function durations(ttlMs: number, graceMs: number | undefined): Durations {
+export function resolveJobDurations(ttlMs: number, graceMs: number | undefined): JobDurations {
   if (ttlMs < TTL_MS_MIN)
-    throw usageError(`--ttl must be at least ${exactDuration(TTL_MS_MIN)}, got ${exactDuration(ttlMs)}`)
+    throw usageError(`--ttl must be at least ${formatExactDuration(TTL_MS_MIN)}, got ${formatExactDuration(ttlMs)}`)
   const marginMs = marginOf(ttlMs)
   const graceMsMax = marginMs - SPARE_MS
   if (graceMs !== undefined && graceMs > graceMsMax) {
     throw usageError(
-      `--grace must be at most ${exactDuration(graceMsMax)} with --ttl ${exactDuration(ttlMs)} (the margin of ` +
-        `${exactDuration(marginMs)} minus ${SPARE_MS} ms), got ${exactDuration(graceMs)}; raise --ttl or lower --grace`,
+      `--grace must be at most ${formatExactDuration(graceMsMax)} with --ttl ${formatExactDuration(ttlMs)} (the margin of ` +
+        `${formatExactDuration(marginMs)} minus ${SPARE_MS} ms), got ${formatExactDuration(graceMs)}; raise --ttl or lower --grace`,
     )
   }
   return { ttlMs, marginMs, graceMs: graceMs ?? Math.min(Math.floor(marginMs / 2), GRACE_MS_DEFAULT_MAX) }

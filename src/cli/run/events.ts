@@ -13,6 +13,6 @@ import type { LeaseEvent } from '../../index.js'
  */
 export const LEASE_EVENTS = ['acquired', 'waiting', 'renewed', 'renewal-failed', 'lost'] as const
 
-export function onEvents(types: readonly LeaseEvent['type'][], listener: (event: LeaseEvent) => void): void {
+export function subscribeToEvents(types: readonly LeaseEvent['type'][], listener: (event: LeaseEvent) => void): void {
   for (const type of types) subscribe(`holdfast:${type}`, (event) => listener(event as LeaseEvent))
 }

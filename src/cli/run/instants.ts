@@ -11,13 +11,13 @@ export interface Instant {
 
 export const now = (): Instant => ({ monoMs: Number(process.hrtime.bigint()) / 1e6, wallMs: Date.now() })
 
-export const later = (at: Instant, ms: number): Instant => ({ monoMs: at.monoMs + ms, wallMs: at.wallMs + ms })
+export const addMs = (at: Instant, ms: number): Instant => ({ monoMs: at.monoMs + ms, wallMs: at.wallMs + ms })
 
-export const earlier = (a: Instant, b: Instant): Instant => ({
+export const minInstant = (a: Instant, b: Instant): Instant => ({
   monoMs: Math.min(a.monoMs, b.monoMs),
   wallMs: Math.min(a.wallMs, b.wallMs),
 })
 
 /** The time until `at`: 0 or less once it is reached. */
-export const untilMs = (at: Instant, from: Instant): number =>
+export const msUntil = (at: Instant, from: Instant): number =>
   Math.min(at.monoMs - from.monoMs, at.wallMs - from.wallMs)

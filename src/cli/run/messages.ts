@@ -38,7 +38,7 @@ export interface NotStarted {
   readonly message: string
 }
 
-export interface Exit {
+export interface ExitStatus {
   readonly code: number | null
   readonly signal: NodeJS.Signals | null
 }
@@ -52,4 +52,4 @@ export type FromWatchdog =
   /** The command itself has ended, but the watchdog still waits for other processes. */
   | { readonly is: 'exited' }
   /** No process is left of the group or, if the command was stopped, of the session. */
-  | (Exit & { readonly is: 'gone'; readonly endedBy: EndedBy | null })
+  | (ExitStatus & { readonly is: 'gone'; readonly endedBy: EndedBy | null })

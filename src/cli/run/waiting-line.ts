@@ -2,9 +2,9 @@
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseEvent, LeaseStore } from '../../index.js'
-import { holderNames } from '../commands/records.js'
-import { exactDuration, log, quote, roughDuration, shownName, showStatus } from '../text.js'
-import { isInForeground } from './group.js'
+import { formatHolderNames } from '../commands/lease-info.js'
+import { escapeName, formatExactDuration, log, quote, roughDuration, showStatus } from '../text.js'
+import { isInForeground } from './process-group.js'
 
 const REFRESH_MS = 1_000
 
@@ -15,13 +15,13 @@ export class WaitingLine {
 
   constructor(store: LeaseStore, waitMs: number) {
     this.#store = store
-    this.#limit = Number.isFinite(waitMs) ? `up to ${exactDuration(waitMs)}` : 'no time limit'
+    this.#limit = Number.isFinite(waitMs) ? `up to ${formatExactDuration(waitMs)}` : 'no time limit'
   }
 
   onEvent(event: LeaseEvent): void {
     if (event.type === 'acquired') this.clear()
     if (event.type !== 'waiting' || !process.stderr.isTTY) return
-    const holder = shownName(event.holder) || 'another process'
+    const holder = escapeName(event.holder) || 'another process'
     // A background job that redraws its line would overwrite the shell's prompt.
     if (process.env.TERM !== 'dumb' && isInForeground()) void this.#refresh(event.key, holder)
     else log(`waiting (${this.#limit}) for ${quote(event.key)}, held by ${holder}`)
@@ -46,7 +46,7 @@ export class WaitingLine {
       if (signal.aborted) return
       try {
         const record = await this.#store.inspect(key)
-        if (record?.state === 'held') holders = holderNames(record)
+        if (record?.state === 'held') holders = formatHolderNames(record)
       } catch {
         // Ignored here, because the waiting `acquire` call reports failures of the store.
       }

@@ -20,19 +20,19 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { messageOf } from '../../core/causes.js'
 import { writeInBackground } from '../streams.js'
 import { log } from '../text.js'
-import { stdioWith } from './files.js'
+import { buildStdioOption } from './file-descriptors.js'
+import { addMs, type Instant, minInstant, msUntil, now } from './instants.js'
+import type { EndedBy, ExitStatus, FromWatchdog, NotStarted, ToWatchdog } from './messages.js'
 import {
-  groupsOf,
+  computeStopOrder,
   isGroupGone,
   isSessionGone,
   killSession,
+  listSessionGroups,
   type StopOrder,
   signalGroup,
-  stopOrderOf,
   terminateSession,
-} from './group.js'
-import { earlier, type Instant, later, now, untilMs } from './instants.js'
-import type { EndedBy, Exit, FromWatchdog, NotStarted, ToWatchdog } from './messages.js'
+} from './process-group.js'
 
 /** How often the deadline is checked. Timers stop while the machine sleeps, so one long timer would fire late. */
 const CHECK_MS = 250
@@ -55,7 +55,7 @@ interface Watched {
   readonly pendingStops: Set<PendingStop>
   /** Null until the watchdog begins to end the session. */
   ending: { readonly by: EndedBy; readonly killAt: Instant; killed: boolean } | null
-  exit: Exit | null
+  exit: ExitStatus | null
 }
 
 let watched: Watched | null = null
@@ -88,14 +88,14 @@ send({ is: 'ready', at: now() })
 
 function start({ command, key, deadline, graceMs }: Extract<ToWatchdog, { is: 'start' }>): void {
   const refuse = (why: NotStarted['why'], message: string) => send({ is: 'not started', why, message })
-  if (untilMs(deadline, now()) <= 0) {
+  if (msUntil(deadline, now()) <= 0) {
     refuse('late', 'its deadline had passed')
     return
   }
   let child: ChildProcess
   try {
     const env = { ...process.env, ...command.env }
-    child = spawn(command.file, command.args, { detached: true, stdio: stdioWith(command.files), env })
+    child = spawn(command.file, command.args, { detached: true, stdio: buildStdioOption(command.files), env })
   } catch (error) {
     refuse('not executable', messageOf(error))
     return
@@ -133,30 +133,30 @@ function check(): void {
     gone(watched, watched.exit)
     return
   }
-  if (untilMs(watched.deadline, now()) <= 0) end(watched, 'deadline')
+  if (msUntil(watched.deadline, now()) <= 0) end(watched, 'deadline')
   const { ending, exit } = watched
   // `end` has signalled all groups, and a worker may take a second signal as a request to abort.
   if (ending === null && exit !== null) continueStops(watched)
-  if (ending !== null && (ending.killed || untilMs(ending.killAt, now()) <= 0)) {
+  if (ending !== null && (ending.killed || msUntil(ending.killAt, now()) <= 0)) {
     ending.killed = true
     killSession(watched.pgid)
   }
   const due = ending === null ? watched.deadline : ending.killAt
   const every = exit === null ? CHECK_MS : GROUP_POLL_MS
-  timer = setTimeout(check, ending?.killed ? GROUP_POLL_MS : Math.max(0, Math.min(every, untilMs(due, now()))))
+  timer = setTimeout(check, ending?.killed ? GROUP_POLL_MS : Math.max(0, Math.min(every, msUntil(due, now()))))
 }
 
 /** Lists all groups before it signals any, so that a clean-up step which a signal handler starts is left to run. */
 function stop(job: Watched, signal: NodeJS.Signals): void {
   job.awaitsSession = true
-  const order = stopOrderOf(job.pgid)
+  const order = computeStopOrder(job.pgid)
   for (const pgid of order.first) signalGroup(pgid, signal)
   if (order.others.length > 0) job.pendingStops.add({ ...order, signal })
 }
 
 function continueStops(job: Watched): void {
   for (const pending of job.pendingStops) {
-    const live = groupsOf(job.pgid)
+    const live = listSessionGroups(job.pgid)
     if (live.some((pgid) => pending.first.has(pgid))) continue
     job.pendingStops.delete(pending)
     // If a group has ended, a process outside the session can have its id.
@@ -167,10 +167,10 @@ function continueStops(job: Watched): void {
 function end(job: Watched, by: EndedBy): void {
   if (job.ending !== null) return
   const at = now()
-  const killAt = later(earlier(job.deadline, at), job.graceMs)
+  const killAt = addMs(minInstant(job.deadline, at), job.graceMs)
   // If the watchdog itself was frozen, `killAt` may already have passed. The lease may then have expired too, so the
   // session gets SIGKILL at once, without SIGTERM.
-  const killed = untilMs(killAt, at) <= 0
+  const killed = msUntil(killAt, at) <= 0
   job.ending = { by, killAt, killed }
   job.awaitsSession = true
   if (killed) killSession(job.pgid)
@@ -179,7 +179,7 @@ function end(job: Watched, by: EndedBy): void {
   if (by === 'deadline') log(`the lease on ${JSON.stringify(job.key)} was not renewed in time: stopping its command`)
 }
 
-function gone(job: Watched, exit: Exit): void {
+function gone(job: Watched, exit: ExitStatus): void {
   watched = null
   send({ is: 'gone', ...exit, endedBy: job.ending?.by ?? null }, exitAfterLog)
 }

@@ -1,29 +1,29 @@
 // The interface between the `holdfast` subcommands and the kinds of store, such as Redis or Postgres. Each kind has a
 // file open.ts, which opens a store from a URL.
 import type { LeaseStore } from '../../index.js'
-import type { Registers } from '../demo/registers.js'
+import type { DemoRegisters } from '../demo/registers.js'
 import type { ClockReading } from '../doctor/clock.js'
 import type { Finding } from '../doctor/finding.js'
 
 /** The URL schemes of one kind of store. */
-export interface Scheme {
+export interface StoreScheme {
   /** The schemes of its URLs, in lower case, without the colon. */
   readonly names: readonly string[]
   /** Example URLs, for help and messages. */
   readonly forms: readonly string[]
   /** Imports the store's file on demand, which keeps the start of the command fast. */
-  load(): Promise<{ readonly open: Open }>
+  load(): Promise<{ readonly open: StoreOpener }>
 }
 
 /**
  * Parses the URL and creates the store without waiting for a server. Throws `CliError` 64 for an invalid URL. Messages
  * must not contain secrets from the URL. `openOther` opens the nodes of a quorum.
  */
-export type Open = (
+export type StoreOpener = (
   url: string,
-  openOther: (url: string) => Promise<Connection>,
+  openOther: (url: string) => Promise<StoreConnection>,
   options?: OpenOptions,
-) => Connection | Promise<Connection>
+) => StoreConnection | Promise<StoreConnection>
 
 export interface OpenOptions {
   /** Set by read-only commands, which must not create files or tables. */
@@ -31,7 +31,7 @@ export interface OpenOptions {
 }
 
 /** A store as the command line uses it. */
-export interface Connection {
+export interface StoreConnection {
   /** The store. Its `close` also closes the database clients. */
   readonly store: LeaseStore
   /** The URL without secrets, for messages. */
@@ -45,7 +45,7 @@ export interface Connection {
    * Creates the two values (registers) that `holdfast demo` writes to. A fence protects one of them. If this method
    * is missing, the demo writes only to an unprotected register in memory.
    */
-  registers?(place: RegisterPlace): Promise<Registers>
+  registers?(place: RegisterLocation): Promise<DemoRegisters>
   /**
    * Checks the server's configuration. Unless `doctorWhenDown` is true, the caller must first wait for the connection
    * by calling `ready`.
@@ -58,7 +58,7 @@ export interface Connection {
 }
 
 /** Where the demo keeps its registers. */
-export interface RegisterPlace {
+export interface RegisterLocation {
   /** A unique name for the tables or keys of this run. */
   readonly name: string
   /** A folder that is removed afterwards. */
@@ -66,7 +66,7 @@ export interface RegisterPlace {
 }
 
 /** Wraps a store so that `close` also calls `end`, even after an error. `end` closes the database client. */
-export function owning<Store extends LeaseStore>(store: Store, end: () => Promise<void> | void): Store {
+export function withCleanupOnClose<Store extends LeaseStore>(store: Store, end: () => Promise<void> | void): Store {
   let closed: Promise<void> | undefined
   const close = async () => {
     try {

@@ -1,5 +1,5 @@
 // Reads the TLS parameters of Postgres and MySQL URLs, as libpq, pg, the `mysql` command and Prisma write them.
-import { defined, fileParameter, parameterError, type ServerUrl, type UrlQuery } from './url.js'
+import { omitUndefined, parameterError, readFileParameter, type ServerUrl, type UrlQuery } from './url.js'
 
 /**
  * libpq's modes. `prefer` and `require` do not check the certificate. `verify-ca` checks the certificate's issuer, and
@@ -40,7 +40,7 @@ export function readSqlTls(url: UrlQuery): SqlTls | undefined {
   const { query } = url
   const fileOf = (names: readonly string[]): Buffer | undefined => {
     const name = names.find((one) => one in query && query[one] !== 'system')
-    return name === undefined ? undefined : fileParameter(url, name)
+    return name === undefined ? undefined : readFileParameter(url, name)
   }
   const named = modeOf(url)
   if (named === 'disable') return { mode: named, options: { rejectUnauthorized: false } }
@@ -55,18 +55,18 @@ export function readSqlTls(url: UrlQuery): SqlTls | undefined {
   const isStrict = query.sslaccept === 'strict' || query.sslrootcert === 'system'
   const mode = isStrict ? 'verify-full' : isChecked ? 'verify-ca' : (named ?? 'verify-full')
   const rejectUnauthorized = mode.startsWith('verify')
-  return { mode, options: { rejectUnauthorized, ...defined({ ...files, passphrase: query.sslpassword }) } }
+  return { mode, options: { rejectUnauthorized, ...omitUndefined({ ...files, passphrase: query.sslpassword }) } }
 }
 
 /** The mode as the URL spells it, in lower case. */
-export const modeTextOf = (query: ServerUrl['query']): string =>
+export const sslModeAsWritten = (query: ServerUrl['query']): string =>
   query[MODE_PARAMETERS.find((one) => one in query) ?? '']?.toLowerCase() ?? ''
 
 function modeOf({ scheme, query }: UrlQuery): SslMode | undefined {
   const name = MODE_PARAMETERS.find((one) => one in query)
   if (name === undefined) return undefined
   const modes = Object.keys(SPELLINGS) as SslMode[]
-  const mode = modes.find((one) => SPELLINGS[one].includes(modeTextOf(query)))
+  const mode = modes.find((one) => SPELLINGS[one].includes(sslModeAsWritten(query)))
   if (mode === undefined) throw parameterError(scheme, name, `must be one of ${modes.join(', ')}`)
   return mode
 }

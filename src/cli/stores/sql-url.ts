@@ -1,8 +1,8 @@
 // Parses the parts that the URLs of Postgres and MySQL have in common.
 import { usageError } from '../exit.js'
-import type { ForeignParameters } from './foreign-parameters.js'
 import { TLS_PARAMETERS } from './sql-tls.js'
-import { defined, readServerUrl, type ServerUrl, type ServerUrlRules, wholeParameter } from './url.js'
+import { omitUndefined, parseServerUrl, readIntegerParameter, type ServerUrl, type ServerUrlRules } from './url.js'
+import type { UnknownParameterRules } from './url-warnings.js'
 
 /** The settings of Prisma's pool. */
 const PRISMA_POOL = [
@@ -22,9 +22,9 @@ interface SqlUrl extends ServerUrl {
 }
 
 /** `rules` has the parameters that only this database accepts. Throws `CliError` 64 for an invalid URL. */
-export function readSqlUrl(url: string, rules: ServerUrlRules & { readonly foreign: ForeignParameters }): SqlUrl {
+export function parseSqlUrl(url: string, rules: ServerUrlRules & { readonly foreign: UnknownParameterRules }): SqlUrl {
   const own = ['sslmode', 'retentionMs', 'endedRetentionMs']
-  const given = readServerUrl(url, {
+  const given = parseServerUrl(url, {
     ...rules,
     hostMayBeMissing: true,
     parameters: [...new Set([...rules.parameters, ...own, 'user', 'password', ...TLS_PARAMETERS])],
@@ -42,9 +42,9 @@ export function readSqlUrl(url: string, rules: ServerUrlRules & { readonly forei
     user: query.user ?? given.user,
     password: query.password ?? given.password,
     database: path[0] || undefined,
-    retention: defined({
-      retentionMs: wholeParameter(given, 'retentionMs'),
-      endedRetentionMs: wholeParameter(given, 'endedRetentionMs'),
+    retention: omitUndefined({
+      retentionMs: readIntegerParameter(given, 'retentionMs'),
+      endedRetentionMs: readIntegerParameter(given, 'endedRetentionMs'),
     }),
     wrongPath,
   }

@@ -3,26 +3,26 @@ import { messageOf } from '../../core/causes.js'
 import { CliError, EXIT } from '../exit.js'
 
 /** How long a server may take for the first answer. */
-export const CONNECT_MS = 5_000
+export const CONNECT_TIMEOUT_MS = 5_000
 
 /** Advice for errors that match the pattern. With `instead`, the advice replaces the driver's message. */
-export type Advice = readonly [pattern: RegExp, advice: string, instead?: 'instead']
+export type ErrorAdvice = readonly [pattern: RegExp, advice: string, instead?: 'instead']
 
-export const noAnswerWithin = (ms: number): Advice => [
+export const timeoutAdvice = (ms: number): ErrorAdvice => [
   /ETIMEDOUT|time-?out|timed out/i,
   `no response within ${ms / 1_000} s: check the host, port and firewall, and that the server is running`,
   'instead',
 ]
 
-const NETWORK: readonly Advice[] = [
+const NETWORK: readonly ErrorAdvice[] = [
   [/ECONNREFUSED|connection refused/i, 'check the host and port, and that the server is running'],
   [/ENOTFOUND|EAI_AGAIN/, 'the host name is unknown: check its spelling and your DNS settings'],
   [/EHOSTUNREACH|ENETUNREACH/, 'this machine has no route to the host: check the address and the network'],
-  noAnswerWithin(CONNECT_MS),
+  timeoutAdvice(CONNECT_TIMEOUT_MS),
 ]
 
 /** Builds the error for a failed first connection. The first matching entry of `advice` is used. */
-export function unreachable(shown: string, cause: unknown, advice: readonly Advice[] = []): CliError {
+export function unreachableError(shown: string, cause: unknown, advice: readonly ErrorAdvice[] = []): CliError {
   const reason = reasonOf(cause)
   const [, help, instead] = [...advice, ...NETWORK].find(([pattern]) => pattern.test(reason)) ?? []
   const why = help === undefined ? reason : instead === undefined ? `${reason}; ${help}` : help
@@ -30,9 +30,13 @@ export function unreachable(shown: string, cause: unknown, advice: readonly Advi
 }
 
 /** Waits for a first connection. If it fails, throws the error that `unreachable` builds. */
-export async function reach(shown: string, connecting: Promise<unknown>, advice: readonly Advice[]): Promise<void> {
+export async function awaitFirstConnection(
+  shown: string,
+  connecting: Promise<unknown>,
+  advice: readonly ErrorAdvice[],
+): Promise<void> {
   await connecting.catch((cause: unknown) => {
-    throw unreachable(shown, cause, advice)
+    throw unreachableError(shown, cause, advice)
   })
 }
 

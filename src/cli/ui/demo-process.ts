@@ -3,11 +3,11 @@
 import { systemClock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { createLeases, type Lease } from '../../index.js'
-import { lookBeside } from '../clients.js'
+import { addClientSearchPath } from '../clients.js'
 import { connect } from '../connect.js'
 
 const [url = '', name = '', ...scripts] = process.argv.slice(2)
-for (const script of scripts) lookBeside(script)
+for (const script of scripts) addClientSearchPath(script)
 process.on('disconnect', () => process.exit())
 process.removeAllListeners('warning') // The demo causes failures on purpose, and the dashboard shows them.
 

@@ -3,15 +3,15 @@
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
-import { THRESHOLDS, type Thresholds } from '../../tasks/health/problems.js'
-import { scriptsBeside } from '../clients.js'
-import { cliFile } from '../files.js'
-import { sqliteUrl } from '../stores/sqlite/url.js'
+import { DEFAULT_THRESHOLDS, type ProblemThresholds } from '../../tasks/health/problems.js'
+import { extraClientSearchPaths } from '../clients.js'
+import { resolveCliFile } from '../files.js'
+import { pathToSqliteUrl } from '../stores/sqlite/url.js'
 import { createTemporaryFolder, deleteTemporaryFolder } from '../temporary-folder.js'
 
-export const DEMO_THRESHOLDS: Thresholds = { ...THRESHOLDS, stuckMs: 4_000, noLeaderMs: 5_000 }
+export const DEMO_THRESHOLDS: ProblemThresholds = { ...DEFAULT_THRESHOLDS, stuckMs: 4_000, noLeaderMs: 5_000 }
 
-const PROGRAM = cliFile('ui/demo-process.js')
+const PROGRAM = resolveCliFile('ui/demo-process.js')
 const NAMES = ['web-1', 'web-2', 'web-3', 'worker-1']
 /** How long the first leader runs before it is killed. This is long enough for one renewal of its lease. */
 const FIRST_TERM_MS = 2_000
@@ -20,7 +20,7 @@ const RESTART_MS = 4_000
 
 export class Demo {
   readonly #folder = createTemporaryFolder('holdfast-ui-')
-  readonly url: string = sqliteUrl(join(this.#folder, 'leases.db'))
+  readonly url: string = pathToSqliteUrl(join(this.#folder, 'leases.db'))
   readonly #children = new Set<ChildProcess>()
   #terms = 0
   #isStopped = false
@@ -39,7 +39,9 @@ export class Demo {
 
   #fork(name: string): void {
     if (this.#isStopped) return
-    const child = fork(PROGRAM, [this.url, name, ...scriptsBeside()], { stdio: ['ignore', 'ignore', 'inherit', 'ipc'] })
+    const child = fork(PROGRAM, [this.url, name, ...extraClientSearchPaths()], {
+      stdio: ['ignore', 'ignore', 'inherit', 'ipc'],
+    })
     this.#children.add(child)
     // A child sends a message only when it has become the leader.
     child.once('message', () => setTimeout(() => child.kill('SIGKILL'), this.#terms++ ? LATER_TERM_MS : FIRST_TERM_MS))

@@ -3,9 +3,9 @@ import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { messageOf } from '../../core/causes.js'
-import { send, uiOf } from '../../ui/create-ui.js'
+import { createUiHandler, sendNodeResponse } from '../../ui/create-ui.js'
 import type { Dashboard } from '../../ui/dashboard.js'
-import { refusal } from '../../ui/routes.js'
+import { errorResponse } from '../../ui/routes.js'
 import { CliError, EXIT } from '../exit.js'
 
 /**
@@ -16,10 +16,10 @@ const OWN_HOST = /^(localhost|127\.0\.0\.1|\[::1\])(:\d+)?$/i
 
 /** Returns the port. The server runs until the process exits. */
 export async function listen(dashboard: Dashboard, port: number): Promise<number> {
-  const ui = uiOf(dashboard)
+  const ui = createUiHandler(dashboard)
   const server = createServer((request, response) => {
     if (OWN_HOST.test(request.headers.host ?? '')) ui(request, response)
-    else send(refusal(403, 'Open this page as http://localhost.'), response)
+    else sendNodeResponse(errorResponse(403, 'Open this page as http://localhost.'), response)
   })
   try {
     await once(server.listen(port, '127.0.0.1'), 'listening')

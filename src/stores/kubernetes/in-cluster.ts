@@ -7,9 +7,9 @@ import { join } from 'node:path'
 import { type Clock, systemClock } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
-import { linesOf } from '../shared/lines.js'
+import { readLines } from '../shared/lines.js'
 import type { KubernetesLease, KubernetesLeaseList, KubernetesLeases, KubernetesWatch } from './driver/client.js'
-import { ApiError, type Body, readText } from './driver/http.js'
+import { ApiError, type ResponseBody, readText } from './driver/http.js'
 
 /** Options of `inClusterLeases`. In a pod, none is needed. */
 export interface InClusterOptions {
@@ -193,7 +193,7 @@ class InCluster implements InClusterLeases {
     }
     const url = `${path}${queryOf({ ...query, watch: true })}`
     void this.#send('GET', url, { signal: ending.signal }, async (body) => {
-      for await (const line of linesOf(body)) {
+      for await (const line of readLines(body)) {
         if (line.trim() === '') continue
         const { type, object } = JSON.parse(line) as { type: string; object: KubernetesLease }
         callback(type, object)
@@ -219,7 +219,7 @@ class InCluster implements InClusterLeases {
    */
   async #ask<Answer>(method: string, path: string, call: Call): Promise<Answer> {
     const limited = { ...call, timeoutMs: REQUEST_MS_MAX }
-    const read = async (body: Body) => JSON.parse(await readText(body)) as Answer
+    const read = async (body: ResponseBody) => JSON.parse(await readText(body)) as Answer
     try {
       return await this.#send(method, path, limited, read)
     } catch (error) {
@@ -233,7 +233,7 @@ class InCluster implements InClusterLeases {
     method: string,
     path: string,
     call: Call,
-    read: (body: Body) => Promise<Answer>,
+    read: (body: ResponseBody) => Promise<Answer>,
   ): Promise<Answer> {
     const { token, ca } = await this.#mount.current()
     const { host, port } = this.#address

@@ -1,11 +1,11 @@
 // `holdfast/mysql`: leases, idempotency records, fences and the change log, in MySQL and MariaDB.
 export type { AdmitOptions } from '../../fence/fence.js'
+export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/lock-wait-monitor.js'
 export type { FencePruneOptions } from '../../fence/prune.js'
-export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/waits.js'
 export type { OrmObject } from '../shared/sql/orms.js'
 export { guardPrisma, type PrismaAdapter } from '../shared/sql/prisma-guard.js'
 export { type MysqlChangesOptions, mysqlChanges } from './changes/changes.js'
-export type { MysqlTransaction } from './driver/application.js'
+export type { MysqlTransaction } from './driver/application-transaction.js'
 export type { MysqlCallbackPool, MysqlConnection, MysqlPool, MysqlStatement } from './driver/client.js'
 export type { MysqlNames } from './driver/names.js'
 export type { MysqlFencePool, MysqlFencePoolConnection } from './driver/transaction.js'

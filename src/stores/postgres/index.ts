@@ -1,12 +1,12 @@
 // `holdfast/postgres`: leases, fences, idempotency records, a change log and a write-behind journal in Postgres.
 
 export type { AdmitOptions } from '../../fence/fence.js'
+export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/lock-wait-monitor.js'
 export type { FencePruneOptions } from '../../fence/prune.js'
-export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/waits.js'
 export type { OrmObject } from '../shared/sql/orms.js'
 export { guardPrisma, type PrismaAdapter } from '../shared/sql/prisma-guard.js'
 export { type PostgresChangesOptions, postgresChanges } from './changes/changes.js'
-export type { PostgresTransaction } from './driver/application.js'
+export type { PostgresTransaction } from './driver/application-transaction.js'
 export type { PostgresClient } from './driver/client.js'
 export type { PostgresNames } from './driver/names.js'
 export type { PgConnection, PgPool } from './driver/pg-pool.js'

@@ -4,7 +4,7 @@
 import { type Clock, systemClock } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import type { CallOptions } from '../../protocol/contract.js'
-import { ownSignalOf, spareMsOf, statementMsOf } from './call-options.js'
+import { explicitSignalOf, extraConnectMs, statementTimeoutMs } from './call-options.js'
 
 const BATCH_MAX = 500
 
@@ -83,7 +83,7 @@ export class Batcher<Op, Answer> {
   run<Value>(op: Op, call: CallOptions | undefined, read: (answer: Answer) => Value | Promise<Value>): Promise<Value>
   run(op: Op, call?: CallOptions, read: (answer: Answer) => unknown = unchanged): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      const timeoutMs = statementMsOf(call)
+      const timeoutMs = statementTimeoutMs(call)
       const giveUpMonoMs = timeoutMs === undefined ? Infinity : this.#clock.monoMs() + timeoutMs
       this.#pending.push({ op, giveUpMonoMs, call, read, resolve, reject })
       this.#scheduleFlush()
@@ -134,7 +134,7 @@ export class Batcher<Op, Answer> {
   }
 
   #rejectIfGivenUp({ giveUpMonoMs, call, reject }: Pending<Op, Answer>, nowMonoMs: number): boolean {
-    if (giveUpMonoMs > nowMonoMs && ownSignalOf(call)?.aborted !== true) return false
+    if (giveUpMonoMs > nowMonoMs && explicitSignalOf(call)?.aborted !== true) return false
     reject(
       new StoreError(
         'not sent: the call timed out or was aborted while queued behind other calls; check whether the store is slow',
@@ -176,7 +176,7 @@ export class Batcher<Op, Answer> {
     let spareMs = 0
     for (const { giveUpMonoMs, call } of batch) {
       latestMonoMs = Math.max(latestMonoMs, giveUpMonoMs)
-      spareMs = Math.max(spareMs, spareMsOf(call))
+      spareMs = Math.max(spareMs, extraConnectMs(call))
     }
     const ops = batch.map(({ op }) => op)
     const timeoutMs = latestMonoMs === Infinity ? undefined : latestMonoMs - nowMonoMs

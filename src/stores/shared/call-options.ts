@@ -9,7 +9,7 @@ import type { CallOptions, LeaseStore } from '../../protocol/contract.js'
  * waits for a free connection in the same pool. The statement is given up halfway through `lateMs`, so that the retry
  * still has time to run.
  */
-export const statementMsOf = (call: CallOptions | undefined): number | undefined =>
+export const statementTimeoutMs = (call: CallOptions | undefined): number | undefined =>
   call?.timeoutMs === undefined ? undefined : call.timeoutMs + (call.lateMs ?? 0) / 2
 
 /**
@@ -17,12 +17,12 @@ export const statementMsOf = (call: CallOptions | undefined): number | undefined
  * several round trips. The whole wait ends after `timeoutMs + 0.9 * lateMs`, shortly before the caller stops accepting
  * answers. If the pool is full, the caller therefore receives the error that says so.
  */
-export const spareMsOf = (call: CallOptions | undefined): number => 0.4 * (call?.lateMs ?? 0)
+export const extraConnectMs = (call: CallOptions | undefined): number => 0.4 * (call?.lateMs ?? 0)
 
 /** Both time limits, for a call that sends its own statement. */
-export const limitsOf = (call: CallOptions | undefined): { timeoutMs: number | undefined; spareMs: number } => ({
-  timeoutMs: statementMsOf(call),
-  spareMs: spareMsOf(call),
+export const toTimeLimits = (call: CallOptions | undefined): { timeoutMs: number | undefined; spareMs: number } => ({
+  timeoutMs: statementTimeoutMs(call),
+  spareMs: extraConnectMs(call),
 })
 
 /**
@@ -30,7 +30,7 @@ export const limitsOf = (call: CallOptions | undefined): { timeoutMs: number | u
  * inherited getter that creates the signal on first use. Creating a signal takes time, so this function does not
  * trigger that getter.
  */
-export const ownSignalOf = (call: CallOptions | undefined): AbortSignal | undefined =>
+export const explicitSignalOf = (call: CallOptions | undefined): AbortSignal | undefined =>
   call !== undefined && Object.hasOwn(call, 'signal') ? call.signal : undefined
 
 interface Prunable {
@@ -38,7 +38,7 @@ interface Prunable {
 }
 
 /** Makes `list`, `revoke` and `prune` of the store reject with InvalidArgumentError for an unknown option. */
-export function checkingOptions<Store extends LeaseStore & Prunable>(store: Store): Store {
+export function withOptionChecks<Store extends LeaseStore & Prunable>(store: Store): Store {
   const { list, revoke, prune } = store
   const checked: Pick<LeaseStore, 'list' | 'revoke'> & Prunable = {
     async *list(options = {}) {

@@ -7,7 +7,7 @@ const ROUNDING_MS = 500
  * Returns the server's time in ms, or NaN if the header is missing. `headers` is the `Headers` of `fetch`, or a plain
  * object with lower-case names.
  */
-export function dateHeaderMs(headers: unknown): number {
+export function parseDateHeaderMs(headers: unknown): number {
   const found: { get?(name: string): unknown; readonly date?: unknown } = Object(headers)
   return Date.parse(String(typeof found.get === 'function' ? found.get('date') : found.date)) + ROUNDING_MS
 }

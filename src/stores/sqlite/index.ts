@@ -2,7 +2,7 @@
 export type { AdmitOptions } from '../../fence/fence.js'
 export type { FencePruneOptions } from '../../fence/prune.js'
 export type { OrmObject } from '../shared/sql/orms.js'
-export type { SqliteTransactionDatabase } from './driver/application.js'
+export type { SqliteTransactionDatabase } from './driver/application-transaction.js'
 export type { SqliteDatabase, SqliteDatabaseClass, SqliteStatement, SqliteValue } from './driver/client.js'
 export type { SynchronousDrizzle } from './driver/orm.js'
 export { sqliteCanLoseWrites } from './driver/version.js'

@@ -1,5 +1,5 @@
 // Says which run of an entry waits for a permit, for the page and the command. A wait is not stored, so it is inferred.
-import type { ScheduleFacts } from './facts.js'
+import type { ScheduleStatus } from './status.js'
 
 /** A run that has a permit starts within this time. */
 const START_MS = 5_000
@@ -7,14 +7,14 @@ const START_MS = 5_000
 const NOTICE_MS = 30_000
 
 type State = Pick<
-  ScheduleFacts,
+  ScheduleStatus,
   'mayWaitForPermit' | 'isRemoved' | 'willRestart' | 'pausedMs' | 'requestedMs' | 'nextMs' | 'nextAttemptMs'
 >
 
-export type WaitingRun = 'restart' | 'request' | 'scheduled' | 'attempt'
+export type WaitingRunKind = 'restart' | 'request' | 'scheduled' | 'attempt'
 
 /** Returns undefined if no run waits for a permit. A pause holds back every run but a requested one. */
-export function waitingRunOf(state: State, nowMs: number): WaitingRun | undefined {
+export function inferRunAwaitingPermit(state: State, nowMs: number): WaitingRunKind | undefined {
   const { requestedMs = nowMs, nextMs = nowMs, nextAttemptMs = nowMs } = state
   if (!state.mayWaitForPermit || state.isRemoved) return undefined
   if (nowMs - requestedMs > NOTICE_MS) return 'request'

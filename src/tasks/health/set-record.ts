@@ -1,15 +1,17 @@
 // The record `<name>#health`, in which a set of schedules stores the problem of its list. It is a lease that expires, so
 // a healthy or retired set has none.
 import type { Json, LeaseRecord } from '../../protocol/contract.js'
-import { shortened, textOrNone } from './stored-text.js'
+import { stringOrUndefined, truncateForStorage } from './stored-text.js'
 
 /** A set's name leaves room for `#permits`, so this suffix must not be longer. */
 export const HEALTH_SUFFIX = '#health'
 /** Leaves room for the field's name in the 4 KiB of a `meta`. */
 const DETAIL_BYTES_MAX = 3_500
 
-export const encodeListProblem = (detail: string): Json => ({ listProblem: shortened(detail, DETAIL_BYTES_MAX) })
+export const encodeListProblem = (detail: string): Json => ({
+  listProblem: truncateForStorage(detail, DETAIL_BYTES_MAX),
+})
 
 /** The stored problem. Undefined for any other record, such as an application's lock of the same key. */
-export const listProblemOf = (key: string, record: LeaseRecord | null | undefined): string | undefined =>
-  key.endsWith(HEALTH_SUFFIX) ? textOrNone(Object(record?.meta).listProblem) : undefined
+export const parseListProblem = (key: string, record: LeaseRecord | null | undefined): string | undefined =>
+  key.endsWith(HEALTH_SUFFIX) ? stringOrUndefined(Object(record?.meta).listProblem) : undefined

@@ -1,11 +1,11 @@
 // Makes text and lists small and plain enough for the `meta` of a record in every store.
 import { describeCauses, messageOf, NO_MESSAGE } from '../../core/causes.js'
-import { utf8Bytes } from '../../core/keys.js'
-import { hideSecrets, metaText } from '../../core/secrets.js'
+import { utf8ByteLength } from '../../core/keys.js'
+import { formatRedactedMeta, hideSecrets } from '../../core/secrets.js'
 import type { Json } from '../../protocol/contract.js'
 
 /** How many runs, terms or failing partitions a record keeps. */
-export const ENTRIES_MAX = 10
+export const HISTORY_ENTRIES_MAX = 10
 /** With these limits, `ENTRIES_MAX` entries fit in the 4 KiB of a `meta`. */
 const ERROR_BYTES_MAX = 160
 export const HOLDER_BYTES_MAX = 80
@@ -17,13 +17,13 @@ const DATABASE_CODE = /^([\dA-Z]{5}$|ER_|SQLITE_)/
 // biome-ignore lint/suspicious/noControlCharactersInRegex: a terminal's colour codes start with ESC
 const COLOUR = /\x1b\[[\d;]*m/g
 
-const jsonBytes = (value: unknown): number => utf8Bytes(JSON.stringify(value))
+const jsonBytes = (value: unknown): number => utf8ByteLength(JSON.stringify(value))
 
 /**
  * Cuts `text` to `bytesMax` as JSON, of which up to `endBytes` come from its end. Replaces control characters and lone
  * surrogates, which some stores reject.
  */
-export function shortened(text: string, bytesMax: number, endBytes = 0): string {
+export function truncateForStorage(text: string, bytesMax: number, endBytes = 0): string {
   const start = plain(text.slice(0, bytesMax + 1))
   if (jsonBytes(start) - 2 <= bytesMax) return start
   const end = fitting([...plain(text.slice(-bytesMax))].reverse(), endBytes).reverse()
@@ -41,12 +41,12 @@ function fitting(characters: readonly string[], bytesMax: number): string[] {
 }
 
 /** The class of anything thrown, and the first line of it and of each cause, without secrets. Never throws. */
-export function errorSummary(thrown: unknown): string {
+export function summarizeError(thrown: unknown): string {
   try {
     const { name, constructor: type } = Object(thrown) as Partial<Error>
     const kind = typeof name === 'string' && (name === 'Error' ? type?.name || name : name)
     const text = describeCauses(thrown, lineOf) || String(thrown)
-    return shortened(kind ? `${kind}: ${text}` : text, ERROR_BYTES_MAX, ERROR_END_BYTES)
+    return truncateForStorage(kind ? `${kind}: ${text}` : text, ERROR_BYTES_MAX, ERROR_END_BYTES)
   } catch {
     return 'an error that cannot be read'
   }
@@ -66,7 +66,7 @@ function lineOf(thrown: unknown): string {
 
 function fieldsOf(thrown: unknown): string {
   try {
-    return metaText(thrown).replace(/^\{\}$/, NO_MESSAGE)
+    return formatRedactedMeta(thrown).replace(/^\{\}$/, NO_MESSAGE)
   } catch {
     return NO_MESSAGE
   }
@@ -88,18 +88,21 @@ export function withAsciiErrors(record: Json): Json | undefined {
 }
 
 /** Builds a record from the first `ENTRIES_MAX` entries, or from fewer if it would not fit in a `meta`. */
-export function fitted<Entry, Value>(entries: readonly Entry[], build: (kept: readonly Entry[]) => Value): Value {
-  for (let count = Math.min(entries.length, ENTRIES_MAX); ; count--) {
+export function buildRecordThatFits<Entry, Value>(
+  entries: readonly Entry[],
+  build: (kept: readonly Entry[]) => Value,
+): Value {
+  for (let count = Math.min(entries.length, HISTORY_ENTRIES_MAX); ; count--) {
     const value = build(entries.slice(0, count))
     if (count === 0 || jsonBytes(value) <= META_BYTES_MAX) return value
   }
 }
 
 // Any writer of the store can have produced a record, so readers check each field.
-export const timeOrNone = (value: unknown): number | undefined =>
+export const timestampOrUndefined = (value: unknown): number | undefined =>
   typeof value === 'number' && Math.abs(value) <= 8.64e15 ? value : undefined
-export const textOrNone = (value: unknown): string | undefined => (typeof value === 'string' ? value : undefined)
+export const stringOrUndefined = (value: unknown): string | undefined => (typeof value === 'string' ? value : undefined)
 
 /** The elements of `list` in which `field` is a number. */
-export const entriesWith = <Entry>(list: unknown, field: keyof Entry): Entry[] =>
-  Array.isArray(list) ? list.filter((entry) => timeOrNone(Object(entry)[field]) !== undefined) : []
+export const entriesWithTimestamp = <Entry>(list: unknown, field: keyof Entry): Entry[] =>
+  Array.isArray(list) ? list.filter((entry) => timestampOrUndefined(Object(entry)[field]) !== undefined) : []

@@ -1,6 +1,6 @@
 // The checked settings of one `leases.partition` call, which the other files of this folder share.
 
-import { type LeaseOptions, TASK_OPTIONS } from '../../client/options.js'
+import { type LeaseOptions, TASK_OPTION_NAMES } from '../../client/options.js'
 import { checkBoolean, checkDuration, checkFunction, checkInteger, checkWorkIsLast } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
@@ -13,7 +13,7 @@ import type { PartitionLease, PartitionOptions } from './types.js'
 
 const POLL_MS = 2_000
 
-export interface Group {
+export interface PartitionGroup {
   readonly host: TaskHost
   readonly name: string
   readonly count: number
@@ -21,7 +21,7 @@ export interface Group {
   readonly forceMoves: boolean
   readonly ttlMs: number
   /** How often a process reads the plan (the assignment of partitions to processes) and the list of live processes. */
-  readonly pollMs: number
+  readonly pollIntervalMs: number
   /**
    * Every live process holds a shared lease on this key. Reading the key's holders gives the list of live processes.
    */
@@ -31,15 +31,20 @@ export interface Group {
   readonly leaseOptions: LeaseOptions
   readonly prepare: PartitionOptions['prepare']
   readonly work: LeaderWork<PartitionLease> | undefined
-  keyOf(partition: number): string
+  partitionKey(partition: number): string
 }
 
-export function groupOf(host: TaskHost, name: string, options: PartitionOptions, work: Group['work']): Group {
+export function createPartitionGroup(
+  host: TaskHost,
+  name: string,
+  options: PartitionOptions,
+  work: PartitionGroup['work'],
+): PartitionGroup {
   host.checkKey(name)
   const membersKey = `${name}#members`
   host.checkKey(membersKey)
   checkWorkIsLast(options, work)
-  checkOptions(options, ['count', 'prepare', 'settleMs', 'forceMoves', ...TASK_OPTIONS])
+  checkOptions(options, ['count', 'prepare', 'settleMs', 'forceMoves', ...TASK_OPTION_NAMES])
   const { count, prepare, settleMs = 10_000, forceMoves = false, ...leaseOptions } = options
   checkInteger('count', count, { min: 1, max: PARTITIONS_MAX })
   if (prepare !== undefined) checkFunction('prepare', prepare)
@@ -58,13 +63,13 @@ export function groupOf(host: TaskHost, name: string, options: PartitionOptions,
     settleMs: checkDuration('settleMs', settleMs),
     forceMoves: checkBoolean('forceMoves', forceMoves),
     ttlMs,
-    pollMs: Math.min(POLL_MS, ttlMs / 4),
+    pollIntervalMs: Math.min(POLL_MS, ttlMs / 4),
     membersKey,
     planRegister: new CasRegister(host, `${name}#plan`, { callTimeoutMs, lateMs }),
     termLog: new TermLog(host, name, { callTimeoutMs, lateMs }),
     leaseOptions,
     prepare,
     work,
-    keyOf: (partition) => `${name}#${partition}`,
+    partitionKey: (partition) => `${name}#${partition}`,
   }
 }

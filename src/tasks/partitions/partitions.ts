@@ -3,24 +3,26 @@ import { checkFunction } from '../../core/checks.js'
 import { describeDuration } from '../../core/durations.js'
 import { InvalidArgumentError, LeaseLostError, type Outcome } from '../../core/errors.js'
 import { BackgroundTask } from '../task.js'
-import type { Group } from './group.js'
-import { Member } from './member.js'
+import type { PartitionGroup } from './group.js'
+import { BLOCKED_WARNING_MS, KeyedMutex } from './keyed-mutex.js'
+import { GroupMember } from './member.js'
 import { Partition } from './partition.js'
 import { partitionOf } from './plan.js'
-import { BLOCKED_MS, Turns } from './turns.js'
-import { type KeyOwners, NotOwnerError, type PartitionLease } from './types.js'
+import { NotOwnerError, type PartitionLease, type PartitionsForCache } from './types.js'
 
 type Call<T> = (lease: PartitionLease) => T | PromiseLike<T>
 
-export class LocalPartitions implements KeyOwners {
+export class LocalPartitions implements PartitionsForCache {
   readonly #partitions: readonly Partition[]
   readonly #task: BackgroundTask
-  readonly #turns: Turns
+  readonly #turns: KeyedMutex
 
-  constructor(group: Group) {
+  constructor(group: PartitionGroup) {
     this.#partitions = Array.from({ length: group.count }, (_, number) => new Partition(group, number))
-    this.#turns = new Turns(group.host.context, (id) => reportBlocked(group, this.partitionOf(id), id))
-    this.#task = new BackgroundTask(group.host, group.name, (task) => new Member(group, this.#partitions, task).run())
+    this.#turns = new KeyedMutex(group.host.context, (id) => reportBlocked(group, this.partitionOf(id), id))
+    this.#task = new BackgroundTask(group.host, group.name, (task) =>
+      new GroupMember(group, this.#partitions, task).run(),
+    )
     group.host.context.taskKinds.add(group.name, 'partition', this.#task.done)
   }
 
@@ -40,17 +42,18 @@ export class LocalPartitions implements KeyOwners {
 
   leaseForWrite(id: string, ended: Promise<void>): PartitionLease | undefined {
     const { lease: accepting, ownership } = this.#partitions[this.partitionOf(id)] as Partition
-    const lease = this.#turns.isTaken(id) ? ownership?.leaseOfCalls : accepting
-    if (lease !== undefined) ownership?.track(ended)
+    const lease = this.#turns.isLocked(id) ? ownership?.leaseForRunningCalls : accepting
+    if (lease !== undefined) ownership?.trackCall(ended)
     return lease
   }
 
   async run<T>(id: string | number, work: Call<T>): Promise<T> {
     const partition = this.#partitions[this.partitionOf(id)] as Partition
     checkFunction('work', work)
-    const isServed = partition.lease ?? partition.nextTerm
-    const outcome = isServed && (await callAsOwner(partition, work, await this.#turns.take(String(id))))
-    if (outcome === undefined) throw new NotOwnerError(this.#task.key, partition.number, await partition.otherOwner())
+    const isServed = partition.lease ?? partition.termChange
+    const outcome = isServed && (await callAsOwner(partition, work, await this.#turns.lock(String(id))))
+    if (outcome === undefined)
+      throw new NotOwnerError(this.#task.key, partition.number, await partition.lookUpOtherOwner())
     if (outcome.is === 'threw') throw outcome.error
     return outcome.value as T
   }
@@ -70,24 +73,24 @@ async function callAsOwner(
   work: Call<unknown>,
   endTurn: () => void,
 ): Promise<Outcome | undefined> {
-  if (partition.nextTerm !== undefined) await partition.nextTerm
+  if (partition.termChange !== undefined) await partition.termChange
   const { lease, ownership } = partition
   const call = lease && outcomeUnder(lease, work)
-  if (call !== undefined) ownership?.track(call, endTurn)
+  if (call !== undefined) ownership?.trackCall(call, endTurn)
   const outcome = await call
   endTurn()
   return outcome
 }
 
-function reportBlocked({ host, keyOf }: Group, partition: number, id: string): void {
+function reportBlocked({ host, partitionKey: keyOf }: PartitionGroup, partition: number, id: string): void {
   const key = keyOf(partition)
   const call = `a call of run for ${JSON.stringify(id)} in the partition ${JSON.stringify(key)}`
   host.context.events.report(
-    { type: 'call-blocked', key, id, blockedMs: BLOCKED_MS },
+    { type: 'call-blocked', key, id, blockedMs: BLOCKED_WARNING_MS },
     {
       code: 'HOLDFAST_CALL_BLOCKED',
       key,
-      summary: `${call} has kept the next call for that id waiting for ${describeDuration(BLOCKED_MS)}`,
+      summary: `${call} has kept the next call for that id waiting for ${describeDuration(BLOCKED_WARNING_MS)}`,
       nextStep: 'Give the call a timeout, and never nest calls of run for one id',
     },
   )

@@ -7,7 +7,7 @@ import type { Json } from '../../protocol/contract.js'
  * For each partition, the member (process) that should own it. Every member holds a shared lease on one common key, and
  * the fencing token of that lease serves as its id.
  */
-export type Plan = readonly number[]
+export type PartitionPlan = readonly number[]
 
 /**
  * The plan is stored in a lease's `meta`, which holds 4 KiB. These two limits make the plan fit. If there are more than
@@ -21,7 +21,12 @@ export const OWNERS_MAX = 100
  * partitions until no member has two more than another, using as few moves as possible. `members` must be non-empty and
  * sorted oldest first.
  */
-export function nextPlan(previous: Plan, count: number, members: readonly number[], rebalance: boolean): Plan {
+export function computeNextPlan(
+  previous: PartitionPlan,
+  count: number,
+  members: readonly number[],
+  rebalance: boolean,
+): PartitionPlan {
   const shares = members.slice(0, OWNERS_MAX).map((member) => ({ member, partitions: [] as number[] }))
   const partitionsOf = new Map<number | undefined, number[]>(shares.map((share) => [share.member, share.partitions]))
   const unowned: number[] = []
@@ -41,7 +46,7 @@ export function nextPlan(previous: Plan, count: number, members: readonly number
   return plan
 }
 
-export function isSamePlan(a: Plan, b: Plan): boolean {
+export function isSamePlan(a: PartitionPlan, b: PartitionPlan): boolean {
   return a.length === b.length && a.every((member, partition) => member === b[partition])
 }
 
@@ -49,7 +54,7 @@ export function isSamePlan(a: Plan, b: Plan): boolean {
  * Returns the stored format. `members` lists the members' tokens in base 36. `owners` has two digits for each
  * partition: the position of the partition's owner in `members`.
  */
-export function encodePlan(plan: Plan): Json {
+export function encodePlan(plan: PartitionPlan): Json {
   const members = [...new Set(plan)]
   return {
     count: plan.length,
@@ -59,7 +64,7 @@ export function encodePlan(plan: Plan): Json {
 }
 
 /** Returns an empty plan if none is stored. */
-export function decodePlan(value: Json): Plan {
+export function decodePlan(value: Json): PartitionPlan {
   const { members, owners } = Object(value) as Record<string, unknown>
   if (typeof members !== 'string' || typeof owners !== 'string') return []
   const tokens = members.split(' ').map((text) => Number.parseInt(text, 36))

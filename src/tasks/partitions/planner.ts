@@ -3,8 +3,8 @@
 // compute the same plan. They write it with compare-and-set, so only one write succeeds.
 import type { Holder } from '../../client/inspect.js'
 import { InvalidArgumentError } from '../../core/errors.js'
-import type { Group } from './group.js'
-import { decodePlan, encodePlan, isSamePlan, nextPlan, type Plan } from './plan.js'
+import type { PartitionGroup } from './group.js'
+import { computeNextPlan, decodePlan, encodePlan, isSamePlan, type PartitionPlan } from './plan.js'
 
 /**
  * Rebalancing waits until the member list has been stable for `settleMs`. If the list keeps changing, the wait ends
@@ -16,14 +16,14 @@ const countOf = (member: Holder | undefined): unknown => Object(member?.meta).co
 
 export class Planner {
   /** The tokens of the members that use the same `count` as this process, oldest first. Set by `refresh`. */
-  members: readonly number[] = []
+  memberTokens: readonly number[] = []
   /** All members by their tokens, whatever their `count`. */
-  holders: ReadonlyMap<number, Holder> = new Map()
-  readonly #group: Group
+  holdersByToken: ReadonlyMap<number, Holder> = new Map()
+  readonly #group: PartitionGroup
   #changedMs = 0
   #unevenSinceMs: number | undefined
 
-  constructor(group: Group) {
+  constructor(group: PartitionGroup) {
     this.#group = group
   }
 
@@ -31,7 +31,7 @@ export class Planner {
    * Updates the stored plan if needed, and returns it. An empty result means that this process must own no partition,
    * for example while the number of partitions is being changed.
    */
-  async refresh(): Promise<Plan> {
+  async refresh(): Promise<PartitionPlan> {
     const { host, planRegister, membersKey, count } = this.#group
     // Read the plan before the member list. In the opposite order, a member could join and get partitions between the
     // two reads. This process would not see that member, and would take its partitions away.
@@ -39,9 +39,9 @@ export class Planner {
     const { holders } = await host.inspect(membersKey)
     const stored = decodePlan(version.value)
     const members = holders.filter((member) => countOf(member) === count).map(({ token }) => token)
-    if (members.join() !== this.members.join()) this.#changedMs = host.context.timeline.now()
-    this.members = members
-    this.holders = new Map(holders.map((holder) => [holder.token, holder]))
+    if (members.join() !== this.memberTokens.join()) this.#changedMs = host.context.timeline.now()
+    this.memberTokens = members
+    this.holdersByToken = new Map(holders.map((holder) => [holder.token, holder]))
     if (members.length === 0) return []
     if (stored.length !== count && !(await this.#mayChangeCount(stored.length, holders))) return []
 
@@ -53,11 +53,11 @@ export class Planner {
   }
 
   /** Assigns unowned partitions at once. Rebalancing waits until the member list is stable (`settleMs`). */
-  #improve(stored: Plan): Plan {
+  #improve(stored: PartitionPlan): PartitionPlan {
     const { host, count, settleMs } = this.#group
     const nowMs = host.context.timeline.now()
-    const complete = nextPlan(stored, count, this.members, false)
-    const balanced = nextPlan(stored, count, this.members, true)
+    const complete = computeNextPlan(stored, count, this.memberTokens, false)
+    const balanced = computeNextPlan(stored, count, this.memberTokens, true)
     this.#unevenSinceMs ??= nowMs
     const isSettled = nowMs - this.#changedMs >= settleMs || nowMs - this.#unevenSinceMs >= SETTLE_TIMES_MAX * settleMs
     if (!isSettled && !isSamePlan(complete, balanced)) return complete
@@ -70,7 +70,7 @@ export class Planner {
    * it. The change is therefore allowed only after all old partitions are free.
    */
   async #mayChangeCount(storedCount: number, members: readonly Holder[]): Promise<boolean> {
-    const { host, count, name, keyOf } = this.#group
+    const { host, count, name, partitionKey: keyOf } = this.#group
     const running = members.some((member) => countOf(member) === storedCount) ? storedCount : countOf(members[0])
     if (running !== count) {
       throw new InvalidArgumentError('count', count, `must be ${running} to match the running processes of "${name}"`)

@@ -74,7 +74,7 @@ export interface Partitions {
 }
 
 /** The methods that a cache with `owners` needs, in addition to the public methods. */
-export interface KeyOwners extends Partitions {
+export interface PartitionsForCache extends Partitions {
   /**
    * Returns the lease for a cache write. This is normally the result of `leaseOf`. But when a partition starts to move
    * to another process, `leaseOf` returns undefined, although a call of `run` may still need to write. So this method

@@ -3,12 +3,12 @@ import { checkInteger } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { describeInterval } from './description.js'
 import type { IntervalEntry } from './each/types.js'
-import { type Timing, timingOf } from './settings.js'
+import { parseTiming, type ScheduleTiming } from './settings.js'
 import type { CronSchedule } from './times.js'
 
-export type Columns = Omit<IntervalEntry, 'id'>
+export type TimingColumns = Omit<IntervalEntry, 'id'>
 
-export const COLUMNS = ['cron', 'timezone', 'everyMs', 'startsAt'] as const
+export const TIMING_COLUMNS = ['cron', 'timezone', 'everyMs', 'startsAt'] as const
 
 /** A smaller number probably means seconds or minutes. */
 const EVERY_MS_MIN = 1_000
@@ -17,24 +17,24 @@ const DATE_MS_MAX = 8.64e15
 const CRON_LENGTH_MAX = 10_000
 
 /** Returns the row's pattern and zone, or undefined if it has no pattern. */
-export function cronOf({ cron, timezone }: Columns): CronSchedule | undefined {
+export function cronFromColumns({ cron, timezone }: TimingColumns): CronSchedule | undefined {
   return cron === null || cron === undefined ? undefined : { cron, timezone: timezone ?? undefined }
 }
 
 /** Returns undefined unless `value` is a valid `Date`, from this realm or another. */
-export function timeOf(value: unknown): number | undefined {
+export function validDateToMs(value: unknown): number | undefined {
   const time: unknown = typeof Object(value).getTime === 'function' ? Object(value).getTime() : undefined
   return Number.isFinite(time) ? Number(time) : undefined
 }
 
 /** Throws `InvalidArgumentError` for the first invalid column that the row uses. */
-export function timingOfColumns(columns: Columns): Timing {
-  const cron = cronOf(columns)
+export function parseTimingColumns(columns: TimingColumns): ScheduleTiming {
+  const cron = cronFromColumns(columns)
   if (typeof cron?.cron === 'string' && cron.cron.length > CRON_LENGTH_MAX)
     throw new InvalidArgumentError('cron', cron.cron, `is too long: the limit is ${CRON_LENGTH_MAX} characters`)
-  if (cron !== undefined) return timingOf(cron)
+  if (cron !== undefined) return parseTiming(cron)
   const everyMs = everyMsOf(columns)
-  const startMs = timeOf(columns.startsAt ?? new Date(0))
+  const startMs = validDateToMs(columns.startsAt ?? new Date(0))
   if (startMs === undefined)
     throw new InvalidArgumentError('startsAt', columns.startsAt, 'must be a valid Date, or null')
   const next = (afterMs: number): number => {
@@ -45,7 +45,7 @@ export function timingOfColumns(columns: Columns): Timing {
 }
 
 /** Database clients return a `bigint` or `numeric` column as a bigint, or as a string such as `60000.000`. */
-function everyMsOf({ cron, everyMs }: Columns): number {
+function everyMsOf({ cron, everyMs }: TimingColumns): number {
   if (everyMs === null || everyMs === undefined)
     throw new InvalidArgumentError('cron', cron, 'must be a string, unless everyMs is set')
   const isWhole = typeof everyMs === 'bigint' || (typeof everyMs === 'string' && /^\d+(\.0+)?$/.test(everyMs))

@@ -3,17 +3,17 @@
 // recording its end, and because older versions overwrite it.
 import { isPermanent } from '../../core/errors.js'
 import type { Json } from '../../protocol/contract.js'
-import { timeOrNone } from '../health/stored-text.js'
+import { timestampOrUndefined } from '../health/stored-text.js'
 
 /** No longer than `#last`, so that it fits every name of a schedule. */
 export const CONTROL_SUFFIX = '#ctrl'
 /** How often each process reads the record between scheduled times. */
 export const CONTROL_POLL_MS = 25_000
 /** A process that has the schedule answers `askedAt` within this time, unless its run is in progress. */
-export const ANSWER_MS = CONTROL_POLL_MS + 5_000
+export const DELETION_GRACE_MS = CONTROL_POLL_MS + 5_000
 
 /** The stored format. Times are milliseconds since 1970. */
-export type Control = {
+export type ControlRecord = {
   readonly pausedAt?: number | undefined
   /** The end of the last pause. Scheduled times up to this one are not due. */
   readonly resumedAt?: number | undefined
@@ -34,27 +34,29 @@ export type Control = {
   readonly usedBy?: string | undefined
 }
 
-export function parseControl(value: Json): Control {
-  const { pausedAt, resumedAt, requestedAt, retriedAt, repeatedAt, askedAt, usedBy } = Object(value) as Control
+export function parseControl(value: Json): ControlRecord {
+  const { pausedAt, resumedAt, requestedAt, retriedAt, repeatedAt, askedAt, usedBy } = Object(value) as ControlRecord
   return {
-    pausedAt: timeOrNone(pausedAt),
-    resumedAt: timeOrNone(resumedAt),
-    requestedAt: timeOrNone(requestedAt),
-    retriedAt: timeOrNone(retriedAt),
-    repeatedAt: timeOrNone(repeatedAt),
-    askedAt: timeOrNone(askedAt),
+    pausedAt: timestampOrUndefined(pausedAt),
+    resumedAt: timestampOrUndefined(resumedAt),
+    requestedAt: timestampOrUndefined(requestedAt),
+    retriedAt: timestampOrUndefined(retriedAt),
+    repeatedAt: timestampOrUndefined(repeatedAt),
+    askedAt: timestampOrUndefined(askedAt),
     usedBy: typeof usedBy === 'string' ? usedBy : undefined,
   }
 }
 
 /** Whether a pause has ended without a `resume`. */
-export const isLostPause = (before: Control, { pausedAt, resumedAt = before.resumedAt }: Control): boolean =>
-  before.pausedAt !== undefined && pausedAt === undefined && resumedAt === before.resumedAt
+export const wasPauseLost = (
+  before: ControlRecord,
+  { pausedAt, resumedAt = before.resumedAt }: ControlRecord,
+): boolean => before.pausedAt !== undefined && pausedAt === undefined && resumedAt === before.resumedAt
 
 /** The field `control` tells the record from an application's lock of the same key. */
-export const encodeControl = (control: Control): Json => JSON.parse(JSON.stringify({ control: 1, ...control }))
+export const encodeControl = (control: ControlRecord): Json => JSON.parse(JSON.stringify({ control: 1, ...control }))
 
 /** Handles a failed read of the record. A login may be limited to the job's other keys, and the job must still run. */
-export function unlessDenied(error: unknown): undefined {
+export function rethrowUnlessDenied(error: unknown): undefined {
   if (!isPermanent(error)) throw error
 }

@@ -59,9 +59,9 @@ function isFromAws(pattern: string): boolean {
 }
 
 /** Describes a syntax error. The result is the second half of an error message: "must have…" or "is invalid…". */
-export function syntaxProblem(pattern: string): string | undefined {
+export function findSyntaxProblem(pattern: string): string | undefined {
   if (NICKNAMES.test(pattern)) return undefined
-  const invisible = invisibleProblem(pattern)
+  const invisible = findInvisibleCharProblem(pattern)
   if (invisible !== undefined) return invisible
   const fields = fieldsOf(pattern)
   if (fields === undefined) return 'must have five or six fields, as in "0 3 * * *", or be a name such as @daily'
@@ -75,7 +75,7 @@ export function syntaxProblem(pattern: string): string | undefined {
 }
 
 /** Names a character such as a zero-width space, which the rest of an error message cannot show. */
-export function invisibleProblem(text: unknown): string | undefined {
+export function findInvisibleCharProblem(text: unknown): string | undefined {
   const code = typeof text === 'string' ? /(?!\s)\p{Cf}/u.exec(text)?.[0].codePointAt(0) : undefined
   if (code === undefined) return undefined
   return `is invalid: it contains the invisible character U+${code.toString(16).toUpperCase().padStart(4, '0')}`
@@ -106,11 +106,11 @@ function cronOf(fields: readonly string[]): Cron | undefined {
 }
 
 /** Detects a valid pattern that was probably copied from another dialect, and would run at different times here. */
-export const dialectProblem = (pattern: string): string | undefined =>
-  foreignProblem(pattern) ?? doubtfulProblems(pattern)[0]
+export const findAmbiguityOrMistake = (pattern: string): string | undefined =>
+  findDialectAmbiguity(pattern) ?? findLikelyMistakes(pattern)[0]
 
 /** Lists the likely mistakes in a valid pattern. `schedule` only warns of these, because running programs may have them. */
-export const doubtfulProblems = (pattern: string): string[] =>
+export const findLikelyMistakes = (pattern: string): string[] =>
   [spaceProblem(pattern), springProblem(pattern)].filter((problem) => problem !== undefined)
 
 /** Detects a space inside a step, which is how block comments have to spell it. */
@@ -121,7 +121,7 @@ function spaceProblem(pattern: string): string | undefined {
 }
 
 /** Detects a valid pattern from AWS, Quartz or crontab. `schedule` rejects these. */
-export function foreignProblem(pattern: string): string | undefined {
+export function findDialectAmbiguity(pattern: string): string | undefined {
   if (isFromAws(pattern)) return AWS
   const [, , , day = '*', , weekday = '*'] = fieldsOf(pattern) ?? []
   if (hasSeconds(pattern) && day === '?' && /(^|[,-])\d/.test(weekday))

@@ -2,7 +2,7 @@
 // them. With its own option `timezone`, croner gives the same times, but tries each second of an hour that daylight
 // saving skips, for 400 years: `* * 2 * 3 0L` in Europe/Berlin then blocks for 44 s.
 import { Cron, CronPattern } from 'croner'
-import { type OffsetChange, offsetChange } from './zones.js'
+import { findOffsetChange, type OffsetChange } from './zones.js'
 
 const DAY_MS = 86_400_000
 /** The rarest dates, such as a Monday on 29 February, are at most 40 years apart. */
@@ -35,7 +35,7 @@ export function nextCronTime(pattern: string, timezone: string, afterMs: number)
   for (let fromMs = afterMs; fromMs < Math.min(afterMs + HORIZON_MS, END_MS); ) {
     // A change of the previous day counts too, because `fromMs` can lie in the hour that it repeats.
     const untilMs = fromMs + 3 * DAY_MS
-    const time = nextAround(offsetChange(timezone, Math.max(fromMs - DAY_MS, START_MS), untilMs), local, fromMs)
+    const time = nextAround(findOffsetChange(timezone, Math.max(fromMs - DAY_MS, START_MS), untilMs), local, fromMs)
     if (time <= untilMs) return time
     // By then the zone may have another offset, so search again from shortly before that time.
     fromMs = Math.max(untilMs, time - 2 * DAY_MS)
@@ -47,7 +47,11 @@ export function nextCronTime(pattern: string, timezone: string, afterMs: number)
  * The first time after `afterMs`, if `change` is the zone's only one. As in crontab, a fixed time such as 02:30 runs
  * once even on a day that skips or repeats it. Any other pattern follows the local clock.
  */
-function nextAround({ atMs, oldMs, newMs }: OffsetChange, local: LocalPattern, afterMs: number): number {
+function nextAround(
+  { atMs, oldOffsetMs: oldMs, newOffsetMs: newMs }: OffsetChange,
+  local: LocalPattern,
+  afterMs: number,
+): number {
   if (afterMs < atMs) {
     const time = local.next(afterMs + oldMs) - oldMs
     if (time < atMs) return time

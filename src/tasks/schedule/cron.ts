@@ -3,9 +3,14 @@ import { BoundedMap } from '../../core/bounded-map.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'
 import { checkOptions } from '../../core/options.js'
-import { doubtfulProblems, foreignProblem, invisibleProblem, syntaxProblem } from './cron-pattern.js'
+import {
+  findDialectAmbiguity,
+  findInvisibleCharProblem,
+  findLikelyMistakes,
+  findSyntaxProblem,
+} from './cron-pattern.js'
 import { nextCronTime } from './cron-search.js'
-import { type CronSchedule, type NextTime, nextTimeOf, type Schedule, type Timetable } from './times.js'
+import { type CronSchedule, createNextTimeFn, type NextTimeFn, type Schedule, type Timetable } from './times.js'
 import { isTimezone } from './zones.js'
 
 const ZONE_RULE = 'must be a name such as Europe/Berlin or UTC'
@@ -23,31 +28,31 @@ export const isCron = (when: Schedule): when is string | CronSchedule =>
   typeof when === 'string' || ('cron' in Object(when) && !('nextRun' in Object(when)))
 
 /** What all schedules with one pattern and zone have in common. */
-export interface SharedCron extends ParsedCron {
-  readonly next: NextTime
+export interface CompiledCron extends ParsedCron {
+  readonly next: NextTimeFn
   /** The reasons why the pattern may not mean what its author expects. */
-  readonly problems: readonly string[]
+  readonly likelyMistakes: readonly string[]
 }
 
-const shared = new BoundedMap<SharedCron>(SHARED_MAX)
+const shared = new BoundedMap<CompiledCron>(SHARED_MAX)
 
 /** Like `parseCron`. Tenants tend to choose the same patterns, so equal ones share their checks and computed times. */
-export function sharedCron(when: string | CronSchedule): SharedCron {
+export function compileCron(when: string | CronSchedule): CompiledCron {
   const { pattern, timezone } = splitCron(when)
   // A valid zone has no space, so the key is unambiguous.
   checkTimezone(timezone)
   return getOrInsert(shared, `${timezone} ${pattern}`, () => ({
     pattern,
     timezone,
-    next: nextTimeOf(timetableOf(parseCron(when))),
-    problems: doubtfulProblems(pattern),
+    next: createNextTimeFn(createCronTimetable(parseCron(when))),
+    likelyMistakes: findLikelyMistakes(pattern),
   }))
 }
 
 /** Throws if the pattern is invalid, if it matches no date, or if other dialects of cron read it differently. */
 export function parseCron(when: string | CronSchedule): ParsedCron {
   const parsed = parseCronSyntax(when)
-  const problem = foreignProblem(parsed.pattern)
+  const problem = findDialectAmbiguity(parsed.pattern)
   if (problem !== undefined) throw new InvalidArgumentError('cron', parsed.pattern, `is ambiguous: ${problem}`)
   return parsed
 }
@@ -56,7 +61,7 @@ export function parseCron(when: string | CronSchedule): ParsedCron {
 export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
   const parsed = splitCron(when)
   checkTimezone(parsed.timezone)
-  const problem = syntaxProblem(parsed.pattern)
+  const problem = findSyntaxProblem(parsed.pattern)
   if (problem !== undefined)
     throw new InvalidArgumentError('cron', typeof when === 'string' ? when : when.cron, problem)
   return parsed
@@ -78,7 +83,7 @@ export function splitCron(when: string | CronSchedule): ParsedCron {
 }
 
 /** Builds the timetable of a checked pattern. It keeps its latest results, each with the span in which it holds. */
-export function timetableOf({ pattern, timezone }: ParsedCron): Timetable & ParsedCron {
+export function createCronTimetable({ pattern, timezone }: ParsedCron): Timetable & ParsedCron {
   let gaps: { readonly fromMs: number; readonly nextMs: number }[] = []
   const nextRun = (after: Date): Date | null => {
     const afterMs = after.getTime()
@@ -92,12 +97,12 @@ export function timetableOf({ pattern, timezone }: ParsedCron): Timetable & Pars
 }
 
 /** The parts of croner's `Cron` object that expose its pattern and options. */
-export interface CronObject extends Partial<Timetable> {
+export interface CronerInstance extends Partial<Timetable> {
   getPattern?(): string | undefined
   readonly options?: Readonly<Record<string, unknown>>
 }
 
 function checkTimezone(timezone: string): void {
   if (!isTimezone(timezone))
-    throw new InvalidArgumentError('timezone', timezone, invisibleProblem(timezone) ?? ZONE_RULE)
+    throw new InvalidArgumentError('timezone', timezone, findInvisibleCharProblem(timezone) ?? ZONE_RULE)
 }

@@ -1,16 +1,26 @@
 // The past runs of a job, which `<name>#last` keeps beside the latest run, as pure functions.
-import { unsuccessfulOf } from '../health/attempts.js'
-import type { RunFacts } from '../health/facts.js'
-import { ENTRIES_MAX, fitted, HOLDER_BYTES_MAX, shortened, textOrNone, timeOrNone } from '../health/stored-text.js'
-import type { Control } from './control.js'
-import type { Description } from './description.js'
-import type { Past, PastRun, Progress } from './progress.js'
+import { findUnresolvedRuns } from '../health/attempts.js'
+import type { RunStatus } from '../health/status.js'
+import {
+  buildRecordThatFits,
+  HISTORY_ENTRIES_MAX,
+  HOLDER_BYTES_MAX,
+  stringOrUndefined,
+  timestampOrUndefined,
+  truncateForStorage,
+} from '../health/stored-text.js'
+import type { ControlRecord } from './control.js'
+import type { ScheduleDescription } from './description.js'
+import type { PastRun, ProgressRecord, RunHistory } from './progress.js'
 
 /** The past, including the latest run. */
-export function pastWith({ past = { runs: [], failures: 0 }, run }: Pick<Progress, 'past' | 'run'>): Past {
+export function historyWithLatestRun({
+  past = { runs: [], failures: 0 },
+  run,
+}: Pick<ProgressRecord, 'past' | 'run'>): RunHistory {
   if (run === undefined) return past
   const { token: _, kept: __, nextAttemptAt: ___, ...entry } = run
-  const runs = [{ ...entry, holder: shortened(String(run.holder), HOLDER_BYTES_MAX) }, ...past.runs]
+  const runs = [{ ...entry, holder: truncateForStorage(String(run.holder), HOLDER_BYTES_MAX) }, ...past.runs]
   if (run.outcome === 'ok') {
     const failures = run.requested ? Math.min(past.failures, failuresAfter(run.time, runs)) : 0
     return { runs, okAt: run.startedAt + (run.durationMs ?? 0), failures }
@@ -24,13 +34,13 @@ const isShutdown = ({ outcome, shutdown }: PastRun): boolean => outcome === 'int
 
 /** How many scheduled times after `time` are still failed. */
 const failuresAfter = (time: number, runs: readonly PastRun[]): number =>
-  unsuccessfulOf(runs.map(runFactsOf)).filter(({ scheduledMs }) => scheduledMs > time).length
+  findUnresolvedRuns(runs.map(toRunStatus)).filter(({ scheduledMs }) => scheduledMs > time).length
 
 /** The value to store: `progress` with this process's description, and with as many past runs as fit. */
-export function encodeProgress(progress: Progress, description: Description): Progress {
+export function encodeProgress(progress: ProgressRecord, description: ScheduleDescription): ProgressRecord {
   const { past, pattern: _, timezone: __, ...rest } = progress
   if (past === undefined) return { ...rest, ...description }
-  return fitted(byImportance(past.runs, progress.run).slice(0, ENTRIES_MAX - 1), (kept) => {
+  return buildRecordThatFits(byImportance(past.runs, progress.run).slice(0, HISTORY_ENTRIES_MAX - 1), (kept) => {
     const runs = past.runs.filter((run) => kept.includes(run))
     return { ...rest, ...description, past: { ...past, runs } }
   })
@@ -54,13 +64,13 @@ function byImportance(runs: readonly PastRun[], current: PastRun | undefined): P
   return [...runs].sort((a, b) => rankOf(a) - rankOf(b))
 }
 
-export const runFactsOf = (run: PastRun): RunFacts & { readonly isRetry: boolean } => ({
+export const toRunStatus = (run: PastRun): RunStatus & { readonly isRetry: boolean } => ({
   scheduledMs: run.time,
-  startMs: timeOrNone(run.startedAt) ?? run.time,
-  durationMs: timeOrNone(run.durationMs),
+  startMs: timestampOrUndefined(run.startedAt) ?? run.time,
+  durationMs: timestampOrUndefined(run.durationMs),
   holder: String(run.holder),
-  outcome: run.outcome === undefined ? 'running' : (String(run.outcome) as RunFacts['outcome']),
-  error: textOrNone(run.error),
+  outcome: run.outcome === undefined ? 'running' : (String(run.outcome) as RunStatus['outcome']),
+  error: stringOrUndefined(run.error),
   isRequested: run.requested === true,
   isRetry: run.retry === true,
   isShutdown: isShutdown(run),
@@ -68,14 +78,17 @@ export const runFactsOf = (run: PastRun): RunFacts & { readonly isRetry: boolean
 })
 
 /** The time of the latest run that ended without success, and that no later run has completed or is repeating. */
-export function retryableOf(runs: readonly RunFacts[]): number | undefined {
+export function findRetryableTime(runs: readonly RunStatus[]): number | undefined {
   const newestFor = (time: number) => runs.find(({ scheduledMs }) => scheduledMs === time)?.outcome
   const run = runs.find(({ outcome, scheduledMs }) => outcome !== 'running' && newestFor(scheduledMs) !== 'ok')
   return run && newestFor(run.scheduledMs) !== 'running' ? run.scheduledMs : undefined
 }
 
-export const requestFactsOf = ({ requestedAt, retriedAt, repeatedAt }: Control, runs: readonly RunFacts[]) => ({
+export const buildManualRunStatus = (
+  { requestedAt, retriedAt, repeatedAt }: ControlRecord,
+  runs: readonly RunStatus[],
+) => ({
   requestedMs: retriedAt ?? repeatedAt ?? requestedAt,
   retryMs: retriedAt === undefined ? undefined : requestedAt,
-  retryableMs: retryableOf(runs),
+  retryableMs: findRetryableTime(runs),
 })

@@ -1,8 +1,8 @@
 // Asks the policy of `retryFailed` when a failed run is to start again.
-import { askPolicy } from '../../client/retry.js'
+import { callRetryPolicy } from '../../client/retry.js'
 import type { TaskHost } from '../task.js'
 import type { Job } from './job.js'
-import type { Start } from './run-progress.js'
+import type { RunStart } from './run-progress.js'
 
 export interface PlannedAttempt {
   readonly atMs: number
@@ -10,17 +10,17 @@ export interface PlannedAttempt {
 }
 
 /** Returns undefined if the policy gives up, or if the attempt would not start before `nextMs`, the next scheduled time. */
-export function planAttempt(
+export function planNextAttempt(
   { context }: TaskHost,
-  { retryFailed, minHoldMs, calendar, reports, entry }: Job,
-  { run, startedAt }: Start,
+  { retryFailed, minHoldMs, scheduleClock: calendar, reporter: reports, entry }: Job,
+  { run, startedAt }: RunStart,
   cause: unknown,
   nextMs = Number.POSITIVE_INFINITY,
 ): PlannedAttempt | undefined {
   if (retryFailed === undefined || entry?.isRemoved) return undefined
   const nowMs = calendar.now()
   try {
-    const delayMs = askPolicy('retryFailed', retryFailed, {
+    const delayMs = callRetryPolicy('retryFailed', retryFailed, {
       attempt: run.attempt ?? 1,
       elapsedMs: nowMs - run.time,
       cause,
@@ -34,7 +34,7 @@ export function planAttempt(
     const atMs = Math.ceil(Math.max(nowMs + delayMs, startedAt + minHoldMs))
     return atMs < nextMs ? { atMs, delayMs: atMs - nowMs } : undefined
   } catch (error) {
-    reports.policyFailed(run.time, error)
+    reports.reportRetryPolicyFailure(run.time, error)
     return undefined
   }
 }

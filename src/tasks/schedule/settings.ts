@@ -1,14 +1,14 @@
 // The checks and defaults of the arguments that `schedule`, `scheduleEach` and `nextTimes` share.
-import { TASK_OPTIONS } from '../../client/options.js'
+import { TASK_OPTION_NAMES } from '../../client/options.js'
 import { checkBoolean, checkDuration } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
-import { checkKey, keyBytesMaxOf } from '../../core/keys.js'
+import { checkKey, maxKeyBytes } from '../../core/keys.js'
 import type { TaskHost } from '../task.js'
-import { isCron, sharedCron } from './cron.js'
-import { descriptionOf } from './description.js'
-import type { Job, Times } from './job.js'
+import { compileCron, isCron } from './cron.js'
+import { describeSchedule } from './description.js'
+import type { Job, JobTiming } from './job.js'
 import { PROGRESS_SUFFIX } from './progress.js'
-import { nextTimeOf, type Schedule } from './times.js'
+import { createNextTimeFn, type Schedule } from './times.js'
 import type { ScheduleOptions } from './types.js'
 
 export const SCHEDULE_OPTIONS = [
@@ -16,17 +16,23 @@ export const SCHEDULE_OPTIONS = [
   'retryFailed',
   'restartInterrupted',
   'finishOnShutdown',
-  ...TASK_OPTIONS,
+  ...TASK_OPTION_NAMES,
 ] as const
 
-export type Settings = Omit<Job, keyof Times | 'name' | 'calendar' | 'wakes' | 'reports' | 'entry' | 'work'>
+export type ScheduleSettings = Omit<
+  Job,
+  keyof JobTiming | 'name' | 'scheduleClock' | 'wakeUpThrottle' | 'reporter' | 'entry' | 'work'
+>
 
-export type Timing = Omit<Times, 'addedMs'>
+export type ScheduleTiming = Omit<JobTiming, 'addedAtMs'>
 
 /** The name must leave room for the suffixes of the schedule's records. */
-export function checkName({ context: { prefix, store }, checkKey: checkWholeKey }: TaskHost, name: string): void {
+export function checkScheduleName(
+  { context: { prefix, store }, checkKey: checkWholeKey }: TaskHost,
+  name: string,
+): void {
   checkWholeKey(name)
-  checkKey('key', prefix + name, keyBytesMaxOf(store) - PROGRESS_SUFFIX.length)
+  checkKey('key', prefix + name, maxKeyBytes(store) - PROGRESS_SUFFIX.length)
 }
 
 /** Rejects a time zone among the options, with `advice` on where it belongs. `checkOptions` would only list the options. */
@@ -36,12 +42,12 @@ export function rejectTimezoneOption(options: unknown, advice: string): void {
   }
 }
 
-export function timingOf(when: Schedule): Timing {
-  const next = isCron(when) ? sharedCron(when).next : nextTimeOf(when)
-  return { next, description: descriptionOf(when) }
+export function parseTiming(when: Schedule): ScheduleTiming {
+  const next = isCron(when) ? compileCron(when).next : createNextTimeFn(when)
+  return { next, description: describeSchedule(when) }
 }
 
-export function settingsOf(host: TaskHost, options: ScheduleOptions): Settings {
+export function resolveScheduleSettings(host: TaskHost, options: ScheduleOptions): ScheduleSettings {
   const {
     maxLateMs = 3_600_000,
     retryFailed,
@@ -56,7 +62,7 @@ export function settingsOf(host: TaskHost, options: ScheduleOptions): Settings {
     throw new InvalidArgumentError('retryFailed', retryFailed, rule)
   }
   return {
-    maxLateMs: checkDuration('maxLateMs', maxLateMs, { endless: true }),
+    maxLateMs: checkDuration('maxLateMs', maxLateMs, { allowsInfinity: true }),
     retryFailed,
     restartInterrupted: checkBoolean('restartInterrupted', restartInterrupted),
     finishOnShutdown: checkBoolean('finishOnShutdown', finishOnShutdown),

@@ -19,7 +19,7 @@ export type Timetable = { nextRun(after: Date): Date | null }
 export type Schedule = string | CronSchedule | number | Timetable
 
 /** Returns the first scheduled time after `afterMs`, or Infinity if the schedule has ended. */
-export type NextTime = (afterMs: number) => number
+export type NextTimeFn = (afterMs: number) => number
 
 /**
  * When daylight saving ends, an hour repeats, and a cron library's `nextRun(T)` can return a time before T. In that
@@ -27,7 +27,7 @@ export type NextTime = (afterMs: number) => number
  */
 const ASK_LATER_BY_MS = [0, 1, 1_000, ...Array.from({ length: 120 }, (_, minute) => (minute + 1) * 60_000)]
 
-export function nextTimeOf(when: number | Timetable): NextTime {
+export function createNextTimeFn(when: number | Timetable): NextTimeFn {
   if (typeof when === 'number' && Number.isSafeInteger(when) && when > 0) {
     return (afterMs) => (Math.floor(afterMs / when) + 1) * when
   }
@@ -53,7 +53,7 @@ export function nextTimeOf(when: number | Timetable): NextTime {
  * Returns the latest scheduled time in (afterMs, untilMs]. Uses a binary search, because the range can contain millions
  * of scheduled times.
  */
-export function latestTime(next: NextTime, afterMs: number, untilMs: number): number | undefined {
+export function latestTimeBetween(next: NextTimeFn, afterMs: number, untilMs: number): number | undefined {
   let latest: number | undefined
   let upperMs = untilMs
   for (let time = next(afterMs); time <= untilMs; time = next(latest)) {
@@ -66,7 +66,7 @@ export function latestTime(next: NextTime, afterMs: number, untilMs: number): nu
 }
 
 /** The first `most` scheduled times in (afterMs, untilMs]. */
-export function timesBetween(next: NextTime, afterMs: number, untilMs: number, most: number): number[] {
+export function timesBetween(next: NextTimeFn, afterMs: number, untilMs: number, most: number): number[] {
   const times: number[] = []
   for (let time = next(afterMs); time <= untilMs && times.length < most; time = next(time)) times.push(time)
   return times

@@ -1,8 +1,8 @@
 // Each Node release bundles its own time zone data. After a country changes its rules, 3:00 can therefore be 10:00 UTC in
 // one process and 11:00 UTC in another, and both would start the nightly run. To prevent that, a run stores the UTC
 // offset that its process used. Other processes compare it with their own offset to recognize the same local time.
-import { timeOrNone } from '../health/stored-text.js'
-import type { Rules } from './rules.js'
+import { timestampOrUndefined } from '../health/stored-text.js'
+import type { SchedulingRules } from './rules.js'
 import { timesBetween } from './times.js'
 import { isTimezone, offsetAt } from './zones.js'
 
@@ -16,7 +16,7 @@ export type LocalTime = {
 
 export function isLocalTime(value: unknown): value is LocalTime {
   const { time, timezone, offsetMs } = Object(value) as Partial<LocalTime>
-  return timeOrNone(time) !== undefined && typeof timezone === 'string' && typeof offsetMs === 'number'
+  return timestampOrUndefined(time) !== undefined && typeof timezone === 'string' && typeof offsetMs === 'number'
 }
 
 /** Adds this process's offset to `time`. Returns undefined for UTC, and for a schedule without a known zone. */
@@ -32,7 +32,7 @@ export function toLocalTime(time: number, timezone: string | undefined): LocalTi
  * Both offsets are for the same instant, so the shift is 0 if the processes have the same data, even across a daylight
  * saving change.
  */
-export function zoneDataShiftMs(stored: LocalTime | undefined, rules: Rules): number {
+export function zoneDataShiftMs(stored: LocalTime | undefined, rules: SchedulingRules): number {
   if (stored === undefined || stored.timezone !== rules.timezone) return 0
   const own = toLocalTime(stored.time, rules.timezone)
   if (own === undefined || own.offsetMs === stored.offsetMs) return 0

@@ -12,29 +12,33 @@ export function check(condition: unknown, message: string): asserts condition {
 }
 
 /** Throws unless `actual` and `expected` are deeply equal. */
-export function equal(actual: unknown, expected: unknown, what: string): void {
-  check(sameValue(actual, expected), `${what} should be ${show(expected)}, but is ${show(actual)}`)
+export function checkEqual(actual: unknown, expected: unknown, what: string): void {
+  check(sameValue(actual, expected), `${what} should be ${formatValue(expected)}, but is ${formatValue(actual)}`)
 }
 
 /** Throws unless `actual` has all the properties of `expected`, with the same values. */
-export function has<Shape extends object>(actual: object | null, expected: Partial<Shape>, what: string): void {
+export function checkFields<Shape extends object>(actual: object | null, expected: Partial<Shape>, what: string): void {
   check(actual !== null, `${what} should exist, but is null`)
   for (const [name, value] of Object.entries(expected)) {
-    equal((actual as Record<string, unknown>)[name], value, `${name} of ${what}`)
+    checkEqual((actual as Record<string, unknown>)[name], value, `${name} of ${what}`)
   }
 }
 
 /** Throws unless the promise rejects with a StoreError of this outcome. */
-export async function rejects(promise: Promise<unknown>, outcome: 'none' | 'unknown', what: string): Promise<void> {
+export async function checkRejects(
+  promise: Promise<unknown>,
+  outcome: 'none' | 'unknown',
+  what: string,
+): Promise<void> {
   const error = await promise.then(
     (value) => {
-      throw new ConformanceFailure(`${what} should reject, but resolved with ${show(value)}`)
+      throw new ConformanceFailure(`${what} should reject, but resolved with ${formatValue(value)}`)
     },
     (reason: unknown) => reason,
   )
   if (error instanceof ConformanceFailure) throw error
-  check(error instanceof StoreError, `${what} should reject with a StoreError, but rejected with ${show(error)}`)
-  equal(error.outcome, outcome, `the outcome of ${what}`)
+  check(error instanceof StoreError, `${what} should reject with a StoreError, but rejected with ${formatValue(error)}`)
+  checkEqual(error.outcome, outcome, `the outcome of ${what}`)
 }
 
 function sameValue(a: unknown, b: unknown): boolean {
@@ -49,7 +53,7 @@ function sameValue(a: unknown, b: unknown): boolean {
 }
 
 /** Formats a value for a message. */
-export function show(value: unknown): string {
+export function formatValue(value: unknown): string {
   if (value instanceof Error) return `${value.name}: ${value.message}`
   if (typeof value === 'bigint') return `${value}n`
   try {

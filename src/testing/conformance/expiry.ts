@@ -1,8 +1,8 @@
 // G4: expiry is final. An expired lease can be neither renewed nor released. A renewal or release that comes too late
 // does not affect other claims.
 import type { CaseDefinition } from './case.js'
-import { equal } from './check.js'
-import { grantAndExpire, risesAbove } from './steps.js'
+import { checkEqual } from './check.js'
+import { checkTokenAbove, grantAndExpire } from './steps.js'
 
 export const expiry: readonly CaseDefinition[] = [
   {
@@ -73,8 +73,8 @@ export const expiry: readonly CaseDefinition[] = [
     async run(w, [a]) {
       const first = await grantAndExpire(w, a)
       const second = await w.granted(a)
-      risesAbove(second, first.token)
-      equal((await w.inspect())?.changes, 2, 'the number of grants')
+      checkTokenAbove(second, first.token)
+      checkEqual((await w.inspect())?.changes, 2, 'the number of grants')
     },
   },
   {
@@ -94,7 +94,7 @@ export const expiry: readonly CaseDefinition[] = [
     title: 'a lease that is renewed is held for as long as it is renewed: age is not expiry',
     async run(w, [a, b]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
-      equal((await w.renew(a)).is, 'renewed', 'the renewal')
+      checkEqual((await w.renew(a)).is, 'renewed', 'the renewal')
       for (let round = 0; round < 3; round++) {
         await w.expire(grant)
         await w.prune()
@@ -108,7 +108,8 @@ export const expiry: readonly CaseDefinition[] = [
     title: 'a renewed lease whose holder then dies is free one ttl later',
     async run(w, [a, b]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
-      for (let round = 0; round < 4; round++) equal((await w.renew(a, { ttlMs: w.ttlMs })).is, 'renewed', 'the renewal')
+      for (let round = 0; round < 4; round++)
+        checkEqual((await w.renew(a, { ttlMs: w.ttlMs })).is, 'renewed', 'the renewal')
       await w.expire(grant)
       await w.granted(b)
     },
@@ -118,7 +119,7 @@ export const expiry: readonly CaseDefinition[] = [
     title: 'a late renewal, or one with a shorter ttl, does not shorten the lease',
     async run(w, [a, b]) {
       const grant = await w.granted(a)
-      equal((await w.renew(a, { ttlMs: w.ttlMs })).is, 'renewed', 'the renewal')
+      checkEqual((await w.renew(a, { ttlMs: w.ttlMs })).is, 'renewed', 'the renewal')
       await w.expire({ ...grant, ttlMs: w.ttlMs })
       await w.refused(b, 'held')
       await w.untouched(a, grant)

@@ -2,7 +2,7 @@
 // the store throws a `StoreError`, whose `outcome` says whether the call may have been applied.
 import { StoreError } from '../../core/errors.js'
 import type { CaseDefinition } from './case.js'
-import { check, equal, rejects } from './check.js'
+import { check, checkEqual, checkRejects } from './check.js'
 
 export const failures: readonly CaseDefinition[] = [
   {
@@ -11,13 +11,13 @@ export const failures: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       await w.granted(a)
       await w.store.close()
-      await rejects(w.acquire(b), 'none', 'acquire')
-      await rejects(w.renew(a), 'none', 'renew')
-      await rejects(w.release(a), 'none', 'release')
-      await rejects(w.withdraw(a), 'none', 'withdraw')
-      await rejects(w.inspect(), 'none', 'inspect')
-      await rejects(w.listed(), 'none', 'list')
-      await rejects(w.store.revoke(w.key), 'none', 'revoke')
+      await checkRejects(w.acquire(b), 'none', 'acquire')
+      await checkRejects(w.renew(a), 'none', 'renew')
+      await checkRejects(w.release(a), 'none', 'release')
+      await checkRejects(w.withdraw(a), 'none', 'withdraw')
+      await checkRejects(w.inspect(), 'none', 'inspect')
+      await checkRejects(w.listed(), 'none', 'list')
+      await checkRejects(w.store.revoke(w.key), 'none', 'revoke')
     },
   },
   {
@@ -55,7 +55,11 @@ export const failures: readonly CaseDefinition[] = [
         check(error instanceof StoreError, 'an aborted acquire should reject with a StoreError')
         if (error.outcome === 'unknown') return
       }
-      equal((await w.inspect())?.state ?? 'free', 'free', 'the state of the key after an acquire that was not applied')
+      checkEqual(
+        (await w.inspect())?.state ?? 'free',
+        'free',
+        'the state of the key after an acquire that was not applied',
+      )
       await w.granted(b)
     },
   },

@@ -1,8 +1,8 @@
 // Cases for handovers. A handover is an acquire whose field `replaces` names the claim that holds the key. The store
 // ends that claim and grants the key to the new claim in one atomic step.
 import type { CaseDefinition } from './case.js'
-import { check, equal, has } from './check.js'
-import { grantAndExpire, risesAbove } from './steps.js'
+import { check, checkEqual, checkFields } from './check.js'
+import { checkTokenAbove, grantAndExpire } from './steps.js'
 
 export const handover: readonly CaseDefinition[] = [
   {
@@ -11,10 +11,10 @@ export const handover: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       const first = await w.granted(a)
       const second = await w.granted(b, { replaces: a })
-      equal(second.replaced, true, 'replaced')
-      risesAbove(second, first.token)
+      checkEqual(second.replaced, true, 'replaced')
+      checkTokenAbove(second, first.token)
       await w.untouched(b, second)
-      equal((await w.inspect())?.holder, w.holder(b), 'the holder')
+      checkEqual((await w.inspect())?.holder, w.holder(b), 'the holder')
       await w.lost(a, ['released'])
       await w.refused(c, 'held')
     },
@@ -27,12 +27,12 @@ export const handover: readonly CaseDefinition[] = [
       await w.granted(a, { meta: 1 })
       const replaces = (await w.inspect({ on: other }))?.claim ?? ''
       const second = await w.granted(b, { replaces, meta: 2 }, other)
-      equal(second.replaced, true, 'replaced')
+      checkEqual(second.replaced, true, 'replaced')
       await w.refused(c, 'held', { replaces, meta: 3 })
-      has(await w.inspect(), { state: 'held', claim: b, token: second.token, meta: 2 }, 'the record')
+      checkFields(await w.inspect(), { state: 'held', claim: b, token: second.token, meta: 2 }, 'the record')
       await w.lost(a)
       await w.granted(d, { replaces: b, meta: 4 })
-      has(await w.inspect({ on: other }), { state: 'held', claim: d, meta: 4 }, 'the record')
+      checkFields(await w.inspect({ on: other }), { state: 'held', claim: d, meta: 4 }, 'the record')
     },
   },
   {
@@ -69,8 +69,8 @@ export const handover: readonly CaseDefinition[] = [
       await w.granted(a)
       const second = await w.granted(b, { replaces: a })
       const again = await w.granted(b, { replaces: a })
-      equal(again.token, second.token, 'the token of the repeat')
-      equal(again.replaced, true, 'replaced in the repeated response')
+      checkEqual(again.token, second.token, 'the token of the repeat')
+      checkEqual(again.replaced, true, 'replaced in the repeated response')
       await w.untouched(b, second)
     },
   },
@@ -80,8 +80,8 @@ export const handover: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       const first = await grantAndExpire(w, a)
       const second = await w.granted(b, { replaces: a })
-      equal(second.replaced, false, 'replaced')
-      risesAbove(second, first.token)
+      checkEqual(second.replaced, false, 'replaced')
+      checkTokenAbove(second, first.token)
     },
   },
   {
@@ -91,7 +91,7 @@ export const handover: readonly CaseDefinition[] = [
       await grantAndExpire(w, a)
       const taken = await w.granted(c)
       const held = await w.refused(b, 'held', { replaces: a })
-      equal(held.replaced, false, 'replaced')
+      checkEqual(held.replaced, false, 'replaced')
       await w.untouched(c, taken)
     },
   },

@@ -1,9 +1,9 @@
 // Cases for a "last renewal", which is a renewal with `last: true`. An ordinary renewal never shortens a lease. After a
 // last renewal, the lease expires when the requested ttl is over, even if more time was left before.
 import type { CaseDefinition } from './case.js'
-import { check, equal } from './check.js'
+import { check, checkEqual } from './check.js'
 import { mayLag } from './lag.js'
-import { grantAndExpire, outlast } from './steps.js'
+import { grantAndExpire, passStoreTime } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** Sends a last renewal, and returns the ttl that the store granted. */
@@ -50,7 +50,7 @@ export const lastRenewal: readonly CaseDefinition[] = [
     needs: ['open'],
     async run(w, [a, b]) {
       await w.granted(a)
-      await outlast(w, await renewedLast(w, a, w.ttlMs))
+      await passStoreTime(w, await renewedLast(w, a, w.ttlMs))
       await w.granted(b, {}, await w.open())
     },
   },
@@ -74,7 +74,7 @@ export const lastRenewal: readonly CaseDefinition[] = [
       const grant = await w.granted(a)
       await renewedLast(w, a, w.longMs)
       const ttlMs = await renewedLast(w, a, w.ttlMs)
-      equal((await w.inspect())?.changes, 1, 'the number of changes')
+      checkEqual((await w.inspect())?.changes, 1, 'the number of changes')
       await w.expire({ ...grant, ttlMs })
       await w.granted(b)
     },

@@ -2,12 +2,12 @@
 // place that an earlier waiter needs. When there is room for several waiters, the store must wake them all. In this
 // file, a "reader" is a request with a high limit, and a "writer" is a request with `limit: 1`.
 import type { CaseDefinition } from './case.js'
-import { equal } from './check.js'
-import { outlast, patient, polling } from './steps.js'
+import { checkEqual } from './check.js'
+import { passStoreTime, queuedWithLongPoll, queuedWithShortPoll } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** A request that keeps its place in the queue for longer than any case takes. */
-const queued = (w: ConformanceWorld, limit: number) => ({ limit, ...patient(w) })
+const queued = (w: ConformanceWorld, limit: number) => ({ limit, ...queuedWithLongPoll(w) })
 
 /** Queues two readers, then checks that `change` wakes both and that they can acquire the key in any order. */
 async function wakesBothReaders(w: ConformanceWorld, change: () => Promise<unknown>): Promise<void> {
@@ -19,7 +19,7 @@ async function wakesBothReaders(w: ConformanceWorld, change: () => Promise<unkno
   await change()
   await w.until(() => watches.every((watch) => watch.wakeUps > 0), 'a wake-up for each reader')
   for (const claim of readers.reverse()) await w.granted(claim, queued(w, 9))
-  equal(await w.waiters(), [], 'the queue')
+  checkEqual(await w.waiters(), [], 'the queue')
 }
 
 export const limitQueue: readonly CaseDefinition[] = [
@@ -34,7 +34,7 @@ export const limitQueue: readonly CaseDefinition[] = [
       await w.granted(c, { limit: 2 })
       await w.refused(d, 'held', queued(w, 2))
       await w.granted(b, queued(w, 2))
-      equal(await w.waiters(), [w.holder(d)], 'the queue')
+      checkEqual(await w.waiters(), [w.holder(d)], 'the queue')
     },
   },
   {
@@ -55,8 +55,8 @@ export const limitQueue: readonly CaseDefinition[] = [
     title: 'a waiting writer that has stopped polling holds back no readers, although the key is never free',
     async run(w, [a, writer, c]) {
       await w.granted(a, { limit: 9 })
-      await w.refused(writer, 'held', polling(w))
-      await outlast(w, 2 * w.ttlMs)
+      await w.refused(writer, 'held', queuedWithShortPoll(w))
+      await passStoreTime(w, 2 * w.ttlMs)
       await w.granted(c, { limit: 9 })
     },
   },
@@ -86,9 +86,9 @@ export const limitQueue: readonly CaseDefinition[] = [
     async run(w, [a, b, writer]) {
       await w.granted(a, { limit: 9 })
       await w.granted(b, { limit: 2 })
-      await w.refused(writer, 'held', polling(w))
+      await w.refused(writer, 'held', queuedWithShortPoll(w))
       await wakesBothReaders(w, async () => {
-        await outlast(w, 2 * w.ttlMs)
+        await passStoreTime(w, 2 * w.ttlMs)
         await w.freed(b)
       })
     },

@@ -1,6 +1,6 @@
 // Cases for the option `limit`, which lets several claims hold one key, each with its own token and expiry.
 import type { CaseDefinition } from './case.js'
-import { check, equal, has } from './check.js'
+import { check, checkEqual, checkFields } from './check.js'
 
 const two = { limit: 2 }
 const three = { limit: 3 }
@@ -12,7 +12,7 @@ export const limit: readonly CaseDefinition[] = [
     async run(w, [a, b, c, d]) {
       await w.granted(a, two)
       const { token } = await w.granted(b, two)
-      has(await w.refused(c, 'held', two), { holder: w.holder(a), token }, 'the refusal')
+      checkFields(await w.refused(c, 'held', two), { holder: w.holder(a), token }, 'the refusal')
       await w.freed(a)
       await w.granted(c, two)
       await w.refused(d, 'held', two)
@@ -24,7 +24,7 @@ export const limit: readonly CaseDefinition[] = [
     title: 'of twelve concurrent requests with limit 3, exactly three are granted',
     async run(w) {
       const answers = await Promise.all([...w.claims(), ...w.claims()].map((claim) => w.acquire(claim, three)))
-      equal(answers.filter(({ is }) => is === 'granted').length, 3, 'the number of grants')
+      checkEqual(answers.filter(({ is }) => is === 'granted').length, 3, 'the number of grants')
     },
   },
   {
@@ -52,7 +52,7 @@ export const limit: readonly CaseDefinition[] = [
       await w.refused(c, 'held', { limit: 1 })
       await w.freed(b)
       await w.untouched(c, await w.granted(c, { limit: 1 }))
-      equal((await w.inspect())?.holders, undefined, 'holders of a key that is held exclusively')
+      checkEqual((await w.inspect())?.holders, undefined, 'holders of a key that is held exclusively')
     },
   },
   {
@@ -75,7 +75,7 @@ export const limit: readonly CaseDefinition[] = [
       const first = await w.granted(a, two)
       await w.granted(b, two)
       for (const ttlMs of [3 * w.longMs, w.longMs])
-        equal((await w.granted(a, { ...two, ttlMs })).token, first.token, 'the token of the repeat')
+        checkEqual((await w.granted(a, { ...two, ttlMs })).token, first.token, 'the token of the repeat')
       const [{ remainingMs = 0 } = {}] = await w.sharedBy(a, b)
       check(remainingMs > 2 * w.longMs, `the longest ttl should count, but ${remainingMs} ms remain`)
     },
@@ -86,7 +86,7 @@ export const limit: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       await w.granted(a, two)
       const short = await w.granted(b, { ...two, ttlMs: w.ttlMs })
-      equal((await w.renew(a)).is, 'renewed', 'the renewal')
+      checkEqual((await w.renew(a)).is, 'renewed', 'the renewal')
       await w.expire(short)
       await w.sharedBy(a)
       await w.lost(b, ['expired'])
@@ -104,7 +104,7 @@ export const limit: readonly CaseDefinition[] = [
       const short = await w.granted(b, { ...two, ttlMs: w.ttlMs })
       await w.freed(a)
       await w.expire(short)
-      equal(await w.listed(), [], 'the held keys')
+      checkEqual(await w.listed(), [], 'the held keys')
       await w.untouched(c, await w.granted(c))
     },
   },
@@ -118,9 +118,9 @@ export const limit: readonly CaseDefinition[] = [
         { key: w.key, claim: c, ttlMs: w.longMs },
         { key: w.key, claim: b, ttlMs: w.longMs },
       ])
-      equal(outcomes.map(({ is }) => is).join(), 'renewed,lost,renewed', 'the outcomes')
+      checkEqual(outcomes.map(({ is }) => is).join(), 'renewed,lost,renewed', 'the outcomes')
       const hours = (await w.sharedBy(a, b)).map(({ remainingMs }) => Math.round(remainingMs / w.longMs))
-      equal(hours, [3, 2], 'the remaining hours')
+      checkEqual(hours, [3, 2], 'the remaining hours')
     },
   },
   {
@@ -130,7 +130,7 @@ export const limit: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       const grant = await w.granted(a, two)
       await w.granted(b, two)
-      equal((await w.renew(a, { ttlMs: w.ttlMs, last: true })).is, 'renewed', 'the last renewal')
+      checkEqual((await w.renew(a, { ttlMs: w.ttlMs, last: true })).is, 'renewed', 'the last renewal')
       await w.expire({ ...grant, ttlMs: w.ttlMs })
       await w.sharedBy(b)
     },
@@ -156,10 +156,10 @@ export const limit: readonly CaseDefinition[] = [
     async run(w, [a, b, c, d]) {
       for (const claim of [a, b]) await w.granted(claim, two)
       const grant = await w.granted(c, { ...two, replaces: a })
-      equal(grant.replaced, true, 'replaced')
-      equal(await w.granted(c, { ...two, replaces: a }), grant, 'the repeated handover')
+      checkEqual(grant.replaced, true, 'replaced')
+      checkEqual(await w.granted(c, { ...two, replaces: a }), grant, 'the repeated handover')
       await w.sharedBy(b, c)
-      equal((await w.refused(d, 'held', { replaces: c })).replaced, true, 'replaced')
+      checkEqual((await w.refused(d, 'held', { replaces: c })).replaced, true, 'replaced')
       await w.sharedBy(b)
     },
   },
@@ -179,16 +179,16 @@ export const limit: readonly CaseDefinition[] = [
     title: 'revoke stops the renewals of all current holders, which keep their places until they release',
     async run(w, [a, b, c]) {
       for (const claim of [a, b]) await w.granted(claim, two)
-      equal((await w.store.revoke(w.key))?.holders?.length, 2, 'the number of revoked holders')
+      checkEqual((await w.store.revoke(w.key))?.holders?.length, 2, 'the number of revoked holders')
       for (const claim of [a, b]) await w.lost(claim, ['revoked'])
       await w.refused(b, 'revoked', two)
       await w.refused(c, 'held', two)
       await w.freed(a)
       await w.granted(c, two)
-      equal((await w.renew(c)).is, 'renewed', 'the renewal of a later holder')
-      has(await w.inspect(), { revoked: true }, 'the record with a revoked holder')
+      checkEqual((await w.renew(c)).is, 'renewed', 'the renewal of a later holder')
+      checkFields(await w.inspect(), { revoked: true }, 'the record with a revoked holder')
       await w.freed(b)
-      has(await w.inspect(), { revoked: false }, 'the record after the revoked holders have left')
+      checkFields(await w.inspect(), { revoked: false }, 'the record after the revoked holders have left')
     },
   },
   {
@@ -212,14 +212,14 @@ export const limit: readonly CaseDefinition[] = [
       const first = await w.granted(a, two)
       const { token } = await w.granted(b, { ...asked, ttlMs: 2 * w.longMs })
       const [oldest = null, newest = null] = await w.sharedBy(a, b)
-      has(oldest, { holder: w.holder(a), token: first.token, limit: 2, meta: null }, 'the first holder')
-      has(newest, { ...asked, token }, 'the second holder')
+      checkFields(oldest, { holder: w.holder(a), token: first.token, limit: 2, meta: null }, 'the first holder')
+      checkFields(newest, { ...asked, token }, 'the second holder')
       const record = await w.inspect()
-      has(record, { state: 'held', claim: a, holder: w.holder(a), token, changes: 2, meta: null }, 'the record')
-      equal(Math.round((record?.remainingMs ?? 0) / w.longMs), 2, 'the hours until the last holder expires')
+      checkFields(record, { state: 'held', claim: a, holder: w.holder(a), token, changes: 2, meta: null }, 'the record')
+      checkEqual(Math.round((record?.remainingMs ?? 0) / w.longMs), 2, 'the hours until the last holder expires')
       const listed: unknown[] = []
       for await (const { holders } of w.store.list({ prefix: w.key })) listed.push(holders?.map(({ claim }) => claim))
-      equal(listed, [[a, b]], 'the holders that list shows')
+      checkEqual(listed, [[a, b]], 'the holders that list shows')
     },
   },
   {

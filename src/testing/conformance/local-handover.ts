@@ -3,8 +3,8 @@
 // previous token plus 1, which the store has reserved for this purpose.
 import type { Granted } from '../../protocol/contract.js'
 import type { CaseDefinition } from './case.js'
-import { equal } from './check.js'
-import { grantAndExpire, grantAndQueue, patient, risesAbove } from './steps.js'
+import { checkEqual } from './check.js'
+import { checkTokenAbove, grantAndExpire, grantAndQueue, queuedWithLongPoll } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 const handoverFrom = (claim: string, { token }: Granted) => ({ succeeds: { claim, token: token + 1 } })
@@ -12,7 +12,7 @@ const handoverFrom = (claim: string, { token }: Granted) => ({ succeeds: { claim
 /** Grants the key to `a` and hands it over to `b`. Returns both grants. */
 async function succeeded(w: ConformanceWorld, a: string, b: string): Promise<[Granted, Granted]> {
   const first = await w.granted(a)
-  equal((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
+  checkEqual((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
   return [first, { ...first, token: first.token + 1 }]
 }
 
@@ -27,7 +27,7 @@ export const localHandover: readonly CaseDefinition[] = [
       await w.refused(a, 'ended')
       await w.refused(c, 'held')
       await w.freed(b)
-      risesAbove(await w.granted(c), second.token)
+      checkTokenAbove(await w.granted(c), second.token)
     },
   },
   {
@@ -36,9 +36,9 @@ export const localHandover: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       const first = await grantAndExpire(w, a)
       const second = await w.granted(b)
-      risesAbove(second, first.token + 1)
+      checkTokenAbove(second, first.token + 1)
       await w.withdraw(b)
-      risesAbove(await w.granted(c), second.token + 1)
+      checkTokenAbove(await w.granted(c), second.token + 1)
     },
   },
   {
@@ -46,9 +46,9 @@ export const localHandover: readonly CaseDefinition[] = [
     title: 'a repeated local handover is a renewal: it keeps the token and counts as one grant',
     async run(w, [a, b]) {
       const [first, second] = await succeeded(w, a, b)
-      equal((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the repeated renewal')
+      checkEqual((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the repeated renewal')
       await w.untouched(b, second)
-      equal((await w.inspect())?.changes, 2, 'the number of grants')
+      checkEqual((await w.inspect())?.changes, 2, 'the number of grants')
       await w.freed(b)
       await w.lost(b, ['released'], handoverFrom(a, first))
     },
@@ -58,8 +58,8 @@ export const localHandover: readonly CaseDefinition[] = [
     title: 'a local handover starts a new ttl, which a repeat does not shorten',
     async run(w, [a, b, c]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
-      equal((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
-      equal((await w.renew(b, { ...handoverFrom(a, first), ttlMs: w.ttlMs })).is, 'renewed', 'the repeat')
+      checkEqual((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
+      checkEqual((await w.renew(b, { ...handoverFrom(a, first), ttlMs: w.ttlMs })).is, 'renewed', 'the repeat')
       await w.expire(first)
       await w.refused(c, 'held')
     },
@@ -70,7 +70,7 @@ export const localHandover: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       const first = await grantAndExpire(w, a)
       await w.lost(b, ['expired'], handoverFrom(a, first))
-      equal((await w.inspect())?.state, 'free', 'the state')
+      checkEqual((await w.inspect())?.state, 'free', 'the state')
       await w.untouched(c, await w.granted(c))
     },
   },
@@ -103,7 +103,7 @@ export const localHandover: readonly CaseDefinition[] = [
       await w.untouched(a, first)
       await w.withdraw(a)
       await w.lost(c, ['released'], handoverFrom(a, first))
-      equal((await w.inspect())?.state, 'free', 'the state')
+      checkEqual((await w.inspect())?.state, 'free', 'the state')
     },
   },
   {
@@ -114,7 +114,7 @@ export const localHandover: readonly CaseDefinition[] = [
       await w.store.revoke(w.key)
       await w.lost(b, ['revoked'], handoverFrom(a, first))
       await w.refused(c, 'held')
-      equal((await w.inspect())?.claim, a, 'the claim on record')
+      checkEqual((await w.inspect())?.claim, a, 'the claim on record')
     },
   },
   {
@@ -123,11 +123,11 @@ export const localHandover: readonly CaseDefinition[] = [
     needs: ['fair'],
     async run(w, [a, b, c, d]) {
       const first = await grantAndQueue(w, a, [c])
-      equal((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
-      equal(await w.waiters(), [w.holder(c)], 'the queue')
+      checkEqual((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
+      checkEqual(await w.waiters(), [w.holder(c)], 'the queue')
       await w.freed(b)
       await w.refused(d, 'reserved')
-      await w.granted(c, patient(w))
+      await w.granted(c, queuedWithLongPoll(w))
     },
   },
 ]

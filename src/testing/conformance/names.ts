@@ -1,7 +1,7 @@
 // G11: names are exact. Two different keys never share a lease, and a key is returned exactly as it was sent.
 import type { CaseDefinition } from './case.js'
-import { equal } from './check.js'
-import { patient } from './steps.js'
+import { checkEqual } from './check.js'
+import { queuedWithLongPoll } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** Names that a store might truncate, case-fold, split or treat as a pattern. */
@@ -43,15 +43,15 @@ export const names: readonly CaseDefinition[] = [
       await w.forAll(keys, (key) => w.granted(claimOf(key), { key }))
       await w.forAll(keys, async (key) => {
         const record = await w.inspect({ key })
-        equal(
+        checkEqual(
           [record?.key, record?.claim],
           [key, claimOf(key)],
           `key and claim of the record of ${JSON.stringify(key)}`,
         )
       })
-      equal((await w.listed()).sort(), [...keys].sort(), 'the keys that list returns')
+      checkEqual((await w.listed()).sort(), [...keys].sort(), 'the keys that list returns')
       const outcomes = await w.store.renew(keys.map((key) => ({ key, claim: claimOf(key), ttlMs: w.longMs })))
-      equal(
+      checkEqual(
         keys.filter((_, i) => outcomes[i]?.is !== 'renewed'),
         [],
         'the keys that were not renewed',
@@ -100,7 +100,7 @@ export const names: readonly CaseDefinition[] = [
     title: 'the internal names of a store do not collide with the keys of users',
     async run(w, [a, b, c]) {
       await w.granted(a)
-      await w.refused(b, ['held'], w.store.capabilities.fair ? patient(w) : {})
+      await w.refused(b, ['held'], w.store.capabilities.fair ? queuedWithLongPoll(w) : {})
       await w.withdraw(c)
       const beside = [
         'queue',

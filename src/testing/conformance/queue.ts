@@ -1,7 +1,7 @@
 // The queue serves waiting claims first in, first out. A free key is reserved for the first of them.
 import type { CaseDefinition } from './case.js'
-import { check, equal } from './check.js'
-import { grantAndQueue, patient, risesAbove } from './steps.js'
+import { check, checkEqual } from './check.js'
+import { checkTokenAbove, grantAndQueue, queuedWithLongPoll } from './steps.js'
 
 export const queue: readonly CaseDefinition[] = [
   {
@@ -10,16 +10,16 @@ export const queue: readonly CaseDefinition[] = [
     async run(w, [a, b, c, d]) {
       await grantAndQueue(w, a, [b, c, d])
       await w.freed(a)
-      await w.refused(d, 'reserved', patient(w))
-      await w.refused(c, 'reserved', patient(w))
-      await w.granted(b, patient(w))
-      await w.refused(d, 'held', patient(w))
+      await w.refused(d, 'reserved', queuedWithLongPoll(w))
+      await w.refused(c, 'reserved', queuedWithLongPoll(w))
+      await w.granted(b, queuedWithLongPoll(w))
+      await w.refused(d, 'held', queuedWithLongPoll(w))
       await w.freed(b)
-      await w.refused(d, 'reserved', patient(w))
-      await w.granted(c, patient(w))
+      await w.refused(d, 'reserved', queuedWithLongPoll(w))
+      await w.granted(c, queuedWithLongPoll(w))
       await w.freed(c)
-      await w.granted(d, patient(w))
-      equal(await w.waiters(), [], 'the queue in the end')
+      await w.granted(d, queuedWithLongPoll(w))
+      checkEqual(await w.waiters(), [], 'the queue in the end')
     },
   },
   {
@@ -27,10 +27,10 @@ export const queue: readonly CaseDefinition[] = [
     title: 'a refused request joins the end of the queue, but only if it has the field queue',
     async run(w, [a, b, c, d]) {
       await w.granted(a)
-      await w.refused(b, 'held', patient(w))
+      await w.refused(b, 'held', queuedWithLongPoll(w))
       await w.refused(c, 'held')
-      await w.refused(d, 'held', patient(w))
-      equal(await w.waiters(), [w.holder(b), w.holder(d)], 'the queue')
+      await w.refused(d, 'held', queuedWithLongPoll(w))
+      checkEqual(await w.waiters(), [w.holder(b), w.holder(d)], 'the queue')
     },
   },
   {
@@ -38,13 +38,13 @@ export const queue: readonly CaseDefinition[] = [
     title: 'a claim that polls repeatedly is queued once, and keeps its place',
     async run(w, [a, b, c]) {
       await grantAndQueue(w, a, [b, c])
-      for (let ask = 0; ask < 3; ask++) await w.refused(b, 'held', patient(w))
-      equal(await w.waiters(), [w.holder(b), w.holder(c)], 'the queue')
+      for (let ask = 0; ask < 3; ask++) await w.refused(b, 'held', queuedWithLongPoll(w))
+      checkEqual(await w.waiters(), [w.holder(b), w.holder(c)], 'the queue')
       await w.freed(a)
-      await w.granted(b, patient(w))
-      equal(await w.waiters(), [w.holder(c)], 'the queue after the first was served')
+      await w.granted(b, queuedWithLongPoll(w))
+      checkEqual(await w.waiters(), [w.holder(c)], 'the queue after the first was served')
       await w.freed(b)
-      await w.granted(c, patient(w))
+      await w.granted(c, queuedWithLongPoll(w))
     },
   },
   {
@@ -54,7 +54,7 @@ export const queue: readonly CaseDefinition[] = [
       await grantAndQueue(w, a, [b])
       await w.freed(a)
       const held = await w.refused(c, 'reserved')
-      equal(held.holder, w.holder(b), 'the waiter for which the key is reserved')
+      checkEqual(held.holder, w.holder(b), 'the waiter for which the key is reserved')
       check(held.remainingMs > 0, `the reservation should have time left, but remainingMs is ${held.remainingMs}`)
       await w.granted(b)
     },
@@ -64,11 +64,11 @@ export const queue: readonly CaseDefinition[] = [
     title: 'when the holder dies, its expiry passes the turn to the head of the queue',
     async run(w, [a, b, c]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.refused(b, 'held', patient(w))
+      await w.refused(b, 'held', queuedWithLongPoll(w))
       await w.expire(grant)
-      await w.refused(c, 'reserved', patient(w))
-      await w.granted(b, patient(w))
-      equal(await w.waiters(), [w.holder(c)], 'the queue')
+      await w.refused(c, 'reserved', queuedWithLongPoll(w))
+      await w.granted(b, queuedWithLongPoll(w))
+      checkEqual(await w.waiters(), [w.holder(c)], 'the queue')
     },
   },
   {
@@ -76,15 +76,15 @@ export const queue: readonly CaseDefinition[] = [
     title: 'a handover is refused (reserved) if another claim is queued, and the old claim still ends',
     async run(w, [a, b, c]) {
       const first = await grantAndQueue(w, a, [c])
-      const held = await w.refused(b, 'reserved', { replaces: a, ...patient(w) })
-      equal(held.replaced, true, 'replaced')
+      const held = await w.refused(b, 'reserved', { replaces: a, ...queuedWithLongPoll(w) })
+      checkEqual(held.replaced, true, 'replaced')
       await w.lost(a, ['released'])
       await w.refused(a, 'ended')
-      const second = await w.granted(c, patient(w))
-      risesAbove(second, first.token)
-      equal(await w.waiters(), [w.holder(b)], 'the queue')
+      const second = await w.granted(c, queuedWithLongPoll(w))
+      checkTokenAbove(second, first.token)
+      checkEqual(await w.waiters(), [w.holder(b)], 'the queue')
       await w.freed(c)
-      await w.granted(b, patient(w))
+      await w.granted(b, queuedWithLongPoll(w))
     },
   },
   {
@@ -94,7 +94,7 @@ export const queue: readonly CaseDefinition[] = [
       await grantAndQueue(w, a, [b])
       await w.store.revoke(w.key, { force: true })
       await w.refused(c, 'reserved')
-      await w.granted(b, patient(w))
+      await w.granted(b, queuedWithLongPoll(w))
     },
   },
   {
@@ -103,11 +103,11 @@ export const queue: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       await grantAndQueue(w, a, [b, c])
       await w.freed(a)
-      const first = await w.granted(b, patient(w))
-      const again = await w.granted(b, patient(w))
-      equal(again.token, first.token, 'the token of the repeat')
-      equal(await w.waiters(), [w.holder(c)], 'the queue')
-      await w.refused(c, 'held', patient(w))
+      const first = await w.granted(b, queuedWithLongPoll(w))
+      const again = await w.granted(b, queuedWithLongPoll(w))
+      checkEqual(again.token, first.token, 'the token of the repeat')
+      checkEqual(await w.waiters(), [w.holder(c)], 'the queue')
+      await w.refused(c, 'held', queuedWithLongPoll(w))
     },
   },
   {
@@ -117,14 +117,14 @@ export const queue: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       const other = await w.open()
       await w.granted(a)
-      await w.refused(b, 'held', patient(w), other)
-      await w.refused(c, 'held', patient(w))
+      await w.refused(b, 'held', queuedWithLongPoll(w), other)
+      await w.refused(c, 'held', queuedWithLongPoll(w))
       await w.freed(a)
-      await w.refused(c, 'reserved', patient(w))
-      await w.granted(b, patient(w), other)
+      await w.refused(c, 'reserved', queuedWithLongPoll(w))
+      await w.granted(b, queuedWithLongPoll(w), other)
       await w.freed(b, { on: other })
-      await w.refused(b, 'ended', patient(w), other)
-      await w.granted(c, patient(w))
+      await w.refused(b, 'ended', queuedWithLongPoll(w), other)
+      await w.granted(c, queuedWithLongPoll(w))
     },
   },
 ]

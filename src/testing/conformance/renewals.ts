@@ -1,6 +1,6 @@
 // Cases for renewing many leases in one call. Each lease gets its own outcome, in the order of the requests.
 import type { CaseDefinition } from './case.js'
-import { check, equal } from './check.js'
+import { check, checkEqual } from './check.js'
 
 export const renewals: readonly CaseDefinition[] = [
   {
@@ -22,7 +22,7 @@ export const renewals: readonly CaseDefinition[] = [
       const outcomes = await w.store.renew(asked.map((name) => ({ key: key(name), claim: a, ttlMs: w.longMs })))
       const reasons = outcomes.map((outcome) => (outcome.is === 'lost' ? outcome.reason : outcome.is))
       const expected = ['renewed', 'taken', 'expired', 'expired', 'renewed', 'revoked', 'released', 'renewed']
-      equal(reasons, expected, `the outcomes of renewing ${asked.join(', ')}`)
+      checkEqual(reasons, expected, `the outcomes of renewing ${asked.join(', ')}`)
     },
   },
   {
@@ -31,7 +31,7 @@ export const renewals: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       const grant = await w.granted(b)
       const outcomes = await w.store.renew([a, b, a].map((claim) => ({ key: w.key, claim, ttlMs: w.longMs })))
-      equal(
+      checkEqual(
         outcomes.map((outcome) => outcome.is),
         ['lost', 'renewed', 'lost'],
         'the outcomes of a, b and a',
@@ -55,7 +55,7 @@ export const renewals: readonly CaseDefinition[] = [
     title: 'renewing nothing gives no outcome, and is no error',
     aboutFault: false,
     async run(w) {
-      equal(await w.store.renew([]), [], 'the outcomes')
+      checkEqual(await w.store.renew([]), [], 'the outcomes')
     },
   },
   {

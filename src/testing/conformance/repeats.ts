@@ -1,7 +1,7 @@
 // G3: if the holder repeats its acquire, the store answers with the same token and never shortens the lease. A client
 // can therefore retry after a lost reply, and a duplicated request does no harm. The same holds for a release.
 import type { CaseDefinition } from './case.js'
-import { check, equal } from './check.js'
+import { check, checkEqual } from './check.js'
 
 export const repeats: readonly CaseDefinition[] = [
   {
@@ -10,8 +10,8 @@ export const repeats: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       const first = await w.granted(a)
       const again = await w.granted(a)
-      equal(again.token, first.token, 'the token of the repeat')
-      equal((await w.inspect())?.changes, 1, 'the number of grants')
+      checkEqual(again.token, first.token, 'the token of the repeat')
+      checkEqual((await w.inspect())?.changes, 1, 'the number of grants')
       await w.refused(b, 'held')
     },
   },
@@ -20,7 +20,7 @@ export const repeats: readonly CaseDefinition[] = [
     title: 'two copies of one acquire that arrive together get one token',
     async run(w, [a]) {
       const [one, two] = await Promise.all([w.granted(a), w.granted(a)])
-      equal(two.token, one.token, 'the token of the second copy')
+      checkEqual(two.token, one.token, 'the token of the second copy')
       await w.untouched(a, one)
     },
   },
@@ -52,7 +52,7 @@ export const repeats: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       const first = await w.granted(a)
       const short = await w.granted(a, { ttlMs: w.ttlMs })
-      equal(short.token, first.token, 'the token of the repeat')
+      checkEqual(short.token, first.token, 'the token of the repeat')
       await w.expire({ ...short, ttlMs: w.ttlMs })
       await w.refused(b, 'held')
       await w.untouched(a, first)

@@ -1,9 +1,9 @@
 // Cases for `revoke`. The store refuses to renew a revoked lease, but keeps the key taken until the lease expires or is
 // released. This gives the holder time to stop. With the option `force`, the key is free at once.
 import type { CaseDefinition } from './case.js'
-import { equal, has } from './check.js'
+import { checkEqual, checkFields } from './check.js'
 import { lagMs, mayLag } from './lag.js'
-import { grantAndExpire, risesAbove } from './steps.js'
+import { checkTokenAbove, grantAndExpire } from './steps.js'
 
 export const revocation: readonly CaseDefinition[] = [
   {
@@ -12,14 +12,14 @@ export const revocation: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
       const record = await w.store.revoke(w.key)
-      has(record, { state: 'held', claim: a, token: first.token }, 'the record returned by revoke')
+      checkFields(record, { state: 'held', claim: a, token: first.token }, 'the record returned by revoke')
       await w.refused(b, 'held')
       await w.lost(a, ['revoked'])
       await w.expire(first)
       await w.lost(a)
       const second = await w.granted(b)
-      risesAbove(second, first.token)
-      equal((await w.renew(b)).is, 'renewed', 'the renewal of the next holder')
+      checkTokenAbove(second, first.token)
+      checkEqual((await w.renew(b)).is, 'renewed', 'the renewal of the next holder')
     },
   },
   {
@@ -50,15 +50,19 @@ export const revocation: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       await w.granted(a)
       await w.store.revoke(w.key)
-      has(await w.inspect(), { state: 'held', claim: a, revoked: true }, 'the record of the revoked lease')
+      checkFields(await w.inspect(), { state: 'held', claim: a, revoked: true }, 'the record of the revoked lease')
       await w.freed(a)
       await w.granted(b)
-      has(await w.inspect(), { state: 'held', claim: b, revoked: false }, 'the record of the next lease')
+      checkFields(await w.inspect(), { state: 'held', claim: b, revoked: false }, 'the record of the next lease')
       await w.freed(b)
       const grant = await w.granted(c, { ttlMs: w.ttlMs })
       await w.store.revoke(w.key)
       await w.expire(grant)
-      has(await w.inspect(), { state: 'free', revoked: false }, 'the record of a revoked lease that has expired')
+      checkFields(
+        await w.inspect(),
+        { state: 'free', revoked: false },
+        'the record of a revoked lease that has expired',
+      )
     },
   },
   {
@@ -68,9 +72,9 @@ export const revocation: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       const first = await w.granted(a)
       const record = await w.store.revoke(w.key, { force: true })
-      has(record, { state: 'held', claim: a, token: first.token }, 'the record returned by revoke')
+      checkFields(record, { state: 'held', claim: a, token: first.token }, 'the record returned by revoke')
       const second = await w.granted(b)
-      risesAbove(second, first.token)
+      checkTokenAbove(second, first.token)
       await w.lost(a, ['revoked'])
       await w.refused(a, 'ended')
       await w.release(a)
@@ -90,15 +94,15 @@ export const revocation: readonly CaseDefinition[] = [
     id: 'G1-revoking-nobody',
     title: 'revoking a free key returns null, and does not affect the next holder',
     async run(w, [a, b]) {
-      equal(await w.store.revoke(w.key), null, 'revoking a key never seen')
+      checkEqual(await w.store.revoke(w.key), null, 'revoking a key never seen')
       await grantAndExpire(w, a)
-      equal(await w.store.revoke(w.key), null, 'revoking an expired lease')
-      equal(await w.store.revoke(w.key, { force: true }), null, 'revoking an expired lease by force')
+      checkEqual(await w.store.revoke(w.key), null, 'revoking an expired lease')
+      checkEqual(await w.store.revoke(w.key, { force: true }), null, 'revoking an expired lease by force')
       if (mayLag(w.store)) await w.passMs(lagMs(w.store, w.ttlMs))
       await w.granted(b)
-      equal((await w.renew(b)).is, 'renewed', 'the renewal of the next holder')
+      checkEqual((await w.renew(b)).is, 'renewed', 'the renewal of the next holder')
       await w.freed(b)
-      equal(await w.store.revoke(w.key), null, 'revoking a released lease')
+      checkEqual(await w.store.revoke(w.key), null, 'revoking a released lease')
     },
   },
 ]

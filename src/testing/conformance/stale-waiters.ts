@@ -1,8 +1,8 @@
 // Cases for queued waiters that have crashed or given up. Such a waiter may delay the waiters behind it only for a
 // bounded time. A waiter that keeps polling must keep its place in the queue.
 import type { CaseDefinition } from './case.js'
-import { check, equal } from './check.js'
-import { grantAndQueue, outlast, patient, polling } from './steps.js'
+import { check, checkEqual } from './check.js'
+import { grantAndQueue, passStoreTime, queuedWithLongPoll, queuedWithShortPoll } from './steps.js'
 
 export const staleWaiters: readonly CaseDefinition[] = [
   {
@@ -10,22 +10,22 @@ export const staleWaiters: readonly CaseDefinition[] = [
     title: 'the first waiter loses its place if it lets its reservation pass, and the next waiter keeps its place',
     async run(w, [a, b, c, d]) {
       await w.granted(a)
-      await w.refused(b, 'held', polling(w))
-      await w.refused(c, 'held', patient(w))
+      await w.refused(b, 'held', queuedWithShortPoll(w))
+      await w.refused(c, 'held', queuedWithLongPoll(w))
       await w.freed(a)
-      const held = await w.refused(c, 'reserved', patient(w))
+      const held = await w.refused(c, 'reserved', queuedWithLongPoll(w))
       check(
         held.remainingMs <= w.ttlMs,
         `the reservation should expire within one poll, but remainingMs is ${held.remainingMs}`,
       )
       await w.passMs(w.ttlMs / 2)
       // The free key is reserved for `b`, the first waiter. A request from `c` must not extend that reservation.
-      await w.acquire(c, patient(w))
-      await outlast(w, w.ttlMs / 2)
+      await w.acquire(c, queuedWithLongPoll(w))
+      await passStoreTime(w, w.ttlMs / 2)
       // If its last request was delayed beyond the reservation, `c` holds the key already.
       await w.refused(d, ['reserved', 'held'])
-      await w.granted(c, patient(w))
-      equal(await w.waiters(), [], 'the queue')
+      await w.granted(c, queuedWithLongPoll(w))
+      checkEqual(await w.waiters(), [], 'the queue')
     },
   },
   {
@@ -33,14 +33,15 @@ export const staleWaiters: readonly CaseDefinition[] = [
     title: 'ten waiters that died together delay a live one by two polls, not by ten reservations',
     async run(w, [a, b]) {
       await w.granted(a)
-      for (let crashed = 0; crashed < 10; crashed++) await w.refused(`crashed ${crashed}`, 'held', polling(w))
-      await w.refused(b, 'held', patient(w))
+      for (let crashed = 0; crashed < 10; crashed++)
+        await w.refused(`crashed ${crashed}`, 'held', queuedWithShortPoll(w))
+      await w.refused(b, 'held', queuedWithLongPoll(w))
       await w.freed(a)
-      await w.refused(b, 'reserved', patient(w))
-      await outlast(w, w.ttlMs)
-      await w.acquire(b, patient(w))
-      await outlast(w, w.ttlMs)
-      await w.granted(b, patient(w))
+      await w.refused(b, 'reserved', queuedWithLongPoll(w))
+      await passStoreTime(w, w.ttlMs)
+      await w.acquire(b, queuedWithLongPoll(w))
+      await passStoreTime(w, w.ttlMs)
+      await w.granted(b, queuedWithLongPoll(w))
     },
   },
   {
@@ -48,13 +49,14 @@ export const staleWaiters: readonly CaseDefinition[] = [
     title: 'waiters that stopped polling while the key was held cause no delay after its release',
     async run(w, [a, b]) {
       await w.granted(a)
-      for (let crashed = 0; crashed < 10; crashed++) await w.refused(`crashed ${crashed}`, 'held', polling(w))
-      await w.refused(b, 'held', patient(w))
-      await outlast(w, w.ttlMs)
-      await outlast(w, w.ttlMs)
-      equal(await w.waiters(), [w.holder(b)], 'the queue')
+      for (let crashed = 0; crashed < 10; crashed++)
+        await w.refused(`crashed ${crashed}`, 'held', queuedWithShortPoll(w))
+      await w.refused(b, 'held', queuedWithLongPoll(w))
+      await passStoreTime(w, w.ttlMs)
+      await passStoreTime(w, w.ttlMs)
+      checkEqual(await w.waiters(), [w.holder(b)], 'the queue')
       await w.freed(a)
-      await w.granted(b, patient(w))
+      await w.granted(b, queuedWithLongPoll(w))
     },
   },
   {
@@ -63,14 +65,14 @@ export const staleWaiters: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       await w.granted(a)
       await w.refused(b, 'held', { queue: { pollMs: 2 * w.ttlMs } })
-      await w.refused(c, 'held', patient(w))
+      await w.refused(c, 'held', queuedWithLongPoll(w))
       for (let poll = 0; poll < 5; poll++) {
-        await outlast(w, w.ttlMs)
+        await passStoreTime(w, w.ttlMs)
         await w.refused(b, 'held', { queue: { pollMs: 2 * w.ttlMs } })
       }
       await w.freed(a)
-      await w.refused(c, 'reserved', patient(w))
-      await w.granted(b, patient(w))
+      await w.refused(c, 'reserved', queuedWithLongPoll(w))
+      await w.granted(b, queuedWithLongPoll(w))
     },
   },
   {
@@ -78,12 +80,12 @@ export const staleWaiters: readonly CaseDefinition[] = [
     title: 'a waiter that polls later than pollMs, but within twice that time, keeps its place',
     async run(w, [a, b, c]) {
       await w.granted(a)
-      await w.refused(b, 'held', polling(w))
-      await w.refused(c, 'held', patient(w))
+      await w.refused(b, 'held', queuedWithShortPoll(w))
+      await w.refused(c, 'held', queuedWithLongPoll(w))
       await w.passMs(1.1 * w.ttlMs)
-      equal(await w.waiters(), [w.holder(b), w.holder(c)], 'the queue before it asks again')
-      await w.refused(b, 'held', patient(w))
-      equal(await w.waiters(), [w.holder(b), w.holder(c)], 'the queue')
+      checkEqual(await w.waiters(), [w.holder(b), w.holder(c)], 'the queue before it asks again')
+      await w.refused(b, 'held', queuedWithLongPoll(w))
+      checkEqual(await w.waiters(), [w.holder(b), w.holder(c)], 'the queue')
     },
   },
   {
@@ -91,14 +93,14 @@ export const staleWaiters: readonly CaseDefinition[] = [
     title: 'each waiter gets a reservation of its own, whatever the previous waiter left unused',
     async run(w, [a, b, c, d]) {
       await w.granted(a)
-      await w.refused(b, 'held', polling(w))
-      await w.refused(c, 'held', patient(w))
+      await w.refused(b, 'held', queuedWithShortPoll(w))
+      await w.refused(c, 'held', queuedWithLongPoll(w))
       await w.freed(a)
-      await w.granted(b, polling(w))
-      await outlast(w, w.ttlMs)
+      await w.granted(b, queuedWithShortPoll(w))
+      await passStoreTime(w, w.ttlMs)
       await w.freed(b)
       await w.refused(d, 'reserved')
-      await w.granted(c, patient(w))
+      await w.granted(c, queuedWithLongPoll(w))
     },
   },
   {
@@ -110,7 +112,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.freed(a)
       await w.prune()
       await w.refused(c, 'reserved')
-      await w.granted(b, patient(w))
+      await w.granted(b, queuedWithLongPoll(w))
     },
   },
   {
@@ -119,11 +121,11 @@ export const staleWaiters: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       await grantAndQueue(w, a, [b, c])
       await w.withdraw(b)
-      equal(await w.waiters(), [w.holder(c)], 'the queue')
-      await w.refused(b, 'ended', patient(w))
-      equal(await w.waiters(), [w.holder(c)], 'the queue after the withdrawn one asked again')
+      checkEqual(await w.waiters(), [w.holder(c)], 'the queue')
+      await w.refused(b, 'ended', queuedWithLongPoll(w))
+      checkEqual(await w.waiters(), [w.holder(c)], 'the queue after the withdrawn one asked again')
       await w.freed(a)
-      await w.granted(c, patient(w))
+      await w.granted(c, queuedWithLongPoll(w))
     },
   },
   {
@@ -131,17 +133,17 @@ export const staleWaiters: readonly CaseDefinition[] = [
     title: 'withdrawing the first waiter passes its reservation to the next immediately',
     async run(w, [a, b, c, d]) {
       await w.granted(a)
-      await w.refused(b, 'held', polling(w))
-      await w.refused(c, 'held', patient(w))
+      await w.refused(b, 'held', queuedWithShortPoll(w))
+      await w.refused(c, 'held', queuedWithLongPoll(w))
       await w.freed(a)
       await w.withdraw(b)
       const held = await w.refused(d, 'reserved')
-      equal(held.holder, w.holder(c), 'the waiter for which the key is reserved')
+      checkEqual(held.holder, w.holder(c), 'the waiter for which the key is reserved')
       check(
         held.remainingMs > w.ttlMs,
         `the next waiter should get a full reservation, but remainingMs is ${held.remainingMs}`,
       )
-      await w.granted(c, patient(w))
+      await w.granted(c, queuedWithLongPoll(w))
     },
   },
   {
@@ -151,7 +153,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await grantAndQueue(w, a, [b])
       await w.withdraw(a)
       await w.refused(c, 'reserved')
-      await w.granted(b, patient(w))
+      await w.granted(b, queuedWithLongPoll(w))
     },
   },
 ]

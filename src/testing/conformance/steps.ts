@@ -6,13 +6,13 @@ import { lagMs } from './lag.js'
 import type { AcquireOverrides, ConformanceWorld } from './world.js'
 
 /** A request that stays in the queue for longer than any case takes. */
-export const patient = (w: ConformanceWorld): AcquireOverrides => ({ queue: { pollMs: w.longMs } })
+export const queuedWithLongPoll = (w: ConformanceWorld): AcquireOverrides => ({ queue: { pollMs: w.longMs } })
 
 /** A request that must be repeated to stay in the queue. The store drops it after `2 * w.ttlMs` without a repeat. */
-export const polling = (w: ConformanceWorld): AcquireOverrides => ({ queue: { pollMs: w.ttlMs } })
+export const queuedWithShortPoll = (w: ConformanceWorld): AcquireOverrides => ({ queue: { pollMs: w.ttlMs } })
 
 /** Waits until `ms` have passed for the store. A store may round durations up, so this waits `ttlMsGrain` longer. */
-export const outlast = (w: ConformanceWorld, ms: number): Promise<void> =>
+export const passStoreTime = (w: ConformanceWorld, ms: number): Promise<void> =>
   w.passMs(ms + w.store.capabilities.ttlMsGrain + lagMs(w.store, w.ttlMs))
 
 /** Grants the key to `claim`, and lets that lease expire. */
@@ -25,11 +25,11 @@ export async function grantAndExpire(w: ConformanceWorld, claim: string): Promis
 /** Grants the key to `holder`, and queues `waiters` in this order with `patient` requests. */
 export async function grantAndQueue(w: ConformanceWorld, holder: string, waiters: readonly string[]): Promise<Granted> {
   const grant = await w.granted(holder)
-  for (const claim of waiters) await w.refused(claim, 'held', patient(w))
+  for (const claim of waiters) await w.refused(claim, 'held', queuedWithLongPoll(w))
   return grant
 }
 
 /** Throws unless the token of the grant is higher than `earlierToken`. */
-export function risesAbove({ token }: Granted, earlierToken: number): void {
+export function checkTokenAbove({ token }: Granted, earlierToken: number): void {
   check(token > earlierToken, `the token should be above ${earlierToken}, but is ${token}`)
 }

@@ -1,8 +1,8 @@
 // G2: each new holder gets a higher token, whatever happened to the key in between.
 import type { CaseDefinition } from './case.js'
-import { check, equal, rejects } from './check.js'
+import { check, checkEqual, checkRejects } from './check.js'
 import { mayLag } from './lag.js'
-import { outlast, risesAbove } from './steps.js'
+import { checkTokenAbove, passStoreTime } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** Builds a case in which `a` holds the key, `between` ends that lease, and `b` must then get a higher token. */
@@ -55,7 +55,7 @@ export const tokens: readonly CaseDefinition[] = [
       await w.freed(a)
       await w.store.close()
       const again = await w.open()
-      risesAbove(await w.granted(b, {}, again), first.token)
+      checkTokenAbove(await w.granted(b, {}, again), first.token)
     },
   },
   {
@@ -81,9 +81,9 @@ export const tokens: readonly CaseDefinition[] = [
     title: 'a renewal does not change the token',
     async run(w, [a]) {
       const grant = await w.granted(a)
-      for (let round = 0; round < 3; round++) equal((await w.renew(a)).is, 'renewed', 'the renewal')
+      for (let round = 0; round < 3; round++) checkEqual((await w.renew(a)).is, 'renewed', 'the renewal')
       await w.untouched(a, grant)
-      equal((await w.inspect())?.changes, 1, 'the number of grants')
+      checkEqual((await w.inspect())?.changes, 1, 'the number of grants')
     },
   },
   {
@@ -95,7 +95,7 @@ export const tokens: readonly CaseDefinition[] = [
         const held = await w.refused(b, 'held')
         // A lagging node may have granted a higher token than the majority.
         if (mayLag(w.store) && held.token > grant.token) continue
-        equal(held.token, grant.token, 'the highest token granted so far')
+        checkEqual(held.token, grant.token, 'the highest token granted so far')
       }
       await w.untouched(a, grant)
     },
@@ -109,7 +109,7 @@ export const tokens: readonly CaseDefinition[] = [
       const first = await w.granted(a, { tokenFloor: floor })
       check(first.token >= floor, `the token should be at least ${floor}, but is ${first.token}`)
       await w.freed(a)
-      risesAbove(await w.granted(b), first.token)
+      checkTokenAbove(await w.granted(b), first.token)
     },
   },
   {
@@ -130,9 +130,13 @@ export const tokens: readonly CaseDefinition[] = [
     needs: ['tokenFloor'],
     async run(w, [a, b]) {
       const first = await w.granted(a, { tokenFloor: await farAbove(w) })
-      equal((await w.granted(a, { tokenFloor: 1 })).token, first.token, 'the token after a repeat with a low floor')
+      checkEqual(
+        (await w.granted(a, { tokenFloor: 1 })).token,
+        first.token,
+        'the token after a repeat with a low floor',
+      )
       await w.freed(a)
-      risesAbove(await w.granted(b, { tokenFloor: 1 }), first.token)
+      checkTokenAbove(await w.granted(b, { tokenFloor: 1 }), first.token)
     },
   },
   {
@@ -141,18 +145,18 @@ export const tokens: readonly CaseDefinition[] = [
     needs: ['tokenFloor'],
     async run(w, [a, b]) {
       const last = await w.granted(a, { tokenFloor: Number.MAX_SAFE_INTEGER })
-      equal(last.token, Number.MAX_SAFE_INTEGER, 'the last token')
+      checkEqual(last.token, Number.MAX_SAFE_INTEGER, 'the last token')
       await w.freed(a)
-      await rejects(w.acquire(b), 'none', 'the acquire beyond the last token')
-      equal((await w.inspect())?.token, Number.MAX_SAFE_INTEGER, 'the highest token granted so far')
-      equal((await w.inspect())?.state, 'free', 'the state of the key')
+      await checkRejects(w.acquire(b), 'none', 'the acquire beyond the last token')
+      checkEqual((await w.inspect())?.token, Number.MAX_SAFE_INTEGER, 'the highest token granted so far')
+      checkEqual((await w.inspect())?.state, 'free', 'the state of the key')
     },
   },
 ]
 
 const outlive = async (w: ConformanceWorld) => {
   await w.inspect()
-  await outlast(w, w.ttlMs)
+  await passStoreTime(w, w.ttlMs)
 }
 
 /** Returns a token far higher than a store would derive from its clock or counter, but still well below 2^53. */

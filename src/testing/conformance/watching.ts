@@ -1,8 +1,8 @@
 // G8: a watch wakes a waiter when that waiter may be able to acquire the key. The waiters further back in the queue get
 // no wake-up.
 import type { CaseDefinition } from './case.js'
-import { equal } from './check.js'
-import { grantAndQueue, outlast, patient, polling } from './steps.js'
+import { checkEqual } from './check.js'
+import { grantAndQueue, passStoreTime, queuedWithLongPoll, queuedWithShortPoll } from './steps.js'
 
 export const watching: readonly CaseDefinition[] = [
   {
@@ -55,7 +55,7 @@ export const watching: readonly CaseDefinition[] = [
       await w.passMs(w.ttlMs / 2)
       watching.stop()
       await w.until(() => watching.ended, 'the end of the watch')
-      equal(watching.error, undefined, 'the error of the watch')
+      checkEqual(watching.error, undefined, 'the error of the watch')
       const late = w.watch(b)
       late.stop()
       await w.until(() => late.ended, 'the end of a watch that was aborted immediately')
@@ -67,7 +67,7 @@ export const watching: readonly CaseDefinition[] = [
     needs: ['fair'],
     async run(w, [a, b, c]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
-      await w.refused(b, 'held', patient(w))
+      await w.refused(b, 'held', queuedWithLongPoll(w))
       const watching = w.watch(b)
       await w.expire(grant)
       const before = watching.wakeUps
@@ -81,10 +81,10 @@ export const watching: readonly CaseDefinition[] = [
     needs: ['fair'],
     async run(w, [a, b, c]) {
       await w.granted(a)
-      await w.refused(b, 'held', polling(w))
-      await w.refused(c, 'held', patient(w))
+      await w.refused(b, 'held', queuedWithShortPoll(w))
+      await w.refused(c, 'held', queuedWithLongPoll(w))
       await w.freed(a)
-      await outlast(w, w.ttlMs)
+      await passStoreTime(w, w.ttlMs)
       const watching = w.watch(c)
       await w.until(() => watching.wakeUps > 0, 'a wake-up for the next waiter')
     },
@@ -102,8 +102,8 @@ export const watching: readonly CaseDefinition[] = [
       await w.freed(a)
       await w.until(() => head.wakeUps > before.head, 'a wake-up for the head of the queue')
       await w.passMs(w.ttlMs / 2)
-      equal(other.wakeUps, before.other, 'the number of wake-ups for the second waiter')
-      await w.granted(b, patient(w))
+      checkEqual(other.wakeUps, before.other, 'the number of wake-ups for the second waiter')
+      await w.granted(b, queuedWithLongPoll(w))
       await w.freed(b)
       await w.until(() => other.wakeUps > before.other, 'a wake-up for the next')
     },

@@ -1,10 +1,10 @@
 // G1: a lease lasts for its whole TTL. The holder counts down that TTL on its own clock, so a store that ends the lease
 // earlier causes two holders at once. The case reads the remaining time instead of waiting for the expiry.
 import { systemClock } from '../../core/clock.js'
-import { TEN_YEARS_MS } from '../../core/lease-times.js'
+import { TEN_YEARS_MS } from '../../core/lease-defaults.js'
 import type { RenewRequest } from '../../protocol/contract.js'
 import type { CaseDefinition } from './case.js'
-import { check, equal } from './check.js'
+import { check, checkEqual } from './check.js'
 import { mayLag } from './lag.js'
 import type { ConformanceWorld } from './world.js'
 
@@ -32,7 +32,7 @@ export const wholeTtl: readonly CaseDefinition[] = [
         const renewals = leasesOf(2 * w.longMs + ALMOST_A_SECOND_MS, TEN_YEARS_MS)
         const sentMs = systemClock.monoMs()
         const outcomes = await w.store.renew(renewals.map((lease) => ({ ...lease, claim: a })))
-        for (const { is } of outcomes) equal(is, 'renewed', 'each renewal')
+        for (const { is } of outcomes) checkEqual(is, 'renewed', 'each renewal')
         await w.forAll(renewals, (lease) => checkRemaining(w, lease, sentMs, 'a renewal'))
       }
       // Otherwise each run of the suite leaves leases in the database for ten years.

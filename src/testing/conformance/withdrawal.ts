@@ -1,7 +1,7 @@
 // G6: a caller that gives up on an acquire withdraws its claim. The store refuses the claim from then on, even if the
 // acquire arrives after the withdrawal. Otherwise a late acquire would lock the key for a caller that has left.
 import type { CaseDefinition } from './case.js'
-import { check, equal } from './check.js'
+import { check, checkEqual } from './check.js'
 import { grantAndExpire } from './steps.js'
 
 export const withdrawal: readonly CaseDefinition[] = [
@@ -35,7 +35,7 @@ export const withdrawal: readonly CaseDefinition[] = [
       await w.withdraw(a)
       await w.withdraw(c)
       await w.untouched(b, grant)
-      equal((await w.renew(b)).is, 'renewed', 'the renewal of the holder')
+      checkEqual((await w.renew(b)).is, 'renewed', 'the renewal of the holder')
     },
   },
   {

@@ -1,5 +1,5 @@
 // The helpers of a conformance case: the store under test, a unique key, and a short form of each operation.
-import { chunks } from '../../core/lists.js'
+import { splitIntoChunks } from '../../core/lists.js'
 import { systemRandom } from '../../core/random.js'
 import type {
   AcquireRequest,
@@ -15,7 +15,7 @@ import type {
   WakeUps,
 } from '../../protocol/contract.js'
 import type { Turn } from '../../protocol/deprecated.js'
-import { check, equal, show } from './check.js'
+import { check, checkEqual, formatValue } from './check.js'
 import { lagMs, mayLag } from './lag.js'
 import type { ConformanceTarget } from './target.js'
 
@@ -106,7 +106,7 @@ export class ConformanceWorld {
     const answer = await this.#acquireLikeClient(claim, overrides, on)
     check(
       answer.is === 'granted',
-      `the acquire of claim ${claim[0]} should be granted, but the response is ${show(answer)}`,
+      `the acquire of claim ${claim[0]} should be granted, but the response is ${formatValue(answer)}`,
     )
     return answer
   }
@@ -124,7 +124,7 @@ export class ConformanceWorld {
       : await this.#acquireLikeClient(claim, overrides, on)
     check(
       answer.is === 'held' && reasons.includes(answer.because),
-      `the acquire of claim ${claim[0]} should be refused (${reasons.join(' or ')}), but the response is ${show(answer)}`,
+      `the acquire of claim ${claim[0]} should be refused (${reasons.join(' or ')}), but the response is ${formatValue(answer)}`,
     )
     return answer
   }
@@ -135,7 +135,7 @@ export class ConformanceWorld {
     { key = this.key, on = this.store, ttlMs = this.longMs, ...more }: Renewed = {},
   ): Promise<RenewOutcome> {
     const outcomes = await on.renew([{ key, claim: this.#current(claim, key), ttlMs, ...more }])
-    equal(outcomes.length, 1, 'the number of outcomes for one renewal')
+    checkEqual(outcomes.length, 1, 'the number of outcomes for one renewal')
     return outcomes[0] as RenewOutcome
   }
 
@@ -162,7 +162,7 @@ export class ConformanceWorld {
 
   /** A release that has to work. */
   async freed(claim: string, where: Where = {}): Promise<void> {
-    equal(await this.release(claim, where), { is: 'released' }, `the release of claim ${claim[0]}`)
+    checkEqual(await this.release(claim, where), { is: 'released' }, `the release of claim ${claim[0]}`)
   }
 
   withdraw(claim: string, { key = this.key, on = this.store }: Where = {}): Promise<void> {
@@ -179,7 +179,7 @@ export class ConformanceWorld {
     const current = this.#current(claim, where.key)
     check(
       record?.state === 'held' && record.claim === current && record.token === grant.token && !record.revoked,
-      `claim ${claim[0]} should still hold the key with token ${grant.token}, but the record is ${show(record)}`,
+      `claim ${claim[0]} should still hold the key with token ${grant.token}, but the record is ${formatValue(record)}`,
     )
   }
 
@@ -187,13 +187,13 @@ export class ConformanceWorld {
   async sharedBy(...claims: readonly string[]): Promise<readonly HolderRecord[]> {
     const holders = (await this.inspect())?.holders ?? []
     const actual = holders.map(({ claim }) => claim)
-    equal(actual, claims, 'the claims that share the key')
+    checkEqual(actual, claims, 'the claims that share the key')
     return holders
   }
 
   /** Calls `run` for each item. Up to 25 calls run concurrently, because some stores are slow to grant a new key. */
   async forAll<One>(all: readonly One[], run: (one: One) => Promise<unknown>): Promise<void> {
-    for (const part of chunks(all, AT_ONCE)) await Promise.all(part.map(run))
+    for (const part of splitIntoChunks(all, AT_ONCE)) await Promise.all(part.map(run))
   }
 
   /** Returns the holder labels of the waiters that are queued for the case's key. */
@@ -319,6 +319,6 @@ function isLost(outcome: RenewOutcome | ReleaseOutcome, reasons: readonly string
   const fits = outcome.is === 'lost' && (reasons.length === 0 || reasons.includes(outcome.reason))
   check(
     fits,
-    `${what} should be lost${reasons.length > 0 ? ` (${reasons.join(' or ')})` : ''}, but is ${show(outcome)}`,
+    `${what} should be lost${reasons.length > 0 ? ` (${reasons.join(' or ')})` : ''}, but is ${formatValue(outcome)}`,
   )
 }

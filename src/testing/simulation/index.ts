@@ -2,12 +2,12 @@
 // search the recorded history for broken guarantees. docs/internals/simulation.md shows how to run it, and
 // test/README.md how to add a scenario or a checker.
 import { checkOptions } from '../../core/options.js'
-import { check } from './checkers/index.js'
+import { findViolations } from './checkers/index.js'
 import type { History, Violation } from './history.js'
-import { drawPlan, type Plan } from './plan.js'
+import { generatePlan, type Plan } from './plan.js'
 import { countFacts, type Histogram } from './report.js'
 import { type ScenarioName, scenarioNames } from './scenarios.js'
-import { carryOut } from './world.js'
+import { executePlan } from './world.js'
 
 export { checkers } from './checkers/index.js'
 export type { Allowances, Ending, Fact, History, Served, Violation } from './history.js'
@@ -59,7 +59,7 @@ export interface SimulationOptions {
 export async function simulate(options: SimulationOptions): Promise<Simulated> {
   checkOptions(options, ['seed', 'scenario', 'keep'])
   const { seed, scenario = scenarioOf(seed), keep } = options
-  const plan = drawPlan(seed, scenario)
+  const plan = generatePlan(seed, scenario)
   if (keep === undefined) return simulatePlan(plan)
   return simulatePlan({ ...plan, lastCallers: 1, parts: plan.parts.filter(({ name }) => keep.includes(name)) })
 }
@@ -75,8 +75,8 @@ export async function simulate(options: SimulationOptions): Promise<Simulated> {
  * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export async function simulatePlan(plan: Plan): Promise<Simulated> {
-  const history = await carryOut(plan)
-  return { plan, history, violations: check(history), counts: countFacts(history) }
+  const history = await executePlan(plan)
+  return { plan, history, violations: findViolations(history), counts: countFacts(history) }
 }
 
 function scenarioOf(seed: number): ScenarioName {

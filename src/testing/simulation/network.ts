@@ -3,12 +3,12 @@
 import { StoreError } from '../../core/errors.js'
 import type { Grant, LeaseStore, WatchOptions } from '../../protocol/contract.js'
 import type { KubernetesLease, KubernetesLeases } from '../../stores/kubernetes/driver/client.js'
-import type { VersionedRecords } from '../../stores/shared/versioned/entries.js'
-import { Draws } from './draws.js'
+import type { VersionedBackend } from '../../stores/shared/versioned/backend.js'
+import type { EventQueue } from './event-queue.js'
 import type { Fact } from './history.js'
 import type { SimulatedProcess } from './process.js'
-import type { Schedule } from './schedule.js'
-import type { Sender, Server } from './server.js'
+import { RandomStream } from './random-stream.js'
+import type { Sender, SimulatedServer } from './server.js'
 
 /**
  * How bad the network is: probabilities for each message.
@@ -30,7 +30,7 @@ export interface NetworkFaults {
 }
 
 /** A good network. */
-export const CALM: NetworkFaults = { lost: 0, replyLost: 0, twice: 0, late: 0, replyLate: 0, lateMsMax: 0 }
+export const NO_NETWORK_FAULTS: NetworkFaults = { lost: 0, replyLost: 0, twice: 0, late: 0, replyLate: 0, lateMsMax: 0 }
 
 /** The delays of one request, of its duplicate and of its reply. Undefined means that this message never arrives. */
 interface Fate {
@@ -43,20 +43,20 @@ interface Fate {
   readonly resets: boolean
 }
 
-export class Network {
-  weather: NetworkFaults = CALM
+export class SimulatedNetwork {
+  faults: NetworkFaults = NO_NETWORK_FAULTS
   /**
    * Maps a process to the time until which all replies to that process are dropped. Its requests still arrive. The map
    * key is the slot: the index of the process, which stays the same after a restart.
    */
-  readonly mutes = new Map<number, number>()
+  readonly repliesDroppedUntilMs = new Map<number, number>()
   /**
    * The processes that are cut off from the store, by slot. With `vanish` their messages are dropped. Otherwise the
    * messages are held back until `untilMs`.
    */
-  readonly cuts = new Map<number, { readonly untilMs: number; readonly vanish: boolean }>()
-  readonly #schedule: Schedule
-  readonly #server: Server
+  readonly partitions = new Map<number, { readonly untilMs: number; readonly vanish: boolean }>()
+  readonly #schedule: EventQueue
+  readonly #server: SimulatedServer
   readonly #seed: string
   readonly #name: string
   readonly #record: (fact: Fact) => void
@@ -68,7 +68,7 @@ export class Network {
   /**
    * In a quorum, each node has its own network, and `name` identifies the node. With a single store, `name` is empty.
    */
-  constructor(schedule: Schedule, server: Server, seed: string, record: (fact: Fact) => void, name = '') {
+  constructor(schedule: EventQueue, server: SimulatedServer, seed: string, record: (fact: Fact) => void, name = '') {
     this.#schedule = schedule
     this.#server = server
     this.#seed = seed + name
@@ -113,7 +113,7 @@ export class Network {
   }
 
   /** The versioned records of a store without a clock, as one process sees them. */
-  recordsFor(process: SimulatedProcess): VersionedRecords {
+  recordsFor(process: SimulatedProcess): VersionedBackend {
     const { register } = this.#server
     const subscribe = (key: string, { signal }: { signal: AbortSignal }) =>
       register.connect().watch?.(key, signal) ?? []
@@ -169,7 +169,7 @@ export class Network {
       this.#open.add(reset)
 
       const reply = (settle: () => void) => {
-        const isMute = (this.mutes.get(process.slot) ?? 0) > this.#schedule.nowMs
+        const isMute = (this.repliesDroppedUntilMs.get(process.slot) ?? 0) > this.#schedule.nowMs
         const backMs = isMute ? undefined : this.#throughCut(process, fate.replyMs)
         if (backMs !== undefined) this.#schedule.after(backMs, () => back(settle))
         else if (fate.resets)
@@ -250,7 +250,7 @@ export class Network {
     } finally {
       signal.removeEventListener('abort', resume)
       this.#open.delete(reset)
-      this.#schedule.after(this.#delay(new Draws(this.#seed, process.name, 'unwatch', claim)), () =>
+      this.#schedule.after(this.#delay(new RandomStream(this.#seed, process.name, 'unwatch', claim)), () =>
         atStore.abort(null),
       )
     }
@@ -260,8 +260,8 @@ export class Network {
     const name = `${process.name} ${operation} ${key}`
     const count = (this.#counts.get(name) ?? 0) + 1
     this.#counts.set(name, count)
-    const draws = new Draws(this.#seed, name, count)
-    const { lost, replyLost, twice, late, replyLate, lateMsMax } = this.weather
+    const draws = new RandomStream(this.#seed, name, count)
+    const { lost, replyLost, twice, late, replyLate, lateMsMax } = this.faults
     const fault = (what: string) => this.#recordFault(process, what, `${operation} ${count} of ${key}`)
     const delay = (isLate: boolean) => {
       const ms = this.#delay(draws)
@@ -287,7 +287,7 @@ export class Network {
     }
   }
 
-  #delay(draws: Draws): number {
+  #delay(draws: RandomStream): number {
     const share = draws.unit()
     return share < 0.9 ? 0.2 + 2 * draws.unit() : 2 + 40 * draws.unit()
   }
@@ -297,7 +297,7 @@ export class Network {
    * is undefined. If the cut holds messages back, the rest of the cut's duration is added to the delay.
    */
   #throughCut(process: SimulatedProcess, ms: number | undefined): number | undefined {
-    const cut = this.cuts.get(process.slot)
+    const cut = this.partitions.get(process.slot)
     if (cut === undefined || ms === undefined || cut.untilMs <= this.#schedule.nowMs) return ms
     return cut.vanish ? undefined : cut.untilMs - this.#schedule.nowMs + ms
   }

@@ -1,10 +1,10 @@
 // The plan of one simulation run, generated from the seed before the run starts. It is a list of calls and faults, each
 // with its time. A plan is plain data, so that a failing plan can be shortened by removing items.
 
-import { Draws } from './draws.js'
 import type { FaultKind, Program } from './kinds.js'
 import type { NetworkFaults } from './network.js'
 import type { Rates } from './process.js'
+import { RandomStream } from './random-stream.js'
 import { type Scenario, type ScenarioName, scenarios } from './scenarios.js'
 
 /**
@@ -115,7 +115,7 @@ export interface Plan {
 
 /** The choices that all calls and faults of a plan share. */
 interface Setting extends Pick<Plan, 'keys' | 'safetyMs'> {
-  readonly draws: Draws
+  readonly draws: RandomStream
   readonly scenario: Scenario
   /** The number of processes. */
   readonly slots: number
@@ -127,17 +127,19 @@ interface Setting extends Pick<Plan, 'keys' | 'safetyMs'> {
 const LAST_CALLS = 45
 
 /** The plan of this seed in this scenario. */
-export function drawPlan(seed: number, name: ScenarioName): Plan {
+export function generatePlan(seed: number, name: ScenarioName): Plan {
   const scenario: Scenario = scenarios[name]
-  const draws = new Draws(seed, name, 'plan')
-  const keys = Array.from({ length: draws.whole(1, 3) }, (_, i) => `k${i + 1}`)
-  const slots = Array.from({ length: scenario.processes ?? draws.whole(3, 4) }, () => drawRates(draws, scenario))
+  const draws = new RandomStream(seed, name, 'plan')
+  const keys = Array.from({ length: draws.integerBetween(1, 3) }, (_, i) => `k${i + 1}`)
+  const slots = Array.from({ length: scenario.processes ?? draws.integerBetween(3, 4) }, () =>
+    drawRates(draws, scenario),
+  )
   const safetyMs = draws.between(...scenario.safetyMs)
   const ttls = Object.fromEntries(keys.map((key) => [key, draws.pick(scenario.ttls)]))
   const setting: Setting = { draws, scenario, slots: slots.length, keys, ttls, safetyMs }
   const tasks = Array.from({ length: scenario.tasks }, (_, i) => drawTask(setting, `t${i + 1}`))
   const faults = Object.entries(scenario.blows).flatMap(([kind, most]) =>
-    Array.from({ length: draws.whole(Math.ceil(most / 2), most) }, (_, i) =>
+    Array.from({ length: draws.integerBetween(Math.ceil(most / 2), most) }, (_, i) =>
       drawFault(setting, kind as FaultKind, `${kind}${i + 1}`),
     ),
   )
@@ -160,7 +162,7 @@ export function drawPlan(seed: number, name: ScenarioName): Plan {
  * Draws how fast the clocks of a machine run. Some scenarios choose a drift that is more than a lease's margin can
  * absorb.
  */
-function drawRates(draws: Draws, { drift, wallsDiffer }: Scenario): Rates {
+function drawRates(draws: RandomStream, { drift, wallsDiffer }: Scenario): Rates {
   const mono = 1 + draws.between(-drift, drift)
   const wall = draws.chance(0.7) ? mono : 1 + draws.between(-drift, drift)
   return { mono, wall: wallsDiffer ? wall : 1, wallsDiffer }
@@ -169,7 +171,7 @@ function drawRates(draws: Draws, { drift, wallsDiffer }: Scenario): Rates {
 function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, name: string): Task {
   const key = draws.pick(keys)
   const ttlMs = ttls[key] ?? 1_000
-  const program = draws.weighted(scenario.programs)
+  const program = draws.pickWeighted(scenario.programs)
   const renew = draws.chance(0.75)
   const isLong = draws.chance(scenario.longWork)
   const minHoldMs = draws.chance(0.06) ? draws.between(0.2, 2) * Math.min(ttlMs, 2_000) : 0
@@ -179,10 +181,15 @@ function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, nam
     is: 'task',
     name,
     atMs: scenario.roundMs === undefined ? atMs : atMs - (atMs % scenario.roundMs),
-    slot: draws.whole(0, slots - 1),
+    slot: draws.integerBetween(0, slots - 1),
     program,
     key,
-    callers: program === 'coalesce' ? draws.whole(1, 4) : draws.chance(scenario.crowds) ? draws.whole(2, 5) : 1,
+    callers:
+      program === 'coalesce'
+        ? draws.integerBetween(1, 4)
+        : draws.chance(scenario.crowds)
+          ? draws.integerBetween(2, 5)
+          : 1,
     ttlMs,
     // A holder with a slow clock reaches its deadline late: by about 5 % of the ttl if the clock is 5 % slow. The
     // margin must cover that delay, so scenarios with drift always use the larger margin.
@@ -190,7 +197,7 @@ function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, nam
     callTimeoutMs: !renew && draws.chance(scenario.patience) ? draws.between(0.3, 2) * ttlMs : 0,
     waitMs: draws.pick([200, 1_000, 5_000, 20_000]),
     workMs: isLong ? draws.between(0.3, 3) * Math.min(ttlMs, scenario.longMs) : draws.between(0, 120),
-    steps: draws.whole(1, 4),
+    steps: draws.integerBetween(1, 4),
     gapMs: draws.chance(0.5) ? 0 : draws.between(0, 30),
     forgetful: draws.chance(0.25),
     listens: draws.chance(0.8),
@@ -219,16 +226,19 @@ function drawFault(
     name,
     atMs: draws.between(0, is === 'mute' ? safetyMs + scenario.lateMs : safetyMs),
     after: atMoment
-      ? { moment: draws.pick<Moment>(['asked', 'holds', 'looked', 'worked', 'renewed']), nth: draws.whole(1, 25) }
+      ? {
+          moment: draws.pick<Moment>(['asked', 'holds', 'looked', 'worked', 'renewed']),
+          nth: draws.integerBetween(1, 25),
+        }
       : undefined,
-    slot: draws.whole(0, slots - 1),
+    slot: draws.integerBetween(0, slots - 1),
     key,
     ms: drawMs(draws, is, ttlMs),
     variant: draws.chance(0.5),
   }
 }
 
-function drawMs(draws: Draws, is: FaultKind, ttlMs: number): number {
+function drawMs(draws: RandomStream, is: FaultKind, ttlMs: number): number {
   const scaleMs = Math.min(ttlMs, 6_000)
   switch (is) {
     case 'step':

@@ -7,8 +7,8 @@
 // - Dead: the process has crashed, and never receives a timer or a message again.
 import type { Clock, Timer } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
-import type { Draws } from './draws.js'
-import type { Schedule } from './schedule.js'
+import type { EventQueue } from './event-queue.js'
+import type { RandomStream } from './random-stream.js'
 
 /**
  * The clocks of a machine: how fast they run, relative to the simulation's own time.
@@ -35,23 +35,23 @@ export class SimulatedProcess {
   readonly name: string
   readonly clock: Clock
   state: 'running' | 'paused' | 'asleep' | 'dead' = 'running'
-  readonly #schedule: Schedule
+  readonly #schedule: EventQueue
   readonly #rates: Rates
-  readonly #draws: Draws
+  readonly #draws: RandomStream
   #monoMs: number
   #wallMs: number
   #readMs: number
   #backlog: Due[] = []
   readonly #timers = new Set<{ alive: boolean }>()
 
-  constructor(schedule: Schedule, slot: number, start: number, rates: Rates, draws: Draws) {
+  constructor(schedule: EventQueue, slot: number, start: number, rates: Rates, draws: RandomStream) {
     this.#schedule = schedule
     this.slot = slot
     this.name = `${'ABCDEFGH'[slot]}${start}`
     this.#rates = rates
     this.#draws = draws
-    this.#monoMs = draws.whole(0, 1_000_000)
-    const aheadMs = draws.whole(-5_000, 5_000)
+    this.#monoMs = draws.integerBetween(0, 1_000_000)
+    const aheadMs = draws.integerBetween(-5_000, 5_000)
     this.#wallMs = Date.UTC(2026, 0, 1) + (rates.wallsDiffer ? aheadMs : 0)
     this.#readMs = schedule.nowMs
     this.clock = {
@@ -152,7 +152,7 @@ export class SimulatedProcess {
     const arm = (leftMs: number) => {
       happening = this.#schedule.after(leftMs / this.#rates.mono + 1e-6, () => this.deliver('timer', fire))
     }
-    let happening: ReturnType<Schedule['after']> | undefined
+    let happening: ReturnType<EventQueue['after']> | undefined
     arm(Math.max(0, delayMs))
     return {
       cancel: () => {

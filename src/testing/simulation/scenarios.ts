@@ -3,7 +3,7 @@
 // on purpose, and declare that in `allows`.
 import type { Allowances } from './history.js'
 import type { FaultKind, Program } from './kinds.js'
-import { CALM, type NetworkFaults } from './network.js'
+import { type NetworkFaults, NO_NETWORK_FAULTS } from './network.js'
 
 /**
  * The parameters from which random simulation runs are generated.
@@ -87,8 +87,8 @@ const basic: Scenario = {
   longWork: 0.15,
   longMs: 3_000,
   patience: 0,
-  weather: CALM,
-  healed: CALM,
+  weather: NO_NETWORK_FAULTS,
+  healed: NO_NETWORK_FAULTS,
   ttls: [600, 1_000, 2_000, 2_000, 5_000, 30_000],
   safetyMs: [25_000, 60_000],
   lateMs: 8_000,
@@ -168,8 +168,8 @@ export const scenarios = {
   }),
   lossy: scenario('messages are lost, late and repeated', { weather: LOSSY }),
   'slow-replies': scenario('requests arrive, replies come late by many ttls', {
-    weather: { ...CALM, lost: 0.01, replyLost: 0.02, late: 0.05, replyLate: 0.3, lateMsMax: 20_000 },
-    healed: { ...CALM, replyLate: 0.2, lateMsMax: 20_000 },
+    weather: { ...NO_NETWORK_FAULTS, lost: 0.01, replyLost: 0.02, late: 0.05, replyLate: 0.3, lateMsMax: 20_000 },
+    healed: { ...NO_NETWORK_FAULTS, replyLate: 0.2, lateMsMax: 20_000 },
     longWork: 0.3,
     patience: 0.5,
     gapMsMax: 60_000,
@@ -184,8 +184,8 @@ export const scenarios = {
     patience: 0.8,
     gapMsMax: 120_000,
     blows: { mute: 16, pause: 4 },
-    weather: { ...CALM, late: 0.1, replyLate: 0.2, lateMsMax: 10_000 },
-    healed: { ...CALM, replyLate: 0.2, lateMsMax: 20_000 },
+    weather: { ...NO_NETWORK_FAULTS, late: 0.1, replyLate: 0.2, lateMsMax: 10_000 },
+    healed: { ...NO_NETWORK_FAULTS, replyLate: 0.2, lateMsMax: 20_000 },
   }),
   pauses: scenario('processes stop for up to many ttls; their timers fire late in a burst', {
     crowds: 0.3,
@@ -363,7 +363,7 @@ export const scenarios = {
     roundMs: 20_000,
     safetyMs: [400_000, 400_000],
     lateMs: 0,
-    weather: { ...CALM, late: 0.1, replyLate: 0.3, lateMsMax: 180 },
+    weather: { ...NO_NETWORK_FAULTS, late: 0.1, replyLate: 0.3, lateMsMax: 180 },
   }),
 } as const satisfies Record<string, Scenario>
 

@@ -7,8 +7,8 @@ import type { AcquireRequest, Grant, LeaseStore, RenewRequest } from '../../prot
 import { type MemoryStore, memoryStore } from '../../stores/memory/leases/store.js'
 import { LeaseObjects } from '../lease-objects.js'
 import { VersionedRegister } from '../versioned-register.js'
+import type { EventQueue } from './event-queue.js'
 import type { Fact, Served } from './history.js'
-import type { Schedule } from './schedule.js'
 
 /** The sender of a request, and whether this is a duplicate. */
 export interface Sender {
@@ -28,12 +28,12 @@ export interface StoreClock {
 
 type At = Pick<Served, 'atMs' | 'storeMs' | 'node' | keyof Sender>
 
-export class Server {
+export class SimulatedServer {
   /** By how much faults have set the server's clock forward or back in total. */
   clockOffsetMs = 0
   /** False while the store is down: requests that arrive are refused or vanish. */
   isUp = true
-  readonly #schedule: Schedule
+  readonly #schedule: EventQueue
   readonly #record: (fact: Fact) => void
   readonly #clock: Clock
   readonly #localHandover: boolean
@@ -52,7 +52,7 @@ export class Server {
   readonly #registers = { plain: new Map<string, Admission>(), fenced: new Map<string, Admission>() }
 
   constructor(
-    schedule: Schedule,
+    schedule: EventQueue,
     record: (fact: Fact) => void,
     localHandover: boolean,
     node?: number,

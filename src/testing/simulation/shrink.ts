@@ -4,10 +4,10 @@
 //
 // The remaining messages mostly keep their delays and losses after a removal, because each message draws from its own
 // stream of random numbers (draws.ts).
-import { check } from './checkers/index.js'
+import { findViolations } from './checkers/index.js'
 import type { Violation } from './history.js'
 import type { Plan } from './plan.js'
-import { carryOut } from './world.js'
+import { executePlan } from './world.js'
 
 /**
  * A shorter plan that breaks the same guarantee.
@@ -35,7 +35,7 @@ export async function shrink(plan: Plan, guarantee: string, triesMax = 300): Pro
   let tried = 0
   const breaks = async (candidate: Plan): Promise<Violation | undefined> => {
     tried++
-    return check(await carryOut(candidate)).find((violation) => violation.guarantee === guarantee)
+    return findViolations(await executePlan(candidate)).find((violation) => violation.guarantee === guarantee)
   }
   let best = plan
   let violation = await breaks(plan)

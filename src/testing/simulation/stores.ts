@@ -8,21 +8,21 @@ import { kubernetesStore } from '../../stores/kubernetes/leases/store.js'
 import { memoryCapabilities } from '../../stores/memory/leases/store.js'
 import { quorumStore } from '../../stores/quorum/leases/store.js'
 import { majorityOf } from '../../stores/quorum/leases/vote.js'
-import { observedStore } from '../../stores/shared/versioned/store.js'
+import { createVersionedStore } from '../../stores/shared/versioned/store.js'
 import { seededRandom } from '../random.js'
-import { Draws } from './draws.js'
+import type { EventQueue } from './event-queue.js'
 import type { Fact, History } from './history.js'
-import { Network, type NetworkFaults } from './network.js'
+import { type NetworkFaults, SimulatedNetwork } from './network.js'
 import type { PlannedFault } from './plan.js'
 import type { SimulatedProcess } from './process.js'
+import { RandomStream } from './random-stream.js'
 import type { Scenario } from './scenarios.js'
-import type { Schedule } from './schedule.js'
-import { Server } from './server.js'
+import { SimulatedServer } from './server.js'
 
 /** One server and its network. `node` is its index in a quorum. */
-export interface Reached {
-  readonly server: Server
-  readonly network: Network
+export interface StoreNode {
+  readonly server: SimulatedServer
+  readonly network: SimulatedNetwork
   readonly node: number | undefined
 }
 
@@ -32,33 +32,33 @@ const APART_MS = 12 * 3_600_000
 /** The default for the quorum's `nodeTimeoutMs`. A node answers within this time unless a fault occurs. */
 const NODE_TIMEOUT_MS = 150
 
-export class Stores {
-  readonly all: readonly Reached[]
+export class SimulatedStores {
+  readonly all: readonly StoreNode[]
   readonly decides: History['decides']
   /** In a quorum, the speed of each node's clock. */
-  readonly rates: readonly number[] | undefined
+  readonly clockRates: readonly number[] | undefined
   readonly #seed: string
   readonly #scenario: Scenario
 
-  constructor(schedule: Schedule, scenario: Scenario, seed: string, record: (fact: Fact) => void) {
+  constructor(schedule: EventQueue, scenario: Scenario, seed: string, record: (fact: Fact) => void) {
     this.#seed = seed
     this.#scenario = scenario
     const { nodes, nodeDrift, observed, successors } = scenario
     this.decides = observed ? 'observers' : nodes === 1 ? 'store' : 'majority'
     if (nodes === 1) {
-      const server = new Server(schedule, record, successors)
-      this.all = [{ server, network: new Network(schedule, server, seed, record), node: undefined }]
+      const server = new SimulatedServer(schedule, record, successors)
+      this.all = [{ server, network: new SimulatedNetwork(schedule, server, seed, record), node: undefined }]
       return
     }
-    const draws = new Draws(seed, 'nodes')
+    const draws = new RandomStream(seed, 'nodes')
     const clocks = Array.from({ length: nodes }, () => ({
-      aheadMs: draws.whole(0, APART_MS),
+      aheadMs: draws.integerBetween(0, APART_MS),
       rate: 1 + draws.between(-nodeDrift, nodeDrift),
     }))
-    this.rates = clocks.map(({ rate }) => rate)
+    this.clockRates = clocks.map(({ rate }) => rate)
     this.all = clocks.map((clock, node) => {
-      const server = new Server(schedule, record, successors, node, clock)
-      return { server, network: new Network(schedule, server, seed, record, ` node ${node}`), node }
+      const server = new SimulatedServer(schedule, record, successors, node, clock)
+      return { server, network: new SimulatedNetwork(schedule, server, seed, record, ` node ${node}`), node }
     })
   }
 
@@ -66,7 +66,7 @@ export class Stores {
   storeFor(process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore {
     const [only] = this.all
     if (only !== undefined && this.decides === 'observers') return this.#observed(only.network, process, onRenewal)
-    if (only !== undefined && this.rates === undefined) return only.network.storeFor(process, onRenewal)
+    if (only !== undefined && this.clockRates === undefined) return only.network.storeFor(process, onRenewal)
     const nodes = this.all.map(({ network }) => network.storeFor(process, () => {}))
     const quorum = quorumStore(nodes, {
       clock: process.clock,
@@ -77,7 +77,11 @@ export class Stores {
     return reportingRenewals(quorum, onRenewal)
   }
 
-  #observed(network: Network, process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore {
+  #observed(
+    network: SimulatedNetwork,
+    process: SimulatedProcess,
+    onRenewal: (key: string, claim: string) => void,
+  ): LeaseStore {
     const random = seededRandom(mixedHash(`${this.#seed} ${process.name} observed`))
     if (this.#scenario.kubernetes) {
       const { clock } = process
@@ -86,7 +90,7 @@ export class Stores {
         onRenewal,
       )
     }
-    const store = observedStore({
+    const store = createVersionedStore({
       name: 'observed',
       capabilities: {
         ...memoryCapabilities,
@@ -108,43 +112,45 @@ export class Stores {
     this.all[0]?.network.write(process, register, grant)
   }
 
-  set weather(weather: NetworkFaults) {
-    for (const { network } of this.all) network.weather = weather
+  set networkFaults(weather: NetworkFaults) {
+    for (const { network } of this.all) network.faults = weather
   }
 
   /** Hangs or stops a minority of the nodes until `untilMs`, if the scenario asks for it. */
   takeDownMinority(slots: number, untilMs: number): void {
     if (this.#scenario.minorityDown !== true) return
-    const draws = new Draws(this.#seed, 'minority')
+    const draws = new RandomStream(this.#seed, 'minority')
     // Take down the last nodes. The first node must stay up, because it also hosts the resource that holders write to.
-    for (const { server, network } of this.all.slice(-draws.whole(1, this.all.length - majorityOf(this.all.length)))) {
+    for (const { server, network } of this.all.slice(
+      -draws.integerBetween(1, this.all.length - majorityOf(this.all.length)),
+    )) {
       if (draws.chance(0.3)) server.isUp = false
-      else for (let slot = 0; slot < slots; slot++) network.cuts.set(slot, { untilMs, vanish: false })
+      else for (let slot = 0; slot < slots; slot++) network.partitions.set(slot, { untilMs, vanish: false })
     }
   }
 
   /** Ends all faults. */
   heal(): void {
-    this.weather = this.#scenario.healed
+    this.networkFaults = this.#scenario.healed
     for (const { server, network } of this.all) {
-      network.cuts.clear()
+      network.partitions.clear()
       server.isUp = true
       server.clockOffsetMs = 0
     }
   }
 
   /** Picks the server that a fault affects. The same fault always gets the same server. */
-  struckBy(fault: PlannedFault): Reached {
-    return new Draws(this.#seed, fault.name, 'node').pick(this.all)
+  pickNodeForFault(fault: PlannedFault): StoreNode {
+    return new RandomStream(this.#seed, fault.name, 'node').pick(this.all)
   }
 
   /** Picks the servers whose networks a fault affects: either one server or all of them. */
-  waysStruckBy(fault: PlannedFault): readonly Reached[] {
-    return new Draws(this.#seed, fault.name, 'ways').chance(0.4) ? this.all : [this.struckBy(fault)]
+  pickNodesForNetworkFault(fault: PlannedFault): readonly StoreNode[] {
+    return new RandomStream(this.#seed, fault.name, 'ways').chance(0.4) ? this.all : [this.pickNodeForFault(fault)]
   }
 
   /** Returns the record of the key's current holder. In a quorum, a majority of the nodes must agree on the holder. */
-  async holding(key: string): Promise<LeaseRecord | undefined> {
+  async findHeldRecord(key: string): Promise<LeaseRecord | undefined> {
     const records = await Promise.all(this.all.map(({ server }) => server.store.inspect(key)))
     const held = records.filter((record) => record?.state === 'held')
     const holders = held.find(
@@ -154,7 +160,7 @@ export class Stores {
   }
 
   /** Counts the claims in the key's queues. */
-  async queued(key: string): Promise<number> {
+  async countWaiters(key: string): Promise<number> {
     const records = await Promise.all(this.all.map(({ server }) => server.store.inspect(key)))
     return records.reduce((sum, record) => sum + (record?.waiters.length ?? 0), 0)
   }

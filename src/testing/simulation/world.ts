@@ -4,16 +4,16 @@
 //
 // Each process runs in a numbered slot. When a process is restarted, the new process takes over the same slot.
 import type { Grant, LeaseStore } from '../../protocol/contract.js'
-import { SETTLE_MS } from './checkers/orphans.js'
+import { AppInstance, type SimulationContext } from './app-instance.js'
+import { WITHDRAWAL_SETTLE_MS } from './checkers/orphans.js'
 import { isGrant } from './checkers/store-view.js'
-import { Draws } from './draws.js'
+import { EventQueue } from './event-queue.js'
 import type { Fact, History } from './history.js'
-import { Node, type Surroundings } from './node.js'
 import type { Moment, Plan, PlannedFault, Task } from './plan.js'
 import { SimulatedProcess } from './process.js'
+import { RandomStream } from './random-stream.js'
 import { type Scenario, scenarios } from './scenarios.js'
-import { Schedule } from './schedule.js'
-import { type Reached, Stores } from './stores.js'
+import { SimulatedStores, type StoreNode } from './stores.js'
 
 /** The part of `process` that reports unhandled rejections. */
 type Rejections = {
@@ -22,7 +22,7 @@ type Rejections = {
 }
 
 /** Carries out a plan and returns its history. The same plan gives the same history, on every machine. */
-export async function carryOut(plan: Plan): Promise<History> {
+export async function executePlan(plan: Plan): Promise<History> {
   const world = new World(plan)
   const host = (globalThis as { process?: Rejections }).process
   const onRejection = (cause: unknown) => world.fail(`unhandled rejection: ${cause}`)
@@ -33,19 +33,19 @@ export async function carryOut(plan: Plan): Promise<History> {
     host?.off('unhandledRejection', onRejection)
   }
   const { allows, gapMsMax, limits, keyLists, minorityDown, roundMs }: Scenario = scenarios[plan.scenario]
-  const { decides, rates } = world.stores
+  const { decides, clockRates: rates } = world.stores
   const shared = limits !== undefined || keyLists === true
   const quorum = rates === undefined ? {} : { nodeRates: rates, minorityDown: minorityDown === true }
   return { facts: world.facts, allows, gapMsMax, decides, shared, inRounds: roundMs !== undefined, ...quorum }
 }
 
-class World implements Surroundings {
+class World implements SimulationContext {
   readonly facts: Fact[] = []
   readonly seed: string
-  readonly stores: Stores
+  readonly stores: SimulatedStores
   readonly #plan: Plan
-  readonly #schedule = new Schedule()
-  readonly #nodes: Node[] = []
+  readonly #schedule = new EventQueue()
+  readonly #nodes: AppInstance[] = []
   /** How often the process of each slot has been started. */
   readonly #starts: number[]
   readonly #waitingFaults: { fault: PlannedFault; left: number }[] = []
@@ -61,7 +61,7 @@ class World implements Surroundings {
   constructor(plan: Plan) {
     this.#plan = plan
     this.seed = `${plan.seed} ${plan.scenario}`
-    this.stores = new Stores(this.#schedule, scenarios[plan.scenario], this.seed, (fact) => this.record(fact))
+    this.stores = new SimulatedStores(this.#schedule, scenarios[plan.scenario], this.seed, (fact) => this.record(fact))
     this.#starts = plan.slots.map(() => 0)
     for (const slot of plan.slots.keys()) this.#startNode(slot)
   }
@@ -90,7 +90,7 @@ class World implements Surroundings {
   async live(): Promise<void> {
     const { parts, safetyMs, lateMs, weather } = this.#plan
     this.#phase('safety')
-    this.stores.weather = weather
+    this.stores.networkFaults = weather
     this.stores.takeDownMinority(this.#plan.slots.length, safetyMs)
     for (const part of parts) {
       if (part.is === 'task') this.#schedule.at(part.atMs, () => this.#start(part))
@@ -102,9 +102,9 @@ class World implements Surroundings {
     this.#heal()
     this.#phase('liveness')
     await this.#schedule.runUntil(safetyMs + lateMs)
-    const open = () => this.#nodes.flatMap((node) => (isAlive(node) ? [...node.open] : []))
+    const open = () => this.#nodes.flatMap((node) => (isAlive(node) ? [...node.openCalls] : []))
     await this.#schedule.runUntil(this.now() + this.#boundMs(open().map(([, task]) => task)), () =>
-      this.#nodes.every((node) => node.open.size === 0 || !isAlive(node)),
+      this.#nodes.every((node) => node.openCalls.size === 0 || !isAlive(node)),
     )
     for (const [call, task] of open()) this.#left('G8', task.key, `${call} has not ended (${task.program})`)
 
@@ -112,19 +112,21 @@ class World implements Surroundings {
     const longestMs = Math.max(
       ...parts.map((part) => (part.is === 'task' ? Math.max(part.ttlMs + part.marginMs, part.callTimeoutMs) : 0)),
     )
-    await this.#schedule.runUntil(this.now() + Math.max(longestMs * 1.1, SETTLE_MS) + 2_000)
+    await this.#schedule.runUntil(this.now() + Math.max(longestMs * 1.1, WITHDRAWAL_SETTLE_MS) + 2_000)
     await this.#recordLeftovers()
 
     this.#phase('closing')
     const alive = this.#nodes.filter(isAlive)
     for (const node of alive) if (node.closing === 'no') void node.close(2_000)
-    await this.#schedule.runUntil(this.now() + SETTLE_MS, () => alive.every(({ closing }) => closing === 'done'))
+    await this.#schedule.runUntil(this.now() + WITHDRAWAL_SETTLE_MS, () =>
+      alive.every(({ closing }) => closing === 'done'),
+    )
     for (const node of alive)
       if (node.closing !== 'done') this.#left('G12', '', `close() of ${node.process.name} has not ended`)
     this.#phase('end')
   }
 
-  reached(node: Node, moment: Moment): void {
+  onMomentReached(node: AppInstance, moment: Moment): void {
     if (this.#isHealed) return
     for (const waiting of this.#waitingFaults) {
       const { fault } = waiting
@@ -133,22 +135,22 @@ class World implements Surroundings {
     }
   }
 
-  keyList({ process }: Node): readonly string[] | undefined {
+  keyList({ process }: AppInstance): readonly string[] | undefined {
     const { keys, scenario } = this.#plan
     if (scenarios[scenario].keyLists !== true) return undefined
     return process.slot % 2 === 0 ? keys : keys.toReversed()
   }
 
-  neighbour(node: Node): Node | undefined {
+  findOtherRunningInstance(node: AppInstance): AppInstance | undefined {
     return this.#nodes.find((other) => other !== node && other.process.state === 'running' && other.closing === 'no')
   }
 
   /** Records the claims, queue entries and timers that are left after all calls have ended. */
   async #recordLeftovers(): Promise<void> {
     for (const key of this.#plan.keys) {
-      const record = await this.stores.holding(key)
+      const record = await this.stores.findHeldRecord(key)
       if (record !== undefined) this.#left('G6', key, `claim ${record.claim} of ${record.holder} still holds`)
-      const queued = await this.stores.queued(key)
+      const queued = await this.stores.countWaiters(key)
       if (queued > 0) this.#left('G8', key, `${queued} still wait in the queue`)
     }
     for (const { process } of this.#nodes.filter(isAlive))
@@ -221,12 +223,12 @@ class World implements Surroundings {
     if (rates === undefined) return
     const start = (this.#starts[slot] ?? 0) + 1
     this.#starts[slot] = start
-    const draws = new Draws(this.seed, 'process', slot, start)
-    this.#nodes.push(new Node(new SimulatedProcess(this.#schedule, slot, start, rates, draws), this))
+    const draws = new RandomStream(this.seed, 'process', slot, start)
+    this.#nodes.push(new AppInstance(new SimulatedProcess(this.#schedule, slot, start, rates, draws), this))
   }
 
   /** Returns the live process of this slot, even if that process is paused or asleep. */
-  #nodeAt(slot: number): Node | undefined {
+  #nodeAt(slot: number): AppInstance | undefined {
     return this.#nodes.findLast((node) => node.process.slot === slot && isAlive(node))
   }
 
@@ -238,7 +240,7 @@ class World implements Surroundings {
     if (took === undefined) return
     const lasts = LASTING.includes(fault.is) ? { untilMs: this.now() + fault.ms } : {}
     const about = `${fault.name}: ${took}`
-    const { node: place } = this.stores.struckBy(fault)
+    const { node: place } = this.stores.pickNodeForFault(fault)
     const where = ON_STORE.includes(fault.is) && place !== undefined ? { node: place } : {}
     this.record({
       is: 'fault',
@@ -253,7 +255,7 @@ class World implements Surroundings {
   }
 
   /** Applies each kind of fault. Returns a description, or undefined if the fault cannot strike now. */
-  readonly #effects: Record<PlannedFault['is'], (fault: PlannedFault, node: Node) => string | undefined> = {
+  readonly #effects: Record<PlannedFault['is'], (fault: PlannedFault, node: AppInstance) => string | undefined> = {
     pause: ({ ms, variant }, { process }) => {
       if (process.state !== 'running') return undefined
       process.pause()
@@ -291,29 +293,30 @@ class World implements Surroundings {
     },
     cut: (fault) => {
       const { slot, ms, variant } = fault
-      for (const { network } of this.stores.waysStruckBy(fault))
-        network.cuts.set(slot, { untilMs: this.now() + ms, vanish: variant })
+      for (const { network } of this.stores.pickNodesForNetworkFault(fault))
+        network.partitions.set(slot, { untilMs: this.now() + ms, vanish: variant })
       return `${Math.round(ms)} ms`
     },
     mute: (fault) => {
-      for (const { network } of this.stores.waysStruckBy(fault)) network.mutes.set(fault.slot, this.now() + fault.ms)
+      for (const { network } of this.stores.pickNodesForNetworkFault(fault))
+        network.repliesDroppedUntilMs.set(fault.slot, this.now() + fault.ms)
       return `${Math.round(fault.ms)} ms`
     },
     revoke: ({ key }, node) => this.#revoke(key, node, false),
     force: ({ key }, node) => this.#revoke(key, node, true),
     prune: (fault) => {
-      this.stores.struckBy(fault).server.prune(fault.ms)
+      this.stores.pickNodeForFault(fault).server.prune(fault.ms)
       return `what was last used ${Math.round(fault.ms)} ms ago`
     },
-    'store-restart': (fault) => this.#restartStore(this.stores.struckBy(fault), fault.ms),
+    'store-restart': (fault) => this.#restartStore(this.stores.pickNodeForFault(fault), fault.ms),
     'store-amnesia': (fault) => {
-      const struck = this.stores.struckBy(fault)
+      const struck = this.stores.pickNodeForFault(fault)
       if (!struck.server.isUp) return undefined
       struck.server.loseData()
       return this.#restartStore(struck, fault.ms)
     },
     'store-step': (fault) => {
-      this.stores.struckBy(fault).server.clockOffsetMs += fault.ms
+      this.stores.pickNodeForFault(fault).server.clockOffsetMs += fault.ms
       return `${Math.round(fault.ms)} ms`
     },
   }
@@ -325,13 +328,13 @@ class World implements Surroundings {
     if (checksFirst) node?.checkLeases()
   }
 
-  #revoke(key: string, node: Node, force: boolean): string | undefined {
+  #revoke(key: string, node: AppInstance, force: boolean): string | undefined {
     if (node.process.state !== 'running') return undefined
     node.store.revoke(key, { force }).catch(() => {})
     return key
   }
 
-  #restartStore({ server, network }: Reached, ms: number): string | undefined {
+  #restartStore({ server, network }: StoreNode, ms: number): string | undefined {
     if (!server.isUp) return undefined
     server.isUp = false
     network.resetConnections()
@@ -351,8 +354,9 @@ class World implements Surroundings {
    */
   #onGrant(key: string, claim: string): void {
     this.#grants++
-    if (new Draws(this.seed, 'looks', this.#grants).chance(0.5)) return
-    for (const node of this.#nodes) if (node.process.state === 'running' && !node.held.has(claim)) node.checkLeases(key)
+    if (new RandomStream(this.seed, 'looks', this.#grants).chance(0.5)) return
+    for (const node of this.#nodes)
+      if (node.process.state === 'running' && !node.heldLeases.has(claim)) node.checkLeases(key)
   }
 
   #phase(phase: Extract<Fact, { is: 'phase' }>['phase']): void {
@@ -373,4 +377,4 @@ const ON_STORE: readonly PlannedFault['is'][] = ['store-restart', 'store-amnesia
 /** The minimum time between two clock faults of one slot. A holder reads its clocks at least once in this time. */
 const CLOCK_QUIET_MS = 1_000
 
-const isAlive = (node: Node) => node.process.state !== 'dead' && node.closing !== 'done'
+const isAlive = (node: AppInstance) => node.process.state !== 'dead' && node.closing !== 'done'

@@ -2,13 +2,13 @@
 import { runInNewContext } from 'node:vm'
 import fc from 'fast-check'
 import { expect, it } from 'vitest'
-import { decode, encode } from '../../../src/cache/backend/codec.js'
+import { decodeValue, encodeValue } from '../../../src/cache/backend/codec.js'
 import { createCache, NotCacheableError } from '../../../src/cache/index.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
 import { printedWarnings } from '../../core/printed.js'
 import { openCache } from '../helpers.js'
 
-const throughUtf8 = (value: unknown) => decode(Buffer.from(encode(value)).toString())
+const throughUtf8 = (value: unknown) => decodeValue(Buffer.from(encodeValue(value)).toString())
 
 it('random values of all supported types come back exactly', () => {
   const types = { withBigInt: true, withDate: true, withMap: true, withSet: true, withNullPrototype: true }
@@ -41,7 +41,7 @@ it.each([
 it('a member named __proto__ stays a member, and a damaged text cannot reach a prototype', () => {
   const value = throughUtf8({ ['__proto__']: new Date(1) }) as object
   expect(Object.entries(value)).toEqual([['__proto__', new Date(1)]])
-  expect(() => decode('![{},[["undefined","__proto__","added"]]]')).toThrow('property __proto__ is missing')
+  expect(() => decodeValue('![{},[["undefined","__proto__","added"]]]')).toThrow('property __proto__ is missing')
 })
 
 it('values from the sandbox of a test runner are accepted', () => {
@@ -117,8 +117,8 @@ it('the classes in types are cached at any depth, also inside each other', async
 })
 
 it('a subclass of a class in types is not cached, and a text with an unknown type is not decoded', () => {
-  expect(() => encode(new (class Special extends Order {})([]), undefined, types)).toThrow('instance of Special')
-  expect(() => decode(encode(new Order([]), undefined, types))).toThrow('class Order')
+  expect(() => encodeValue(new (class Special extends Order {})([]), undefined, types)).toThrow('instance of Special')
+  expect(() => decodeValue(encodeValue(new Order([]), undefined, types))).toThrow('class Order')
 })
 
 it('a value of more than 1 MiB is cached and reported', async () => {

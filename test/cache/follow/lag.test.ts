@@ -2,7 +2,7 @@
 import { PassThrough } from 'node:stream'
 import { expect, it, onTestFinished } from 'vitest'
 import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
-import { Context } from '../../../src/cache/context.js'
+import { CacheContext } from '../../../src/cache/context.js'
 import { follow } from '../../../src/cache/follow/follow.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { VirtualClock } from '../../../src/testing/index.js'
@@ -12,7 +12,7 @@ const MINUTE_MS = 60_000
 function setup({ isShared = false } = {}) {
   const clock = new VirtualClock()
   const store = new MemoryCacheStore(clock, new MemoryBudget(2 ** 26))
-  const context = new Context({ clock, onEvent() {}, ...(isShared && { store }) })
+  const context = new CacheContext({ clock, onEvent() {}, ...(isShared && { store }) })
   onTestFinished(() => context.close())
 
   async function startFeed(...tables: string[]) {

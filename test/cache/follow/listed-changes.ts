@@ -1,6 +1,6 @@
 // A change log whose contents are an array that the test appends to.
 import { vi } from 'vitest'
-import type { ChangeDatabase, RowChange } from '../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend, RowChange } from '../../../src/cache/follow/types.js'
 
 export function sourceOf(changes: RowChange[]) {
   const read = vi.fn(async (at: string) => ({ changes: changes.slice(+at), position: `${changes.length}`, ageMs: 0 }))
@@ -16,5 +16,5 @@ export function sourceOf(changes: RowChange[]) {
     inspect,
     release,
   }
-  return { kind: 'change-source', open: async () => log, ...log } satisfies ChangeDatabase
+  return { kind: 'change-source', open: async () => log, ...log } satisfies ChangeSourceBackend
 }

@@ -1,5 +1,5 @@
 // One simulated process of an application: it reads and writes rows through the real cache, in all the ways it offers.
-import type { Backend } from '../../../src/cache/backend/contract.js'
+import type { CacheBackend } from '../../../src/cache/backend/contract.js'
 import type { Cache, CacheEvent, Namespace, NamespaceOptions } from '../../../src/cache/index.js'
 import type { History } from './history.js'
 import type { Library } from './library.js'
@@ -17,7 +17,7 @@ export interface Setting {
   readonly library: Library
   readonly world: World
   readonly history: History
-  readonly store: Backend
+  readonly store: CacheBackend
   readonly options: NamespaceOptions<number, number>
   readonly queryMs: number
   /** For each key, until when the running strong write can rely on its lock. */

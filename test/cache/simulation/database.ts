@@ -1,5 +1,5 @@
 // A database on a virtual clock, as the cache meets it: a pool that loads and followers share, outages, and a change log.
-import type { ChangeDatabase, RowChange } from '../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend, RowChange } from '../../../src/cache/follow/types.js'
 import type { Clock } from '../../../src/core/clock.js'
 import { deferred } from '../../../src/core/deferred.js'
 import { sleep } from '../../../src/core/sleep.js'
@@ -52,7 +52,7 @@ export class Database {
   }
 
   /** A read of the log takes several statements, and each of them waits for a connection. */
-  readonly changeSource: ChangeDatabase = {
+  readonly changeSource: ChangeSourceBackend = {
     kind: 'change-source',
     open: async () => ({
       id: 'log',

@@ -1,7 +1,7 @@
 // One process of the simulation of pairs: a release of an application that uses the features of its run.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { PassThrough } from 'node:stream'
-import type { Backend } from '../../../src/cache/backend/contract.js'
+import type { CacheBackend } from '../../../src/cache/backend/contract.js'
 import { type Cache, type ChangedRow, createCache, type Load, type Namespace } from '../../../src/cache/index.js'
 import { createLeases, type LeaseStore, type Partitions } from '../../../src/index.js'
 import type { Database } from './database.js'
@@ -32,7 +32,7 @@ export interface Site {
   readonly history: History
   readonly database: Database
   readonly journals: Journals
-  readonly store: Backend | undefined
+  readonly store: CacheBackend | undefined
   readonly leaseStore: LeaseStore
   readonly ttlMs: number
   /** The version in each row. With write-behind, it lags behind the version in `history`. */

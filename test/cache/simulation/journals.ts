@@ -1,5 +1,5 @@
 // The table of a write-behind journal in the simulated database, with the rules that write/journal.ts states.
-import type { JournalBackend, JournalScope, StoredEntry } from '../../../src/cache/write/journal.js'
+import type { JournalBackend, JournalScope, StoredJournalEntry } from '../../../src/cache/write/journal.js'
 import type { Database } from './database.js'
 import type { Row } from './features.js'
 import type { History } from './history.js'
@@ -9,13 +9,14 @@ const QUERY_MS = 5
 /** The writes of an open transaction. */
 type Transaction = (readonly [number, Row])[]
 
-const isReadable = ({ meets }: JournalScope, { needs }: StoredEntry) => needs.every((need) => meets.includes(need))
+const isReadable = ({ meets }: JournalScope, { needs }: StoredJournalEntry) =>
+  needs.every((need) => meets.includes(need))
 
 export class Journals {
   readonly #database: Database
   readonly #history: History
   readonly #writeRow: (key: number, version: number) => void
-  #entries: StoredEntry[] = []
+  #entries: StoredJournalEntry[] = []
   #lastId = 0
   #taking: Promise<unknown> | undefined
 

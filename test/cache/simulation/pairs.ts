@@ -1,6 +1,6 @@
 // One run of a pair of features under load: healthy, through an outage of the database, and through a deploy that
 // changes the shape of the values.
-import type { Backend } from '../../../src/cache/backend/contract.js'
+import type { CacheBackend } from '../../../src/cache/backend/contract.js'
 import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
@@ -213,9 +213,9 @@ class PairRun {
     this.#history.window = { fromMs: world.nowMs, toMs: world.nowMs + LAG_MS }
   }
 
-  #failing(store: Backend): Backend {
+  #failing(store: CacheBackend): CacheBackend {
     return new Proxy(store, {
-      get: (_, name: keyof Backend) => {
+      get: (_, name: keyof CacheBackend) => {
         const member = store[name]
         if (typeof member !== 'function') return member
         return this.#isStoreDown && name !== 'subscribe'

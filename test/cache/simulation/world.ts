@@ -1,6 +1,6 @@
 // The surroundings of simulated caches: a store that loses data, processes that pause and crash, and a network that
 // delays, reorders and drops. Everything follows from one seed.
-import type { Backend, Link, MessageListener } from '../../../src/cache/backend/contract.js'
+import type { CacheBackend, ClientConnectionState, MessageListener } from '../../../src/cache/backend/contract.js'
 import type { Clock, Timer } from '../../../src/core/clock.js'
 import type { Random } from '../../../src/core/random.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
@@ -56,7 +56,7 @@ export class World {
   }
 }
 
-export interface FaultyStore extends Backend {
+export interface FaultyStore extends CacheBackend {
   /** Loses one thing, as Redis does when it evicts a key. */
   evict(): void
   /** A server with the data of this moment and a history of its own: a snapshot, or a promoted replica. */
@@ -124,7 +124,7 @@ export class Process implements Clock {
   disconnectedUntilMs = 0
   hasCrashed = false
   /** The new primary, once this process has moved there. */
-  movedTo: Backend | undefined
+  movedTo: CacheBackend | undefined
   readonly #world: World
   /** The clocks of different machines have nothing in common. */
   readonly #offsetMs: number
@@ -160,21 +160,21 @@ export class Process implements Clock {
   }
 
   /** The store as this process sees it. */
-  connect(store: Backend): Backend {
+  connect(store: CacheBackend): CacheBackend {
     const world = this.#world
     const subscribe = (listener: MessageListener) =>
       store.subscribe((...message) => {
         if (!world.chance(world.messageLoss)) this.setTimer(world.latencyMs(), () => listener(...message))
       })
     const breaks = () => store.link.breaks + (this.movedTo === undefined ? 0 : 1)
-    const link: Link = {
+    const link: ClientConnectionState = {
       error: undefined,
       get breaks() {
         return breaks()
       },
     }
     return new Proxy(store, {
-      get: (_, member: keyof Backend) => {
+      get: (_, member: keyof CacheBackend) => {
         if (member === 'kind' || member === 'prefix' || member === 'isClustered' || member === 'silenceAdvice')
           return store[member]
         if (member === 'isClientClosed') return false

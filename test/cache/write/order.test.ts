@@ -1,7 +1,7 @@
 // Write-behind applies overlapping writes of a key in the order of their calls, however long each commit takes.
 import { describe, expect, it } from 'vitest'
 import type { CacheKey, NamespaceOptions } from '../../../src/cache/index.js'
-import type { JournalBackend, StoredEntry } from '../../../src/cache/write/journal.js'
+import type { JournalBackend, StoredJournalEntry } from '../../../src/cache/write/journal.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
 import { openCache, range } from '../helpers.js'
@@ -12,7 +12,7 @@ type Options = NamespaceOptions<CacheKey, string | undefined>
 function openCarts(options: Options, commitMs: (number: number) => number = () => 5) {
   const clock = new VirtualClock()
   const commits: string[] = []
-  let newest: StoredEntry[] = []
+  let newest: StoredJournalEntry[] = []
   let transactions = 0
   const commit = () => sleep(clock, commitMs(transactions++))
   const writeBehind: JournalBackend<CacheKey, string | undefined> = {

@@ -3,7 +3,7 @@ import { existsSync, statSync } from 'node:fs'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
-import { openUrl } from '../../../src/cli/stores/index.js'
+import { openStoreUrl } from '../../../src/cli/stores/index.js'
 import { hold, letGo, MAIN, place, waitForWaiter, waitUntil } from '../harness.js'
 import { inProcess } from '../in-process.js'
 
@@ -258,7 +258,7 @@ describe('a lease of an application', () => {
 
   it('can be revoked through a store that was opened before the file existed', async () => {
     const path = place().file('leases.db')
-    const { store } = await openUrl(`sqlite:${path}`, { reads: true })
+    const { store } = await openStoreUrl(`sqlite:${path}`, { reads: true })
     expect([await store.revoke('k'), existsSync(path)]).toEqual([null, false])
     await acquire(path)
     await store.revoke('k')

@@ -2,8 +2,8 @@
 import { once } from 'node:events'
 import { createServer, type Socket } from 'node:net'
 import { expect, it, onTestFinished } from 'vitest'
-import { dial, remoteStore, storeOperations } from '../../../src/cli/demo/remote-store.js'
-import { answer } from '../../../src/cli/demo/rpc.js'
+import { connectToDemoDatabase, remoteStore, storeOperations } from '../../../src/cli/demo/remote-store.js'
+import { serveRpc } from '../../../src/cli/demo/rpc.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { place } from '../harness.js'
 
@@ -13,9 +13,12 @@ async function connected() {
   const server = createServer().listen(path)
   onTestFinished(() => void server.close())
   await once(server, 'listening')
-  const [[served], { call, socket }] = await Promise.all([once(server, 'connection') as Promise<[Socket]>, dial(path)])
+  const [[served], { call, socket }] = await Promise.all([
+    once(server, 'connection') as Promise<[Socket]>,
+    connectToDemoDatabase(path),
+  ])
   onTestFinished(() => void socket.destroy())
-  answer(served, {
+  serveRpc(served, {
     ...storeOperations(local),
     fail: () => Promise.reject(new Error('the disk is full')),
     hang: () => new Promise(() => {}),

@@ -1,11 +1,11 @@
 // `holdfast doctor`: findings are provoked by settings of a real server where possible, else by made-up readings.
 import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
+import { clockFinding, roundTripFinding } from '../../../src/cli/doctor/clock-findings.js'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
-import { clockFinding, roundTripFinding } from '../../../src/cli/doctor/times.js'
-import { rightsFinding } from '../../../src/cli/stores/redis/doctor-probe.js'
-import { findingsOfServer } from '../../../src/cli/stores/redis/doctor-server.js'
+import { redisPermissionsFinding } from '../../../src/cli/stores/redis/doctor-probe.js'
+import { serverFindings } from '../../../src/cli/stores/redis/doctor-server.js'
 import { clusterFindings, sentinelFindings } from '../../../src/cli/stores/redis/doctor-topology.js'
-import { fileSystemOf } from '../../../src/cli/stores/sqlite/doctor.js'
+import { detectFileSystemType } from '../../../src/cli/stores/sqlite/doctor.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { cli, RedisServer, waitUntil } from '../../servers/redis.js'
 import { place } from '../harness.js'
@@ -234,10 +234,10 @@ describe('doctor on SQLite', () => {
       '3 1 0:6 / /tmp\\040x rw - tmpfs x rw',
       '',
     ].join('\n')
-    expect(fileSystemOf('/', mounts)).toBe('ext4')
-    expect(fileSystemOf('/tmp', mounts)).toBe('nfs4')
-    expect(fileSystemOf('/usr', mounts)).toBe('ext4')
-    expect(fileSystemOf('/tmp', `${mounts}4 2 0:7 / /tmp rw - xfs x rw\n`)).toBe('xfs')
+    expect(detectFileSystemType('/', mounts)).toBe('ext4')
+    expect(detectFileSystemType('/tmp', mounts)).toBe('nfs4')
+    expect(detectFileSystemType('/usr', mounts)).toBe('ext4')
+    expect(detectFileSystemType('/tmp', `${mounts}4 2 0:7 / /tmp rw - xfs x rw\n`)).toBe('xfs')
   })
 })
 
@@ -247,7 +247,7 @@ describe('findings from made-up readings', () => {
     setting: (name: string) => settings[name],
   })
   const look = (what: string, ...args: Parameters<typeof reading>) =>
-    findingsOfServer(reading(...args), { replicas: 0, failsOver: false }).find((one) => one.what === what)
+    serverFindings(reading(...args), { replicas: 0, failsOver: false }).find((one) => one.what === what)
 
   it.each([
     [{ redis_version: '6.0.16' }, 'problem', '6.0.16'],
@@ -299,7 +299,7 @@ describe('findings from made-up readings', () => {
 
   it('a subscription that is never confirmed is a problem', async () => {
     const store = { ...memoryStore(), async *watch() {} }
-    const found = await rightsFinding({
+    const found = await redisPermissionsFinding({
       store,
       prefix: '',
       send: async () => 'me',

@@ -3,8 +3,8 @@ import { execFileSync, spawn } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { Guard } from '../../../build/modules/cli/run/guard.js'
-import { isGroupGone, signalGroup } from '../../../src/cli/run/group.js'
-import { earlier, type Instant, later, now, untilMs } from '../../../src/cli/run/instants.js'
+import { addMs, type Instant, minInstant, msUntil, now } from '../../../src/cli/run/instants.js'
+import { isGroupGone, signalGroup } from '../../../src/cli/run/process-group.js'
 import { fastStart } from '../../runner/fast-start.js'
 import { threadStates } from '../../servers/ps.js'
 import { lives, place, waitUntil } from '../harness.js'
@@ -16,9 +16,9 @@ const guard = () => Guard.start({ key: 'k', graceMs: 20_000, files: [], onExited
 
 describe('the watchdog', () => {
   it.each<[string, (at: Instant) => Instant]>([
-    ['both clocks', (at) => later(at, -1)],
-    ['the monotonic clock', (at) => ({ ...later(at, 60_000), monoMs: at.monoMs - 1 })],
-    ['the wall clock', (at) => ({ ...later(at, 60_000), wallMs: at.wallMs - 1 })],
+    ['both clocks', (at) => addMs(at, -1)],
+    ['the monotonic clock', (at) => ({ ...addMs(at, 60_000), monoMs: at.monoMs - 1 })],
+    ['the wall clock', (at) => ({ ...addMs(at, 60_000), wallMs: at.wallMs - 1 })],
   ])('does not start a command whose deadline has passed by %s', async (_, deadline) => {
     const at = place()
     const command = { file: 'touch', args: [at.file('ran')], env: {}, files: [] }
@@ -48,11 +48,11 @@ describe('the watchdog', () => {
       env: { ...at.env } as Record<string, string>,
       files: [],
     }
-    const first = later(now(), 4_000)
+    const first = addMs(now(), 4_000)
     const started = await watch.run(command, first)
     if (started.is !== 'started') throw new Error('it did not start')
-    watch.renewed(later(now(), 60_000))
-    await waitUntil('the first deadline has passed', () => untilMs(first, now()) < -500)
+    watch.renewed(addMs(now(), 60_000))
+    await waitUntil('the first deadline has passed', () => msUntil(first, now()) < -500)
     expect(lives(started.pgid)).toBe(true)
     await at.spawn('touch', ['go']).ended
     expect(await started.gone).toMatchObject({ code: 6, signal: null, endedBy: null })
@@ -60,13 +60,13 @@ describe('the watchdog', () => {
 
   it("reports how the command ended even if Node sees the watchdog's exit before its last message", async () => {
     const command = { file: 'sleep', args: ['600'], env: { ...place().env } as Record<string, string>, files: [] }
-    const started = await (await guard()).run(command, later(now(), 60_000))
+    const started = await (await guard()).run(command, addMs(now(), 60_000))
     if (started.is !== 'started') throw new Error('it did not start')
     const watchdog = Number(execFileSync('ps', ['-o', 'ppid=', '-p', `${started.pgid}`]))
     const blockUntilDead = (pid: number) => {
       // A process can be reaped only when its last thread has ended.
-      const limit = later(now(), 10_000)
-      while (lives(pid) || threadStates(pid).length > 1) expect(untilMs(limit, now())).toBeGreaterThan(0)
+      const limit = addMs(now(), 10_000)
+      while (lives(pid) || threadStates(pid).length > 1) expect(msUntil(limit, now())).toBeGreaterThan(0)
     }
     await new Promise((resolve) => setImmediate(resolve)) // leaves the current poll
     // One poll finds the output and the SIGCHLD of `echo`. Node handles the signal last, and reaps both children.
@@ -123,8 +123,8 @@ describe('a process group', () => {
 describe('an instant', () => {
   it('is reached when either clock says so', () => {
     const at = { monoMs: 1_000, wallMs: 5_000 }
-    expect(untilMs(later(at, 100), { monoMs: 1_050, wallMs: 5_000 })).toBe(50)
-    expect(untilMs(later(at, 100), { monoMs: 1_000, wallMs: 5_200 })).toBe(-100)
-    expect(earlier(at, { monoMs: 900, wallMs: 6_000 })).toEqual({ monoMs: 900, wallMs: 5_000 })
+    expect(msUntil(addMs(at, 100), { monoMs: 1_050, wallMs: 5_000 })).toBe(50)
+    expect(msUntil(addMs(at, 100), { monoMs: 1_000, wallMs: 5_200 })).toBe(-100)
+    expect(minInstant(at, { monoMs: 900, wallMs: 6_000 })).toEqual({ monoMs: 900, wallMs: 5_000 })
   })
 })

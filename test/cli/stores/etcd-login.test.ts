@@ -5,7 +5,7 @@ import { createServer, request } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
-import { doctorOfEtcd } from '../../../src/cli/stores/etcd/doctor.js'
+import { diagnoseEtcd } from '../../../src/cli/stores/etcd/doctor.js'
 import { EtcdServer, enableUsers } from '../../servers/etcd.js'
 import { place } from '../harness.js'
 import { inProcess } from '../in-process.js'
@@ -86,7 +86,7 @@ it('doctor reads a status that needs no login from a member on which logins fail
   const open = await EtcdServer.start()
   onTestFinished(() => open.stop())
   const member = await memberWith((path) => (path.includes('/auth/') ? [503, 'no leader'] : undefined), open)
-  const findings = await doctorOfEtcd({ endpoints: [`http://${member}`], user: 'app', password: 'p' })
+  const findings = await diagnoseEtcd({ endpoints: [`http://${member}`], user: 'app', password: 'p' })
   expect(findings).toContainEqual(expect.objectContaining({ what: 'endpoints', read: '1 of 1 responding' }))
 })
 

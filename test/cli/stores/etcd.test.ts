@@ -1,6 +1,6 @@
 // The command line on a real etcd: URLs, the everyday commands, and doctor.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { doctorOfEtcd, leaderFinding, versionFinding } from '../../../src/cli/stores/etcd/doctor.js'
+import { diagnoseEtcd, leaderFinding, versionFinding } from '../../../src/cli/stores/etcd/doctor.js'
 import { EtcdServer, etcdctl, post } from '../../servers/etcd.js'
 import { type Place, place } from '../harness.js'
 import { inProcess } from '../in-process.js'
@@ -41,7 +41,7 @@ describe('etcd:', () => {
   })
 
   it('doctor reports the members and the alarms as unknown if the requests for them are refused', async () => {
-    const findings = await doctorOfEtcd({ endpoints: [`${server.url}/nothing`] })
+    const findings = await diagnoseEtcd({ endpoints: [`${server.url}/nothing`] })
     const unknown = findings.filter(({ read }) => read === 'unknown: permission denied').map(({ what }) => what)
     expect(unknown).toEqual(['members', 'alarms'])
   })

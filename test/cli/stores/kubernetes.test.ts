@@ -3,7 +3,7 @@ import { mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { delimiter } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { readKubernetesUrl } from '../../../src/cli/stores/kubernetes/open.js'
+import { parseKubernetesUrl } from '../../../src/cli/stores/kubernetes/open.js'
 import { SOAK } from '../../runner/soak.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
@@ -202,7 +202,7 @@ describe('kubernetes:', () => {
     ['kubernetes:jobs', { namespace: 'jobs' }],
     ['kubernetes:jobs?context=a%20b', { namespace: 'jobs', context: 'a b' }],
   ])('%s', (url, read) => {
-    expect(readKubernetesUrl(url)).toMatchObject(read)
+    expect(parseKubernetesUrl(url)).toMatchObject(read)
   })
 })
 

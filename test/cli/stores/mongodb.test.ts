@@ -2,9 +2,9 @@
 import { type Db, MongoClient } from 'mongodb'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
-import { openUrl } from '../../../src/cli/stores/index.js'
+import { openStoreUrl } from '../../../src/cli/stores/index.js'
 import { topologyFinding } from '../../../src/cli/stores/mongodb/doctor.js'
-import { clientOptionsOf, readMongodbUrl } from '../../../src/cli/stores/mongodb/open.js'
+import { buildClientOptions, parseMongodbUrl } from '../../../src/cli/stores/mongodb/open.js'
 import { SOAK } from '../../runner/soak.js'
 import { MongodbServer } from '../../servers/mongodb.js'
 import { freePort } from '../../servers/ports.js'
@@ -16,12 +16,12 @@ const PASSWORD = 'tulip4711'
 
 describe('a mongodb: URL', () => {
   it('keeps the parameters of the driver, and is shown without them and without the login', () => {
-    expect(readMongodbUrl('MongoDB://me:p%40ss@a,b:1/shop?replicaSet=rs&collection=locks&appName=@me@')).toEqual({
+    expect(parseMongodbUrl('MongoDB://me:p%40ss@a,b:1/shop?replicaSet=rs&collection=locks&appName=@me@')).toEqual({
       forDriver: 'mongodb://me:p%40ss@a,b:1/shop?replicaSet=rs&appName=@me@',
       collection: 'locks',
       shown: 'mongodb://a:27017,b:1/shop',
     })
-    expect(readMongodbUrl('mongodb+srv://me:p@cluster.example.test/shop')).toMatchObject({
+    expect(parseMongodbUrl('mongodb+srv://me:p@cluster.example.test/shop')).toMatchObject({
       forDriver: 'mongodb+srv://me:p@cluster.example.test/shop',
       shown: 'mongodb+srv://cluster.example.test/shop',
     })
@@ -40,7 +40,7 @@ describe('a mongodb: URL', () => {
     [`mongodb://me:${PASSWORD}@db/a.b`, 'is invalid'],
     [`mongodb+srv://me:${PASSWORD}@a.example.test:1/x`, 'port'],
   ])('%s is a usage error without the password', async (url, reason) => {
-    const error = await openUrl(url).catch((thrown) => thrown)
+    const error = await openStoreUrl(url).catch((thrown) => thrown)
     expect(error).toMatchObject({ exitCode: 64, message: expect.stringContaining(reason) })
     expect(error.message).not.toContain(PASSWORD)
   })
@@ -63,7 +63,7 @@ describe('on a server', () => {
     return at
   }
   async function examine(url: string): Promise<Record<string, Finding>> {
-    const { store, ready, doctor } = await openUrl(url)
+    const { store, ready, doctor } = await openStoreUrl(url)
     try {
       await ready?.()
       return Object.fromEntries((await doctor()).map((one) => [one.what, one]))
@@ -151,6 +151,6 @@ describe('on a server', () => {
 })
 
 it('the client replaces silent connections as the first example of the page does, unless the URL says otherwise', () => {
-  expect(clientOptionsOf('mongodb://host/app')).toMatchObject(optionsOnPage('mongodb', 'connect'))
-  expect(clientOptionsOf('mongodb://host/app?connecttimeoutms=20000')).not.toHaveProperty('connectTimeoutMS')
+  expect(buildClientOptions('mongodb://host/app')).toMatchObject(optionsOnPage('mongodb', 'connect'))
+  expect(buildClientOptions('mongodb://host/app?connecttimeoutms=20000')).not.toHaveProperty('connectTimeoutMS')
 })

@@ -4,7 +4,7 @@ import { mkdirSync, readFileSync, symlinkSync } from 'node:fs'
 import { createPool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { replicationFindings } from '../../../src/cli/stores/mysql/doctor-replication.js'
-import { readMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
+import { parseMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { mysqlStore } from '../../../src/stores/mysql/index.js'
 import { isMysql, MysqlServer } from '../../servers/mysql.js'
 import { programPath } from '../../servers/programs.js'
@@ -37,8 +37,8 @@ async function sql(text: string): Promise<unknown[]> {
 describe('on one server', () => {
   it('allowPublicKeyRetrieval is off unless the URL sets it, and then causes no warning of mysql2', async () => {
     const at = here('?allowPublicKeyRetrieval=true')
-    expect(readMysqlUrl(String(at.env.HOLDFAST_STORE)).allowPublicKeyRetrieval).toBe(true)
-    expect(readMysqlUrl('mysql://db/a').allowPublicKeyRetrieval).toBe(false)
+    expect(parseMysqlUrl(String(at.env.HOLDFAST_STORE)).allowPublicKeyRetrieval).toBe(true)
+    expect(parseMysqlUrl('mysql://db/a').allowPublicKeyRetrieval).toBe(false)
     expect(await at.holdfast('run', 'key-retrieval', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
   })
 
@@ -242,7 +242,7 @@ it.each([
 
 describe('URLs', () => {
   it('ssl may name the profile that is built into mysql2', () => {
-    expect(readMysqlUrl('mysql://db/a?ssl=Amazon%20RDS').config.ssl).toBe('Amazon RDS')
+    expect(parseMysqlUrl('mysql://db/a?ssl=Amazon%20RDS').config.ssl).toBe('Amazon RDS')
   })
 
   it.each([
@@ -252,7 +252,7 @@ describe('URLs', () => {
       'the parameter ssl of the mysql: URL is not valid JSON: correct it, or use sslmode instead',
     ],
   ])('%s is refused with the reason', (url, message) => {
-    expect(() => readMysqlUrl(url)).toThrow(message)
+    expect(() => parseMysqlUrl(url)).toThrow(message)
   })
 
   it.each([

@@ -4,10 +4,10 @@ import { jetstreamManager } from '@nats-io/jetstream'
 import { Kvm } from '@nats-io/kv'
 import { connect } from '@nats-io/transport-node'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { isOlder } from '../../../src/cli/doctor/finding.js'
-import { openUrl } from '../../../src/cli/stores/index.js'
+import { isVersionOlder } from '../../../src/cli/doctor/finding.js'
+import { openStoreUrl } from '../../../src/cli/stores/index.js'
 import { versionFinding } from '../../../src/cli/stores/nats/doctor.js'
-import { readNatsUrl } from '../../../src/cli/stores/nats/open.js'
+import { parseNatsUrl } from '../../../src/cli/stores/nats/open.js'
 import { natsStore } from '../../../src/stores/nats/index.js'
 import { NatsServer } from '../../servers/nats.js'
 import { revocableLogin } from '../../stores/nats/harness.js'
@@ -67,7 +67,7 @@ describe('nats:', () => {
     onTestFinished,
   }) => {
     const at = here('orphaned', onTestFinished)
-    const { store, ready } = await openUrl(at.env.HOLDFAST_STORE ?? '')
+    const { store, ready } = await openStoreUrl(at.env.HOLDFAST_STORE ?? '')
     onTestFinished(() => store.close())
     await ready?.()
     await store.acquire({ key: 'k', claim: 'c', holder: 'crashed', ttlMs: 1_000 }, { timeoutMs: 30_000 })
@@ -173,7 +173,7 @@ describe('nats:', () => {
   it('doctor reports a mirror, and a bucket whose keys may have their own ttl', async () => {
     const connection = await connect({ servers: server.url })
     const kvm = new Kvm(connection)
-    const hasKeyTtl = !isOlder(connection.info?.version ?? '', '2.11')
+    const hasKeyTtl = !isVersionOlder(connection.info?.version ?? '', '2.11')
     await kvm.create('original', hasKeyTtl ? { markerTTL: 60_000 } : {})
     await kvm.create('copy', { mirror: { name: 'original' } })
     await connection.close()
@@ -241,7 +241,7 @@ describe('a URL', () => {
     ['nats://u:p%40@a,b:5/jobs', { servers: ['a:4222', 'b:5'], user: 'u', pass: 'p@' }, 'nats://a:4222,b:5/jobs'],
     ['nats://token@h/jobs', { token: 'token' }, 'nats://h:4222/jobs'],
   ])('%s', (url, options, shown) => {
-    const read = readNatsUrl(url)
+    const read = parseNatsUrl(url)
     expect(read.options).toMatchObject(options)
     expect(read.shown).toBe(shown)
   })
@@ -249,7 +249,7 @@ describe('a URL', () => {
   it('names files', () => {
     const at = place()
     writeFileSync(at.file('ca.pem'), 'CA')
-    expect(readNatsUrl(`nats://h?ca=${at.file('ca.pem')}`).options.tls).toEqual({ ca: 'CA' })
+    expect(parseNatsUrl(`nats://h?ca=${at.file('ca.pem')}`).options.tls).toEqual({ ca: 'CA' })
   })
 
   it.each([
@@ -259,7 +259,7 @@ describe('a URL', () => {
     ['nats://h?cert=/dev/null', /must be set together/],
     ['nats://h?nothing=1', /has no parameter/],
   ])('%s is refused', (url, why) => {
-    expect(() => readNatsUrl(url)).toThrow(why)
+    expect(() => parseNatsUrl(url)).toThrow(why)
   })
 })
 

@@ -7,11 +7,11 @@ import { describe, it, type TestContext, vi } from 'vitest'
 import { openPostgres } from '../../../src/cli/stores/postgres/client.js'
 import type { PostgresPool } from '../../../src/cli/stores/postgres/pool.js'
 import { replacingPool } from '../../../src/cli/stores/postgres/replacing-pool.js'
-import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
+import { parsePostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { openRedis } from '../../../src/cli/stores/redis/client.js'
-import { readRedisUrl } from '../../../src/cli/stores/redis/open.js'
+import { parseRedisUrl } from '../../../src/cli/stores/redis/open.js'
 import { postgresStore } from '../../../src/stores/postgres/index.js'
-import { driverOf } from '../../../src/stores/redis/driver/client.js'
+import { createDriver } from '../../../src/stores/redis/driver/client.js'
 import { type OwnedClient, ReplacingDriver } from '../../../src/stores/redis/driver/replacing-driver.js'
 import { redisStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
@@ -160,7 +160,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
     const proxy = await tcpProxy({ port: server.port })
     const host = `${proxy.host}:${proxy.port}`
     // For several hosts, the command chooses postgres.js.
-    const pool = await openPostgres(readPostgresUrl(server.url.replace(/[\d.]+:\d+/, `${host},${host}`)).target)
+    const pool = await openPostgres(parsePostgresUrl(server.url.replace(/[\d.]+:\d+/, `${host},${host}`)).target)
     test.onTestFinished(async () => {
       pool.end()
       await Promise.all([proxy.close(), server.stop()])
@@ -183,7 +183,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
       // Without a handshake, the client is ready as soon as the proxy accepts it, as older releases are.
       const client = new Redis(address.url, { enableReadyCheck: false, disableClientInfo: true, protocol: 2 })
       await once(client, 'ready')
-      return { driver: driverOf(client), close: () => client.disconnect() }
+      return { driver: createDriver(client), close: () => client.disconnect() }
     }
     const first = await open()
     const opened: OwnedClient[] = []
@@ -238,7 +238,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
 
   it('a waiter whose connections have gone silent is woken through new ones', async (test) => {
     const address = await startAddress(test)
-    const connection = await openRedis(readRedisUrl(address.url).target)
+    const connection = await openRedis(parseRedisUrl(address.url).target)
     const direct = await clientKind('ioredis 6').standalone(address.primary.port)
     // This clock never moves, so the store does not probe its subscription.
     const [store, holder] = [connection.store({ clock: new VirtualClock() }), redisStore(direct.client)]

@@ -2,7 +2,7 @@
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { findSilent, GREETINGS } from '../../../src/cli/stores/silent-hosts.js'
+import { findUnresponsiveHosts, PROBE_GREETINGS } from '../../../src/cli/stores/unresponsive-hosts.js'
 import { tcpProxy } from '../../../src/testing/proxy.js'
 import { EtcdServer } from '../../servers/etcd.js'
 import { NatsServer } from '../../servers/nats.js'
@@ -66,7 +66,10 @@ describe('Redis', () => {
   it('a host counts as silent only beside one that answers, and never if it refuses the connection', async () => {
     const ports = [await silentPort(primary), await freePort(), primary.port]
     const hosts = ports.map((port) => ({ host: HOST, port }))
-    expect(await findSilent(hosts, GREETINGS.redis)).toEqual({ silent: hosts.slice(0, 1), others: hosts.slice(1) })
-    expect((await findSilent(hosts.slice(0, 2), GREETINGS.redis)).silent).toEqual([])
+    expect(await findUnresponsiveHosts(hosts, PROBE_GREETINGS.redis)).toEqual({
+      silent: hosts.slice(0, 1),
+      others: hosts.slice(1),
+    })
+    expect((await findUnresponsiveHosts(hosts.slice(0, 2), PROBE_GREETINGS.redis)).silent).toEqual([])
   })
 })

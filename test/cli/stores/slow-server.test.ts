@@ -2,7 +2,7 @@
 import { writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it } from 'vitest'
-import { openUrl } from '../../../src/cli/stores/index.js'
+import { openStoreUrl } from '../../../src/cli/stores/index.js'
 import { createLeases } from '../../../src/index.js'
 import { tcpProxy } from '../../../src/testing/proxy.js'
 import { EtcdServer } from '../../servers/etcd.js'
@@ -55,7 +55,7 @@ it.for(Object.entries({ postgres, ...(isSoak && OTHERS) }))(
     const proxies = await Promise.all(servers.map(({ port }) => tcpProxy({ port })))
     const addressesOf = (all: readonly { port: number }[]) => all.map(({ port }) => `127.0.0.1:${port}`)
     const slowUrl = urlOf(addressesOf(proxies))
-    const quick = await openUrl(urlOf(addressesOf(servers)))
+    const quick = await openStoreUrl(urlOf(addressesOf(servers)))
     await quick.ready?.()
     const holder = createLeases({ store: quick.store, ttlMs: 120_000, drainMs: 0, onEvent() {} })
     for (const proxy of proxies) proxy.slow(2_300, 'toClient')
@@ -70,7 +70,7 @@ it.for(Object.entries({ postgres, ...(isSoak && OTHERS) }))(
     const results = Promise.all(
       commands.map(([command = '', ...args]) => at.holdfast(command, '--store', slowUrl, ...args)),
     )
-    const newcomer = createLeases({ store: (await openUrl(slowUrl)).store })
+    const newcomer = createLeases({ store: (await openStoreUrl(slowUrl)).store })
     const lease = await newcomer.tryAcquire('import').catch((error) => error)
     expect(lease).toMatchObject({ held: true })
     lease.detach()

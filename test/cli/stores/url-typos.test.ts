@@ -1,6 +1,6 @@
 // Typos in a store URL that can select different locks from the application's.
 import { afterAll, beforeEach, expect, it, vi } from 'vitest'
-import { adviseOnTypos } from '../../../src/cli/stores/foreign-parameters.js'
+import { warnAboutUrlTypos } from '../../../src/cli/stores/url-warnings.js'
 import { systemClock } from '../../../src/core/clock.js'
 import { printedWarnings } from '../../core/printed.js'
 
@@ -20,7 +20,7 @@ it.each([
   ['sqlite:secret.db ', 'ends with a space'],
 ])('the typo in %j prints a warning that quotes nothing of the URL', (url, text) => {
   const printed = printedWarnings()
-  adviseOnTypos(url)
+  warnAboutUrlTypos(url)
   expect(printed).toEqual([expect.stringContaining(text)])
   expect(printed.join()).toContain('first stop the jobs')
   expect(printed.join()).not.toContain('secret')
@@ -30,7 +30,7 @@ it.each(['postgres://me:a?b=c@db/a?sslmode=require', 'redis://db?password=why?',
   '%s is not taken for a typo',
   (url) => {
     const printed = printedWarnings()
-    adviseOnTypos(url)
+    warnAboutUrlTypos(url)
     expect(printed).toEqual([])
   },
 )

@@ -1,11 +1,11 @@
 // Parsing of store URLs, and the messages for invalid ones, which never contain a password.
 import { describe, expect, it } from 'vitest'
 import { CliError } from '../../../src/cli/exit.js'
-import { openUrl } from '../../../src/cli/stores/index.js'
-import { readMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
-import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
-import { readQuorumUrl } from '../../../src/cli/stores/quorum/open.js'
-import { readRedisUrl } from '../../../src/cli/stores/redis/open.js'
+import { openStoreUrl } from '../../../src/cli/stores/index.js'
+import { parseMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
+import { parsePostgresUrl } from '../../../src/cli/stores/postgres/url.js'
+import { parseQuorumUrl } from '../../../src/cli/stores/quorum/open.js'
+import { parseRedisUrl } from '../../../src/cli/stores/redis/open.js'
 import { printedWarnings } from '../../core/printed.js'
 import { place } from '../harness.js'
 
@@ -66,13 +66,13 @@ describe('a Redis URL', () => {
       'redis+cluster://a:6379,b:2',
     ],
   ])('%s', (url, target, shown) => {
-    const read = readRedisUrl(url)
+    const read = parseRedisUrl(url)
     expect(read.target).toMatchObject(target)
     expect(read.shown).toBe(shown)
   })
 
   it('has options of the store', () => {
-    const { options } = readRedisUrl(
+    const { options } = parseRedisUrl(
       'redis://h?prefix=%7Bjobs%7D%3A&replicas=1&replicasTimeoutMs=50&retentionMs=0&endedRetentionMs=9',
     )
     expect(options).toEqual({
@@ -82,7 +82,7 @@ describe('a Redis URL', () => {
       retentionMs: 0,
       endedRetentionMs: 9,
     })
-    expect(readRedisUrl('redis+cluster://h?prefix=a+b').options).toEqual({ prefix: 'a+b' })
+    expect(parseRedisUrl('redis+cluster://h?prefix=a+b').options).toEqual({ prefix: 'a+b' })
   })
 })
 
@@ -97,7 +97,7 @@ it.each([
   ['rediss+sentinel://db.example/main', undefined],
   ['rediss+cluster://db.example', undefined],
 ])('the name in the TLS handshake of %s is %s', (url, name) => {
-  expect(readRedisUrl(url).target.tls?.servername).toBe(name)
+  expect(parseRedisUrl(url).target.tls?.servername).toBe(name)
 })
 
 describe('a quorum URL', () => {
@@ -110,7 +110,7 @@ describe('a quorum URL', () => {
     ],
     ['quorum:redis://:p%252C@a?prefix=x', ['redis://:p%252C@a?prefix=x'], {}],
   ])('%s', (url, urls, options) => {
-    expect(readQuorumUrl(url)).toEqual({ urls, options })
+    expect(parseQuorumUrl(url)).toEqual({ urls, options })
   })
 })
 
@@ -192,7 +192,7 @@ describe('is refused with 64, with the part and what to do:', () => {
     ['quorum:redis://:secret@a,nodeTimeoutMs=5,nodeTimeoutMs=6', /is given twice/],
     ['quorum:sqlite:FOLDER/a.db,sqlite:FOLDER/b.db,waitAfterLossMs=5', /^in the quorum: URL, .*keptForMs/],
   ])('%s', async (url, message) => {
-    const error = await openUrl(url.replaceAll('FOLDER', place().folder)).then(
+    const error = await openStoreUrl(url.replaceAll('FOLDER', place().folder)).then(
       ({ store }) => store.close(),
       (thrown: unknown) => thrown,
     )
@@ -203,10 +203,14 @@ describe('is refused with 64, with the part and what to do:', () => {
 })
 
 it.each<[string, (url: string) => unknown, string]>([
-  ['mysql://db/a?tls=true', readMysqlUrl, 'ignores the parameter "tls" .* sslmode=VERIFY_IDENTITY'],
-  ['mysql://db/a?useSSL=true', readMysqlUrl, 'ignores the parameter "useSSL" .* sslmode=VERIFY_IDENTITY'],
-  ['postgres://db/a?requireSSL=true', readPostgresUrl, 'ignores the parameter "requireSSL" .* sslmode=verify-full'],
-  ['mysql://127.0.0.1/a?ssl-mode=verify-full', readMysqlUrl, 'does not check the host name .* sslmode=VERIFY_IDENTITY'],
+  ['mysql://db/a?tls=true', parseMysqlUrl, 'ignores the parameter "tls" .* sslmode=VERIFY_IDENTITY'],
+  ['mysql://db/a?useSSL=true', parseMysqlUrl, 'ignores the parameter "useSSL" .* sslmode=VERIFY_IDENTITY'],
+  ['postgres://db/a?requireSSL=true', parsePostgresUrl, 'ignores the parameter "requireSSL" .* sslmode=verify-full'],
+  [
+    'mysql://127.0.0.1/a?ssl-mode=verify-full',
+    parseMysqlUrl,
+    'does not check the host name .* sslmode=VERIFY_IDENTITY',
+  ],
 ])('%s is weaker than it looks, so a warning names the spelling that works', (url, read, text) => {
   const printed = printedWarnings()
   read(url)

@@ -1,6 +1,6 @@
 // The paths of SQLite URLs on Windows, with the rules for Windows paths that Node has on every system.
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { sqlitePath, sqliteUrl } from '../../../src/cli/stores/sqlite/url.js'
+import { pathToSqliteUrl, sqliteUrlToPath } from '../../../src/cli/stores/sqlite/url.js'
 
 vi.mock('node:path', async (original) => (await original<typeof import('node:path')>()).win32)
 vi.mock('node:os', async (original) => ({ ...(await original<object>()), homedir: () => 'C:\\Users\\ada' }))
@@ -12,11 +12,11 @@ it.each([
   ['file:/C:/a.db', 'C:\\a.db'],
   ['file:C:/a.db', 'C:\\a.db'],
   ['sqlite:///C:\\a.db', 'C:\\a.db'],
-  [sqliteUrl('C:\\my data\\a.db'), 'C:\\my data\\a.db'],
+  [pathToSqliteUrl('C:\\my data\\a.db'), 'C:\\my data\\a.db'],
   ['sqlite:~\\a.db', 'C:\\Users\\ada\\a.db'],
   ['sqlite:~/a.db', 'C:\\Users\\ada\\a.db'],
 ])('on Windows, %s names the file %s', (url, path) => {
   const spy = vi.spyOn(process, 'platform', 'get').mockReturnValue('win32')
   onTestFinished(() => spy.mockRestore())
-  expect(sqlitePath(url)).toBe(path)
+  expect(sqliteUrlToPath(url)).toBe(path)
 })

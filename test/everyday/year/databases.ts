@@ -4,7 +4,7 @@ import { Redis } from 'ioredis'
 import type { RowDataPacket } from 'mysql2/promise'
 import pg from 'pg'
 import { onTestFinished } from 'vitest'
-import type { ChangeDatabase } from '../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend } from '../../../src/cache/follow/types.js'
 import { type Cache, createCache } from '../../../src/cache/index.js'
 import type { Records } from '../../../src/idempotency/contract.js'
 import type { Grant, LeaseStore } from '../../../src/protocol/contract.js'
@@ -63,7 +63,7 @@ function tablesOf(query: Query, columnsSql: string): Pick<Database, 'age' | 'cou
 const columnsIn = (schema: string): string =>
   `select table_name as t, column_name as c from information_schema.columns where table_schema = '${schema}'`
 
-async function followOrders(cache: Cache, changes: ChangeDatabase, query: Query, orders: string[]): Promise<void> {
+async function followOrders(cache: Cache, changes: ChangeSourceBackend, query: Query, orders: string[]): Promise<void> {
   await query('create table if not exists orders (id varchar(50))')
   const seen = new Set<string>()
   const follower = await cache.follow(changes, { orders: ({ id }) => seen.add(id) })
@@ -88,7 +88,7 @@ async function postgres(): Promise<Database> {
     pruneFence: (options) => fence.prune(pool, options),
     async useCache(orders) {
       await using cache = createCache()
-      await followOrders(cache, postgresChanges(pool) as ChangeDatabase, query, orders)
+      await followOrders(cache, postgresChanges(pool) as ChangeSourceBackend, query, orders)
       const views = cache.namespace('views', { writeBehind: postgresJournal(pool, { save: async () => {} }) })
       await Promise.all(orders.map((id) => views.set(id, 1)))
     },
@@ -109,7 +109,7 @@ async function mysql(): Promise<Database> {
     pruneFence: (options) => fence.prune(pool, options),
     async useCache(orders) {
       await using cache = createCache()
-      await followOrders(cache, mysqlChanges(pool) as ChangeDatabase, query, orders)
+      await followOrders(cache, mysqlChanges(pool) as ChangeSourceBackend, query, orders)
     },
   }
 }

@@ -3,7 +3,7 @@ import { createPool } from 'mysql2/promise'
 import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { register } from 'tsx/esm/api'
-import { ormOf } from '../../../src/stores/shared/sql/orms.js'
+import { detectOrm } from '../../../src/stores/shared/sql/orms.js'
 import { pgPool } from '../../stores/postgres/clients.js'
 import { loadOrms, type Openers, type OrmName } from '../../stores/shared/sql/opened-orm.js'
 import type { Prisma } from '../../stores/shared/sql/prisma.js'
@@ -90,7 +90,7 @@ export async function openClient(name: ClientName, engine: Engine, url: string):
   return {
     transaction: (work) => orm.transaction((tx) => work(tx as never)),
     savepoint: orm.savepoint as Client['savepoint'],
-    run: async (tx, text) => ormOf(tx)?.send(tx, { engine, text, values: [], returnsRows: false }),
+    run: async (tx, text) => detectOrm(tx)?.send(tx, { engine, text, values: [], returnsRows: false }),
     close: orm.close,
     prisma: '$transaction' in orm.db ? orm.db : undefined,
   }

@@ -9,9 +9,9 @@ export const NOW = 1_000
 /** Longer than any request can be on its way in a model: withdrawn claims are not forgotten while they matter. */
 const RETENTION = 500
 
-export const rules: protocol.Rules = { nextToken: protocol.counterToken, endedRetentionMs: RETENTION }
+export const rules: protocol.StoreRules = { nextToken: protocol.counterToken, endedRetentionMs: RETENTION }
 
-export const unknown: KeyState = protocol.unknownKey()
+export const unknown: KeyState = protocol.emptyKeyState()
 
 /** One tick passes. */
 export function tick(state: KeyState): KeyState {

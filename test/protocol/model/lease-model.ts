@@ -212,7 +212,7 @@ export function leaseModel(scope: Scope, off: readonly Guard[] = []): Model<Stat
     if (state.prunings > 0 && state.store.token > 0 && left(state.store) === 0 && !(on('pruningWaits') && underWay))
       step('the store forgets the record', (next) => {
         next.prunings--
-        next.store = protocol.unknownKey(on('tokensOutlivePruning') ? next.store.token : 0)
+        next.store = protocol.emptyKeyState(on('tokensOutlivePruning') ? next.store.token : 0)
       })
   }
 

@@ -4,7 +4,7 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
 import type { StoreError } from '../../../src/core/errors.js'
 import { once } from '../../../src/idempotency/index.js'
-import { classify } from '../../../src/stores/mysql/driver/failure.js'
+import { classifyError } from '../../../src/stores/mysql/driver/failure.js'
 import { mysqlChanges, mysqlFence, mysqlRecords, mysqlStore } from '../../../src/stores/mysql/index.js'
 import { place } from '../../cli/harness.js'
 import { inProcess } from '../../cli/in-process.js'
@@ -166,13 +166,13 @@ describe.runIf(process.env.HOLDFAST_SOAK === '1' && canStartCluster)('with two p
       await bench.pool(0).query('INSERT INTO orders VALUES ()')
       await insert(0)
       const error = await reasonOf(insert(1)).finally(() => backup.query('UNLOCK TABLES'))
-      expect([error, classify(error)]).toMatchObject([{ errno: 3101 }, 'conflict'])
+      expect([error, classifyError(error)]).toMatchObject([{ errno: 3101 }, 'conflict'])
     } else {
       const tx = await bench.pool(1).getConnection()
       await tx.beginTransaction()
       await tx.query('INSERT INTO contested VALUES (1)')
       await insert(0)
-      expect(classify(await reasonOf(tx.commit()))).toBe('conflict')
+      expect(classifyError(await reasonOf(tx.commit()))).toBe('conflict')
     }
   })
 

@@ -2,7 +2,7 @@
 import type { RowDataPacket } from 'mysql2/promise'
 import { afterEach, beforeEach, describe, expect, it, vi } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
-import { doctorOfMysql } from '../../../src/cli/stores/mysql/doctor.js'
+import { diagnoseMysql } from '../../../src/cli/stores/mysql/doctor.js'
 import { systemClock } from '../../../src/core/clock.js'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import { mysqlChanges, mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
@@ -78,7 +78,7 @@ describe('the tables of leases in MySQL', () => {
     await each(verb, table, SUFFIXES)
     const store = bench.store({ table, migrate: false })
     await expect(store.acquire(request('key', 'a'))).rejects.toMatchObject(permanent('holdfast schema mysql'))
-    expect(await doctorOfMysql(bench.shared, bench.store({ table }), { table })).toContainEqual(
+    expect(await diagnoseMysql(bench.shared, bench.store({ table }), { table })).toContainEqual(
       expect.objectContaining({ what: 'tables', level: 'problem', read: expect.stringContaining(`${table}_meta`) }),
     )
     expect(repairs).toEqual([])

@@ -2,23 +2,23 @@
 // `npx vitest run rendered.test -u` writes the files.
 import { createPool } from 'mysql2/promise'
 import { expect, it, onTestFinished, vi } from 'vitest'
-import { tablesSql, wantedTriggers } from '../../../src/stores/mysql/changes/sql.js'
-import type { Answer } from '../../../src/stores/mysql/driver/client.js'
+import { buildTriggers, createChangeTablesSql } from '../../../src/stores/mysql/changes/sql.js'
+import type { MysqlResult } from '../../../src/stores/mysql/driver/client.js'
 import { MysqlDriver } from '../../../src/stores/mysql/driver/mysql2.js'
-import { namesOf } from '../../../src/stores/mysql/driver/names.js'
+import { buildNames } from '../../../src/stores/mysql/driver/names.js'
 import { mysqlFence, mysqlRecordsSchema, mysqlSchema, mysqlStore } from '../../../src/stores/mysql/index.js'
-import { textsOf } from '../../../src/stores/mysql/leases/sql/fast-path.js'
+import { fastPathSql } from '../../../src/stores/mysql/leases/sql/fast-path.js'
 import { script, statementsOf } from '../shared/sql/rendered.js'
 
 function changes(): string {
   const own = { name: 'holdfast_changes', inbox: '`holdfast_changes`', log: '`holdfast_changes_log`' }
-  const triggers = wantedTriggers(own, { name: 'users', columns: [['id', 'int', 'int']] }, undefined)
-  return `-- Follows a table users with the column id.\n${script([...tablesSql(own), ...triggers.map(({ sql }) => sql)])}`
+  const triggers = buildTriggers(own, { name: 'users', columns: [['id', 'int', 'int']] }, undefined)
+  return `-- Follows a table users with the column id.\n${script([...createChangeTablesSql(own), ...triggers.map(({ sql }) => sql)])}`
 }
 
 function leaseStatements(): Promise<string> {
   const sent: string[] = []
-  const query = async (text: string): Promise<Answer> => {
+  const query = async (text: string): Promise<MysqlResult> => {
     sent.push(text)
     throw new Error('not sent')
   }
@@ -30,7 +30,7 @@ function leaseStatements(): Promise<string> {
 }
 
 function fastPath(): string {
-  const { acquires, releases } = textsOf(namesOf().leases)
+  const { acquires, releases } = fastPathSql(buildNames().leases)
   return `-- acquire, for each size of a batch\n${script(acquires)}\n-- release, for each size of a batch\n${script(releases)}`
 }
 

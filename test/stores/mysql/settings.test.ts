@@ -1,6 +1,6 @@
 // Settings of the server that change what an ordinary statement does.
 import { expect, it } from 'vitest'
-import type { ChangeDatabase } from '../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend } from '../../../src/cache/follow/types.js'
 import { StaleTokenError } from '../../../src/core/errors.js'
 import { once } from '../../../src/idempotency/index.js'
 import { mysqlChanges, mysqlFence, mysqlRecords } from '../../../src/stores/mysql/index.js'
@@ -50,7 +50,7 @@ it('with sql_safe_updates, leases and records are written and pruned', async () 
 it('with sql_safe_updates, changes move from the inbox to the log, and the log is pruned', async () => {
   const countOf = async (rows: string) => Object((await bench.shared.query(`SELECT 1 FROM ${rows}`))[0]).length
   await bench.shared.query('CREATE TABLE items (id INT)')
-  const log = await (mysqlChanges(poolWith('sql_safe_updates = 1')) as ChangeDatabase).open(['items'])
+  const log = await (mysqlChanges(poolWith('sql_safe_updates = 1')) as ChangeSourceBackend).open(['items'])
   for (const count of [1, 2, 500]) {
     const position = await log.end()
     await bench.shared.query('INSERT INTO items VALUES ?', [range(count).map((id) => [id])])

@@ -1,11 +1,11 @@
 // A migration tool drops or empties Holdfast's tables. The next call repairs them, and reports the loss of data.
 import { readFileSync } from 'node:fs'
 import { beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
-import type { ChangeDatabase } from '../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend } from '../../../src/cache/follow/types.js'
 import type { JournalBackend } from '../../../src/cache/write/journal.js'
 import { openPostgres } from '../../../src/cli/stores/postgres/client.js'
-import { doctorOfPostgres } from '../../../src/cli/stores/postgres/doctor.js'
-import { readPostgresUrl } from '../../../src/cli/stores/postgres/url.js'
+import { diagnosePostgres } from '../../../src/cli/stores/postgres/doctor.js'
+import { parsePostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { systemClock } from '../../../src/core/clock.js'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import {
@@ -75,10 +75,10 @@ const FEATURES: Record<string, (client: PostgresClient) => () => Promise<unknown
       journal.append({ namespace: 'n', prefix: '', meets: [] }, [{ name: 'k', text: '["k","v"]', needs: [] }])
   },
   changes(client) {
-    let opening: ReturnType<ChangeDatabase['open']> | undefined
+    let opening: ReturnType<ChangeSourceBackend['open']> | undefined
     return async () => {
       await sql(`create table if not exists items_${schema} (id int)`)
-      opening ??= (postgresChanges(client, { schema }) as ChangeDatabase).open([`items_${schema}`])
+      opening ??= (postgresChanges(client, { schema }) as ChangeSourceBackend).open([`items_${schema}`])
       const log = await opening
       const position = await log.end()
       await sql(`insert into items_${schema} values (7)`)
@@ -268,7 +268,7 @@ it('fence.install reports a repair', async () => {
 
 it('when the inbox of a change log is dropped, the position of a follower is gone, so it clears its cache', async () => {
   await sql(`create table items_${schema} (id int)`)
-  const log = await (postgresChanges(bench.pool(), { schema }) as ChangeDatabase).open([`items_${schema}`])
+  const log = await (postgresChanges(bench.pool(), { schema }) as ChangeSourceBackend).open([`items_${schema}`])
   const position = await log.end()
   await sql(`insert into items_${schema} values (7)`)
   await drop('holdfast_changes')
@@ -276,10 +276,10 @@ it('when the inbox of a change log is dropped, the position of a follower is gon
 })
 
 it('doctor names dropped and emptied tables, and does not repair them', async () => {
-  const pool = await openPostgres(readPostgresUrl(bench.server.url).target)
+  const pool = await openPostgres(parsePostgresUrl(bench.server.url).target)
   onTestFinished(pool.end)
   const tables = async () =>
-    (await doctorOfPostgres(pool, bench.store({ schema }, pool.client), { schema })).find(
+    (await diagnosePostgres(pool, bench.store({ schema }, pool.client), { schema })).find(
       ({ what }) => what === 'tables',
     )
   expect(await tables()).toMatchObject({ level: 'ok', read: 'not created yet' })

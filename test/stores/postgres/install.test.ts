@@ -3,7 +3,7 @@ import { execFileSync } from 'node:child_process'
 import type pg from 'pg'
 import { describe, expect, it } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
-import { functionsIn } from '../../../src/stores/postgres/driver/functions.js'
+import { parseFunctions } from '../../../src/stores/postgres/driver/functions.js'
 import {
   postgresChanges,
   postgresFence,
@@ -124,7 +124,7 @@ it('doctor names changed functions until its command has run, also from a file w
   const names = { schema: `it's -- "ours"`, table: 'a as b' }
   await bench.store(names, owner).install()
   const { rowCount } = await owner.query("select from pg_proc where proname like 'a as b%'")
-  expect(functionsIn(postgresSchema(names))).toHaveLength(Number(rowCount))
+  expect(parseFunctions(postgresSchema(names))).toHaveLength(Number(rowCount))
   await postgresFence({ schema: names.schema }).install(owner)
   for (const name of ['a as b_v2_has_room', 'holdfast_fence']) await changeFunction(owner, name)
   const storeUrl = `${url}?holdfast.schema=${encodeURIComponent(names.schema)}&holdfast.table=a%20as%20b`

@@ -3,15 +3,19 @@
 import { expect, it } from 'vitest'
 import { cacheScripts } from '../../../src/stores/redis/cache/scripts.js'
 import type { Script } from '../../../src/stores/redis/driver/script.js'
-import { DELETE_OLD, fencedScript, INSTALL } from '../../../src/stores/redis/fence/lua.js'
+import { buildFencedScript, INSTALL_SCRIPT, PRUNE_SCRIPT } from '../../../src/stores/redis/fence/lua.js'
 import { recordScripts } from '../../../src/stores/redis/idempotency/lua.js'
-import { scriptsFor } from '../../../src/stores/redis/leases/scripts.js'
+import { createLeaseScripts } from '../../../src/stores/redis/leases/scripts.js'
 
 const features = {
-  leases: scriptsFor('PUBLISH', { retentionMs: 300_000, endedRetentionMs: 60_000 }),
+  leases: createLeaseScripts('PUBLISH', { retentionMs: 300_000, endedRetentionMs: 60_000 }),
   cache: cacheScripts,
   records: recordScripts,
-  fence: { install: INSTALL, prune: DELETE_OLD, run: fencedScript("return 'the script of the application'") },
+  fence: {
+    install: INSTALL_SCRIPT,
+    prune: PRUNE_SCRIPT,
+    run: buildFencedScript("return 'the script of the application'"),
+  },
 }
 const files = Object.entries(features).flatMap(([feature, scripts]) =>
   Object.entries(scripts).map(([name, script]): [string, Script] => [`rendered/${feature}/${name}.lua`, script]),

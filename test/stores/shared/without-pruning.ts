@@ -1,9 +1,9 @@
 // For tests that count the statements or reads of an operation, to which a background pass would add its own.
 import { onTestFinished, vi } from 'vitest'
-import { Pruning } from '../../../src/stores/shared/pruning.js'
+import { Pruner } from '../../../src/stores/shared/pruning.js'
 
 /** No store starts a pass until the test ends. */
 export function withoutPruning(): void {
-  const counting = vi.spyOn(Pruning.prototype, 'countWrite').mockReturnValue()
+  const counting = vi.spyOn(Pruner.prototype, 'countWrite').mockReturnValue()
   onTestFinished(() => counting.mockRestore())
 }

@@ -2,8 +2,8 @@
 // each case its name and what went wrong, as JSON.
 
 import { busyCases } from './driver/busy-cases.js'
+import { offsetCases } from './driver/clock-offset-cases.js'
 import { healingCases } from './driver/healing-cases.js'
-import { offsetCases } from './driver/offset-cases.js'
 import { type DriverName, loadDriver } from './drivers.js'
 import { fenceCases } from './fence/fence-cases.js'
 import { runCase } from './harness.js'

@@ -2,8 +2,8 @@
 import { expect, it } from 'vitest'
 import { createLeases, scheduleEach } from '../../../src/index.js'
 import { type KubernetesLeases, kubernetesStore } from '../../../src/stores/kubernetes/index.js'
-import { problemsOf } from '../../../src/tasks/health/problems.js'
-import { FactsReader } from '../../../src/tasks/health/reader.js'
+import { HealthReader } from '../../../src/tasks/health/health-reader.js'
+import { detectProblems } from '../../../src/tasks/health/problems.js'
 import { faultyStore } from '../../../src/testing/index.js'
 import { virtualApi } from '../../stores/kubernetes/virtual.js'
 import { untilAborted } from '../cluster.js'
@@ -24,7 +24,7 @@ function cluster() {
   const open = () => kubernetesStore(listing, { namespace: 'app', clock })
   const newClient = () => createLeases({ store: open(), clock })
   const check = async () =>
-    problemsOf(await clock.advanceUntil(new FactsReader(contextOf({ leases: newClient() })).read()))
+    detectProblems(await clock.advanceUntil(new HealthReader(contextOf({ leases: newClient() })).read()))
   const network = faultyStore(open(), { clock })
   return { clock, network, leases: createLeases({ store: network, clock, onEvent() {} }), newClient, check }
 }

@@ -1,6 +1,6 @@
 // Which run of an entry the page and the command show as waiting for a permit.
 import { expect, it } from 'vitest'
-import { waitingRunOf } from '../../../src/tasks/health/permit-waits.js'
+import { inferRunAwaitingPermit } from '../../../src/tasks/health/permit-waits.js'
 
 const NOW_MS = 100_000
 const IDLE = { mayWaitForPermit: true, nextMs: 200_000, pausedMs: undefined, requestedMs: undefined }
@@ -18,5 +18,5 @@ it.each([
   ['an attempt is due', { nextAttemptMs: 90_000 }, 'attempt'],
   ['a run was interrupted', { willRestart: true }, 'restart'],
 ])('if %s (%o), the run that waits for a permit is %s', (_, state, waiting) => {
-  expect(waitingRunOf({ ...IDLE, ...state }, NOW_MS)).toBe(waiting)
+  expect(inferRunAwaitingPermit({ ...IDLE, ...state }, NOW_MS)).toBe(waiting)
 })

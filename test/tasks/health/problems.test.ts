@@ -1,7 +1,7 @@
 // Incidents in virtual time: what the tasks record, and which problems a new reader finds in those records.
 import { beforeEach, describe, expect, it } from 'vitest'
 import { type Lease, StoreError } from '../../../src/index.js'
-import { FactsReader } from '../../../src/tasks/health/reader.js'
+import { HealthReader } from '../../../src/tasks/health/health-reader.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
 import { contextOf, DAY, HOUR, MINUTE, pause, SECOND, World } from './world.js'
 
@@ -253,7 +253,8 @@ it('a deploy of seven processes is no problem, but their absence is', async () =
 describe('a reader', () => {
   it('finds a stuck key when a caller comes during its look, and does not wait if no key is old', async () => {
     const [holder, caller] = [world.start({ holder: 'a' }), world.start()]
-    const look = () => world.finish(new FactsReader(contextOf(world.observer)).look({}, 5 * MINUTE, 30 * SECOND))
+    const look = () =>
+      world.finish(new HealthReader(contextOf(world.observer)).readAndWatchStuckKeys({}, 5 * MINUTE, 30 * SECOND))
     await world.finish(holder.leases.acquire(['account:7', 'idle']))
     await look()
     expect(world.time.nowMs).toBeLessThan(SECOND)
@@ -279,7 +280,7 @@ describe('a reader', () => {
     world.store = { ...store, inspect: (key) => (key.startsWith('shop:') ? store.inspect(key) : Promise.reject(error)) }
     const limited = world.start()
     limited.network.always('list', { delayBeforeMs: ms })
-    const read = () => world.finish(new FactsReader(contextOf(limited)).read({ prefix: 'shop:' }))
+    const read = () => world.finish(new HealthReader(contextOf(limited)).read({ prefix: 'shop:' }))
     expect((await read()).tasks).toMatchObject([{ key: 'shop:job' }])
     error = new StoreError('down', { outcome: 'unknown' })
     await expect(read()).rejects.toThrow('down')

@@ -1,6 +1,6 @@
 // What a task stores of an error.
 import { expect, it } from 'vitest'
-import { errorSummary } from '../../../src/tasks/health/stored-text.js'
+import { summarizeError } from '../../../src/tasks/health/stored-text.js'
 
 class QueryError extends Error {}
 const cyclic = { self: {} }
@@ -24,7 +24,7 @@ it.each([
   [new Error(), 'Error: no message'],
   [new Error('failed', { cause: cyclic }), 'Error: failed; caused by: no message'],
 ])('a stored error has its class and its first line, without secrets (%#)', (thrown, summary) => {
-  expect(errorSummary(thrown)).toBe(summary)
+  expect(summarizeError(thrown)).toBe(summary)
 })
 
 const REASON = 'duplicate key value violates unique constraint "invoices_account_id_created_at_key"'
@@ -37,7 +37,7 @@ it.each([
   ['Knex with a query of several lines', withCode('ER_DUP_ENTRY', `\n  ${QUERY}\n  values (private)\n - ${REASON}`)],
   ['Prisma', withCode('P2002', `\nInvalid \`prisma.invoices.create()\` invocation:\n\nprivate\n${REASON}`)],
 ])("a stored error in the form of %s keeps its start and the database's reason", (_, thrown) => {
-  const summary = errorSummary(thrown)
+  const summary = summarizeError(thrown)
   expect(summary).toMatch(/^Error: .*invoices.*\.\.\./)
   expect(summary).toContain(REASON)
   expect(summary).not.toContain('private')
@@ -48,5 +48,7 @@ it('a first line that ends with a colon is followed by the last line, also witho
   const thrown = new Error(
     '\nInvalid `prisma.user.create()` invocation:\n\n{ data: {} }\n\nArgument `name` is missing.',
   )
-  expect(errorSummary(thrown)).toBe('Error: Invalid `prisma.user.create()` invocation: ... Argument `name` is missing.')
+  expect(summarizeError(thrown)).toBe(
+    'Error: Invalid `prisma.user.create()` invocation: ... Argument `name` is missing.',
+  )
 })

@@ -1,15 +1,15 @@
 // A cluster with a client for an operator, which reads the facts as a page that has just been opened does.
-import type { Context } from '../../../src/client/context.js'
+import type { ClientContext } from '../../../src/client/context.js'
 import { sleep } from '../../../src/core/sleep.js'
 import type { OperatorClient } from '../../../src/index.js'
-import type { TaskFacts } from '../../../src/tasks/health/facts.js'
-import { problemsOf } from '../../../src/tasks/health/problems.js'
-import { FactsReader } from '../../../src/tasks/health/reader.js'
+import { HealthReader } from '../../../src/tasks/health/health-reader.js'
+import { detectProblems } from '../../../src/tasks/health/problems.js'
+import type { TaskStatus } from '../../../src/tasks/health/status.js'
 import { Cluster, MIDNIGHT, type Node } from '../cluster.js'
 
 export const [SECOND, MINUTE, HOUR, DAY] = [1_000, 60_000, 3_600_000, 86_400_000]
 
-export const contextOf = ({ leases }: Pick<Node, 'leases'>): Context => Object(leases).internals.context
+export const contextOf = ({ leases }: Pick<Node, 'leases'>): ClientContext => Object(leases).internals.context
 
 export const pause = ({ process }: Node, ms: number): Promise<void> => sleep(process.clock, ms)
 
@@ -26,15 +26,15 @@ export class World extends Cluster {
   }
 
   facts() {
-    return this.finish(new FactsReader(contextOf(this.observer)).read())
+    return this.finish(new HealthReader(contextOf(this.observer)).read())
   }
 
-  async task<Kind extends TaskFacts['kind']>(kind: Kind) {
-    return (await this.facts()).tasks.find((task) => task.kind === kind) as Extract<TaskFacts, { kind: Kind }>
+  async task<Kind extends TaskStatus['kind']>(kind: Kind) {
+    return (await this.facts()).tasks.find((task) => task.kind === kind) as Extract<TaskStatus, { kind: Kind }>
   }
 
   async problems(): Promise<string[]> {
-    return problemsOf(await this.facts()).map(({ name, detail }) => `${name}: ${detail}`)
+    return detectProblems(await this.facts()).map(({ name, detail }) => `${name}: ${detail}`)
   }
 
   /** The names of the problems at each of the reads during `ms`. A read without a problem gives an empty string. */

@@ -1,21 +1,27 @@
 // The pure functions of the plan.
 import { expect, it } from 'vitest'
-import { decodePlan, encodePlan, nextPlan, type Plan, partitionOf } from '../../../src/tasks/partitions/plan.js'
-import { Draws } from '../../../src/testing/simulation/draws.js'
+import {
+  computeNextPlan,
+  decodePlan,
+  encodePlan,
+  type PartitionPlan,
+  partitionOf,
+} from '../../../src/tasks/partitions/plan.js'
+import { RandomStream } from '../../../src/testing/simulation/random-stream.js'
 
 const CHANGES = process.env.HOLDFAST_SOAK === '1' ? 3_000_000 : 30_000
 
 it(`in ${CHANGES} random joins and leaves, shares stay even and the fewest partitions move`, () => {
   for (let seed = 0; seed < CHANGES / 200; seed++) {
-    const draws = new Draws(seed)
-    const count = draws.chance(0.02) ? 1_000 : draws.whole(1, 100)
+    const draws = new RandomStream(seed)
+    const count = draws.chance(0.02) ? 1_000 : draws.integerBetween(1, 100)
     let members = [0]
-    let plan: Plan = nextPlan([], count, members, true)
+    let plan: PartitionPlan = computeNextPlan([], count, members, true)
     for (let step = 1; step <= 200; step++) {
       const leaving = members.length > 1 && draws.chance(0.5) ? draws.pick(members) : undefined
       members = leaving === undefined ? [...members, step] : members.filter((member) => member !== leaving)
       const before = plan
-      plan = nextPlan(before, count, members, leaving === undefined || draws.chance(0.5))
+      plan = computeNextPlan(before, count, members, leaving === undefined || draws.chance(0.5))
       const moved = plan.filter((member, partition) => member !== before[partition]).length
       const fewest =
         leaving === undefined ? Math.floor(count / members.length) : before.filter((m) => m === leaving).length
@@ -28,7 +34,7 @@ it(`in ${CHANGES} random joins and leaves, shares stay even and the fewest parti
 
 it('the largest plan has 100 owners, fits into 4 KiB, and is read back exactly', () => {
   const members = Array.from({ length: 150 }, (_, i) => Number.MAX_SAFE_INTEGER - i)
-  const plan = nextPlan([], 1_024, members, true)
+  const plan = computeNextPlan([], 1_024, members, true)
   expect(new Set(plan)).toEqual(new Set(members.slice(0, 100)))
   expect(JSON.stringify(encodePlan(plan)).length).toBeLessThan(4_096)
   expect(decodePlan(encodePlan(plan))).toEqual(plan)

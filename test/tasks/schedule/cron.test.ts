@@ -3,12 +3,12 @@ import { Cron } from 'croner'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { heapBytes } from '../../../bench/harness/heap.js'
 import { type CronSchedule, type Schedule, scheduleEach } from '../../../src/index.js'
-import { parseCron, sharedCron, timetableOf } from '../../../src/tasks/schedule/cron.js'
-import { nextTimeOf, timesBetween } from '../../../src/tasks/schedule/times.js'
+import { compileCron, createCronTimetable, parseCron } from '../../../src/tasks/schedule/cron.js'
+import { createNextTimeFn, timesBetween } from '../../../src/tasks/schedule/times.js'
 import { Cluster } from '../cluster.js'
 
 function timesOf(when: string | CronSchedule, from: string, hours: number): string[] {
-  const next = nextTimeOf(timetableOf(parseCron(when)))
+  const next = createNextTimeFn(createCronTimetable(parseCron(when)))
   const times = timesBetween(next, Date.parse(from), Date.parse(from) + hours * 3_600_000, 10)
   return times.map((time) => new Date(time).toISOString().slice(11, 16))
 }
@@ -40,7 +40,7 @@ it.each([
 it.each(['30 2 * * *', '30 2,14 * * *', '*/20 * * * *', '15 * * * *'])(
   'the times of %s do not depend on earlier questions, also around daylight saving',
   (cron) => {
-    const timetable = () => nextTimeOf(timetableOf({ pattern: cron, timezone: 'Europe/Berlin' }))
+    const timetable = () => createNextTimeFn(createCronTimetable({ pattern: cron, timezone: 'Europe/Berlin' }))
     const used = timetable()
     for (const night of ['2030-03-30T23:00Z', '2030-10-26T23:00Z']) {
       const times = Array.from({ length: 48 }, (_, step) => Date.parse(night) + step * 300_000)
@@ -54,7 +54,7 @@ it('a timetable with a pattern and zone of its own keeps less than 4 kB', () => 
   const zones = ['Europe/Berlin', 'Asia/Tokyo', 'America/Lima']
   const timetable = (number: number) => {
     const cron = `${number % 60} ${number % 23} * * *`
-    const next = nextTimeOf(timetableOf(parseCron({ cron, timezone: zones[number % zones.length] })))
+    const next = createNextTimeFn(createCronTimetable(parseCron({ cron, timezone: zones[number % zones.length] })))
     next(next(0))
     return next
   }
@@ -66,7 +66,7 @@ it('a timetable with a pattern and zone of its own keeps less than 4 kB', () => 
 it('a timetable computes each time once while it is asked about the last run and the present in turn', () => {
   const computed = vi.spyOn(Cron.prototype, 'nextRun')
   onTestFinished(() => computed.mockRestore())
-  const next = nextTimeOf(timetableOf({ pattern: '@daily', timezone: 'UTC' }))
+  const next = createNextTimeFn(createCronTimetable({ pattern: '@daily', timezone: 'UTC' }))
   for (let ms = 0; ms < 10; ms++) expect([next(ms), next(86_400_000 + ms)]).toEqual([86_400_000, 172_800_000])
   expect(computed).toHaveBeenCalledTimes(2)
 })
@@ -88,17 +88,17 @@ it('200 schedules with one pattern compute no more times than one schedule, from
 })
 
 it('the latest 1,000 patterns are shared, however their zone is written', () => {
-  const first = sharedCron({ cron: '1 2 3 4 *', timezone: 'Asia/Seoul' })
-  const add = (number: number) => sharedCron(`${number % 60} ${Math.floor(number / 60)} 9 9 *`)
+  const first = compileCron({ cron: '1 2 3 4 *', timezone: 'Asia/Seoul' })
+  const add = (number: number) => compileCron(`${number % 60} ${Math.floor(number / 60)} 9 9 *`)
   for (let number = 1; number < 1_000; number++) add(number)
-  expect(sharedCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).toBe(first)
+  expect(compileCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).toBe(first)
   add(0)
-  expect(sharedCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).not.toBe(first)
+  expect(compileCron('CRON_TZ=Asia/Seoul 1 2 3 4 *')).not.toBe(first)
 })
 
 it('an invalid zone is rejected although its text and its pattern together spell a shared pattern', () => {
-  sharedCron('5 0 3 * * *')
-  expect(() => sharedCron({ cron: '0 3 * * *', timezone: 'UTC 5' })).toThrow(/timezone must be/)
+  compileCron('5 0 3 * * *')
+  expect(() => compileCron({ cron: '0 3 * * *', timezone: 'UTC 5' })).toThrow(/timezone must be/)
 })
 
 it.each([

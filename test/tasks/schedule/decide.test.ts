@@ -2,12 +2,12 @@
 import { expect, it } from 'vitest'
 import { fixed } from '../../../src/index.js'
 import { decide } from '../../../src/tasks/schedule/decide.js'
-import { nextTimeOf } from '../../../src/tasks/schedule/times.js'
+import { createNextTimeFn } from '../../../src/tasks/schedule/times.js'
 
 const [MINUTE, HOUR, DAY] = [60_000, 3_600_000, 86_400_000]
 const [TEN, ELEVEN] = [10 * HOUR, 11 * HOUR]
 const RULES = {
-  next: nextTimeOf(HOUR),
+  next: createNextTimeFn(HOUR),
   maxLateMs: 10 * MINUTE,
   minHoldMs: 0,
   restartInterrupted: true,

@@ -1,7 +1,7 @@
 // `runNow` with `scheduledFor`, and the messages that give its command, in virtual time. The job runs every two hours.
 import { beforeEach, expect, it } from 'vitest'
 import type { OperatorClient, ScheduleOptions } from '../../../src/index.js'
-import { problemsOf } from '../../../src/tasks/health/problems.js'
+import { detectProblems } from '../../../src/tasks/health/problems.js'
 import { printedWarnings } from '../../core/printed.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
 import { HOUR, MINUTE, pause, SECOND, sinceMidnight, World } from '../health/world.js'
@@ -83,7 +83,7 @@ it('a failure stays a problem while more earlier times are run than the history 
     await request(hour(-count))
     await world.advance(MINUTE)
   }
-  expect([starts.length, problemsOf(await world.facts())]).toMatchObject([13, [{ command: commandFor('job', 2) }]])
+  expect([starts.length, detectProblems(await world.facts())]).toMatchObject([13, [{ command: commandFor('job', 2) }]])
 })
 
 it('all newer failures stay in the history while earlier times are run, and later runs push them out', async () => {
@@ -107,7 +107,7 @@ it('a run that a shutdown interrupted stays a problem after an earlier time has 
   await workUntil(2 * HOUR + SECOND)
   await request(hour(0))
   await workUntil(2.5 * HOUR)
-  expect(problemsOf(await world.facts())).toMatchObject([{ name: 'Run failed', command: commandFor('job', 2) }])
+  expect(detectProblems(await world.facts())).toMatchObject([{ name: 'Run failed', command: commandFor('job', 2) }])
 })
 
 it('ten shutdowns of one run are a problem, although the history keeps older runs in place of its attempts', async () => {
@@ -155,7 +155,7 @@ it("warnings and problems give the command with the time and the client's prefix
   const printed = printedWarnings()
   await workUntil(2 * HOUR + SECOND, {}, printing())
   await world.advanceTo(5.5 * HOUR)
-  expect(problemsOf(await world.facts()).map(({ name, command }) => [name, command])).toEqual([
+  expect(detectProblems(await world.facts()).map(({ name, command }) => [name, command])).toEqual([
     ['Run failed', commandFor('shop/job', 2)],
     ['Run missed', undefined],
   ])
@@ -183,7 +183,7 @@ it('a time that waits for a requested run gets no command, because it starts by 
   await world.advanceTo(2 * HOUR - MINUTE)
   await request(hour(0))
   await world.advance(5 * MINUTE)
-  expect(problemsOf(await world.facts())).toEqual([{ name: 'Run missed', key: 'job', detail: expect.any(String) }])
+  expect(detectProblems(await world.facts())).toEqual([{ name: 'Run missed', key: 'job', detail: expect.any(String) }])
   await world.advance(20 * MINUTE)
   expect(starts).toEqual([0, 2])
 })

@@ -4,8 +4,8 @@ import { describe, expect, it, vi } from 'vitest'
 import { deferred } from '../../../src/core/deferred.js'
 import type { LeaseEvent, OperatorClient, ScheduleOptions } from '../../../src/index.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
-import { sharedCron } from '../../../src/tasks/schedule/cron.js'
-import { dueAfter, parseProgress } from '../../../src/tasks/schedule/progress.js'
+import { compileCron } from '../../../src/tasks/schedule/cron.js'
+import { handledUntilMs, parseProgress } from '../../../src/tasks/schedule/progress.js'
 import { faultyStore, VirtualClock } from '../../../src/testing/index.js'
 
 type Library = typeof import('../../../src/index.js')
@@ -243,10 +243,10 @@ describe('the stored local time', () => {
   })
 
   it('a shift never marks the stored next time as started', () => {
-    const { next, timezone } = sharedCron({ cron: '0,30 3 * * *', timezone: ZONE })
+    const { next, timezone } = compileCron({ cron: '0,30 3 * * *', timezone: ZONE })
     const rules = { next, timezone, maxLateMs: HOUR, minHoldMs: 0, restartInterrupted: false, upSinceMs: 0 }
     const progress = { last: local.time, local, next: parseTime('10T10:30') }
-    expect(dueAfter(progress, rules)).toBe(progress.next - 1)
+    expect(handledUntilMs(progress, rules)).toBe(progress.next - 1)
   })
 
   it('a process with the same data does not convert it when it replaces a due time', async () => {

@@ -2,7 +2,7 @@
 import { expect, it } from 'vitest'
 import type { LeaseStore } from '../../../src/index.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
-import { equal } from '../../../src/testing/conformance/check.js'
+import { checkEqual } from '../../../src/testing/conformance/check.js'
 import { Watching } from '../../../src/testing/conformance/world.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 
@@ -14,7 +14,7 @@ it.each([
   ['a bigint instead of a number', 1n, 1, 'the meta should be 1, but is 1n'],
   ['a value that contains itself', looping, null, 'the meta should be null, but is [object Object]'],
 ])('%s fails with both values', (_, actual, expected, message) => {
-  expect(() => equal(actual, expected, 'the meta')).toThrow(message)
+  expect(() => checkEqual(actual, expected, 'the meta')).toThrow(message)
 })
 
 it('a watch that fails keeps its error and the value of its last wake-up', async () => {

@@ -31,7 +31,7 @@ export const naive: Record<string, Partial<Behaviour>> = {
   // The usual locks, with all that they lack.
   'the usual Redis lock': {
     readsThenWrites: true,
-    read: (state, nowMs) => (isHeld(state, nowMs) ? state : { ...right.unknownKey(), changes: state.changes }),
+    read: (state, nowMs) => (isHeld(state, nowMs) ? state : { ...right.emptyKeyState(), changes: state.changes }),
     acquire(state, request, nowMs, rules) {
       if (!isHeld(state, nowMs)) return right.acquire(forgetEnded(state), alone(request), nowMs, rules)
       return {

@@ -106,4 +106,7 @@ export const naiveQueues: Record<string, Partial<Behaviour>> = {
   'goes on watching after it was closed': { watchEnds: 'at abort' },
 }
 
-const neverGone = (waiter: right.Waiter): right.Waiter => ({ ...waiter, freshUntilMs: Number.MAX_SAFE_INTEGER })
+const neverGone = (waiter: right.QueuedWaiter): right.QueuedWaiter => ({
+  ...waiter,
+  freshUntilMs: Number.MAX_SAFE_INTEGER,
+})

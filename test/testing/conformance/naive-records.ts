@@ -74,7 +74,7 @@ export const naiveRecords: Record<string, Partial<Behaviour>> = {
   'says that nothing was done when it was': { aborted: 'acquires, then says none' },
 }
 
-const noTrace = <Answer>(step: right.Step<Answer>): right.Step<Answer> =>
+const noTrace = <Answer>(step: right.KeyTransition<Answer>): right.KeyTransition<Answer> =>
   step.state.claim === ''
-    ? { ...step, state: { ...right.unknownKey(step.state.token), lastEnded: step.state.lastEnded } }
+    ? { ...step, state: { ...right.emptyKeyState(step.state.token), lastEnded: step.state.lastEnded } }
     : step

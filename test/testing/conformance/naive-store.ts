@@ -17,7 +17,7 @@ export interface Behaviour {
   revoke: typeof right.revoke
   record: typeof right.record
   mayBeFree: typeof right.mayBeFree
-  nextToken: right.Rules['nextToken']
+  nextToken: right.StoreRules['nextToken']
   /** Whether the token after each grant is reserved for a local handover. */
   reservesTokens: boolean
   /** Changes the state of a key whenever it is read. */
@@ -108,7 +108,7 @@ export function naiveTarget(behaviour: Behaviour): ConformanceTarget {
 }
 
 function naiveStore(behaviour: Behaviour, clock: Clock, data: Data): LeaseStore {
-  const rules: right.Rules = {
+  const rules: right.StoreRules = {
     nextToken: behaviour.nextToken,
     endedRetentionMs: right.ENDED_RETENTION_MS,
     localHandover: behaviour.reservesTokens,
@@ -117,12 +117,12 @@ function naiveStore(behaviour: Behaviour, clock: Clock, data: Data): LeaseStore 
   let closed = false
 
   const read = (name: string) =>
-    behaviour.read(data.states.get(name) ?? right.unknownKey(data.prunedToken), clock.monoMs())
+    behaviour.read(data.states.get(name) ?? right.emptyKeyState(data.prunedToken), clock.monoMs())
 
   async function step<Answer>(
     operation: string,
     key: string,
-    run: (state: right.KeyState, nowMs: number) => right.Step<Answer>,
+    run: (state: right.KeyState, nowMs: number) => right.KeyTransition<Answer>,
   ): Promise<Answer> {
     const error = closed ? behaviour.closedError() : undefined
     if (error !== undefined) throw error
@@ -195,4 +195,4 @@ function naiveStore(behaviour: Behaviour, clock: Clock, data: Data): LeaseStore 
 }
 
 /** The state under an internal name. A user's key with that name appears to be held for ever. */
-const taken: right.KeyState = { ...right.unknownKey(1), claim: 'own', changes: 1, expiresMs: Number.MAX_VALUE }
+const taken: right.KeyState = { ...right.emptyKeyState(1), claim: 'own', changes: 1, expiresMs: Number.MAX_VALUE }

@@ -1,7 +1,7 @@
 // The checkers on short histories that are written by hand, for violations that a correct library never shows.
 import { expect, it } from 'vitest'
 import { checkers, type Ending, type Fact, type Served } from '../../../src/testing/index.js'
-import { Schedule } from '../../../src/testing/simulation/schedule.js'
+import { EventQueue } from '../../../src/testing/simulation/event-queue.js'
 
 const at = { atMs: 0, process: 'A', key: 'k' }
 const lease = { ...at, claim: 'c', token: 1 }
@@ -101,7 +101,7 @@ it.each([
 })
 
 it('a loop without a delay ends the run with an error', async () => {
-  const schedule = new Schedule()
+  const schedule = new EventQueue()
   const again = (): void => void schedule.after(0, again, true)
   again()
   await expect(schedule.runUntil(1)).rejects.toThrow('a loop without a delay')

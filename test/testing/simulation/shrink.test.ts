@@ -1,10 +1,10 @@
 // A failing run is made short, can be repeated by the names of its parts, and is printed as lines.
 import { expect, it } from 'vitest'
 import { shrink, simulate, simulatePlan } from '../../../src/testing/index.js'
-import { drawPlan } from '../../../src/testing/simulation/plan.js'
+import { generatePlan } from '../../../src/testing/simulation/plan.js'
 import { describeFact } from '../../../src/testing/simulation/report.js'
 
-const drawn = drawPlan(1, 'calm')
+const drawn = generatePlan(1, 'calm')
 const plan = { ...drawn, parts: drawn.parts.slice(0, 12) }
 
 it('a plan whose clocks are far too slow shrinks to a few parts that break the same guarantee', async () => {

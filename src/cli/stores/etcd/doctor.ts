@@ -4,11 +4,11 @@ import { systemClock } from '../../../core/clock.js'
 import type { EtcdConnection } from '../../../stores/etcd/driver/client.js'
 import { Gateway } from '../../../stores/etcd/driver/gateway.js'
 import { get, isModifiedAt, put } from '../../../stores/etcd/driver/wire.js'
-import { run } from '../../../stores/etcd/leases/key.js'
-import { namesOf } from '../../../stores/etcd/leases/names.js'
-import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
-import { rightsFinding } from '../../doctor/rights.js'
-import { askMember, STATUS_PATH } from './member.js'
+import { buildNames } from '../../../stores/etcd/leases/names.js'
+import { runTxn } from '../../../stores/etcd/leases/snapshot.js'
+import { type Finding, finding, isVersionOlder, note, problem, warning } from '../../doctor/finding.js'
+import { permissionsFinding } from '../../doctor/permissions.js'
+import { queryMember, STATUS_PATH } from './member.js'
 
 /** The default of --quota-backend-bytes, for versions that do not report their quota. */
 const QUOTA_BYTES = 2 * 1024 ** 3
@@ -21,10 +21,10 @@ interface Status {
   readonly header?: { readonly cluster_id?: string; readonly member_id?: string }
 }
 
-export async function doctorOfEtcd(connection: EtcdConnection, prefix = 'holdfast/'): Promise<Finding[]> {
+export async function diagnoseEtcd(connection: EtcdConnection, prefix = 'holdfast/'): Promise<Finding[]> {
   const { endpoints } = connection
   const asked = await Promise.allSettled(
-    endpoints.map((endpoint) => askMember<Status>(connection, endpoint, STATUS_PATH)),
+    endpoints.map((endpoint) => queryMember<Status>(connection, endpoint, STATUS_PATH)),
   )
   const answered = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []))
   const statuses = answered.filter((status) => status !== undefined)
@@ -39,7 +39,7 @@ export async function doctorOfEtcd(connection: EtcdConnection, prefix = 'holdfas
     await membersFinding(connection, first),
     await alarmsFinding(connection, first),
     unlessDenied(spaceFinding(statuses)),
-    await rightsFinding('rights of this user', () => tryWrite(connection, prefix)),
+    await permissionsFinding('rights of this user', () => tryWrite(connection, prefix)),
   ]
 }
 
@@ -50,11 +50,17 @@ export async function doctorOfEtcd(connection: EtcdConnection, prefix = 'holdfas
  */
 async function tryWrite(connection: EtcdConnection, prefix: string): Promise<void> {
   const gateway = new Gateway(connection, systemClock)
-  const { held, record, last, ended, wanted } = namesOf(prefix, 'holdfast doctor')
+  const {
+    held,
+    record,
+    lastReleased: last,
+    endedMarker: ended,
+    holderAndQueue: wanted,
+  } = buildNames(prefix, 'holdfast doctor')
   const success = [get(wanted), ...[held, record, last, ended('')].map((key) => put(key, ''))]
   const never = isModifiedAt(held, String(Number.MAX_SAFE_INTEGER))
   try {
-    await run(gateway, 'a write', { compare: [never], success }, gateway.deadline(undefined))
+    await runTxn(gateway, 'a write', { compare: [never], success }, gateway.createDeadline(undefined))
   } finally {
     gateway.close()
   }
@@ -76,7 +82,8 @@ function endpointsFinding({ length }: readonly string[], answered: number): Find
 }
 
 /** Whether this etcd version can lose acknowledged writes in a crash. etcd advises against such versions. */
-const losesWrites = (version: string): boolean => isOlder(version, version.startsWith('3.5.') ? '3.5.6' : '3.4.22')
+const losesWrites = (version: string): boolean =>
+  isVersionOlder(version, version.startsWith('3.5.') ? '3.5.6' : '3.4.22')
 
 export function versionFinding(answered: readonly Status[]): Finding {
   const versions = [...new Set(answered.flatMap(({ version }) => version ?? []))]
@@ -84,7 +91,7 @@ export function versionFinding(answered: readonly Status[]): Finding {
     'version',
     `etcd ${versions.join(', ') || 'unknown'}`,
     ['G1', 'A3'],
-    versions.some((version) => isOlder(version, '3.4')) && problem('Holdfast needs etcd 3.4 or newer'),
+    versions.some((version) => isVersionOlder(version, '3.4')) && problem('Holdfast needs etcd 3.4 or newer'),
     versions.some(losesWrites) && problem('a crash can lose held leases: upgrade to 3.4.22, 3.5.6 or newer'),
   )
 }
@@ -105,7 +112,7 @@ async function membersFinding(connection: EtcdConnection, endpoint: string): Pro
   const listed = connection.endpoints.length
   const touches = ['A3', 'holdSurvives']
   type Members = { members?: { isLearner?: boolean }[] }
-  const answer = await askMember<Members>(connection, endpoint, '/cluster/member/list').catch(() => undefined)
+  const answer = await queryMember<Members>(connection, endpoint, '/cluster/member/list').catch(() => undefined)
   if (answer === undefined) return finding('members', 'unknown: permission denied', touches, note())
   const voting = (answer.members ?? []).filter(({ isLearner }) => isLearner !== true).length
   return finding(
@@ -120,7 +127,7 @@ async function membersFinding(connection: EtcdConnection, endpoint: string): Pro
 
 async function alarmsFinding(connection: EtcdConnection, endpoint: string): Promise<Finding> {
   type Alarms = { alarms?: { alarm?: string }[] }
-  const answer = await askMember<Alarms>(connection, endpoint, '/maintenance/alarm', { action: 'GET' }).catch(
+  const answer = await queryMember<Alarms>(connection, endpoint, '/maintenance/alarm', { action: 'GET' }).catch(
     () => undefined,
   )
   if (answer === undefined) return finding('alarms', 'unknown: permission denied', [], note())

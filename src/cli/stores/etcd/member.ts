@@ -6,19 +6,19 @@ import { messageOf } from '../../../core/causes.js'
 import { systemClock } from '../../../core/clock.js'
 import type { EtcdConnection } from '../../../stores/etcd/driver/client.js'
 import { Gateway } from '../../../stores/etcd/driver/gateway.js'
-import { CONNECT_MS } from '../unreachable.js'
+import { CONNECT_TIMEOUT_MS } from '../unreachable.js'
 
 export const STATUS_PATH = '/maintenance/status'
 
 const isDenied = (text: string): boolean => /user name is empty|permission denied/.test(text)
 
 /** Resolves with undefined if the member requires a login for this request. */
-export async function askWithoutLogin<Answer>(
+export async function queryMemberWithoutLogin<Answer>(
   endpoint: string,
   path: string,
   body: object = {},
 ): Promise<Answer | undefined> {
-  const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(CONNECT_MS) }
+  const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(CONNECT_TIMEOUT_MS) }
   const response = await fetch(`${endpoint}/v3${path}`, init)
   const text = await response.text()
   if (response.status === 200) return JSON.parse(text) as Answer
@@ -30,17 +30,22 @@ export async function askWithoutLogin<Answer>(
  * Resolves with undefined if the user may not send this request. Logs in only if the member requires it, because a
  * login needs a leader, and a member without a leader can still report its status.
  */
-export async function askMember<Answer>(
+export async function queryMember<Answer>(
   connection: EtcdConnection,
   endpoint: string,
   path: string,
   body: object = {},
 ): Promise<Answer | undefined> {
-  const answer = await askWithoutLogin<Answer>(endpoint, path, body)
+  const answer = await queryMemberWithoutLogin<Answer>(endpoint, path, body)
   if (answer !== undefined) return answer
   const gateway = new Gateway({ ...connection, endpoints: [endpoint] }, systemClock)
   try {
-    return await gateway.read<Answer>(`a request for ${path}`, path, body, gateway.deadline({ timeoutMs: CONNECT_MS }))
+    return await gateway.read<Answer>(
+      `a request for ${path}`,
+      path,
+      body,
+      gateway.createDeadline({ timeoutMs: CONNECT_TIMEOUT_MS }),
+    )
   } catch (error) {
     if (isDenied(messageOf(error))) return undefined
     throw error

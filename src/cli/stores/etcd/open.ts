@@ -1,16 +1,16 @@
 // `etcd:` and `etcds:`: leases in an etcd cluster, through its JSON gateway.
 import { type EtcdStore, etcdStore } from '../../../stores/etcd/index.js'
 import { usageError } from '../../exit.js'
-import type { Open } from '../scheme.js'
-import { type Advice, unreachable } from '../unreachable.js'
-import { defined, readServerUrl, shownHosts, wholeParameter } from '../url.js'
-import { doctorOfEtcd } from './doctor.js'
-import { askWithoutLogin, STATUS_PATH } from './member.js'
+import type { StoreOpener } from '../scheme.js'
+import { type ErrorAdvice, unreachableError } from '../unreachable.js'
+import { formatHosts, omitUndefined, parseServerUrl, readIntegerParameter } from '../url.js'
+import { diagnoseEtcd } from './doctor.js'
+import { queryMemberWithoutLogin, STATUS_PATH } from './member.js'
 
 const PORT = 2_379
 
-export const open: Open = (url) => {
-  const given = readServerUrl(url, {
+export const open: StoreOpener = (url) => {
+  const given = parseServerUrl(url, {
     example: `etcd://user:password@host:${PORT},host:${PORT}`,
     defaultPort: PORT,
     manyHosts: true,
@@ -22,20 +22,20 @@ export const open: Open = (url) => {
     throw usageError(`an ${scheme}: URL must have both a user and a password, or neither`)
   }
   const http = scheme === 'etcds' ? 'https' : 'http'
-  const endpoints = hosts.map((host) => `${http}://${shownHosts([host])}`)
-  const connection = { endpoints, ...defined({ user, password }) }
-  const endedRetentionMs = wholeParameter(given, 'endedRetentionMs')
-  const store = etcdStore({ ...connection, ...defined({ prefix: query.prefix, endedRetentionMs }) })
-  const shown = `${scheme}://${shownHosts(hosts)}`
+  const endpoints = hosts.map((host) => `${http}://${formatHosts([host])}`)
+  const connection = { endpoints, ...omitUndefined({ user, password }) }
+  const endedRetentionMs = readIntegerParameter(given, 'endedRetentionMs')
+  const store = etcdStore({ ...connection, ...omitUndefined({ prefix: query.prefix, endedRetentionMs }) })
+  const shown = `${scheme}://${formatHosts(hosts)}`
   return {
     store,
     shown,
     ready: () => reached(endpoints, store, shown),
-    doctor: () => doctorOfEtcd(connection, query.prefix),
+    doctor: () => diagnoseEtcd(connection, query.prefix),
   }
 }
 
-const ADVICE: readonly Advice[] = [
+const ADVICE: readonly ErrorAdvice[] = [
   [
     /user name is empty/,
     'the server requires a user and a password: add them to the URL, as in etcd://USER:PASSWORD@HOST',
@@ -57,9 +57,9 @@ const ADVICE: readonly Advice[] = [
 /** Succeeds when at least one member responds and accepts the user. */
 async function reached(endpoints: readonly string[], store: EtcdStore, shown: string): Promise<void> {
   try {
-    await Promise.any(endpoints.map((endpoint) => askWithoutLogin(endpoint, STATUS_PATH)))
+    await Promise.any(endpoints.map((endpoint) => queryMemberWithoutLogin(endpoint, STATUS_PATH)))
     await store.serverId()
   } catch (error) {
-    throw unreachable(shown, error instanceof AggregateError ? error.errors[0] : error, ADVICE)
+    throw unreachableError(shown, error instanceof AggregateError ? error.errors[0] : error, ADVICE)
   }
 }

@@ -3,7 +3,7 @@
 import type { KubernetesLeases, KubernetesWatch } from '../../../stores/kubernetes/index.js'
 
 /** The response to a SelfSubjectAccessReview. */
-export interface Review {
+export interface AccessReview {
   readonly status?: { readonly allowed?: boolean }
 }
 
@@ -11,7 +11,7 @@ export interface Review {
 export interface KubernetesClient {
   readonly KubeConfig: new () => Config
   readonly CoordinationV1Api: Api<KubernetesLeases>
-  readonly AuthorizationV1Api: Api<{ createSelfSubjectAccessReview(what: { body: object }): Promise<Review> }>
+  readonly AuthorizationV1Api: Api<{ createSelfSubjectAccessReview(what: { body: object }): Promise<AccessReview> }>
   readonly VersionApi: Api<{ getCode(): Promise<{ gitVersion: string }> }>
   readonly Watch: new (config: Config) => KubernetesWatch
 }

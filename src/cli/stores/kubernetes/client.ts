@@ -8,10 +8,10 @@ import type { KubernetesLeases, KubernetesWatch } from '../../../stores/kubernet
 import { importClient } from '../../clients.js'
 import { usageError } from '../../exit.js'
 import { quote } from '../../text.js'
-import type { Review } from './client-node.js'
-import { warnOfIgnoredKubeconfig, warnOfOtherContext } from './kubectl.js'
+import type { AccessReview } from './client-node.js'
+import { warnIfKubeconfigIgnored, warnIfKubectlContextDiffers } from './kubectl.js'
 
-export interface Cluster {
+export interface ClusterClient {
   readonly api: KubernetesLeases
   readonly watch?: KubernetesWatch
   /** The default namespace. */
@@ -22,7 +22,7 @@ export interface Cluster {
   readonly credentials: string
   version(): Promise<string>
   /** Sends a SelfSubjectAccessReview, which asks whether this account has a permission. */
-  review(body: object): Promise<Review>
+  review(body: object): Promise<AccessReview>
   close(): void
 }
 
@@ -34,8 +34,8 @@ export const isInPod = (): boolean =>
 
 const mountFolder = (): string => process.env.HOLDFAST_KUBERNETES_MOUNT || MOUNT
 
-export function clusterOfPod(): Cluster {
-  warnOfIgnoredKubeconfig()
+export function createInClusterClient(): ClusterClient {
+  warnIfKubeconfigIgnored()
   const api = inClusterLeases({ folder: mountFolder() })
   return {
     api,
@@ -44,18 +44,21 @@ export function clusterOfPod(): Cluster {
     credentials: 'the service account of this pod',
     version: async () => ((await api.ask('GET', '/version')) as { gitVersion: string }).gitVersion,
     review: (body) =>
-      api.ask('POST', '/apis/authorization.k8s.io/v1/selfsubjectaccessreviews', body) as Promise<Review>,
+      api.ask('POST', '/apis/authorization.k8s.io/v1/selfsubjectaccessreviews', body) as Promise<AccessReview>,
     close: () => api.close(),
   }
 }
 
-export async function clusterByKubeconfig(file: string | undefined, context: string | undefined): Promise<Cluster> {
+export async function createKubeconfigClient(
+  file: string | undefined,
+  context: string | undefined,
+): Promise<ClusterClient> {
   const { module: client } = await importClient('outside a pod, a kubernetes: URL', ['@kubernetes/client-node'])
   const config = new client.KubeConfig()
   try {
     if (file === undefined) config.loadFromDefault()
     else config.loadFromFile(file)
-    if (file === undefined && context === undefined) warnOfOtherContext(client, config.getCurrentContext())
+    if (file === undefined && context === undefined) warnIfKubectlContextDiffers(client, config.getCurrentContext())
   } catch (error) {
     // Only the first line of the parser's message is shown. The rest quotes the file, which can contain access tokens.
     throw usageError(

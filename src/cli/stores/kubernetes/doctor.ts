@@ -1,7 +1,7 @@
 // `doctor` on Kubernetes: asks the API server for its version and for the account's permissions. It writes nothing.
 
-import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
-import type { Cluster } from './client.js'
+import { type Finding, finding, isVersionOlder, note, problem, warning } from '../../doctor/finding.js'
+import type { ClusterClient } from './client.js'
 
 /** The RBAC verbs that the store uses, each with the consequence of lacking it. */
 const VERBS = {
@@ -13,7 +13,7 @@ const VERBS = {
 }
 const VERB_NAMES = Object.keys(VERBS) as (keyof typeof VERBS)[]
 
-export async function doctorOfKubernetes(cluster: Cluster, namespace: string): Promise<Finding[]> {
+export async function diagnoseKubernetes(cluster: ClusterClient, namespace: string): Promise<Finding[]> {
   return [
     finding('way', cluster.credentials),
     await versionFinding(cluster),
@@ -23,7 +23,7 @@ export async function doctorOfKubernetes(cluster: Cluster, namespace: string): P
   ]
 }
 
-async function versionFinding(cluster: Cluster): Promise<Finding> {
+async function versionFinding(cluster: ClusterClient): Promise<Finding> {
   const version = await cluster.version().catch(() => undefined)
   if (version === undefined)
     return finding(
@@ -33,10 +33,14 @@ async function versionFinding(cluster: Cluster): Promise<Finding> {
       note('this account is not allowed to read it: check that it is 1.14 or newer'),
     )
   const advice = 'Holdfast needs Kubernetes 1.14 or newer'
-  return finding('version', `Kubernetes ${version}`, [], isOlder(version, '1.14') && problem(advice))
+  return finding('version', `Kubernetes ${version}`, [], isVersionOlder(version, '1.14') && problem(advice))
 }
 
-async function permissionFinding(cluster: Cluster, namespace: string, verb: keyof typeof VERBS): Promise<Finding> {
+async function permissionFinding(
+  cluster: ClusterClient,
+  namespace: string,
+  verb: keyof typeof VERBS,
+): Promise<Finding> {
   const what = `right to ${verb} leases`
   const { level, advice } = VERBS[verb]
   const touches = level === 'problem' ? [] : ['G8']
@@ -51,7 +55,7 @@ async function permissionFinding(cluster: Cluster, namespace: string, verb: keyo
 }
 
 /** Asks the API server whether this account may use an RBAC verb on Leases. */
-async function isAllowed(cluster: Cluster, namespace: string, verb: string): Promise<boolean> {
+async function isAllowed(cluster: ClusterClient, namespace: string, verb: string): Promise<boolean> {
   const { status } = await cluster.review({
     apiVersion: 'authorization.k8s.io/v1',
     kind: 'SelfSubjectAccessReview',
@@ -64,7 +68,7 @@ async function isAllowed(cluster: Cluster, namespace: string, verb: string): Pro
  * Counts the Lease objects. A missing namespace gives a count of 0, because the API server reports a missing namespace
  * only for a write.
  */
-async function leasesFinding({ api }: Cluster, namespace: string): Promise<Finding> {
+async function leasesFinding({ api }: ClusterClient, namespace: string): Promise<Finding> {
   try {
     const { items, metadata } = await api.listNamespacedLease({ namespace, limit: 500 })
     const ours = items.filter((item) => item.metadata?.annotations?.['holdfast/record'] !== undefined).length

@@ -3,14 +3,14 @@
 import { statSync } from 'node:fs'
 import { delimiter, join } from 'node:path'
 import { quote } from '../../text.js'
-import { adviseOnUrl } from '../foreign-parameters.js'
+import { warnAboutUrl } from '../url-warnings.js'
 import type { KubernetesClient } from './client-node.js'
 
 /** In a pod, kubectl prefers a kubeconfig to the service account. */
-export function warnOfIgnoredKubeconfig(): void {
+export function warnIfKubeconfigIgnored(): void {
   const [file] = filesOfKubectl()
   if (file === undefined) return
-  adviseOnUrl({
+  warnAboutUrl({
     key: 'kubeconfig',
     summary: `the CLI uses the cluster of this pod, but kubectl reads the kubeconfig ${quote(file)}`,
     nextStep:
@@ -19,7 +19,7 @@ export function warnOfIgnoredKubeconfig(): void {
 }
 
 /** Of the files that set a current context, kubectl follows the first, and @kubernetes/client-node the last. */
-export function warnOfOtherContext(client: KubernetesClient, used: string): void {
+export function warnIfKubectlContextDiffers(client: KubernetesClient, used: string): void {
   const contexts = filesOfKubectl().map((file) => {
     const config = new client.KubeConfig()
     config.loadFromFile(file)
@@ -27,7 +27,7 @@ export function warnOfOtherContext(client: KubernetesClient, used: string): void
   })
   const first = contexts.find(Boolean)
   if (first === undefined || first === used) return
-  adviseOnUrl({
+  warnAboutUrl({
     key: 'context',
     summary: `the files in KUBECONFIG set different contexts: the CLI uses ${quote(used)}, but kubectl uses ${quote(first)}`,
     nextStep: 'Add ?context=NAME to the URL, with the context in which your other machines keep their locks',

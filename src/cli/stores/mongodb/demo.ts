@@ -2,9 +2,9 @@
 // has a unique name, and is dropped when the demo ends.
 import type { Db } from 'mongodb'
 import { mongodbFence } from '../../../stores/mongodb/index.js'
-import { type Registers, written } from '../../demo/registers.js'
+import { type DemoRegisters, tryRegisterWrite } from '../../demo/registers.js'
 
-export async function mongodbRegisters(db: Db, name: string): Promise<Registers> {
+export async function mongodbRegisters(db: Db, name: string): Promise<DemoRegisters> {
   const options = { readPreference: 'primary', writeConcern: { w: 'majority' } } as const
   const registers = db.collection<{ _id: string; text: string }>(`${name} registers`, options)
   const fence = mongodbFence(db)
@@ -13,7 +13,7 @@ export async function mongodbRegisters(db: Db, name: string): Promise<Registers>
   }
   return {
     write: (_id, text, grant) =>
-      written(() =>
+      tryRegisterWrite(() =>
         _id === 'fenced'
           ? fence.updateOne(registers, grant, { _id }, { $set: { text } })
           : registers.updateOne({ _id }, { $set: { text } }),

@@ -4,15 +4,15 @@ import type { Db, Document } from 'mongodb'
 import { messageOf } from '../../../core/causes.js'
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../index.js'
-import { isOldDriver, UPGRADE_DRIVER } from '../../../stores/mongodb/driver/client.js'
+import { isOldDriver, UPGRADE_DRIVER_ADVICE } from '../../../stores/mongodb/driver/client.js'
 import { MongodbDriver } from '../../../stores/mongodb/driver/driver.js'
-import { codeOf } from '../../../stores/mongodb/driver/failure.js'
-import { counted } from '../../../tasks/health/words.js'
+import { errorCodeOf } from '../../../stores/mongodb/driver/failure.js'
+import { formatCount } from '../../../tasks/health/format.js'
 import type { ClockReading } from '../../doctor/clock.js'
+import { clockFinding, roundTripFinding } from '../../doctor/clock-findings.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
-import { rightsFinding } from '../../doctor/rights.js'
-import { clockFinding, roundTripFinding } from '../../doctor/times.js'
-import { CONNECT_MS } from '../unreachable.js'
+import { permissionsFinding } from '../../doctor/permissions.js'
+import { CONNECT_TIMEOUT_MS } from '../unreachable.js'
 
 const PRIMARY = { readPreference: 'primary' } as const
 const UNAUTHORIZED = 13
@@ -24,7 +24,7 @@ const RELEASES: readonly (readonly [wire: number, name: string])[] = [
   [17, '6'],
 ]
 
-export async function doctorOfMongodb(db: Db, leases: string, clock: () => Promise<ClockReading>): Promise<Finding[]> {
+export async function diagnoseMongodb(db: Db, leases: string, clock: () => Promise<ClockReading>): Promise<Finding[]> {
   const hello = await db.command({ hello: 1 }, PRIMARY)
   const reading = await clock()
   const collections = [
@@ -34,7 +34,7 @@ export async function doctorOfMongodb(db: Db, leases: string, clock: () => Promi
   ]
   return [
     versionFinding(Number(hello.maxWireVersion)),
-    ...(isOldDriver(db) ? [finding('client', 'mongodb before 6', [], warning(UPGRADE_DRIVER))] : []),
+    ...(isOldDriver(db) ? [finding('client', 'mongodb before 6', [], warning(UPGRADE_DRIVER_ADVICE))] : []),
     topologyFinding(hello),
     ...(await Promise.all(collections)),
     await privilegesFinding(db, leases),
@@ -59,7 +59,7 @@ export function topologyFinding({ msg, setName, hosts, passives, arbiters, isWri
   const members = [hosts, passives, arbiters].flatMap((list) => list ?? []).length
   return finding(
     'topology',
-    `replica set ${setName} with ${counted(members, 'member')}`,
+    `replica set ${setName} with ${formatCount(members, 'member')}`,
     ['holdSurvives'],
     !isWritablePrimary && problem('this member is not the primary: list all members, without directConnection'),
     arbiters?.length > 0 &&
@@ -106,16 +106,16 @@ async function collectionFinding(db: Db, role: string, name: string, indexed: st
 /** The writes match no document, but still wait for a majority of the members. */
 async function privilegesFinding(db: Db, collection: string): Promise<Finding> {
   const driver = new MongodbDriver(db, collection, systemClock)
-  const request = () => ({ ...driver.request('a test write', { timeoutMs: CONNECT_MS }), writes: true })
+  const request = () => ({ ...driver.createRequest('a test write', { timeoutMs: CONNECT_TIMEOUT_MS }), writes: true })
   const none = { _id: `holdfast doctor ${crypto.randomUUID()}` }
   const update = { $set: { busy: false } }
   let mayOnlyRead = false
-  const found = await rightsFinding('rights of this user', async () => {
-    await driver.send({ ...request(), what: 'a test read' }, (to, limits) => to.findOne(none, limits))
+  const found = await permissionsFinding('rights of this user', async () => {
+    await driver.send({ ...request(), label: 'a test read' }, (to, limits) => to.findOne(none, limits))
     try {
       await driver.send(request(), (to, limits) => to.updateOne(none, update, limits))
     } catch (error) {
-      mayOnlyRead = error instanceof StoreError && codeOf(error) === UNAUTHORIZED
+      mayOnlyRead = error instanceof StoreError && errorCodeOf(error) === UNAUTHORIZED
       throw error
     }
     await driver.send(request(), (to, limits) => to.deleteMany(none, limits))
@@ -123,7 +123,7 @@ async function privilegesFinding(db: Db, collection: string): Promise<Finding> {
     await driver
       .send(request(), (_, limits, opened) => opened.command({ explain, verbosity: 'queryPlanner' }, limits))
       .catch((error: unknown) => {
-        if (codeOf(error) !== NO_SUCH_DATABASE) throw error // the server checks the privileges first
+        if (errorCodeOf(error) !== NO_SUCH_DATABASE) throw error // the server checks the privileges first
       })
   })
   const advice = 'this user can list and watch leases; to acquire them, grant the readWrite role on this database'

@@ -2,14 +2,14 @@
 // every write. The tables have unique names, and are dropped when the demo ends.
 
 import type { Pool, RowDataPacket } from 'mysql2/promise'
-import { markerOf } from '../../../stores/mysql/driver/catalog.js'
+import { markerName } from '../../../stores/mysql/driver/catalog.js'
 import { mysqlFence } from '../../../stores/mysql/index.js'
-import { type Registers, written } from '../../demo/registers.js'
+import { type DemoRegisters, tryRegisterWrite } from '../../demo/registers.js'
 
 /** A table name in MySQL may have 64 characters. This limit leaves room for a suffix. */
 const NAME_LENGTH_MAX = 50
 
-export async function mysqlRegisters(pool: Pool, name: string): Promise<Registers> {
+export async function mysqlRegisters(pool: Pool, name: string): Promise<DemoRegisters> {
   const begin = name.slice(-NAME_LENGTH_MAX)
   const fenceTable = `${begin} fence`
   const fence = mysqlFence({ table: fenceTable })
@@ -23,7 +23,7 @@ export async function mysqlRegisters(pool: Pool, name: string): Promise<Register
   return {
     write(register, text, grant) {
       const update = `UPDATE ${table} SET text = ? WHERE name = ?`
-      return written(() =>
+      return tryRegisterWrite(() =>
         register === 'fenced'
           ? fence.transaction(pool, grant, (tx) => tx.query(update, [text, register]))
           : pool.query(update, [text, register]),
@@ -40,7 +40,7 @@ export async function mysqlRegisters(pool: Pool, name: string): Promise<Register
       await pool.query(`DROP TABLE IF EXISTS ${table}, ${quoted(fenceTable)}`)
       // `fence.install` also creates an empty procedure, as a marker that the fence's table has existed. A user without
       // the privilege for procedures can neither create nor drop the marker, so errors are ignored.
-      await pool.query(`DROP PROCEDURE IF EXISTS ${quoted(markerOf(fenceTable))}`).catch(() => {})
+      await pool.query(`DROP PROCEDURE IF EXISTS ${quoted(markerName(fenceTable))}`).catch(() => {})
     },
   }
 }

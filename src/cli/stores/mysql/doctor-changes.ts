@@ -2,21 +2,21 @@
 // default name is checked, and nothing is repaired.
 import type { Pool } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
-import { installedTriggers, knownAccounts, textRows } from '../../../stores/mysql/changes/catalog.js'
+import { queryAsText, readAccounts, readInstalledTriggers } from '../../../stores/mysql/changes/catalog.js'
 import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
-import { catalogOf } from '../sql-doctor.js'
+import { createCatalogExecutor } from '../sql-doctor.js'
 
 const WHAT = 'triggers of follow'
 
 /** Returns undefined if this user sees no trigger of the change log. */
 export async function changeLogFinding(pool: Pool): Promise<Finding | undefined> {
-  const catalog = catalogOf(new MysqlDriver(pool, systemClock), 'a check of the triggers')
-  const triggers = await installedTriggers(catalog, 'holdfast_changes')
+  const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock), 'a check of the triggers')
+  const triggers = await readInstalledTriggers(catalog, 'holdfast_changes')
   if (triggers.length === 0) return undefined
   const definers = [...new Set(triggers.map(({ definer }) => definer))]
-  const accounts = await knownAccounts(catalog)
-  const [[user] = []] = await textRows(catalog, 'SELECT CURRENT_USER()')
+  const accounts = await readAccounts(catalog)
+  const [[user] = []] = await queryAsText(catalog, 'SELECT CURRENT_USER()')
   const others = definers.filter((definer) => definer !== user && !accounts?.includes(definer))
   if (others.length > 0 && accounts !== undefined) {
     const advice = 'writes to the followed tables fail: call cache.follow() again, or restore the account'

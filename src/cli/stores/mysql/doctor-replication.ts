@@ -1,8 +1,9 @@
 // What `doctor` says about replication on MySQL and MariaDB: whether leases survive a failover, and whether several
 // servers accept writes.
+
+import { detectMultiPrimary, type ServerVariables } from '../../../stores/mysql/driver/multi-primary.js'
 import { isMariaDB } from '../../../stores/mysql/driver/mysql2.js'
-import { multiPrimaryClusterOf, type Variables } from '../../../stores/mysql/driver/primaries.js'
-import { type Finding, finding, isOlder, note, warning } from '../../doctor/finding.js'
+import { type Finding, finding, isVersionOlder, note, warning } from '../../doctor/finding.js'
 
 const FAILOVER = ['A3', 'G2', 'holdSurvives']
 const CONFLICTS = ['G1', 'G7', 'G13']
@@ -12,8 +13,8 @@ const ONE_NODE =
 const OLD_GROUP =
   '. Before MySQL 8.0.29, creating the tables on two members at once stops the group: run the SQL from `holdfast schema mysql` on one member first'
 
-export function replicationFindings(settings: Variables, status: Variables): Finding[] {
-  const cluster = multiPrimaryClusterOf(settings)
+export function replicationFindings(settings: ServerVariables, status: ServerVariables): Finding[] {
+  const cluster = detectMultiPrimary(settings)
   const nodes = Number(status.get('wsrep_cluster_size') ?? 0)
   if (cluster === 'Galera' && nodes > 1) {
     return [
@@ -23,7 +24,7 @@ export function replicationFindings(settings: Variables, status: Variables): Fin
   }
   // Only an administrator can list the members of a group.
   if (!settings.get('group_replication_group_name')) return [replicasFinding(settings, status)]
-  const advice = ONE_NODE + (isOlder(settings.get('version') ?? '', '8.0.29') ? OLD_GROUP : '')
+  const advice = ONE_NODE + (isVersionOlder(settings.get('version') ?? '', '8.0.29') ? OLD_GROUP : '')
   return [
     finding('replicas', 'other group members, if any', FAILOVER),
     cluster === 'group'
@@ -33,9 +34,9 @@ export function replicationFindings(settings: Variables, status: Variables): Fin
 }
 
 /** Outside a cluster, replicas follow the binary log. */
-function replicasFinding(settings: Variables, status: Variables): Finding {
+function replicasFinding(settings: ServerVariables, status: ServerVariables): Finding {
   // MariaDB and older versions of MySQL say "master" in these names.
-  const get = (from: Variables, name: string) => from.get(name) ?? from.get(name.replace('source', 'master'))
+  const get = (from: ServerVariables, name: string) => from.get(name) ?? from.get(name.replace('source', 'master'))
   if (get(status, 'Rpl_semi_sync_source_status') === 'ON') {
     const read = `semi-synchronous, ${get(status, 'Rpl_semi_sync_source_clients') ?? 0} connected`
     const timeoutMs = Number(get(settings, 'rpl_semi_sync_source_timeout') ?? 0)

@@ -1,10 +1,10 @@
 // `doctor` for the procedures of the leases: compares them with the shipped ones.
-import { shellWord } from '../../../core/shell.js'
+import { shellQuote } from '../../../core/shell.js'
 import { schemaCommand } from '../../../stores/mysql/driver/catalog.js'
-import { textOf } from '../../../stores/mysql/driver/client.js'
-import { type MysqlNames, namesOf } from '../../../stores/mysql/driver/names.js'
+import { toText } from '../../../stores/mysql/driver/client.js'
+import { buildNames, type MysqlNames } from '../../../stores/mysql/driver/names.js'
 import { compareProcedures } from '../../../stores/mysql/driver/routines.js'
-import { creationSql } from '../../../stores/mysql/leases/schema.js'
+import { installationSql } from '../../../stores/mysql/leases/schema.js'
 import type { Executor } from '../../../stores/shared/sql/driver.js'
 import type { Finding } from '../../doctor/finding.js'
 import { routinesFinding } from '../sql-doctor.js'
@@ -14,10 +14,10 @@ export async function proceduresFinding(
   given: MysqlNames,
   client: 'mysql' | 'mariadb',
 ): Promise<Finding> {
-  const { table } = namesOf(given)
-  const database = given.database ?? textOf((await catalog.query('SELECT DATABASE()')).rows[0]?.[0])
+  const { table } = buildNames(given)
+  const database = given.database ?? toText((await catalog.query('SELECT DATABASE()')).rows[0]?.[0])
   // The bodies name the database only if the store that created them had the option `database`.
-  const shipped = [{ table }, { table, database }].flatMap((names) => creationSql(namesOf(names)))
-  const remedy = `Updating recreates each procedure, which drops its grants and can briefly fail calls. During low traffic, as an administrator, run: ${schemaCommand(given)} | ${client} ${shellWord(database)}`
+  const shipped = [{ table }, { table, database }].flatMap((names) => installationSql(buildNames(names)))
+  const remedy = `Updating recreates each procedure, which drops its grants and can briefly fail calls. During low traffic, as an administrator, run: ${schemaCommand(given)} | ${client} ${shellQuote(database)}`
   return routinesFinding('routines', await compareProcedures(catalog, database, shipped), remedy)
 }

@@ -1,19 +1,19 @@
 // `doctor` on MySQL and MariaDB: checks the settings that a session of this user gets, and the user's privileges.
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
-import { inspectLog } from '../../../stores/mysql/changes/catalog.js'
-import { inspectMarked } from '../../../stores/mysql/driver/catalog.js'
-import { errnoOf } from '../../../stores/mysql/driver/failure.js'
+import { inspectChangeLog } from '../../../stores/mysql/changes/catalog.js'
+import { inspectTableAndMarker } from '../../../stores/mysql/driver/catalog.js'
+import { errorCodeOf } from '../../../stores/mysql/driver/failure.js'
 import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
-import { namesOf } from '../../../stores/mysql/driver/names.js'
+import { buildNames } from '../../../stores/mysql/driver/names.js'
 import type { MysqlNames, MysqlStore } from '../../../stores/mysql/index.js'
-import { EXECUTE_DENIED, inspectLeases } from '../../../stores/mysql/leases/schema.js'
+import { EXECUTE_DENIED, inspectLeaseTables } from '../../../stores/mysql/leases/schema.js'
 import type { Executor } from '../../../stores/shared/sql/driver.js'
-import { type ClockReading, readClock } from '../../doctor/clock.js'
-import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
-import { rightsFinding, tryLease } from '../../doctor/rights.js'
-import { clockFinding, roundTripFinding } from '../../doctor/times.js'
-import { catalogOf, tablesFinding } from '../sql-doctor.js'
+import { type ClockReading, measureServerClock } from '../../doctor/clock.js'
+import { clockFinding, roundTripFinding } from '../../doctor/clock-findings.js'
+import { type Finding, finding, isVersionOlder, note, problem, warning } from '../../doctor/finding.js'
+import { acquireAndWithdrawTestLease, permissionsFinding } from '../../doctor/permissions.js'
+import { createCatalogExecutor, tablesFinding } from '../sql-doctor.js'
 import { changeLogFinding } from './doctor-changes.js'
 import { replicationFindings } from './doctor-replication.js'
 import { proceduresFinding } from './doctor-routines.js'
@@ -21,12 +21,12 @@ import { proceduresFinding } from './doctor-routines.js'
 /** Server variables by name. */
 type Settings = ReadonlyMap<string, string>
 
-export async function doctorOfMysql(pool: Pool, store: MysqlStore, names: MysqlNames): Promise<Finding[]> {
+export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlNames): Promise<Finding[]> {
   const settings = await read(pool, 'SHOW VARIABLES')
   const status = await read(pool, 'SHOW GLOBAL STATUS')
-  const clock = await clockOfMysql(pool)
+  const clock = await measureMysqlClock(pool)
   const readOnly = settings.get('read_only') === 'ON'
-  const catalog = catalogOf(new MysqlDriver(pool, systemClock))
+  const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock))
   const { tables, isComplete } = await inspectTables(catalog, names)
   return [
     versionFinding(settings),
@@ -57,8 +57,8 @@ async function read(pool: Pool, sql: string): Promise<Settings> {
   return new Map(rows.map((row) => [String(row.Variable_name), String(row.Value)]))
 }
 
-export const clockOfMysql = (pool: Pool): Promise<ClockReading> =>
-  readClock(async () => {
+export const measureMysqlClock = (pool: Pool): Promise<ClockReading> =>
+  measureServerClock(async () => {
     const [[row]] = await pool.query<RowDataPacket[]>(
       // The random value keeps a proxy from answering out of its cache.
       "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) DIV 1 AS us, ? AS asked",
@@ -76,7 +76,7 @@ function versionFinding(settings: Settings): Finding {
     'version',
     isMaria ? version : `MySQL ${version}`,
     [],
-    isOlder(version, isMaria ? '10.6' : '8.0') && problem('Holdfast needs MariaDB 10.6 or MySQL 8.0, or newer'),
+    isVersionOlder(version, isMaria ? '10.6' : '8.0') && problem('Holdfast needs MariaDB 10.6 or MySQL 8.0, or newer'),
   )
 }
 
@@ -85,11 +85,11 @@ function versionFinding(settings: Settings): Finding {
  * of idempotency records, the fence and the change log are looked up only under their default names.
  */
 async function inspectTables(catalog: Executor, names: MysqlNames): Promise<{ tables: Finding; isComplete: boolean }> {
-  const leases = await inspectLeases(catalog, namesOf(names))
+  const leases = await inspectLeaseTables(catalog, buildNames(names))
   const others = await Promise.allSettled([
-    inspectMarked(catalog, names.database, 'holdfast_record'),
-    inspectMarked(catalog, names.database, 'holdfast_fence'),
-    inspectLog(catalog, { name: 'holdfast_changes', log: 'holdfast_changes_log' }),
+    inspectTableAndMarker(catalog, names.database, 'holdfast_record'),
+    inspectTableAndMarker(catalog, names.database, 'holdfast_fence'),
+    inspectChangeLog(catalog, { name: 'holdfast_changes', log: 'holdfast_changes_log' }),
   ])
   // This user may lack the rights to inspect the tables of other features, so those failures are ignored.
   const conditions = others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))
@@ -114,18 +114,18 @@ async function privilegesFinding(
       ? finding(what, 'insufficient: EXECUTE is missing', ['G1'], warning(advice))
       : finding(what, 'unknown: there are no tables yet', ['G1'], note(`this user needs ${needed}`))
   }
-  return rightsFinding(what, async () => {
-    const key = Buffer.from(await tryLease(store))
-    const { leases, ended } = namesOf(names)
+  return permissionsFinding(what, async () => {
+    const key = Buffer.from(await acquireAndWithdrawTestLease(store))
+    const { leases, ended } = buildNames(names)
     for (const table of [ended, leases]) await pool.query(`DELETE FROM ${table} WHERE lease_key = ?`, [key])
   })
 }
 
 /** The server checks EXECUTE even for a missing procedure. An existing one does not run, because it needs arguments. */
 const isExecuteDenied = (pool: Pool, names: MysqlNames): Promise<boolean> =>
-  pool.query(`CALL ${namesOf(names).procedure('acquire')}()`).then(
+  pool.query(`CALL ${buildNames(names).procedureName('acquire')}()`).then(
     () => false,
-    (error: unknown) => errnoOf(error) === EXECUTE_DENIED,
+    (error: unknown) => errorCodeOf(error) === EXECUTE_DENIED,
   )
 
 /**

@@ -3,15 +3,15 @@ import { connect, isIP, type Socket } from 'node:net'
 import type { PoolOptions } from 'mysql2/promise'
 import type { MysqlStoreOptions } from '../../../stores/mysql/index.js'
 import { usageError } from '../../exit.js'
-import { adviseOnUrl, placeNames, placeParameter } from '../foreign-parameters.js'
-import { modeTextOf, readSqlTls } from '../sql-tls.js'
-import { readSqlUrl } from '../sql-url.js'
-import { defined, type Host, parameterError, type ServerUrl, shownHosts } from '../url.js'
+import { readSqlTls, sslModeAsWritten } from '../sql-tls.js'
+import { parseSqlUrl } from '../sql-url.js'
+import { formatHosts, type Host, omitUndefined, parameterError, type ServerUrl } from '../url.js'
+import { locationParameterNames, readLocationParameter, warnAboutUrl } from '../url-warnings.js'
 
 const PORT = 3_306
 
 const PARAMETERS = [
-  ...placeNames('database', 'table'),
+  ...locationParameterNames('database', 'table'),
   'socket',
   'socketPath',
   'unix_socket',
@@ -36,12 +36,12 @@ interface MysqlUrl {
 }
 
 /** Throws `CliError` 64 for an invalid URL. */
-export function readMysqlUrl(url: string): MysqlUrl {
-  const given = readSqlUrl(url, {
+export function parseMysqlUrl(url: string): MysqlUrl {
+  const given = parseSqlUrl(url, {
     example: `mysql://user:password@host:${PORT}/database`,
     defaultPort: PORT,
     parameters: PARAMETERS,
-    foreign: { ignored: IGNORED, guarded: placeNames('database', 'table'), tls: 'sslmode=VERIFY_IDENTITY' },
+    foreign: { ignored: IGNORED, guarded: locationParameterNames('database', 'table'), tls: 'sslmode=VERIFY_IDENTITY' },
   })
   const { scheme, query, user, password, database, hosts } = given
   if (database === undefined) throw given.wrongPath()
@@ -55,20 +55,20 @@ export function readMysqlUrl(url: string): MysqlUrl {
     config: {
       ...host,
       database,
-      ...defined({ user, password, socketPath, ssl }),
+      ...omitUndefined({ user, password, socketPath, ssl }),
       ...(checksAddress && host && socketPath === undefined && { stream: () => namedSocket(host) }),
       ...(query.enableCleartextPlugin === 'true' && { enableCleartextPlugin: true }),
     },
     isTlsOptional,
     allowPublicKeyRetrieval: query.allowPublicKeyRetrieval === 'true',
     options: {
-      ...defined({
-        database: placeParameter(query, 'database', database),
-        table: placeParameter(query, 'table', 'holdfast_lease'),
+      ...omitUndefined({
+        database: readLocationParameter(query, 'database', database),
+        table: readLocationParameter(query, 'table', 'holdfast_lease'),
       }),
       ...given.retention,
     },
-    shown: `${scheme}://${socketPath === undefined ? shownHosts(hosts) + path : `${path}?socket=${socketPath}`}`,
+    shown: `${scheme}://${socketPath === undefined ? formatHosts(hosts) + path : `${path}?socket=${socketPath}`}`,
   }
 }
 
@@ -90,10 +90,10 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
   // - The URL literally says `sslmode=verify-full`. Existing URLs with this spelling rely on the missing check.
   // - The host is an IP address, which few certificates list. The spelling VERIFY_IDENTITY checks even an IP address.
   const isAddress = isIP(hosts[0]?.host ?? '') !== 0
-  const checksAddress = isAddress && modeTextOf(query) === 'verify_identity'
+  const checksAddress = isAddress && sslModeAsWritten(query) === 'verify_identity'
   const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isAddress || checksAddress)
-  if (modeTextOf(query) === 'verify-full' && !verifyIdentity) {
-    adviseOnUrl({
+  if (sslModeAsWritten(query) === 'verify-full' && !verifyIdentity) {
+    warnAboutUrl({
       key: 'sslmode',
       summary: `the CLI does not check the host name in the certificate with sslmode=verify-full in a ${scheme}: URL`,
       nextStep: 'Use sslmode=VERIFY_IDENTITY to check it, or sslmode=verify-ca to silence this warning',

@@ -4,15 +4,15 @@ import type { KV, Kvm, KvStatus } from '@nats-io/kv'
 import type { NatsConnection } from '@nats-io/transport-node'
 import { messageOf } from '../../../core/causes.js'
 import type { LeaseStore } from '../../../index.js'
-import { mayReplicate, RECORD_BYTES } from '../../../stores/nats/driver/bucket.js'
-import { failure, isBucketMissing, isConflict } from '../../../stores/nats/driver/failure.js'
+import { isReplicationSafe, RECORD_BYTES_MAX } from '../../../stores/nats/driver/bucket.js'
+import { isBucketMissing, isConflict, toStoreError } from '../../../stores/nats/driver/failure.js'
 import { DAY_MS } from '../../../stores/shared/common.js'
-import { type Finding, finding, isOlder, note, problem, warning } from '../../doctor/finding.js'
-import { rightsFinding } from '../../doctor/rights.js'
+import { type Finding, finding, isVersionOlder, note, problem, warning } from '../../doctor/finding.js'
+import { permissionsFinding } from '../../doctor/permissions.js'
 
 type Config = KvStatus['streamInfo']['config']
 
-export async function doctorOfNats(
+export async function diagnoseNats(
   connection: NatsConnection,
   kvm: Kvm,
   bucket: string,
@@ -44,7 +44,7 @@ export async function doctorOfNats(
     mirrorFinding(config),
     leaderFinding(cluster?.name, cluster?.leader),
     syncFinding(),
-    await rightsFinding('rights of this user', () => tryWrite(kv, store)),
+    await permissionsFinding('rights of this user', () => tryWrite(kv, store)),
   ]
 }
 
@@ -55,20 +55,20 @@ export async function doctorOfNats(
 async function tryWrite(kv: KV, store: Pick<LeaseStore, 'inspect'>): Promise<void> {
   await store.inspect('holdfast doctor')
   await kv.put('holdfast-doctor', new Uint8Array(), { previousSeq: Number.MAX_SAFE_INTEGER }).catch((error) => {
-    if (!isConflict(error)) throw failure(error, 'a write')
+    if (!isConflict(error)) throw toStoreError(error, 'a write')
   })
 }
 
 export function versionFinding(version: string): Finding {
-  const losesBuckets = !isOlder(version, '2.10.20') && isOlder(version, '2.10.23')
+  const losesBuckets = !isVersionOlder(version, '2.10.20') && isVersionOlder(version, '2.10.23')
   return finding(
     'version',
     `nats-server ${version || 'unknown'}`,
     losesBuckets ? ['G1', 'G2', 'A3'] : [],
-    isOlder(version, '2.9') && problem('Holdfast needs nats-server 2.9 or newer'),
+    isVersionOlder(version, '2.9') && problem('Holdfast needs nats-server 2.9 or newer'),
     losesBuckets &&
       problem('a cluster whose servers are killed can lose the whole bucket: upgrade to 2.10.23 or newer'),
-    !isOlder(version, '3') && note('Holdfast is tested only with nats-server 2'),
+    !isVersionOlder(version, '3') && note('Holdfast is tested only with nats-server 2'),
   )
 }
 
@@ -78,7 +78,7 @@ async function roundTripFinding(connection: NatsConnection): Promise<Finding> {
 }
 
 function replicasFinding({ num_replicas: replicas = 1, metadata }: Config): Finding {
-  const isSafe = mayReplicate(metadata?.['_nats.ver'])
+  const isSafe = isReplicationSafe(metadata?.['_nats.ver'])
   const more = isSafe ? '; in a cluster of three servers a bucket can have three replicas' : ''
   return finding(
     'replicas',
@@ -124,13 +124,13 @@ function discardFinding(config: Config): Finding {
 
 function valueFinding({ max_msg_size: bytes = -1 }: Config): Finding {
   if (bytes <= 0) return finding('maxValueSize', 'no limit')
-  const advice = `a record can take up to ${RECORD_BYTES} bytes: raise the limit`
-  return finding('maxValueSize', `${bytes} bytes`, [], bytes < RECORD_BYTES && problem(advice))
+  const advice = `a record can take up to ${RECORD_BYTES_MAX} bytes: raise the limit`
+  return finding('maxValueSize', `${bytes} bytes`, [], bytes < RECORD_BYTES_MAX && problem(advice))
 }
 
 function keyTtlFinding(config: Config, version: string): Finding {
   const what = 'ttl of single keys'
-  if (isOlder(version, '2.11')) return finding(what, 'not supported by the server')
+  if (isVersionOlder(version, '2.11')) return finding(what, 'not supported by the server')
   if ((config as { allow_msg_ttl?: boolean }).allow_msg_ttl !== true) return finding(what, 'off')
   return finding(
     what,

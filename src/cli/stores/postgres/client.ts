@@ -1,10 +1,10 @@
 // Opens a pool of pg or postgres.js, whichever is installed.
 import type { ConnectionOptions } from 'node:tls'
 import { importClient } from '../../clients.js'
-import { GREETINGS, silentLast } from '../silent-hosts.js'
-import { LOGIN_MS, unlessSilent } from '../slow-login.js'
+import { LOGIN_TIMEOUT_MS, rejectIfHostUnresponsive } from '../slow-login.js'
 import type { SqlTls } from '../sql-tls.js'
-import { CONNECT_MS } from '../unreachable.js'
+import { CONNECT_TIMEOUT_MS } from '../unreachable.js'
+import { moveUnresponsiveHostsLast, PROBE_GREETINGS } from '../unresponsive-hosts.js'
 import type { PostgresPool } from './pool.js'
 import { replacingPool } from './replacing-pool.js'
 import type { PostgresTarget } from './url.js'
@@ -20,9 +20,9 @@ export async function openPostgres(target: PostgresTarget): Promise<PostgresPool
 async function openOnce(target: PostgresTarget): Promise<PostgresPool> {
   const [host, ...others] = target.hosts
   if (target.connectMs !== undefined || others.length > 0 || host.host.startsWith('/'))
-    return openPool(target, target.connectMs ?? CONNECT_MS)
-  const pool = await openPool(target, LOGIN_MS)
-  return { ...pool, ready: () => unlessSilent(pool.ready(), host, GREETINGS.postgres) }
+    return openPool(target, target.connectMs ?? CONNECT_TIMEOUT_MS)
+  const pool = await openPool(target, LOGIN_TIMEOUT_MS)
+  return { ...pool, ready: () => rejectIfHostUnresponsive(pool.ready(), host, PROBE_GREETINGS.postgres) }
 }
 
 async function openPool(target: PostgresTarget, connectMs: number): Promise<PostgresPool> {
@@ -41,7 +41,7 @@ async function openPool(target: PostgresTarget, connectMs: number): Promise<Post
     const own = { ...startup, enableChannelBinding: target.bindsChannel, connectionTimeoutMillis: connectMs }
     return byPg(new found.module.default.Pool({ ...options, ...own }), tls?.mode === 'prefer')
   }
-  const inOrder = await silentLast(hosts, GREETINGS.postgres)
+  const inOrder = await moveUnresponsiveHostsLast(hosts, PROBE_GREETINGS.postgres)
   // postgres.js takes lists here, although its types do not say so.
   const several = hosts.length > 1 && {
     host: inOrder.map(({ host }) => host) as never,

@@ -1,10 +1,10 @@
 // The data of `holdfast demo` in Postgres: two rows, called registers. A fence protects one row, and the other row
 // accepts every write. The tables are in a schema with a unique name, which is dropped when the demo ends.
 import { postgresFence } from '../../../stores/postgres/index.js'
-import { type Registers, written } from '../../demo/registers.js'
+import { type DemoRegisters, tryRegisterWrite } from '../../demo/registers.js'
 import type { PostgresPool } from './pool.js'
 
-export async function postgresRegisters(pool: PostgresPool, name: string): Promise<Registers> {
+export async function postgresRegisters(pool: PostgresPool, name: string): Promise<DemoRegisters> {
   const fence = postgresFence({ schema: name })
   await pool.transaction((tx) => fence.install(tx))
   const table = `"${name.replaceAll('"', '""')}".registers`
@@ -12,7 +12,7 @@ export async function postgresRegisters(pool: PostgresPool, name: string): Promi
   await pool.query(`insert into ${table} values ('plain', ''), ('fenced', '') on conflict do nothing`)
   return {
     write: (register, text, grant) =>
-      written(() =>
+      tryRegisterWrite(() =>
         pool.transaction(async (tx, query) => {
           if (register === 'fenced') await fence.admit(tx, grant)
           await query(`update ${table} set text = $1 where name = $2`, [text, register])

@@ -1,7 +1,7 @@
 // `doctor` for Postgres tables without a primary key. A restore cannot add a key if a row was inserted twice, which
 // Holdfast 0.3 did while the restore was loading the table.
-import { literal, type Names } from '../../../stores/postgres/driver/names.js'
-import { keysOf } from '../../../stores/postgres/leases/schema.js'
+import { quoteLiteral, type StoreNames } from '../../../stores/postgres/driver/names.js'
+import { primaryKeysByTable } from '../../../stores/postgres/leases/schema.js'
 import { type Finding, finding, problem } from '../../doctor/finding.js'
 
 /** Keeps one row for each key: the first in this order. */
@@ -12,7 +12,7 @@ const keepFirstSql = (table: string, key: string, order: string): string =>
 const ENTRY_TIME = String.raw`substring(entry from ',(\d+)(?:,\[[^][]*\])?\]$')::numeric`
 
 /** For each table, its primary key and the SQL that makes this key unique. */
-function fixesOf(names: Names): Map<string, [key: string, sql: string]> {
+function fixesOf(names: StoreNames): Map<string, [key: string, sql: string]> {
   const named = (suffix: string): string => `${names.schema}."holdfast_${suffix}"`
   const [journal, inbox, log] = [named('journal'), named('changes'), named('changes_log')]
   const orders = {
@@ -20,11 +20,15 @@ function fixesOf(names: Names): Map<string, [key: string, sql: string]> {
     [names.meta]: 'pruned_token desc, version desc',
     [names.ended]: 'until_us desc',
   }
-  const keyed: [string, string][] = [...keysOf(names), [named('fence'), 'resource'], [named('record'), 'key']]
+  const keyed: [string, string][] = [
+    ...primaryKeysByTable(names),
+    [named('fence'), 'resource'],
+    [named('record'), 'key'],
+  ]
   const fixes = new Map<string, [string, string]>()
   for (const [table, key] of keyed) fixes.set(table, [key, keepFirstSql(table, key, orders[table] ?? 'token desc')])
   // Every entry of the journal is an unsaved value. All are kept, and get new ids in the order in which they were written.
-  const sequence = `pg_get_serial_sequence(${literal(journal)}, 'id')`
+  const sequence = `pg_get_serial_sequence(${quoteLiteral(journal)}, 'id')`
   fixes.set(journal, [
     'namespace, id',
     `select setval(${sequence}, max(id)) from ${journal}; with old as (delete from ${journal} returning *) insert into ${journal} (namespace, name, entry) select namespace, name, entry from old order by ${ENTRY_TIME}, id;`,
@@ -36,7 +40,7 @@ function fixesOf(names: Names): Map<string, [key: string, sql: string]> {
 }
 
 /** Returns an empty list if all tables have their primary key. */
-export function keyFindings(names: Names, keyless: readonly string[]): Finding[] {
+export function primaryKeyFindings(names: StoreNames, keyless: readonly string[]): Finding[] {
   if (keyless.length === 0) return []
   const steps = [...fixesOf(names)]
     .filter(([table]) => keyless.includes(table))

@@ -1,41 +1,41 @@
 // `postgres:` and `postgresql:`: leases as rows of a database.
 import { postgresStore } from '../../../stores/postgres/index.js'
-import { type Open, owning } from '../scheme.js'
-import { type Advice, CONNECT_MS, noAnswerWithin, reach } from '../unreachable.js'
-import { defined } from '../url.js'
+import { type StoreOpener, withCleanupOnClose } from '../scheme.js'
+import { awaitFirstConnection, CONNECT_TIMEOUT_MS, type ErrorAdvice, timeoutAdvice } from '../unreachable.js'
+import { omitUndefined } from '../url.js'
 import { openPostgres } from './client.js'
 import { postgresRegisters } from './demo.js'
-import { clockOfPostgres, doctorOfPostgres } from './doctor.js'
-import { readPostgresUrl } from './url.js'
+import { diagnosePostgres, measurePostgresClock } from './doctor.js'
+import { parsePostgresUrl } from './url.js'
 
-export const open: Open = async (url) => {
-  const { target, options, shown } = readPostgresUrl(url)
-  const names = defined({ schema: options.schema, table: options.table })
+export const open: StoreOpener = async (url) => {
+  const { target, options, shown } = parsePostgresUrl(url)
+  const names = omitUndefined({ schema: options.schema, table: options.table })
   const pool = await openPostgres(target)
-  const store = owning(postgresStore(pool.client, options), pool.end)
+  const store = withCleanupOnClose(postgresStore(pool.client, options), pool.end)
   const isWithoutPassword = target.login.password === undefined && !process.env.PGPASSWORD
   const advice = [
     ...(isWithoutPassword ? [WITHOUT_PASSWORD] : []),
     ...ADVICE,
-    noAnswerWithin(target.connectMs ?? CONNECT_MS),
+    timeoutAdvice(target.connectMs ?? CONNECT_TIMEOUT_MS),
   ]
   return {
     store,
     shown,
-    ready: async () => reach(shown, pool.ready(), advice),
+    ready: async () => awaitFirstConnection(shown, pool.ready(), advice),
     registers: ({ name }) => postgresRegisters(pool, name),
-    doctor: () => doctorOfPostgres(pool, store, names),
-    clock: () => clockOfPostgres(pool),
+    doctor: () => diagnosePostgres(pool, store, names),
+    clock: () => measurePostgresClock(pool),
   }
 }
 
-const WITHOUT_PASSWORD: Advice = [
+const WITHOUT_PASSWORD: ErrorAdvice = [
   /password (authentication failed|must be a string)/,
   'the server requires a password: add it to the URL, as in postgres://USER:PASSWORD@HOST/DATABASE',
   'instead',
 ]
 
-const ADVICE: readonly Advice[] = [
+const ADVICE: readonly ErrorAdvice[] = [
   [/password authentication failed/, 'check the user name and password in the URL'],
   [/role ".{1,63}" does not exist/, 'check the user name in the URL'],
   [/database ".{1,63}" does not exist/, 'check the database name at the end of the URL, or create the database'],

@@ -1,20 +1,20 @@
 // Opens a new pool of postgres.js when a connection has gone silent. Unlike pg, that client cannot close a single
 // connection, and keeps sending statements to it until the operating system gives up.
 import { systemClock } from '../../../core/clock.js'
-import { codeOf } from '../../../stores/postgres/driver/failure.js'
+import { errorCodeOf } from '../../../stores/postgres/driver/failure.js'
 import type { PostgresJs } from '../../../stores/postgres/driver/postgres-js.js'
-import { Replaceable } from '../../../stores/shared/replaceable.js'
+import { ConnectionReplacer } from '../../../stores/shared/connection-replacer.js'
 import type { PostgresPool } from './pool.js'
 
 /** `first` and the pools of `open` are those of postgres.js. Only the statements of the store are watched. */
 export function replacingPool(first: PostgresPool, open: () => Promise<PostgresPool>): PostgresPool {
-  const pools = new Replaceable(first, {
+  const pools = new ConnectionReplacer(first, {
     clock: systemClock,
     open,
     probe: (pool) => pool.ready(),
     close: (pool) => pool.end(),
     // The store's driver handles a standby.
-    originOf: (error) => (codeOf(error) === undefined ? 'client' : 'server'),
+    originOf: (error) => (errorCodeOf(error) === undefined ? 'client' : 'server'),
   })
   const sql = () => pools.current.client as PostgresJs
   const listen: PostgresJs['listen'] = (...args) => pools.watch(sql().listen(...args))

@@ -1,9 +1,16 @@
 // Parses `postgres:` URLs, with the parameters of libpq, pg, postgres.js, Prisma and hosting providers.
 import type { PostgresStoreOptions } from '../../../stores/postgres/index.js'
-import { placeNames, placeParameter } from '../foreign-parameters.js'
 import { readSqlTls, type SqlTls } from '../sql-tls.js'
-import { readSqlUrl } from '../sql-url.js'
-import { defined, type Host, parameterError, portParameter, shownHosts, wholeParameter } from '../url.js'
+import { parseSqlUrl } from '../sql-url.js'
+import {
+  formatHosts,
+  type Host,
+  omitUndefined,
+  parameterError,
+  readIntegerParameter,
+  readPortParameter,
+} from '../url.js'
+import { locationParameterNames, readLocationParameter } from '../url-warnings.js'
 
 export interface PostgresTarget {
   /** A host that begins with a slash is the folder of a socket. */
@@ -21,7 +28,7 @@ export interface PostgresTarget {
 const PORT = 5_432
 
 const PARAMETERS = [
-  ...placeNames('schema', 'table'),
+  ...locationParameterNames('schema', 'table'),
   ...['listen', 'host', 'port', 'options', 'application_name', 'connect_timeout', 'pgbouncer'],
   ...['channel_binding', 'sslnegotiation'],
 ]
@@ -53,14 +60,22 @@ const withoutEmptyParts = (url: string): string =>
   })
 
 /** Throws `CliError` 64 for an invalid URL. */
-export function readPostgresUrl(url: string): { target: PostgresTarget; options: PostgresStoreOptions; shown: string } {
-  const given = readSqlUrl(withoutEmptyParts(fromSocketUrl(url)), {
+export function parsePostgresUrl(url: string): {
+  target: PostgresTarget
+  options: PostgresStoreOptions
+  shown: string
+} {
+  const given = parseSqlUrl(withoutEmptyParts(fromSocketUrl(url)), {
     example: `postgres://user:password@host:${PORT}/database`,
     defaultPort: PORT,
     manyHosts: true,
     isLenient: true,
     parameters: PARAMETERS,
-    foreign: { ignored: IGNORED, guarded: [...placeNames('schema', 'table'), 'listen'], tls: 'sslmode=verify-full' },
+    foreign: {
+      ignored: IGNORED,
+      guarded: [...locationParameterNames('schema', 'table'), 'listen'],
+      tls: 'sslmode=verify-full',
+    },
   })
   const { scheme, query, user, password, database } = given
   const isPooled = query.pgbouncer === 'true'
@@ -68,7 +83,7 @@ export function readPostgresUrl(url: string): { target: PostgresTarget; options:
   if (!['true', 'false'].includes(listen)) throw parameterError(scheme, 'listen', 'must be true or false')
   const [named, ...others] = given.hosts
   const host = query.host || named?.host || process.env.PGHOST || 'localhost'
-  const port = portParameter(given) ?? named?.port ?? (Number(process.env.PGPORT) || PORT)
+  const port = readPortParameter(given) ?? named?.port ?? (Number(process.env.PGPORT) || PORT)
   const hosts = [{ host, port }, ...others] as const
   const isSocket = host.startsWith('/')
   const isTlsDirect = query.sslnegotiation === 'direct'
@@ -77,23 +92,23 @@ export function readPostgresUrl(url: string): { target: PostgresTarget; options:
   return {
     target: {
       hosts,
-      login: defined({ user, password, database }),
-      startup: defined({ options, application_name }),
+      login: omitUndefined({ user, password, database }),
+      startup: omitUndefined({ options, application_name }),
       // As in libpq, a socket has no TLS.
       tls: isSocket ? undefined : tls,
       isTlsDirect,
       bindsChannel: channel_binding !== 'disable',
-      connectMs: Math.min(wholeParameter(given, 'connect_timeout') ?? 0, 3_600) * 1_000 || undefined,
+      connectMs: Math.min(readIntegerParameter(given, 'connect_timeout') ?? 0, 3_600) * 1_000 || undefined,
     },
     options: {
-      ...defined({
-        schema: placeParameter(query, 'schema', 'public'),
-        table: placeParameter(query, 'table', 'holdfast_lease'),
+      ...omitUndefined({
+        schema: readLocationParameter(query, 'schema', 'public'),
+        table: readLocationParameter(query, 'table', 'holdfast_lease'),
       }),
       ...given.retention,
       ...(listen === 'false' && { listen: false }),
       ...(isPooled && { prepare: false }),
     },
-    shown: isSocket ? `${scheme}://${path}?host=${host}&port=${port}` : `${scheme}://${shownHosts(hosts)}${path}`,
+    shown: isSocket ? `${scheme}://${path}?host=${host}&port=${port}` : `${scheme}://${formatHosts(hosts)}${path}`,
   }
 }

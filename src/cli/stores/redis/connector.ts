@@ -51,8 +51,8 @@ export interface Connector {
 }
 
 /** The timeout of a command. */
-export const COMMAND_MS = 5_000
+export const COMMAND_TIMEOUT_MS = 5_000
 
 /** `retries` counts from 0. The jitter keeps the clients of a restarted server from reconnecting all at once. */
-export const reconnectMs = (retries: number): number =>
+export const reconnectDelayMs = (retries: number): number =>
   backoffMs(retries + 1, { minMs: 100, maxMs: 2_000 }, Math.random())

@@ -1,13 +1,13 @@
 // The data of `holdfast demo` in Redis: two keys, called registers. A fence protects one key, and the other key accepts
 // every write. The keys have unique names, and are deleted when the demo ends.
 import { redisFence } from '../../../stores/redis/index.js'
-import { type Registers, written } from '../../demo/registers.js'
-import type { CommandConnection } from './client.js'
+import { type DemoRegisters, tryRegisterWrite } from '../../demo/registers.js'
+import type { CliRedisConnection } from './client.js'
 
 /** The registers expire if the demo is killed before it can delete them. */
 const REGISTER_TTL_MS = 3_600_000
 
-export async function redisRegisters(connection: CommandConnection, name: string): Promise<Registers> {
+export async function redisRegisters(connection: CliRedisConnection, name: string): Promise<DemoRegisters> {
   const prefix = `${name}-fence:`
   const servers = await connection.servers()
   const isCluster = servers.length > 1
@@ -19,7 +19,7 @@ export async function redisRegisters(connection: CommandConnection, name: string
   const keyOf = (register: string) => `{${name}}:${register}`
   return {
     write: (register, text, grant) =>
-      written(() =>
+      tryRegisterWrite(() =>
         register === 'fenced'
           ? fence.set(grant, keyOf(register), text, { ttlMs: REGISTER_TTL_MS })
           : connection.send(keyOf(register), 'set', keyOf(register), text, 'PX', String(REGISTER_TTL_MS)),

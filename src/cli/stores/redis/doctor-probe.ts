@@ -5,23 +5,29 @@ import { randomBytes } from 'node:crypto'
 import { messageOf } from '../../../core/causes.js'
 import type { AcquireRequest, LeaseStore } from '../../../index.js'
 import { type Finding, finding, problem } from '../../doctor/finding.js'
-import type { Send } from './client.js'
+import type { SendCommand } from './client.js'
 
 const TTL_MS = 5_000
 const WATCH_MS = 3_000
 
-export interface ProbeParts {
+export interface PermissionProbeOptions {
   /** A store that keeps the records of ended leases only very briefly. */
   readonly store: LeaseStore
   readonly prefix: string
-  readonly send: Send
+  readonly send: SendCommand
   /** The store's option `replicas`. */
   readonly replicas: number
   /** Deletes keys of the server. */
   remove(names: readonly string[]): Promise<unknown>
 }
 
-export async function rightsFinding({ store, prefix, send, replicas, remove }: ProbeParts): Promise<Finding> {
+export async function redisPermissionsFinding({
+  store,
+  prefix,
+  send,
+  replicas,
+  remove,
+}: PermissionProbeOptions): Promise<Finding> {
   const key = `holdfast-doctor-${randomBytes(6).toString('hex')}`
   const requestOf = (holder: string): AcquireRequest => ({
     key,
@@ -64,7 +70,7 @@ export async function rightsFinding({ store, prefix, send, replicas, remove }: P
 }
 
 /** Runs one step of the SCAN that `ls` uses. A full scan would visit every key of the server. */
-async function scanOnce(send: Send, name: string): Promise<void> {
+async function scanOnce(send: SendCommand, name: string): Promise<void> {
   try {
     await send('scan', '0', 'MATCH', name, 'COUNT', '1', 'TYPE', 'string')
   } catch (error) {
@@ -80,7 +86,7 @@ async function subscribe(store: LeaseStore, { key, claim }: AcquireRequest): Pro
   throw new Error(`no subscription within ${WATCH_MS / 1_000} s: check that the server and any proxy allow pub/sub`)
 }
 
-async function whoAmI(send: Send): Promise<string> {
+async function whoAmI(send: SendCommand): Promise<string> {
   try {
     return `user ${JSON.stringify(String(await send('acl', 'whoami')))}`
   } catch {

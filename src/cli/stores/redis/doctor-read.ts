@@ -1,10 +1,10 @@
 // Reads INFO and the relevant settings of a Redis server. Any of these commands may be forbidden for this user.
 // Settings are read by name, because `CONFIG GET *` would return passwords.
-import { isUnavailable } from '../../../stores/redis/driver/failure.js'
-import { historyIdOf } from '../../../stores/redis/driver/identity.js'
-import type { Send } from './client.js'
+import { isCommandUnavailable } from '../../../stores/redis/driver/failure.js'
+import { readHistoryId } from '../../../stores/redis/driver/identity.js'
+import type { SendCommand } from './client.js'
 
-export interface ServerReading {
+export interface ServerSnapshot {
   /** The lines of INFO; undefined when it is forbidden. */
   readonly info: ReadonlyMap<string, string> | undefined
   /** The identity by which a cache notices restarts. Empty if the server hides it. */
@@ -14,7 +14,7 @@ export interface ServerReading {
 }
 
 /** The value that `doctor` shows for a forbidden setting. */
-export const FORBIDDEN = 'unknown: not readable by this user'
+export const UNREADABLE_SETTING_TEXT = 'unknown: not readable by this user'
 
 const SETTINGS = [
   'maxmemory',
@@ -30,17 +30,17 @@ const SETTINGS = [
   'cluster-node-timeout',
 ] as const
 
-export async function readServer(send: Send): Promise<ServerReading> {
+export async function readServerSnapshot(send: SendCommand): Promise<ServerSnapshot> {
   const [info, ...values] = await Promise.all([readInfo(send), ...SETTINGS.map((name) => readSetting(send, name))])
   const settings = new Map(SETTINGS.map((name, place) => [name as string, values[place]]))
-  const identity = await historyIdOf((section) => send('info', section))
+  const identity = await readHistoryId((section) => send('info', section))
   return { info, identity, setting: (name) => settings.get(name) }
 }
 
-const readInfo = (send: Send) => ifAllowed(async () => linesOf(String(await send('info'))))
+const readInfo = (send: SendCommand) => readIfAllowed(async () => parseInfoLines(String(await send('info'))))
 
 /** Parses the `name:value` lines of INFO and CLUSTER INFO. */
-export function linesOf(text: string): Map<string, string> {
+export function parseInfoLines(text: string): Map<string, string> {
   const lines = text.split(/\r?\n/).flatMap((line) => {
     const colon = line.indexOf(':')
     return colon > 0 ? [[line.slice(0, colon), line.slice(colon + 1)] as const] : []
@@ -48,23 +48,23 @@ export function linesOf(text: string): Map<string, string> {
   return new Map(lines)
 }
 
-const readSetting = (send: Send, name: string) =>
-  ifAllowed(async () => fieldsOf(await send('config', 'get', name)).get(name))
+const readSetting = (send: SendCommand, name: string) =>
+  readIfAllowed(async () => parseMapReply(await send('config', 'get', name)).get(name))
 
 /** Returns undefined if the server forbids a command that `read` sends. */
-export async function ifAllowed<Value>(read: () => Promise<Value>): Promise<Value | undefined> {
+export async function readIfAllowed<Value>(read: () => Promise<Value>): Promise<Value | undefined> {
   try {
     return await read()
   } catch (error) {
-    if (isUnavailable(error)) return undefined
+    if (isCommandUnavailable(error)) return undefined
     throw error
   }
 }
 
 /** Parses a map reply, which is a flat list in RESP2 and a Map or an object in RESP3. */
-export function fieldsOf(reply: unknown): Map<string, string> {
+export function parseMapReply(reply: unknown): Map<string, string> {
   if (reply instanceof Map) return new Map([...reply].map(([name, value]) => [String(name), String(value)]))
-  if (!Array.isArray(reply)) return fieldsOf(new Map(Object.entries((reply ?? {}) as object)))
+  if (!Array.isArray(reply)) return parseMapReply(new Map(Object.entries((reply ?? {}) as object)))
   const fields = new Map<string, string>()
   for (let place = 0; place + 1 < reply.length; place += 2) fields.set(String(reply[place]), String(reply[place + 1]))
   return fields

@@ -2,16 +2,16 @@
 
 import { randomBytes } from 'node:crypto'
 import type { RedisStoreOptions } from '../../../stores/redis/index.js'
-import { floorOf } from '../../../stores/redis/leases/token-floor.js'
-import { type ClockReading, readClock } from '../../doctor/clock.js'
+import { tokenFloorKey } from '../../../stores/redis/leases/token-floor.js'
+import { type ClockReading, measureServerClock } from '../../doctor/clock.js'
+import { clockFinding, roundTripFinding } from '../../doctor/clock-findings.js'
 import type { Finding } from '../../doctor/finding.js'
-import { clockFinding, roundTripFinding } from '../../doctor/times.js'
-import { shownHosts } from '../url.js'
-import { type CommandConnection, openRedis, type Send } from './client.js'
+import { formatHosts } from '../url.js'
+import { type CliRedisConnection, openRedis, type SendCommand } from './client.js'
 import type { RedisTarget } from './connector.js'
-import { rightsFinding } from './doctor-probe.js'
-import { ifAllowed, readServer, type ServerReading } from './doctor-read.js'
-import { findingsOfServer } from './doctor-server.js'
+import { redisPermissionsFinding } from './doctor-probe.js'
+import { readIfAllowed, readServerSnapshot, type ServerSnapshot } from './doctor-read.js'
+import { serverFindings } from './doctor-server.js'
 import { clusterFindings, type Sentinel, sentinelFindings } from './doctor-topology.js'
 
 /** How long the keys of the permission check live if they are not deleted. */
@@ -19,8 +19,8 @@ const PROBE_RETENTION_MS = 1_000
 /** The permission check appends 16 bytes to the key prefix, and the result may have at most 128 bytes. */
 const PREFIX_BYTES_WITH_ROOM = 112
 
-export async function doctorOfRedis(
-  connection: CommandConnection,
+export async function diagnoseRedis(
+  connection: CliRedisConnection,
   target: RedisTarget,
   options: RedisStoreOptions,
 ): Promise<Finding[]> {
@@ -28,12 +28,12 @@ export async function doctorOfRedis(
   const context = { replicas, failsOver: target.at.is === 'sentinel' || target.at.is === 'cluster' }
   const servers = await connection.servers()
   const findings: Finding[] = []
-  const readings: ServerReading[] = []
+  const readings: ServerSnapshot[] = []
   for (const { where, send } of servers) {
-    const reading = await readServer(send)
+    const reading = await readServerSnapshot(send)
     readings.push(reading)
-    const found = [...findingsOfServer(reading, context), ...timesOf(await clockIfAllowed(send))]
-    findings.push(...(where === undefined ? found : found.map((one) => ({ where: shownHosts([where]), ...one }))))
+    const found = [...serverFindings(reading, context), ...timesOf(await clockIfAllowed(send))]
+    findings.push(...(where === undefined ? found : found.map((one) => ({ where: formatHosts([where]), ...one }))))
   }
   const [any] = servers
   const [reading] = readings
@@ -54,12 +54,12 @@ export async function doctorOfRedis(
   })
   try {
     const floorsOf = (name: string) =>
-      hasRoom ? [false, true].map((inCluster) => floorOf(ownPrefix, name, inCluster)) : []
+      hasRoom ? [false, true].map((inCluster) => tokenFloorKey(ownPrefix, name, inCluster)) : []
     const remove = (names: readonly string[]) =>
       Promise.all(
         [...names, ...names.flatMap(floorsOf)].filter(Boolean).map((name) => connection.send(name, 'del', name)),
       )
-    findings.push(await rightsFinding({ store, prefix: ownPrefix, send: any.send, replicas, remove }))
+    findings.push(await redisPermissionsFinding({ store, prefix: ownPrefix, send: any.send, replicas, remove }))
   } finally {
     await store.close()
   }
@@ -67,29 +67,29 @@ export async function doctorOfRedis(
 }
 
 /** Reads the server's clock. In a Cluster, reads the first master's. */
-export async function clockOfRedis(connection: CommandConnection): Promise<ClockReading | undefined> {
+export async function measureRedisClock(connection: CliRedisConnection): Promise<ClockReading | undefined> {
   const [first] = await connection.servers()
   if (first === undefined) throw new Error('the client has found no primary: check the addresses in the URL')
   return clockIfAllowed(first.send)
 }
 
-const clockOf = (send: Send) =>
-  readClock(async () => {
+const clockOf = (send: SendCommand) =>
+  measureServerClock(async () => {
     const [seconds, microseconds] = (await send('time')) as [unknown, unknown]
     return Number(seconds) * 1_000 + Number(microseconds) / 1_000
   })
 
 /** Returns undefined if TIME is forbidden. The permission check reports the missing permission. */
-const clockIfAllowed = (send: Send) => ifAllowed(() => clockOf(send))
+const clockIfAllowed = (send: SendCommand) => readIfAllowed(() => clockOf(send))
 
 const timesOf = (clock: ClockReading | undefined): Finding[] =>
   clock === undefined ? [] : [clockFinding(clock), roundTripFinding(clock)]
 
 /** Queries each sentinel separately, since they may disagree. */
 async function askSentinels(at: RedisTarget['at'] & { is: 'sentinel' }, tls: RedisTarget['tls']): Promise<Finding[]> {
-  const connections: CommandConnection[] = []
+  const connections: CliRedisConnection[] = []
   const asked = at.hosts.map(async (host): Promise<Sentinel> => {
-    const where = shownHosts([host])
+    const where = formatHosts([host])
     const { user, password } = at
     const connection = await openRedis({ user, password, db: 0, tls, at: { is: 'server', host } })
     connections.push(connection)

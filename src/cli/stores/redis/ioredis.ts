@@ -1,8 +1,8 @@
 // Connects to Redis through ioredis, or its fork iovalkey.
 import type { Cluster, Redis, RedisOptions } from 'ioredis'
-import { CONNECT_MS } from '../unreachable.js'
-import { defined } from '../url.js'
-import { COMMAND_MS, type Connector, type RedisTarget, reconnectMs } from './connector.js'
+import { CONNECT_TIMEOUT_MS } from '../unreachable.js'
+import { omitUndefined } from '../url.js'
+import { COMMAND_TIMEOUT_MS, type Connector, type RedisTarget, reconnectDelayMs } from './connector.js'
 
 /** How long a hung connection may delay the exit of this process. */
 const CLOSE_MS = 100
@@ -39,12 +39,12 @@ function clientOf(
     // The ready check of ioredis is not needed. On an unusable server the first command fails anyway, and its error is
     // clearer. A hung server is still detected, because it does not answer the handshake.
     enableReadyCheck: false,
-    connectTimeout: CONNECT_MS,
-    commandTimeout: COMMAND_MS,
+    connectTimeout: CONNECT_TIMEOUT_MS,
+    commandTimeout: COMMAND_TIMEOUT_MS,
     disconnectTimeout: CLOSE_MS,
     maxRetriesPerRequest: null,
-    retryStrategy: reconnectMs,
-    ...defined({ username: user, password, tls, family }),
+    retryStrategy: reconnectDelayMs,
+    ...omitUndefined({ username: user, password, tls, family }),
   } satisfies RedisOptions
   switch (at.is) {
     case 'server':
@@ -57,14 +57,14 @@ function clientOf(
         db,
         sentinels: [...at.hosts],
         name: at.name,
-        sentinelRetryStrategy: reconnectMs,
-        ...defined({ sentinelUsername: at.user, sentinelPassword: at.password }),
+        sentinelRetryStrategy: reconnectDelayMs,
+        ...omitUndefined({ sentinelUsername: at.user, sentinelPassword: at.password }),
         ...(tls === undefined ? {} : { enableTLSForSentinelMode: true, sentinelTLS: { ...tls } }),
       })
     case 'cluster':
       return new Redis.Cluster([...at.hosts], {
         lazyConnect: true,
-        clusterRetryStrategy: reconnectMs,
+        clusterRetryStrategy: reconnectDelayMs,
         redisOptions: options,
         // By default, ioredis replaces host names with IP addresses. TLS needs the name to verify the certificate, so
         // this lookup returns the name unchanged.

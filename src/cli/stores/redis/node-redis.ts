@@ -2,9 +2,9 @@
 
 import { destroy } from '../../../stores/redis/driver/node-redis-close.js'
 import { CliError, EXIT } from '../../exit.js'
-import { CONNECT_MS } from '../unreachable.js'
-import { defined } from '../url.js'
-import { COMMAND_MS, type Connector, type RedisTarget, reconnectMs } from './connector.js'
+import { CONNECT_TIMEOUT_MS } from '../unreachable.js'
+import { omitUndefined } from '../url.js'
+import { COMMAND_TIMEOUT_MS, type Connector, type RedisTarget, reconnectDelayMs } from './connector.js'
 
 export function nodeRedisConnector(module: typeof import('redis'), target: RedisTarget): Connector {
   checkVersion(module, target)
@@ -19,7 +19,7 @@ export function nodeRedisConnector(module: typeof import('redis'), target: Redis
       const connect = (attempt: number): void => {
         client.connect().then(onReady, (error: Error) => {
           onError(error)
-          if (!isClosed) setTimeout(connect, reconnectMs(attempt), attempt + 1)
+          if (!isClosed) setTimeout(connect, reconnectDelayMs(attempt), attempt + 1)
         })
       }
       connect(0)
@@ -53,18 +53,23 @@ function clientOf(
   const secure = tls === undefined ? {} : { tls: true as const, ...tls }
   const common = {
     disableOfflineQueue: true,
-    commandOptions: { timeout: COMMAND_MS },
-    ...defined({ username: user, password }),
+    commandOptions: { timeout: COMMAND_TIMEOUT_MS },
+    ...omitUndefined({ username: user, password }),
   }
-  const socket = { connectTimeout: CONNECT_MS, reconnectStrategy: reconnectMs, ...secure, ...defined({ family }) }
+  const socket = {
+    connectTimeout: CONNECT_TIMEOUT_MS,
+    reconnectStrategy: reconnectDelayMs,
+    ...secure,
+    ...omitUndefined({ family }),
+  }
   switch (at.is) {
     case 'server':
       return createClient({ ...common, database: db, socket: { ...socket, ...at.host } })
     case 'socket':
-      return createClient({ ...common, database: db, socket: { reconnectStrategy: reconnectMs, path: at.path } })
+      return createClient({ ...common, database: db, socket: { reconnectStrategy: reconnectDelayMs, path: at.path } })
     case 'sentinel': {
       const { commandOptions, ...options } = common
-      const sentinel = defined({ username: at.user, password: at.password })
+      const sentinel = omitUndefined({ username: at.user, password: at.password })
       return createSentinel({
         name: at.name,
         sentinelRootNodes: [...at.hosts],

@@ -1,9 +1,9 @@
 // The data of `holdfast demo` in SQLite: two rows, called registers. A fence protects one row, and the other row
 // accepts every write. The rows are in a separate file, which plays the role of the application's database.
 import { type SqliteDatabaseClass, sqliteFence } from '../../../stores/sqlite/index.js'
-import { type Registers, written } from '../../demo/registers.js'
+import { type DemoRegisters, tryRegisterWrite } from '../../demo/registers.js'
 
-export function sqliteRegisters(path: string, Database: SqliteDatabaseClass): Registers {
+export function sqliteRegisters(path: string, Database: SqliteDatabaseClass): DemoRegisters {
   const database = new Database(path)
   database.exec(
     `create table registers (name text primary key, text text not null); insert into registers values ('plain', ''), ('fenced', '')`,
@@ -14,7 +14,7 @@ export function sqliteRegisters(path: string, Database: SqliteDatabaseClass): Re
 
   return {
     write: (register, text, grant) =>
-      written(() =>
+      tryRegisterWrite(() =>
         register === 'fenced'
           ? fence.transaction(database, grant, () => update.run(text, 'fenced'))
           : update.run(text, 'plain'),

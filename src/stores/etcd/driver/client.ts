@@ -35,7 +35,7 @@ export interface EtcdConnection {
 }
 
 /** The checked options. */
-export interface Connection {
+export interface ConnectionSettings {
   /** The URL of the API at each endpoint. */
   readonly urls: readonly string[]
   readonly fetch: EtcdFetch
@@ -43,7 +43,12 @@ export interface Connection {
 }
 
 /** Throws InvalidArgumentError for invalid options. */
-export function checkConnection({ endpoints, fetch: own, user, password }: EtcdConnection): Connection {
+export function resolveConnectionSettings({
+  endpoints,
+  fetch: own,
+  user,
+  password,
+}: EtcdConnection): ConnectionSettings {
   if (own !== undefined && typeof own !== 'function') {
     throw new InvalidArgumentError('fetch', own, 'must be a function with the signature of fetch')
   }

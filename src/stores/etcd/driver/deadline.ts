@@ -1,12 +1,12 @@
 // The time limit that all requests of one operation share.
 
 export interface Deadline {
-  readonly untilMonoMs: number
+  readonly deadlineMonoMs: number
   /**
    * If set, a request that has no answer after this many ms makes later requests go to the next endpoint. The slow
    * request itself keeps running.
    */
-  readonly overdueMs?: number | undefined
+  readonly failOverAfterMs?: number | undefined
   /** Ends the operation before `untilMonoMs`. */
   readonly signal: AbortSignal | undefined
 }

@@ -1,7 +1,7 @@
 // Turns a failed request into a StoreError. The error says whether etcd may have applied the request, and gives the
 // user advice. Requests go through the gateway: the part of an etcd server that translates HTTP and JSON into gRPC.
 
-import { causesOf, messageOf } from '../../../core/causes.js'
+import { causeChain, messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import { wasNeverSent } from '../../../core/socket-errors.js'
 
@@ -119,7 +119,7 @@ export class SetupError extends StoreError {
 }
 
 /** The error for an unsuccessful HTTP response. */
-export function refused(text: string, status: number, what: string, endpoint: string): StoreError {
+export function responseError(text: string, status: number, what: string, endpoint: string): StoreError {
   const { serverMessage, code } = errorIn(text)
   const known = ADVICE.find((one) => one.serverMessage.test(serverMessage))
   if (known !== undefined) {
@@ -151,7 +151,7 @@ export function refused(text: string, status: number, what: string, endpoint: st
 export function connectionError(error: unknown, what: string, endpoint: string): HoldfastError {
   if (error instanceof HoldfastError) return error
   // `fetch` reports every failure as "fetch failed", with the socket's error as its cause.
-  const causes = causesOf(error)
+  const causes = causeChain(error)
   const code: unknown = causes.map((cause) => Object(cause).code).find((one) => typeof one === 'string')
   const text = `${code === undefined ? '' : `${code}: `}${messageOf(causes[1] ?? error)}`
   const unsent = `${what} was not sent: no connection to etcd at ${endpoint} (${text}); check that etcd is running and that the endpoints and fetch options are correct`
@@ -166,7 +166,7 @@ export function connectionError(error: unknown, what: string, endpoint: string):
   )
 }
 
-export const isLeaseGone = (error: unknown): boolean =>
+export const isEtcdLeaseNotFound = (error: unknown): boolean =>
   error instanceof EtcdError && error.serverMessage.includes('requested lease not found')
 
 export const isOutOfSpace = (error: unknown): boolean =>

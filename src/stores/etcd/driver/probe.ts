@@ -2,7 +2,7 @@
 // second endpoint is asked too, and so on. So a healthy first endpoint costs only one request.
 
 import type { Clock, Timer } from '../../../core/clock.js'
-import type { Connection } from './client.js'
+import type { ConnectionSettings } from './client.js'
 
 /**
  * Even if no endpoint answers, every endpoint is asked during the first tenth of `withinMs`. With the default timeouts
@@ -24,8 +24,8 @@ const PROBE = {
  * Returns the index of the first endpoint to answer. The result is undefined if every endpoint has failed, if
  * `withinMs` has passed, or if `signal` has aborted.
  */
-export async function firstToAnswer(
-  connection: Connection,
+export async function findResponsiveEndpoint(
+  connection: ConnectionSettings,
   clock: Clock,
   withinMs: number,
   signal: AbortSignal,

@@ -26,7 +26,11 @@ export class SharedCall<Value> {
   }
 
   /** Waits for the result. Rejects with `timeoutError()` at the caller's deadline or when its signal aborts. */
-  within({ untilMonoMs, overdueMs, signal }: Deadline, clock: Clock, timeoutError: () => StoreError): Promise<Value> {
+  waitUntil(
+    { deadlineMonoMs: untilMonoMs, failOverAfterMs: overdueMs, signal }: Deadline,
+    clock: Clock,
+    timeoutError: () => StoreError,
+  ): Promise<Value> {
     return new Promise((resolve, reject) => {
       const end = () => {
         if (signal?.aborted !== true) this.hasFailed = true

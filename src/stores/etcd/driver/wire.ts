@@ -9,7 +9,7 @@ const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 const ASCII = /^[\0-\x7f]*$/
 
 /** Text as base64 of its UTF-8. */
-export function encode(text: string): string {
+export function toBase64(text: string): string {
   if (ASCII.test(text)) return btoa(text)
   let units = ''
   for (const byte of encoder.encode(text)) units += String.fromCharCode(byte)
@@ -17,13 +17,13 @@ export function encode(text: string): string {
 }
 
 /** The inverse of `encode`. */
-export function decode(base64: string | undefined): string {
+export function fromBase64(base64: string | undefined): string {
   if (base64 === undefined) return ''
   return decoder.decode(Uint8Array.from(atob(base64), (unit) => unit.charCodeAt(0)))
 }
 
 /** Parses the body of a response. */
-export function parsed<Answer>(text: string, what: string): Answer {
+export function parseJsonResponse<Answer>(text: string, what: string): Answer {
   try {
     return JSON.parse(text) as Answer
   } catch (cause) {
@@ -35,14 +35,14 @@ export function parsed<Answer>(text: string, what: string): Answer {
 }
 
 /** Parses a stored value. Holdfast stores a JSON object here, so any other value is foreign and causes a StoreError. */
-export function valueIn<Value extends object>({ key, value }: KeyValue): Value {
+export function parseStoredValue<Value extends object>({ key, value }: KeyValue): Value {
   let parsedValue: unknown
   try {
-    parsedValue = JSON.parse(decode(value))
+    parsedValue = JSON.parse(fromBase64(value))
   } catch {}
   if (typeof parsedValue === 'object' && parsedValue !== null) return parsedValue as Value
   throw new StoreError(
-    `"${decode(key)}" in etcd has a value that Holdfast did not write: set a different prefix, or delete the key`,
+    `"${fromBase64(key)}" in etcd has a value that Holdfast did not write: set a different prefix, or delete the key`,
     { outcome: 'none', permanent: true },
   )
 }
@@ -57,7 +57,7 @@ export interface KeyValue {
   readonly lease?: string
 }
 
-export interface Header {
+export interface ResponseHeader {
   readonly cluster_id?: string
   readonly member_id?: string
   readonly revision?: string
@@ -65,36 +65,36 @@ export interface Header {
   readonly raft_term?: string
 }
 
-export interface RangeAnswer {
+export interface RangeResponse {
   readonly kvs?: readonly KeyValue[]
   readonly more?: boolean
   readonly count?: string
 }
 
-export interface OpAnswer {
-  readonly response_range?: RangeAnswer
-  readonly response_txn?: TxnAnswer
+export interface OpResponse {
+  readonly response_range?: RangeResponse
+  readonly response_txn?: TxnResponse
 }
 
-export interface TxnAnswer {
-  readonly header?: Header
+export interface TxnResponse {
+  readonly header?: ResponseHeader
   readonly succeeded?: boolean
-  readonly responses?: readonly OpAnswer[]
+  readonly responses?: readonly OpResponse[]
 }
 
 /** One condition of a transaction. Without `result` it tests for equality. */
 export type Compare = Readonly<Record<string, string>>
 /** One step of a transaction. */
-export type Op = Readonly<Record<string, unknown>>
+export type TxnOp = Readonly<Record<string, unknown>>
 
 export interface Txn {
   readonly compare?: readonly Compare[]
-  readonly success?: readonly Op[]
-  readonly failure?: readonly Op[]
+  readonly success?: readonly TxnOp[]
+  readonly failure?: readonly TxnOp[]
 }
 
 /** A key, or all keys of a range; both as base64. */
-export interface Range {
+export interface KeyRange {
   readonly key: string
   readonly range_end?: string
 }
@@ -103,7 +103,7 @@ export interface Range {
  * True for a missing key or an empty range. The comparison has no target, operator or value, so etcd uses its defaults
  * and tests `version == 0`. Only a missing key has version 0.
  */
-export const isAbsent = (range: Range): Compare => ({ ...range })
+export const isAbsent = (range: KeyRange): Compare => ({ ...range })
 
 export const isCreatedAt = (key: string, revision: string): Compare => ({
   key,
@@ -112,39 +112,39 @@ export const isCreatedAt = (key: string, revision: string): Compare => ({
 })
 
 /** True if no key in the range was created before `revision`. */
-export const isNoneBefore = (range: Range, revision: string): Compare => ({
+export const isNoneCreatedBefore = (range: KeyRange, revision: string): Compare => ({
   ...range,
   target: 'CREATE',
   result: 'GREATER',
-  create_revision: before(revision),
+  create_revision: previousRevision(revision),
 })
 
 export const isModifiedAt = (key: string, revision: string): Compare => ({ key, target: 'MOD', mod_revision: revision })
 
 /** False for a missing key. */
-export const hasValue = (key: string, value: string): Compare => ({ key, target: 'VALUE', value: encode(value) })
+export const hasValue = (key: string, value: string): Compare => ({ key, target: 'VALUE', value: toBase64(value) })
 
-export const isOnLease = (key: string, lease: string): Compare => ({ key, target: 'LEASE', lease })
+export const isAttachedToLease = (key: string, lease: string): Compare => ({ key, target: 'LEASE', lease })
 
-export const put = (key: string, value: string, lease?: string): Op => ({
-  request_put: lease === undefined ? { key, value: encode(value) } : { key, value: encode(value), lease },
+export const put = (key: string, value: string, lease?: string): TxnOp => ({
+  request_put: lease === undefined ? { key, value: toBase64(value) } : { key, value: toBase64(value), lease },
 })
-export const get = (range: Range, more: Readonly<Record<string, unknown>> = {}): Op => ({
+export const get = (range: KeyRange, more: Readonly<Record<string, unknown>> = {}): TxnOp => ({
   request_range: { ...range, ...more },
 })
-export const del = (range: Range): Op => ({ request_delete_range: range })
-export const nested = (txn: Txn): Op => ({ request_txn: txn })
+export const del = (range: KeyRange): TxnOp => ({ request_delete_range: range })
+export const nestedTxn = (txn: Txn): TxnOp => ({ request_txn: txn })
 
 /** Sorts keys by their create revision. */
 export const OLDEST_FIRST = { sort_order: 'ASCEND', sort_target: 'CREATE' } as const
 export const NEWEST_FIRST = { sort_order: 'DESCEND', sort_target: 'CREATE' } as const
 
 /** `before` and `after` return the neighbouring revisions. */
-export const before = (revision: string): string => String(BigInt(revision) - 1n)
-export const after = (revision: string): string => String(BigInt(revision) + 1n)
+export const previousRevision = (revision: string): string => String(BigInt(revision) - 1n)
+export const nextRevision = (revision: string): string => String(BigInt(revision) + 1n)
 
 /** Converts a revision to a token. Throws StoreError if the number would be rounded. */
-export function tokenOf(revision: string | undefined): number {
+export function parseToken(revision: string | undefined): number {
   const token = Number(revision ?? '0')
   if (Number.isSafeInteger(token)) return token
   throw new StoreError(`etcd's revision ${revision} exceeds the largest token, 2^53 - 1: use another cluster`, {

@@ -14,8 +14,8 @@ import { StoreError } from '../../../core/errors.js'
 import type { Deadline } from '../driver/deadline.js'
 import { EtcdError } from '../driver/failure.js'
 import type { Gateway } from '../driver/gateway.js'
-import { del, encode, nested, type Op, type Txn, type TxnAnswer } from '../driver/wire.js'
-import { run, TXN } from './key.js'
+import { del, nestedTxn, type Txn, type TxnOp, type TxnResponse, toBase64 } from '../driver/wire.js'
+import { runTxn, TXN_PATH } from './snapshot.js'
 
 /** The largest batch. With small batches the server works on one while this process builds the next. */
 const BATCH_MAX = 32
@@ -32,14 +32,14 @@ interface Member {
   readonly key: string
   readonly txn: Txn
   readonly deadline: Deadline
-  resolve(answer: TxnAnswer): void
+  resolve(answer: TxnResponse): void
   reject(error: unknown): void
 }
 
 export class TxnBatcher {
   readonly #gateway: Gateway
   readonly #clock: Clock
-  readonly #permissionCheck: readonly Op[]
+  readonly #permissionCheck: readonly TxnOp[]
   #inFlight = 0
   #waiting: Member[] = []
   #sizeMax = BATCH_MAX
@@ -51,12 +51,12 @@ export class TxnBatcher {
     // of nested transactions. So each batch also has a top-level delete of a key that does not exist. The delete
     // changes nothing, but etcd checks the user's permission for it. The other keys stay unchecked on those versions,
     // so roles cannot reliably isolate applications that share a prefix.
-    this.#permissionCheck = gateway.hasUser ? [del({ key: encode(`${prefix}rights`) })] : []
+    this.#permissionCheck = gateway.hasUser ? [del({ key: toBase64(`${prefix}rights`) })] : []
   }
 
   /** Runs a transaction that touches only `key`. It succeeds or fails as if it had been sent alone. */
-  ask(what: string, key: string, txn: Txn, deadline: Deadline): Promise<TxnAnswer> {
-    if (deadline.signal !== undefined) return this.#counted(run(this.#gateway, what, txn, deadline))
+  run(what: string, key: string, txn: Txn, deadline: Deadline): Promise<TxnResponse> {
+    if (deadline.signal !== undefined) return this.#counted(runTxn(this.#gateway, what, txn, deadline))
     return new Promise((resolve, reject) => {
       if (this.#waiting.push({ what, key, txn, deadline, resolve, reject }) > 1) return
       if (this.#inFlight === 0) queueMicrotask(this.#flush)
@@ -73,7 +73,7 @@ export class TxnBatcher {
       const left: Member[] = []
       const keys = new Set<string>()
       for (const member of waiting) {
-        if (member.deadline.untilMonoMs <= nowMonoMs) void this.#sendAlone(member)
+        if (member.deadline.deadlineMonoMs <= nowMonoMs) void this.#sendAlone(member)
         else if (batch.length === this.#sizeMax || keys.has(member.key)) left.push(member)
         else batch.push(member)
         keys.add(member.key)
@@ -89,12 +89,15 @@ export class TxnBatcher {
     if (batch.length === 1) return await this.#sendAlone(first)
     const what = batch.every((member) => member.what === first.what) ? first.what : 'a transaction'
     const open = new Set(batch)
-    const untilMonoMs = batch.reduce((latest, { deadline }) => Math.max(latest, deadline.untilMonoMs), 0)
+    const untilMonoMs = batch.reduce((latest, { deadline }) => Math.max(latest, deadline.deadlineMonoMs), 0)
     const done = this.#timeOutMembers(open, untilMonoMs)
     try {
-      const body = JSON.stringify({ success: [...batch.map(({ txn }) => nested(txn)), ...this.#permissionCheck] })
-      const text = await this.#gateway.postOnce(what, TXN, body, { ...first.deadline, untilMonoMs })
-      const { header, responses = [] } = this.#gateway.parse<TxnAnswer>(text, what)
+      const body = JSON.stringify({ success: [...batch.map(({ txn }) => nestedTxn(txn)), ...this.#permissionCheck] })
+      const text = await this.#gateway.postToCurrentEndpoint(what, TXN_PATH, body, {
+        ...first.deadline,
+        deadlineMonoMs: untilMonoMs,
+      })
+      const { header, responses = [] } = this.#gateway.parseResponse<TxnResponse>(text, what)
       for (const [i, { resolve, reject }] of batch.entries()) {
         const answer = responses[i]?.response_txn
         if (answer !== undefined) resolve({ ...answer, header: header ?? {} })
@@ -140,16 +143,16 @@ export class TxnBatcher {
     let timer: Timer | undefined
     const arm = () => {
       const ends = [...open]
-        .map(({ deadline }) => deadline.untilMonoMs)
+        .map(({ deadline }) => deadline.deadlineMonoMs)
         .filter((untilMonoMs) => untilMonoMs < latestMonoMs)
       timer = ends.length === 0 ? undefined : this.#clock.setTimer(Math.min(...ends) - this.#clock.monoMs(), end)
     }
     const end = () => {
       const nowMonoMs = this.#clock.monoMs()
       for (const member of open) {
-        if (member.deadline.untilMonoMs > nowMonoMs) continue
+        if (member.deadline.deadlineMonoMs > nowMonoMs) continue
         open.delete(member)
-        member.reject(this.#gateway.timedOut(endpoint, member.what))
+        member.reject(this.#gateway.failOverAfterTimeout(endpoint, member.what))
       }
       arm()
     }
@@ -158,7 +161,7 @@ export class TxnBatcher {
   }
 
   async #sendAlone({ what, txn, deadline, resolve, reject }: Member): Promise<void> {
-    await run(this.#gateway, what, txn, deadline).then(resolve, reject)
+    await runTxn(this.#gateway, what, txn, deadline).then(resolve, reject)
   }
 
   async #counted<Value>(work: Promise<Value>): Promise<Value> {

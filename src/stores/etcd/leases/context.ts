@@ -13,12 +13,12 @@ import type { Deadline } from '../driver/deadline.js'
 import type { Gateway } from '../driver/gateway.js'
 import type { TxnBatcher } from './batches.js'
 import { type EtcdLease, type LeasePool, LONG_TTL_MS } from './lease-pool.js'
-import { leave, retire, type SharedLease, type SharedLeases } from './shared-leases.js'
+import { retireIfShared, type SharedLease, type SharedLeases, unregisterClaim } from './shared-leases.js'
 
-export interface Context {
+export interface StoreContext {
   readonly gateway: Gateway
   readonly batcher: TxnBatcher
-  readonly pool: LeasePool
+  readonly leasePool: LeasePool
   readonly sharedLeases: SharedLeases
   /** The etcd leases of queue entries. */
   readonly queueLeases: SharedLeases
@@ -28,45 +28,49 @@ export interface Context {
   readonly timeline: Timeline
   readonly endedRetentionMs: number
   /** The etcd lease and the ttl of each claim that holds a key. */
-  readonly held: ClaimCache<{ readonly etcdLease: EtcdLease; readonly ttlMs: number }>
+  readonly heldClaims: ClaimCache<{ readonly etcdLease: EtcdLease; readonly ttlMs: number }>
   /** The create revision of each waiting claim's queue entry. */
-  readonly places: ClaimCache<string>
+  readonly queueRevisions: ClaimCache<string>
   /** The etcd lease of each waiting claim's queue entry, and the timer that deletes the entry if polls stop. */
-  readonly queued: ClaimCache<{ readonly etcdLease: SharedLease; readonly expiry?: Timer }>
+  readonly queuedClaims: ClaimCache<{ readonly etcdLease: SharedLease; readonly expiry?: Timer }>
   /** Keys whose last acquire was refused. Their next acquire will probably be refused too. */
-  readonly refused: ClaimCache<true>
+  readonly contendedKeys: ClaimCache<true>
   /** The longest ttl requested through this store. */
   longestTtlMs: number
 }
 
 /** Returns an etcd lease for a key. It is a shared etcd lease if the request allows that. */
-export function etcdLeaseFor(
-  context: Context,
+export function takeEtcdLease(
+  context: StoreContext,
   { key, claim, ttlMs, shares }: RenewRequest,
   deadline: Deadline,
 ): Promise<EtcdLease> {
   return shares === true && ttlMs <= LONG_TTL_MS
     ? context.sharedLeases.take(ttlMs, key, claim, deadline)
-    : context.pool.take(ttlMs, deadline)
+    : context.leasePool.take(ttlMs, deadline)
 }
 
 /** Forgets a claim that has certainly ended. Returns its etcd lease, if known. */
 export function forgetClaim(
-  { held }: Context,
+  { heldClaims: held }: StoreContext,
   key: string,
   claim: string,
 ): { etcdLease: EtcdLease; ttlMs: number } | undefined {
   const mine = held.get(key, claim)
-  if (mine !== undefined) leave(mine.etcdLease, key, claim)
+  if (mine !== undefined) unregisterClaim(mine.etcdLease, key, claim)
   held.delete(key, claim)
   return mine
 }
 
 /** Forgets a claim whose queue entry has certainly been deleted. */
-export function forgetWaiter({ places, queued }: Context, key: string, claim: string): void {
+export function forgetWaiter(
+  { queueRevisions: places, queuedClaims: queued }: StoreContext,
+  key: string,
+  claim: string,
+): void {
   const entry = queued.get(key, claim)
   entry?.expiry?.cancel()
-  if (entry !== undefined) leave(entry.etcdLease, key, claim)
+  if (entry !== undefined) unregisterClaim(entry.etcdLease, key, claim)
   queued.delete(key, claim)
   places.delete(key, claim)
 }
@@ -76,11 +80,15 @@ export function forgetWaiter({ places, queued }: Context, key: string, claim: st
  * and their keep-alives would keep the key locked. So that etcd lease is retired: it gets no more keep-alives. The
  * same applies to the claim's queue entry.
  */
-export function retireLeaseOf({ held, queued }: Context, key: string, claim: string): void {
+export function retireClaimLeases(
+  { heldClaims: held, queuedClaims: queued }: StoreContext,
+  key: string,
+  claim: string,
+): void {
   const mine = held.get(key, claim)
-  if (mine !== undefined) retire(mine.etcdLease)
+  if (mine !== undefined) retireIfShared(mine.etcdLease)
   const entry = queued.get(key, claim)
-  if (entry !== undefined) retire(entry.etcdLease)
+  if (entry !== undefined) retireIfShared(entry.etcdLease)
 }
 
 /**
@@ -93,7 +101,7 @@ const RETENTION_MS_MAX = 43_200_000
  * How long etcd must remember an ended claim: twice the longest ttl (capped at 12 hours), but at least
  * `endedRetentionMs`.
  */
-export function retentionOf(context: Context, ttlMs = 0): number {
+export function markerRetentionMs(context: StoreContext, ttlMs = 0): number {
   return Math.max(context.endedRetentionMs, Math.min(RETENTION_MS_MAX, 2 * Math.max(ttlMs, context.longestTtlMs)))
 }
 

@@ -9,42 +9,42 @@
 //
 // The key of a lock cannot contain NUL (`\0`), so `h/<key>\0<claim>` is never the name of another lock (guarantee G11).
 // The queue entries sort directly after `held`, so one comparison of a range can test for "no holder and no waiter".
-import { encode, type Range } from '../driver/wire.js'
+import { type KeyRange, toBase64 } from '../driver/wire.js'
 
-export const HELD = 'c'
-export const REVOKED = 'r'
+export const HELD_PREFIX = 'c'
+export const REVOKED_PREFIX = 'r'
 
-export interface Names {
+export interface KeyNames {
   readonly held: string
   readonly record: string
-  readonly last: string
-  readonly queue: Range
+  readonly lastReleased: string
+  readonly queue: KeyRange
   /** The holder and the queue. */
-  readonly wanted: Range
-  ended(claim: string): string
-  waiting(claim: string): string
+  readonly holderAndQueue: KeyRange
+  endedMarker(claim: string): string
+  queueEntry(claim: string): string
 }
 
-export function namesOf(prefix: string, key: string): Names {
+export function buildNames(prefix: string, key: string): KeyNames {
   const name = `${prefix}h/${key}`
-  const held = encode(name)
-  const range_end = encode(`${name}\x01`)
+  const held = toBase64(name)
+  const range_end = toBase64(`${name}\x01`)
   return {
     held,
-    record: encode(`${prefix}r/${key}`),
-    last: encode(`${prefix}l/${key}`),
-    queue: { key: encode(`${name}\0`), range_end },
-    wanted: { key: held, range_end },
-    ended: (claim) => encode(`${prefix}t/${key}\0${claim}`),
-    waiting: (claim) => encode(`${name}\0${claim}`),
+    record: toBase64(`${prefix}r/${key}`),
+    lastReleased: toBase64(`${prefix}l/${key}`),
+    queue: { key: toBase64(`${name}\0`), range_end },
+    holderAndQueue: { key: held, range_end },
+    endedMarker: (claim) => toBase64(`${prefix}t/${key}\0${claim}`),
+    queueEntry: (claim) => toBase64(`${name}\0${claim}`),
   }
 }
 
 /** The range of all etcd keys with this prefix. */
-export function beginningWith(text: string): Range {
+export function prefixRange(text: string): KeyRange {
   const bytes = [...new TextEncoder().encode(text)]
   const last = bytes.pop() ?? 0 // never 0xff: this is UTF-8
-  return { key: encode(text), range_end: btoa(String.fromCharCode(...bytes, last + 1)) }
+  return { key: toBase64(text), range_end: btoa(String.fromCharCode(...bytes, last + 1)) }
 }
 
 /** The value of an `r/` key. */

@@ -9,55 +9,55 @@
 import { mayHaveBeenApplied } from '../../../core/store-call.js'
 import type { AcquireRequest } from '../../../protocol/contract.js'
 import type { Deadline } from '../driver/deadline.js'
-import { isLeaseGone } from '../driver/failure.js'
-import { del, get, isAbsent, isCreatedAt, isModifiedAt, isOnLease, put } from '../driver/wire.js'
-import type { Context } from './context.js'
-import { type QueueEntry, run } from './key.js'
-import { secondsOf } from './lease-pool.js'
-import { type Names, namesOf, type WaiterValue } from './names.js'
-import { leave, retire } from './shared-leases.js'
+import { isEtcdLeaseNotFound } from '../driver/failure.js'
+import { del, get, isAbsent, isAttachedToLease, isCreatedAt, isModifiedAt, put } from '../driver/wire.js'
+import type { StoreContext } from './context.js'
+import { toTtlSeconds } from './lease-pool.js'
+import { buildNames, type KeyNames, type WaiterValue } from './names.js'
+import { retireIfShared, unregisterClaim } from './shared-leases.js'
+import { type QueueEntry, runTxn } from './snapshot.js'
 
 /** Queues the claim, or keeps its entry alive. Returns `again` if the key may have become free meanwhile. */
 export async function joinQueue(
-  context: Context,
-  names: Names,
+  context: StoreContext,
+  names: KeyNames,
   request: AcquireRequest,
   pollMs: number,
   own: QueueEntry | undefined,
   deadline: Deadline,
 ): Promise<'waiting' | 'again'> {
   const { key, claim, holder } = request
-  const name = names.waiting(claim)
-  const { queueLeases, queued } = context
+  const name = names.queueEntry(claim)
+  const { queueLeases, queuedClaims: queued } = context
   const known = queued.get(key, claim)?.etcdLease
   if (known !== undefined && own?.kv.lease === known.id && own.value.pollMs >= pollMs) {
     if (await queueLeases.extend(known, 2 * pollMs, key, claim, deadline)) return 'waiting'
   }
   const etcdLease = await queueLeases.take(2 * pollMs, key, claim, deadline)
-  stopExpiry(context, request)
+  cancelQueueEntryExpiry(context, request)
   queued.set(key, claim, { etcdLease })
   const sinceMs = own?.value.sinceMs ?? context.clock.wallMs()
   const value: WaiterValue = { holder, pollMs, sinceMs, raftTerm: etcdLease.raftTerm }
   const there = own === undefined ? isAbsent({ key: name }) : isCreatedAt(name, own.kv.create_revision ?? '0')
   const txn = {
-    compare: [there, isAbsent({ key: names.ended(claim) })],
+    compare: [there, isAbsent({ key: names.endedMarker(claim) })],
     success: [put(name, JSON.stringify(value), etcdLease.id), get({ key: names.held })],
   }
-  const answer = await context.batcher.ask('a place in the queue', names.held, txn, deadline).catch((error) => {
+  const answer = await context.batcher.run('a place in the queue', names.held, txn, deadline).catch((error) => {
     // The write may still arrive after the wait has ended. Keep-alives for other waiters must not preserve that entry.
-    if (mayHaveBeenApplied(error) || isLeaseGone(error)) retire(etcdLease)
-    if (!isLeaseGone(error)) throw error
+    if (mayHaveBeenApplied(error) || isEtcdLeaseNotFound(error)) retireIfShared(etcdLease)
+    if (!isEtcdLeaseNotFound(error)) throw error
   })
   if (answer?.succeeded !== true) return 'again'
-  if (known !== undefined) leave(known, key, claim)
+  if (known !== undefined) unregisterClaim(known, key, claim)
   // A concurrent request may have granted the key and unregistered the claim. The entry exists, so it must be tracked.
-  queueLeases.touch(etcdLease, key, claim)
-  context.places.set(key, claim, own?.kv.create_revision ?? answer.header?.revision ?? '0')
+  queueLeases.recordRenewal(etcdLease, key, claim)
+  context.queueRevisions.set(key, claim, own?.kv.create_revision ?? answer.header?.revision ?? '0')
   return (answer.responses?.[1]?.response_range?.kvs ?? []).length > 0 || own !== undefined ? 'waiting' : 'again'
 }
 
 /** Called when a poll begins. A poll can wait for seconds while etcd elects a leader, and must not cost the place. */
-export function stopExpiry({ queued }: Context, { key, claim }: AcquireRequest): void {
+export function cancelQueueEntryExpiry({ queuedClaims: queued }: StoreContext, { key, claim }: AcquireRequest): void {
   queued.get(key, claim)?.expiry?.cancel()
 }
 
@@ -66,37 +66,37 @@ export function stopExpiry({ queued }: Context, { key, claim }: AcquireRequest):
  * lease alive. So a timer deletes the entry when an etcd lease of its own would have expired. If the deletion fails,
  * the entry expires later, because a claim without polls retires the etcd lease.
  */
-export function startExpiry(context: Context, { key, claim }: AcquireRequest): void {
-  const { queued, clock, batcher, gateway } = context
+export function scheduleQueueEntryExpiry(context: StoreContext, { key, claim }: AcquireRequest): void {
+  const { queuedClaims: queued, clock, batcher, gateway } = context
   const entry = queued.get(key, claim)
   if (entry === undefined) return
   entry.expiry?.cancel()
   const { etcdLease } = entry
-  const expiry = clock.setTimer(etcdLease.seconds * 1_000, () => {
-    const names = namesOf(context.prefix, key)
-    const name = names.waiting(claim)
-    const txn = { compare: [isOnLease(name, etcdLease.id)], success: [del({ key: name })] }
-    if (!gateway.closed) batcher.ask('an expiry', names.held, txn, gateway.deadline(undefined)).catch(() => {})
+  const expiry = clock.setTimer(etcdLease.ttlSeconds * 1_000, () => {
+    const names = buildNames(context.prefix, key)
+    const name = names.queueEntry(claim)
+    const txn = { compare: [isAttachedToLease(name, etcdLease.id)], success: [del({ key: name })] }
+    if (!gateway.isClosed) batcher.run('an expiry', names.held, txn, gateway.createDeadline(undefined)).catch(() => {})
   })
   expiry.keepAlive(false)
   queued.set(key, claim, { etcdLease, expiry })
 }
 
 /** Reserves a free key for the first waiter. Returns the remaining ms, or undefined if the state has changed. */
-export async function reserve(
-  context: Context,
-  names: Names,
+export async function reserveForFirstWaiter(
+  context: StoreContext,
+  names: KeyNames,
   head: QueueEntry | undefined,
   deadline: Deadline,
 ): Promise<number | undefined> {
   if (head === undefined) return undefined
   if (head.value.reserved === true) {
-    const leftMs = await context.pool.left(head.kv.lease ?? '0', deadline)
+    const leftMs = await context.leasePool.readRemainingMs(head.kv.lease ?? '0', deadline)
     return leftMs === 0 ? undefined : leftMs
   }
-  const etcdLease = await context.pool.grant(secondsOf(head.value.pollMs), deadline)
+  const etcdLease = await context.leasePool.create(toTtlSeconds(head.value.pollMs), deadline)
   const value: WaiterValue = { ...head.value, reserved: true }
-  const answer = await run(
+  const answer = await runTxn(
     context.gateway,
     'a reservation',
     {
@@ -105,5 +105,5 @@ export async function reserve(
     },
     deadline,
   )
-  return answer.succeeded === true ? context.pool.remainingMs(etcdLease) : undefined
+  return answer.succeeded === true ? context.leasePool.estimateRemainingMs(etcdLease) : undefined
 }

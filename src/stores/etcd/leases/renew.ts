@@ -3,16 +3,25 @@
 // claim could be withdrawn or revoked just after the read and still be reported as renewed.
 
 import { StoreError } from '../../../core/errors.js'
-import { chunks } from '../../../core/lists.js'
+import { splitIntoChunks } from '../../../core/lists.js'
 import type { RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
-import { inParallel } from '../../shared/versioned/parallel.js'
+import { mapConcurrently } from '../../shared/versioned/parallel.js'
 import type { Deadline } from '../driver/deadline.js'
-import { get, type Header, hasValue, isOnLease, type KeyValue, nested, put, type TxnAnswer } from '../driver/wire.js'
-import { type Context, etcdLeaseFor, forgetClaim } from './context.js'
-import { asHeld, heldBy, query, read, run, whyLost } from './key.js'
-import { type EtcdLease, endOf, isConfirmed, secondsOf } from './lease-pool.js'
-import { namesOf } from './names.js'
-import { leave, retire, type SharedLease } from './shared-leases.js'
+import {
+  get,
+  hasValue,
+  isAttachedToLease,
+  type KeyValue,
+  nestedTxn,
+  put,
+  type ResponseHeader,
+  type TxnResponse,
+} from '../driver/wire.js'
+import { forgetClaim, type StoreContext, takeEtcdLease } from './context.js'
+import { type EtcdLease, earliestExpiryAtMs, isExpiryReliable, toTtlSeconds } from './lease-pool.js'
+import { buildNames } from './names.js'
+import { retireIfShared, type SharedLease, unregisterClaim } from './shared-leases.js'
+import { encodeHeldClaim, parseHolder, readSnapshot, runReadTxn, runTxn, whyLost } from './snapshot.js'
 
 /** As many operations as a transaction may have by default (--max-txn-ops). */
 const READ_AT_ONCE = 128
@@ -48,7 +57,7 @@ interface Again {
 type Settle = (renewal: Pending, result: RenewOutcome | Again) => void
 
 export async function renew(
-  context: Context,
+  context: StoreContext,
   leases: readonly RenewRequest[],
   deadline: Deadline,
 ): Promise<RenewOutcome[]> {
@@ -59,19 +68,22 @@ export async function renew(
   let pending: Pending[] = leases.map((lease, index) => ({
     lease,
     index,
-    etcdLease: context.held.get(lease.key, lease.claim)?.etcdLease,
+    etcdLease: context.heldClaims.get(lease.key, lease.claim)?.etcdLease,
     id: undefined,
   }))
   // Several claims can share an etcd lease. If one claim has gone a whole ttl without a renewal, `isUsable` below
   // considers that claim abandoned and stops the keep-alives of the etcd lease. A claim in this batch may be late, but
   // is not abandoned. So its renewal is recorded before `isUsable` runs.
   for (const { lease, etcdLease } of pending) {
-    if (isShared(etcdLease) && lease.shares === true) context.sharedLeases.touch(etcdLease, lease.key, lease.claim)
+    if (isShared(etcdLease) && lease.shares === true)
+      context.sharedLeases.recordRenewal(etcdLease, lease.key, lease.claim)
   }
   for (let attempt = 1; pending.length > 0 && attempt <= TRIES; attempt++) {
     const used = new Set(pending.map(({ etcdLease }) => etcdLease))
     const isUsable = (etcdLease: EtcdLease) =>
-      isShared(etcdLease) ? context.sharedLeases.isUsable(etcdLease) : context.pool.isOfCurrentLeader(etcdLease)
+      isShared(etcdLease)
+        ? context.sharedLeases.revalidate(etcdLease)
+        : context.leasePool.isFromCurrentRaftTerm(etcdLease)
     const usable = new Set([...used].filter((etcdLease) => etcdLease !== undefined && isUsable(etcdLease)))
     const staying: Staying[] = []
     const going: Pending[] = []
@@ -81,8 +93,8 @@ export async function renew(
         lease.last !== true &&
         etcdLease !== undefined &&
         usable.has(etcdLease) &&
-        etcdLease.seconds * 1_000 >= lease.ttlMs &&
-        (etcdLease.usage === undefined || lease.shares === true)
+        etcdLease.ttlSeconds * 1_000 >= lease.ttlMs &&
+        (etcdLease.sharedUsage === undefined || lease.shares === true)
       if (stays) staying.push({ ...renewal, etcdLease })
       else going.push(renewal)
     }
@@ -103,7 +115,7 @@ export async function renew(
 
 /** Keeps the etcd leases alive, then checks that the keys are still attached to them. */
 async function keepAlive(
-  context: Context,
+  context: StoreContext,
   staying: readonly Staying[],
   deadline: Deadline,
   settle: Settle,
@@ -111,18 +123,18 @@ async function keepAlive(
   if (staying.length === 0) return
   const sentMs = context.timeline.now()
   const isDue = ({ lease, etcdLease }: Staying) =>
-    etcdLease.usage === undefined || endOf(etcdLease) < sentMs + lease.ttlMs
+    etcdLease.sharedUsage === undefined || earliestExpiryAtMs(etcdLease) < sentMs + lease.ttlMs
   try {
     const due = [...new Set(staying.filter(isDue).map(({ etcdLease }) => etcdLease))]
-    const gone = new Set(await context.pool.keep(due, deadline))
+    const gone = new Set(await context.leasePool.keepAllAlive(due, deadline))
     const now = await readHolders(context, staying, deadline)
-    await inParallel([...staying.entries()], REQUESTS_AT_ONCE, async ([i, renewal]) => {
+    await mapConcurrently([...staying.entries()], REQUESTS_AT_ONCE, async ([i, renewal]) => {
       const { lease, etcdLease } = renewal
       const attachedId = etcdLeaseIdOf(now[i]?.kv, lease.claim)
       if (attachedId === undefined) settle(renewal, await lost(context, lease, deadline))
       // `gone` has the etcd leases that the keep-alive reported as expired. If the key is still attached to such an
       // etcd lease, the report came from a former etcd leader. The renewal is then retried.
-      else if (attachedId !== etcdLease.id || gone.has(etcdLease) || !isConfirmed(etcdLease, now[i]?.header))
+      else if (attachedId !== etcdLease.id || gone.has(etcdLease) || !isExpiryReliable(etcdLease, now[i]?.header))
         settle(renewal, { is: 'again', id: attachedId })
       else settle(renewal, renewed(lease, etcdLease, sentMs))
     })
@@ -138,8 +150,13 @@ async function keepAlive(
  * - Its etcd lease was created under a former etcd leader, so a keep-alive cannot be trusted.
  * - This process does not know the etcd lease: another process acquired the key, or a response was lost.
  */
-async function move(context: Context, going: readonly Pending[], deadline: Deadline, settle: Settle): Promise<void> {
-  await inParallel(chunks(going, MOVED_AT_ONCE), REQUESTS_AT_ONCE, async (part) => {
+async function move(
+  context: StoreContext,
+  going: readonly Pending[],
+  deadline: Deadline,
+  settle: Settle,
+): Promise<void> {
+  await mapConcurrently(splitIntoChunks(going, MOVED_AT_ONCE), REQUESTS_AT_ONCE, async (part) => {
     try {
       await movePart(context, part, deadline, settle)
     } catch (cause) {
@@ -148,7 +165,12 @@ async function move(context: Context, going: readonly Pending[], deadline: Deadl
   })
 }
 
-async function movePart(context: Context, part: readonly Pending[], deadline: Deadline, settle: Settle): Promise<void> {
+async function movePart(
+  context: StoreContext,
+  part: readonly Pending[],
+  deadline: Deadline,
+  settle: Settle,
+): Promise<void> {
   const sentMs = context.timeline.now()
   const unknown = part.filter(({ etcdLease, id }) => etcdLease === undefined && id === undefined)
   const found = await readHolders(context, unknown, deadline)
@@ -169,28 +191,28 @@ async function movePart(context: Context, part: readonly Pending[], deadline: De
   const ttls = await Promise.all(
     moves.map(async ({ renewal: { lease, etcdLease }, from }) =>
       etcdLease === undefined && lease.last !== true
-        ? Math.max(lease.ttlMs, await context.pool.left(from, deadline))
+        ? Math.max(lease.ttlMs, await context.leasePool.readRemainingMs(from, deadline))
         : lease.ttlMs,
     ),
   )
   const targets = await Promise.all(
     moves.map(({ renewal: { lease } }, i) =>
       lease.last === true
-        ? context.pool.grant(secondsOf(lease.ttlMs), deadline)
-        : etcdLeaseFor(context, { ...lease, ttlMs: ttls[i] as number }, deadline),
+        ? context.leasePool.create(toTtlSeconds(lease.ttlMs), deadline)
+        : takeEtcdLease(context, { ...lease, ttlMs: ttls[i] as number }, deadline),
     ),
   )
   const success = moves.map(({ renewal: { lease }, from }, i) => {
-    const { held } = namesOf(context.prefix, lease.key)
-    const value = asHeld(lease.claim)
-    const compare = [hasValue(held, value), isOnLease(held, from)]
-    return nested({ compare, success: [put(held, value, targets[i]?.id)], failure: [get({ key: held })] })
+    const { held } = buildNames(context.prefix, lease.key)
+    const value = encodeHeldClaim(lease.claim)
+    const compare = [hasValue(held, value), isAttachedToLease(held, from)]
+    return nestedTxn({ compare, success: [put(held, value, targets[i]?.id)], failure: [get({ key: held })] })
   })
-  let answer: TxnAnswer
+  let answer: TxnResponse
   try {
-    answer = await run(context.gateway, 'a renewal', { success }, deadline)
+    answer = await runTxn(context.gateway, 'a renewal', { success }, deadline)
   } catch (error) {
-    for (const target of targets) retire(target)
+    for (const target of targets) retireIfShared(target)
     throw error
   }
   for (const [i, { renewal }] of moves.entries()) {
@@ -199,14 +221,15 @@ async function movePart(context: Context, part: readonly Pending[], deadline: De
     const target = targets[i] as EtcdLease
     const inner = answer.responses?.[i]?.response_txn
     if (inner?.succeeded === true) {
-      if (renewal.etcdLease !== undefined && renewal.etcdLease !== target) leave(renewal.etcdLease, key, claim)
-      context.held.set(key, claim, { etcdLease: target, ttlMs })
-      if (isConfirmed(target, answer.header)) settle(renewal, renewed(renewal.lease, target, sentMs))
+      if (renewal.etcdLease !== undefined && renewal.etcdLease !== target)
+        unregisterClaim(renewal.etcdLease, key, claim)
+      context.heldClaims.set(key, claim, { etcdLease: target, ttlMs })
+      if (isExpiryReliable(target, answer.header)) settle(renewal, renewed(renewal.lease, target, sentMs))
       else settle({ ...renewal, etcdLease: target }, { is: 'again', id: target.id })
       continue
     }
-    leave(target, key, claim)
-    context.pool.recycle(target, ttlMs)
+    unregisterClaim(target, key, claim)
+    context.leasePool.recycle(target, ttlMs)
     const attachedId = etcdLeaseIdOf(inner?.responses?.[0]?.response_range?.kvs?.[0], claim)
     settle(
       renewal,
@@ -218,12 +241,12 @@ async function movePart(context: Context, part: readonly Pending[], deadline: De
 /** Builds the result of a renewal. Its ttl is measured from `sentMs`, and is at least the requested ttl. */
 const renewed = ({ ttlMs }: RenewRequest, etcdLease: EtcdLease, sentMs: number): RenewOutcome => ({
   is: 'renewed',
-  ttlMs: Math.max(ttlMs, Math.floor(endOf(etcdLease) - sentMs)),
+  ttlMs: Math.max(ttlMs, Math.floor(earliestExpiryAtMs(etcdLease) - sentMs)),
 })
 
-const isShared = (etcdLease: EtcdLease | undefined): etcdLease is SharedLease => etcdLease?.usage !== undefined
+const isShared = (etcdLease: EtcdLease | undefined): etcdLease is SharedLease => etcdLease?.sharedUsage !== undefined
 
-export async function renewOne(context: Context, lease: RenewRequest, deadline: Deadline): Promise<RenewOutcome> {
+export async function renewOne(context: StoreContext, lease: RenewRequest, deadline: Deadline): Promise<RenewOutcome> {
   const [outcome] = await renew(context, [lease], deadline)
   if (outcome?.is === 'unknown') throw outcome.cause
   return outcome as RenewOutcome
@@ -231,27 +254,27 @@ export async function renewOne(context: Context, lease: RenewRequest, deadline: 
 
 /** The id of the key's etcd lease, if this claim holds the key and is not revoked. */
 function etcdLeaseIdOf(kv: KeyValue | undefined, claim: string): string | undefined {
-  const held = heldBy(kv)
+  const held = parseHolder(kv)
   return held?.claim === claim && !held.revoked ? held.kv.lease : undefined
 }
 
 /** Reads the holder's entry of each key, with the header of the response that contained it. */
 async function readHolders(
-  context: Context,
+  context: StoreContext,
   pending: readonly Pending[],
   deadline: Deadline,
-): Promise<{ readonly kv: KeyValue | undefined; readonly header: Header | undefined }[]> {
+): Promise<{ readonly kv: KeyValue | undefined; readonly header: ResponseHeader | undefined }[]> {
   const keys = pending.map(({ lease }) => lease.key)
   const found: Awaited<ReturnType<typeof readHolders>> = []
-  for (const part of chunks(keys, READ_AT_ONCE)) {
-    const success = part.map((key) => get({ key: namesOf(context.prefix, key).held }))
-    const { header, responses = [] } = await query(context.gateway, 'a renewal', success, deadline)
+  for (const part of splitIntoChunks(keys, READ_AT_ONCE)) {
+    const success = part.map((key) => get({ key: buildNames(context.prefix, key).held }))
+    const { header, responses = [] } = await runReadTxn(context.gateway, 'a renewal', success, deadline)
     for (const i of part.keys()) found.push({ kv: responses[i]?.response_range?.kvs?.[0], header })
   }
   return found
 }
 
-async function lost(context: Context, { key, claim }: RenewRequest, deadline: Deadline): Promise<RenewOutcome> {
-  const snapshot = await read(context.gateway, namesOf(context.prefix, key), claim, deadline, 1)
+async function lost(context: StoreContext, { key, claim }: RenewRequest, deadline: Deadline): Promise<RenewOutcome> {
+  const snapshot = await readSnapshot(context.gateway, buildNames(context.prefix, key), claim, deadline, 1)
   return { is: 'lost', reason: whyLost(snapshot, claim) }
 }

@@ -9,25 +9,32 @@ import { type Random, systemRandom } from '../../../core/random.js'
 import { Timeline } from '../../../core/timeline.js'
 import type { LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import { ENDED_RETENTION_MS } from '../../../protocol/state.js'
-import { checkingOptions } from '../../shared/call-options.js'
+import { withOptionChecks } from '../../shared/call-options.js'
 import { closedError, DAY_MS } from '../../shared/common.js'
 import { Watcher } from '../../shared/watches/watcher.js'
 import type { EtcdConnection } from '../driver/client.js'
 import { Gateway } from '../driver/gateway.js'
-import { encode } from '../driver/wire.js'
+import { toBase64 } from '../driver/wire.js'
 import { acquire } from './acquire.js'
 import { TxnBatcher } from './batches.js'
-import { ClaimCache, type Context, forgetClaim, forgetWaiter, retentionOf, retireLeaseOf } from './context.js'
-import { read, recordOf, wasReleasedBy, whyLost } from './key.js'
+import {
+  ClaimCache,
+  forgetClaim,
+  forgetWaiter,
+  markerRetentionMs,
+  retireClaimLeases,
+  type StoreContext,
+} from './context.js'
 import { LeasePool } from './lease-pool.js'
-import { list, prune } from './list.js'
-import { namesOf } from './names.js'
+import { listLeases, pruneLeases } from './list.js'
+import { buildNames } from './names.js'
 import { releaseIfHeld, withdraw } from './release.js'
 import { renew } from './renew.js'
 import { revoke } from './revoke.js'
-import { HELD_KEYS, QUEUE_ENTRIES, SharedLeases } from './shared-leases.js'
+import { HELD_KEY_POLICY, QUEUE_ENTRY_POLICY, SharedLeases } from './shared-leases.js'
+import { readSnapshot, toLeaseRecord, wasReleasedBy, whyLost } from './snapshot.js'
 import { SharedWatch } from './streams.js'
-import { follow } from './watch.js'
+import { watchForWakeUps } from './watch.js'
 
 /** Options of `etcdStore`. */
 export interface EtcdStoreOptions extends EtcdConnection {
@@ -94,30 +101,30 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
   const gateway = new Gateway(options, clock)
   const timeline = new Timeline(clock)
   const pool = new LeasePool(gateway, timeline)
-  const context: Context = {
+  const context: StoreContext = {
     gateway,
     batcher: new TxnBatcher(gateway, clock, prefix),
-    pool,
-    sharedLeases: new SharedLeases(gateway, pool, timeline, HELD_KEYS),
-    queueLeases: new SharedLeases(gateway, pool, timeline, QUEUE_ENTRIES),
+    leasePool: pool,
+    sharedLeases: new SharedLeases(gateway, pool, timeline, HELD_KEY_POLICY),
+    queueLeases: new SharedLeases(gateway, pool, timeline, QUEUE_ENTRY_POLICY),
     prefix,
     clock,
     timeline,
     endedRetentionMs: checkInteger('endedRetentionMs', options.endedRetentionMs ?? ENDED_RETENTION_MS),
-    held: new ClaimCache(),
-    places: new ClaimCache(),
-    queued: new ClaimCache(),
-    refused: new ClaimCache(),
+    heldClaims: new ClaimCache(),
+    queueRevisions: new ClaimCache(),
+    queuedClaims: new ClaimCache(),
+    contendedKeys: new ClaimCache(),
     longestTtlMs: 0,
   }
   const watchers = new Set<Watcher>()
   const sharedWatch = new SharedWatch(gateway, clock, prefix, () => watchers.size)
 
   function check(): void {
-    if (gateway.closed) throw closedError('etcd')
+    if (gateway.isClosed) throw closedError('etcd')
   }
 
-  return checkingOptions({
+  return withOptionChecks({
     name: 'etcd',
     contract: 1,
     capabilities: etcdCapabilities,
@@ -126,12 +133,12 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
     async acquire(request, call) {
       check()
       context.longestTtlMs = Math.max(context.longestTtlMs, request.ttlMs)
-      return await acquire(context, request, gateway.deadline(call))
+      return await acquire(context, request, gateway.createDeadline(call))
     },
 
     async renew(leases, call) {
       check()
-      const outcomes = await renew(context, leases, gateway.deadline(call))
+      const outcomes = await renew(context, leases, gateway.createDeadline(call))
       const [only] = outcomes
       if (outcomes.length === 1 && only?.is === 'unknown') throw only.cause
       return outcomes
@@ -139,10 +146,17 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async release({ key, claim }, call) {
       check()
-      const names = namesOf(prefix, key)
-      const ending = releaseIfHeld(context, names, claim, retentionOf(context), gateway.deadline(call), false)
+      const names = buildNames(prefix, key)
+      const ending = releaseIfHeld(
+        context,
+        names,
+        claim,
+        markerRetentionMs(context),
+        gateway.createDeadline(call),
+        false,
+      )
       const snapshot = await ending.catch((error) => {
-        retireLeaseOf(context, key, claim)
+        retireClaimLeases(context, key, claim)
         throw error
       })
       const mine = forgetClaim(context, key, claim)
@@ -155,10 +169,16 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async withdraw(key, claim, call) {
       check()
-      context.places.delete(key, claim)
-      const ending = withdraw(context, namesOf(prefix, key), claim, retentionOf(context), gateway.deadline(call))
+      context.queueRevisions.delete(key, claim)
+      const ending = withdraw(
+        context,
+        buildNames(prefix, key),
+        claim,
+        markerRetentionMs(context),
+        gateway.createDeadline(call),
+      )
       await ending.catch((error) => {
-        retireLeaseOf(context, key, claim)
+        retireClaimLeases(context, key, claim)
         throw error
       })
       forgetClaim(context, key, claim)
@@ -167,21 +187,21 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async inspect(key, call) {
       check()
-      const deadline = gateway.deadline(call)
-      const snapshot = await read(gateway, namesOf(prefix, key), '', deadline)
+      const deadline = gateway.createDeadline(call)
+      const snapshot = await readSnapshot(gateway, buildNames(prefix, key), '', deadline)
       const lease = snapshot.held?.kv.lease
-      const left = lease === undefined ? undefined : await pool.timeToLive(lease, deadline)
-      return recordOf(key, snapshot, left, clock.wallMs())
+      const left = lease === undefined ? undefined : await pool.readTtl(lease, deadline)
+      return toLeaseRecord(key, snapshot, left, clock.wallMs())
     },
 
     async *list(listOptions = {}) {
       check()
-      yield* list(context, listOptions)
+      yield* listLeases(context, listOptions)
     },
 
     async revoke(key, { force = false } = {}, call) {
       check()
-      return await revoke(context, key, force, gateway.deadline(call))
+      return await revoke(context, key, force, gateway.createDeadline(call))
     },
 
     watch(key, { claim, signal }) {
@@ -190,12 +210,12 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
         watchers.delete(watcher)
         ending.abort()
       })
-      if (gateway.closed) watcher.end()
-      if (signal.aborted || gateway.closed) return watcher
+      if (gateway.isClosed) watcher.end()
+      if (signal.aborted || gateway.isClosed) return watcher
       watchers.add(watcher)
-      const names = namesOf(prefix, key)
+      const names = buildNames(prefix, key)
       const parts = { gateway, batcher: context.batcher, sharedWatch, clock, random, names, claim }
-      follow({ ...parts, signal: ending.signal, wake: () => watcher.wake() }).then(watcher.end, (error) =>
+      watchForWakeUps({ ...parts, signal: ending.signal, wake: () => watcher.wake() }).then(watcher.end, (error) =>
         watcher.fail(error),
       )
       return watcher
@@ -203,11 +223,11 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async serverId() {
       check()
-      const deadline = gateway.deadline(undefined)
+      const deadline = gateway.createDeadline(undefined)
       const { header } = await gateway.read<{ header?: { cluster_id?: string } }>(
         'the id of the cluster',
         '/kv/range',
-        { key: encode(prefix), keys_only: true, limit: '1' },
+        { key: toBase64(prefix), keys_only: true, limit: '1' },
         deadline,
       )
       return `etcd ${header?.cluster_id}`
@@ -215,14 +235,14 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
 
     async timeMs(_key, call) {
       check()
-      const range = { key: encode(prefix), count_only: true }
-      await gateway.read('a reading of the clock', '/kv/range', range, gateway.deadline(call))
+      const range = { key: toBase64(prefix), count_only: true }
+      await gateway.read('a reading of the clock', '/kv/range', range, gateway.createDeadline(call))
       return gateway.serverTimeMs
     },
 
     async prune({ olderThanMs = DAY_MS } = {}) {
       check()
-      return await prune(context, checkInteger('olderThanMs', olderThanMs))
+      return await pruneLeases(context, checkInteger('olderThanMs', olderThanMs))
     },
 
     async close() {

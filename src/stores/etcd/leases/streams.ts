@@ -6,8 +6,8 @@ import type { Clock } from '../../../core/clock.js'
 import { SetMap } from '../../shared/set-map.js'
 import { Watcher } from '../../shared/watches/watcher.js'
 import type { Gateway } from '../driver/gateway.js'
-import { after, decode, type KeyValue, type Range } from '../driver/wire.js'
-import { beginningWith, type Names } from './names.js'
+import { fromBase64, type KeyRange, type KeyValue, nextRevision } from '../driver/wire.js'
+import { type KeyNames, prefixRange } from './names.js'
 
 /** The most waiters that get their own streams. */
 const OWN_STREAMS_MAX = 16
@@ -20,7 +20,7 @@ interface WatchEvent {
   readonly kv: KeyValue
 }
 
-export type Events = AsyncIterable<WatchEvent>
+export type WatchEvents = AsyncIterable<WatchEvent>
 
 interface StreamAnswer {
   readonly result?: { readonly canceled?: boolean; readonly events?: readonly WatchEvent[] }
@@ -28,7 +28,12 @@ interface StreamAnswer {
 }
 
 /** Opens a stream with the given watches. Yields their events until the stream ends or `signal` aborts. */
-export async function* eventsOf(gateway: Gateway, clock: Clock, creates: object[], signal: AbortSignal): Events {
+export async function* openWatchStream(
+  gateway: Gateway,
+  clock: Clock,
+  creates: object[],
+  signal: AbortSignal,
+): WatchEvents {
   const body = creates.map((create) => JSON.stringify({ create_request: create })).join('\n')
   const ending = new AbortController()
   const end = () => ending.abort()
@@ -66,14 +71,14 @@ class SharedStream {
 export class SharedWatch {
   readonly #gateway: Gateway
   readonly #clock: Clock
-  readonly #range: Range
+  readonly #range: KeyRange
   readonly #waiters: () => number
   #stream = new SharedStream()
 
   constructor(gateway: Gateway, clock: Clock, prefix: string, waiters: () => number) {
     this.#gateway = gateway
     this.#clock = clock
-    this.#range = beginningWith(`${prefix}h/`)
+    this.#range = prefixRange(`${prefix}h/`)
     this.#waiters = waiters
   }
 
@@ -81,11 +86,11 @@ export class SharedWatch {
    * Buffers the events of a lock's holder and queue until `signal` aborts. The caller then reads the lock, and passes
    * the revision of that read to the returned function. Returns undefined if the caller should open its own stream.
    */
-  subscribe(names: Names, signal: AbortSignal): ((revision: string) => Events) | undefined {
+  subscribe(names: KeyNames, signal: AbortSignal): ((revision: string) => WatchEvents) | undefined {
     if (this.#waiters() <= OWN_STREAMS_MAX) return undefined
     if (this.#stream.ending.signal.aborted) this.#stream = new SharedStream()
     const stream = this.#stream
-    const lock = decode(names.held)
+    const lock = fromBase64(names.held)
     const watcher = new Watcher('', signal, () => {
       stream.all.delete(subscriber)
       stream.byLock.remove(lock, subscriber)
@@ -97,7 +102,7 @@ export class SharedWatch {
     return (revision) => this.#eventsAfter(revision, stream, subscriber)
   }
 
-  async *#eventsAfter(revision: string, stream: SharedStream, { buffered, watcher }: Subscriber): Events {
+  async *#eventsAfter(revision: string, stream: SharedStream, { buffered, watcher }: Subscriber): WatchEvents {
     const read = BigInt(revision)
     if (stream.revision === undefined) void this.#open(stream, revision)
     // A later read has overtaken this one and opened the stream. The events in between are missing: read again.
@@ -107,10 +112,10 @@ export class SharedWatch {
 
   async #open(stream: SharedStream, revision: string): Promise<void> {
     stream.revision = BigInt(revision)
-    const creates = [{ ...this.#range, start_revision: after(revision) }]
+    const creates = [{ ...this.#range, start_revision: nextRevision(revision) }]
     try {
-      for await (const event of eventsOf(this.#gateway, this.#clock, creates, stream.ending.signal)) {
-        const [lock = ''] = decode(event.kv.key).split('\0')
+      for await (const event of openWatchStream(this.#gateway, this.#clock, creates, stream.ending.signal)) {
+        const [lock = ''] = fromBase64(event.kv.key).split('\0')
         for (const { buffered, watcher } of stream.byLock.get(lock) ?? []) {
           buffered.push(event)
           watcher.wake()

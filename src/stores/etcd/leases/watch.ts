@@ -12,19 +12,19 @@ import { StoreError } from '../../../core/errors.js'
 import type { Random } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
 import type { Gateway } from '../driver/gateway.js'
-import { after, before, get, type Op, valueIn } from '../driver/wire.js'
+import { get, nextRevision, parseStoredValue, previousRevision, type TxnOp } from '../driver/wire.js'
 import type { TxnBatcher } from './batches.js'
-import { heldBy, queueEntriesIn, readWaiterBefore } from './key.js'
-import type { Names, WaiterValue } from './names.js'
-import { type Events, eventsOf, type SharedWatch } from './streams.js'
+import type { KeyNames, WaiterValue } from './names.js'
+import { buildNewestWaiterRead, parseHolder, parseQueueEntries } from './snapshot.js'
+import { openWatchStream, type SharedWatch, type WatchEvents } from './streams.js'
 
-export interface WatchParts {
+export interface KeyWatchOptions {
   readonly gateway: Gateway
   readonly batcher: TxnBatcher
   readonly sharedWatch: SharedWatch
   readonly clock: Clock
   readonly random: Random
-  readonly names: Names
+  readonly names: KeyNames
   readonly claim: string
   readonly signal: AbortSignal
   wake(): void
@@ -33,10 +33,10 @@ export interface WatchParts {
 const BACKOFF: Backoff = { minMs: 50, maxMs: 2_000 }
 
 /** Runs until the signal aborts. Rejects on a permanent error, such as a missing permission. */
-export async function follow(parts: WatchParts): Promise<void> {
+export async function watchForWakeUps(parts: KeyWatchOptions): Promise<void> {
   const { signal, random, clock } = parts
   let failures = 0
-  while (!signal.aborted && !parts.gateway.closed) {
+  while (!signal.aborted && !parts.gateway.isClosed) {
     const ending = new AbortController()
     const end = () => ending.abort()
     signal.addEventListener('abort', end, { once: true })
@@ -52,7 +52,7 @@ export async function follow(parts: WatchParts): Promise<void> {
       if (isChanged || clock.monoMs() - sinceMs > BACKOFF.maxMs) failures = 0
       if (isChanged) continue
     } catch (error) {
-      if (signal.aborted || parts.gateway.closed) return
+      if (signal.aborted || parts.gateway.isClosed) return
       if (error instanceof StoreError && error.permanent) throw error
     } finally {
       signal.removeEventListener('abort', end)
@@ -69,20 +69,24 @@ interface Position {
   readonly mayBeFree: boolean
 }
 
-async function readPosition({ gateway, batcher, names, claim }: WatchParts): Promise<Position> {
-  const deadline = gateway.deadline(undefined)
-  const query = (success: Op[]) => batcher.ask('a read', names.held, { success }, deadline)
-  const reads = [get({ key: names.held }), get({ key: names.waiting(claim) }), readWaiterBefore(names, undefined)]
+async function readPosition({ gateway, batcher, names, claim }: KeyWatchOptions): Promise<Position> {
+  const deadline = gateway.createDeadline(undefined)
+  const query = (success: TxnOp[]) => batcher.run('a read', names.held, { success }, deadline)
+  const reads = [
+    get({ key: names.held }),
+    get({ key: names.queueEntry(claim) }),
+    buildNewestWaiterRead(names, undefined),
+  ]
   const first = await query(reads)
   const own = first.responses?.[1]?.response_range?.kvs?.[0]
   let answer = first
-  let [newest] = queueEntriesIn(first.responses?.[2])
+  let [newest] = parseQueueEntries(first.responses?.[2])
   if (own !== undefined) {
-    const place = before(own.create_revision ?? '1')
-    answer = await query([get({ key: names.held }), readWaiterBefore(names, place)])
-    newest = queueEntriesIn(answer.responses?.[1])[0]
+    const place = previousRevision(own.create_revision ?? '1')
+    answer = await query([get({ key: names.held }), buildNewestWaiterRead(names, place)])
+    newest = parseQueueEntries(answer.responses?.[1])[0]
   }
-  const held = heldBy(answer.responses?.[0]?.response_range?.kvs?.[0])
+  const held = parseHolder(answer.responses?.[0]?.response_range?.kvs?.[0])
   return {
     revision: answer.header?.revision ?? '0',
     before: newest?.kv.key ?? names.held,
@@ -90,23 +94,31 @@ async function readPosition({ gateway, batcher, names, claim }: WatchParts): Pro
   }
 }
 
-function ownEvents({ gateway, clock, names, claim }: WatchParts, position: Position, signal: AbortSignal): Events {
-  const start_revision = after(position.revision)
+function ownEvents(
+  { gateway, clock, names, claim }: KeyWatchOptions,
+  position: Position,
+  signal: AbortSignal,
+): WatchEvents {
+  const start_revision = nextRevision(position.revision)
   const creates = [
     { key: position.before, start_revision, filters: ['NOPUT'] },
-    { key: names.waiting(claim), start_revision },
+    { key: names.queueEntry(claim), start_revision },
   ]
-  return eventsOf(gateway, clock, creates, signal)
+  return openWatchStream(gateway, clock, creates, signal)
 }
 
 /** Resolves when the key must be read again: with true after an event, with false if the stream ended or timed out. */
-async function untilChanged({ names, claim, wake }: WatchParts, position: Position, events: Events): Promise<boolean> {
-  const own = names.waiting(claim)
+async function untilChanged(
+  { names, claim, wake }: KeyWatchOptions,
+  position: Position,
+  events: WatchEvents,
+): Promise<boolean> {
+  const own = names.queueEntry(claim)
   for await (const { type, kv } of events) {
     if (kv.key === own) {
       // This waiter's entry has expired, or the key was reserved for this waiter. A move of the entry to another etcd
       // lease is no reason to wake up.
-      if (type === 'DELETE' || valueIn<WaiterValue>(kv).reserved === true) wake()
+      if (type === 'DELETE' || parseStoredValue<WaiterValue>(kv).reserved === true) wake()
       // This waiter has just joined the queue. `follow` must find the waiter ahead and watch it.
       else if (kv.create_revision === kv.mod_revision) return true
     } else if (kv.key === position.before && type === 'DELETE') {

@@ -83,7 +83,7 @@ export const isConflict = (error: unknown): boolean => refusalOf(error)?.code ==
  * just started refuses every account. Returns false for a 403 that is caused by an exceeded quota, an admission rule or
  * a namespace that is being deleted.
  */
-export function refusesAccount(error: unknown): boolean {
+export function isAuthFailure(error: unknown): boolean {
   const { code = 0, message = '', causes = [] } = refusalOf(error) ?? {}
   return code === 401 || (code === 403 && !CLUSTER_RULE.test(message) && !causes.includes('NamespaceTerminating'))
 }
@@ -92,7 +92,7 @@ export function refusesAccount(error: unknown): boolean {
 export const isNotFound = (error: unknown): boolean => refusalOf(error)?.code === 404
 
 /** Returns the delay that a 429 asks for, or undefined for other errors. A 429 means that nothing was applied. */
-export const retryAfterMs = (error: unknown): number | undefined => {
+export const parseRetryAfterMs = (error: unknown): number | undefined => {
   const refusal = refusalOf(error)
   return refusal?.code === 429 ? (refusal.retryAfterMs ?? 1_000) : undefined
 }

@@ -1,7 +1,7 @@
 // Reads the HTTP responses of an API server: text, or an error with a Status body.
 
 /** A streamed response body. */
-export type Body = AsyncIterable<Uint8Array>
+export type ResponseBody = AsyncIterable<Uint8Array>
 
 /** An unsuccessful response, with the fields that errors of Kubernetes clients have. */
 export class ApiError extends Error {
@@ -18,7 +18,7 @@ export class ApiError extends Error {
   }
 }
 
-export async function readText(body: Body): Promise<string> {
+export async function readText(body: ResponseBody): Promise<string> {
   const decoder = new TextDecoder()
   let text = ''
   for await (const chunk of body) text += decoder.decode(chunk, { stream: true })

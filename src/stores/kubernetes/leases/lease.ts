@@ -7,13 +7,13 @@
 // ignored if `spec` has a different identity.
 import { StoreError } from '../../../core/errors.js'
 import type { Json } from '../../../protocol/contract.js'
-import type { ObservedRecord, Versioned, WriteKind } from '../../shared/versioned/entries.js'
+import type { RecordSnapshot, StoredRecord, WriteKind } from '../../shared/versioned/backend.js'
 import type { KubernetesLease, KubernetesLeaseSpec } from '../driver/client.js'
 import { fromMicroTime, toMicroTime } from './micro-time.js'
-import { fromLeaseName, isDigest, toLeaseName } from './names.js'
+import { fromLeaseName, isHashedName, toLeaseName } from './names.js'
 
 /** A Lease as it was read. */
-export interface LeaseRead extends Versioned {
+export interface LeaseSnapshot extends RecordSnapshot {
   readonly lease: KubernetesLease
   /** The number of grants since the Lease was created, by any elector. */
   readonly transitions: number
@@ -82,10 +82,10 @@ function parseIdentity(identity: string): { holder: string; claim: string } {
 }
 
 /** Parses a Lease. Throws StoreError if it is malformed or belongs to another key. */
-export function readLease(key: string, lease: KubernetesLease): LeaseRead {
+export function parseLease(key: string, lease: KubernetesLease): LeaseSnapshot {
   const { name = '', uid = '', resourceVersion = '', creationTimestamp, annotations } = lease.metadata ?? {}
   const spec = lease.spec ?? {}
-  if (isDigest(name) && annotations?.[KEY] !== key)
+  if (isHashedName(name) && annotations?.[KEY] !== key)
     throw new StoreError(
       `lease "${name}" belongs to another key ("${annotations?.[KEY]}") with the same digest as "${key}", or its annotation ${KEY} was removed: rename the key`,
       PERMANENT,
@@ -177,10 +177,10 @@ function isAnnotation(annotation: unknown): annotation is Annotation {
 }
 
 /** Returns the key of a Lease, or undefined if Holdfast has never written that Lease. */
-export function keyOf({ metadata }: KubernetesLease): string | undefined {
+export function parseLeaseKey({ metadata }: KubernetesLease): string | undefined {
   const { name = '', annotations } = metadata ?? {}
   if (annotations?.[RECORD] === undefined) return undefined
-  const key = isDigest(name) ? annotations[KEY] : fromLeaseName(name)
+  const key = isHashedName(name) ? annotations[KEY] : fromLeaseName(name)
   return key !== undefined && toLeaseName(key) === name ? key : undefined
 }
 
@@ -188,11 +188,11 @@ export function keyOf({ metadata }: KubernetesLease): string | undefined {
  * Builds the Lease to write. `over` is the Lease as it was last read, or null to create a Lease. The result keeps the
  * uid and resourceVersion of `over`, so the server refuses the write if the Lease has changed since that read.
  */
-export function leaseOf(
+export function encodeLease(
   key: string,
   namespace: string,
-  record: ObservedRecord,
-  over: LeaseRead | null,
+  record: StoredRecord,
+  over: LeaseSnapshot | null,
   kind: WriteKind,
   wallMs: number,
 ): KubernetesLease {
@@ -227,7 +227,12 @@ export function leaseOf(
   }
 }
 
-function specOf(record: ObservedRecord, over: LeaseRead | null, kind: WriteKind, wallMs: number): KubernetesLeaseSpec {
+function specOf(
+  record: StoredRecord,
+  over: LeaseSnapshot | null,
+  kind: WriteKind,
+  wallMs: number,
+): KubernetesLeaseSpec {
   const nowUs = Math.floor(wallMs * 1e3)
   const before = over?.lease.spec ?? unheldSpec(toMicroTime(nowUs))
   if (kind === 'other') {

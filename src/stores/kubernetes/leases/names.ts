@@ -34,7 +34,7 @@ export function toLeaseName(key: string): string {
 }
 
 /** Whether the name is a hash. The key is then stored in an annotation. */
-export const isDigest = (name: string): boolean => name.startsWith(DIGEST)
+export const isHashedName = (name: string): boolean => name.startsWith(DIGEST)
 
 /** The inverse of `toLeaseName`. Returns undefined for a hash, and for a name that no key maps to. */
 export function fromLeaseName(name: string): string | undefined {

@@ -9,11 +9,11 @@ import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import type { Random } from '../../../core/random.js'
 import type { LeaseStore, StoreCapabilities } from '../../../protocol/contract.js'
-import { observedStore } from '../../shared/versioned/store.js'
+import { createVersionedStore } from '../../shared/versioned/store.js'
 import type { KubernetesLeases, KubernetesWatch } from '../driver/client.js'
-import { kubernetesRecords } from './entries.js'
+import { createKubernetesBackend } from './backend.js'
 import { checkNamespace } from './names.js'
-import { WatchHub } from './watch.js'
+import { SharedWatch } from './watch.js'
 
 /** Options of `kubernetesStore`. */
 export interface KubernetesStoreOptions {
@@ -84,9 +84,9 @@ export function kubernetesStore(api: KubernetesLeases, options: KubernetesStoreO
   const watch = options.watch ?? ownWatch
   if (watch !== false)
     checkMethods('watch', watch, ['watch'], 'must be a Watch of @kubernetes/client-node: new Watch(config)')
-  const hub = watch === false ? undefined : new WatchHub(watch, namespace, clock)
-  const records = kubernetesRecords(api, namespace, clock, hub)
-  const { isForgettable: _, ...store } = observedStore({
+  const hub = watch === false ? undefined : new SharedWatch(watch, namespace, clock)
+  const records = createKubernetesBackend(api, namespace, clock, hub)
+  const { isForgettable: _, ...store } = createVersionedStore({
     name: 'kubernetes',
     capabilities: { ...kubernetesCapabilities, wakeUp: hub === undefined ? 'poll' : 'push' },
     records,

@@ -20,7 +20,7 @@ interface Listener {
   failed(error: unknown): void
 }
 
-export class WatchHub {
+export class SharedWatch {
   readonly #watch: KubernetesWatch
   readonly #namespace: string
   readonly #clock: Clock
@@ -37,7 +37,7 @@ export class WatchHub {
   }
 
   /** Yields the changes of one Lease until the signal aborts. Throws if the watch fails. */
-  async *changes(name: string, signal: AbortSignal): AsyncGenerator<Change> {
+  async *watchLease(name: string, signal: AbortSignal): AsyncGenerator<Change> {
     const pending: Change[] = []
     let failed: { error: unknown } | undefined
     let wake: (() => void) | undefined

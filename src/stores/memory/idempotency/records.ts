@@ -6,8 +6,8 @@ import { checkOptions } from '../../../core/options.js'
 import type { Records, RecordsCapabilities } from '../../../idempotency/contract.js'
 import * as protocol from '../../../idempotency/protocol.js'
 import { recordsClosedError } from '../../shared/common.js'
-import { leastToken, tokenBeforeFirst } from '../leases/first-token.js'
-import { pruneAsItGrows } from '../leases/pruning.js'
+import { createPruneTrigger } from '../leases/pruning.js'
+import { currentTokenFloor, reserveInitialTokenFloor } from '../leases/token-floor.js'
 
 /** The options of `memoryRecords`. */
 export interface MemoryRecordsOptions {
@@ -39,18 +39,18 @@ export function memoryRecords(options: MemoryRecordsOptions = {}): Records {
   const { clock = systemClock } = options
   const records = new Map<string, protocol.RecordState>()
   let closed = false
-  const countWrite = pruneAsItGrows(records, RUNS_PER_PRUNE, pruneNow)
-  let lastToken = tokenBeforeFirst(clock)
+  const countWrite = createPruneTrigger(records, RUNS_PER_PRUNE, pruneNow)
+  let lastToken = reserveInitialTokenFloor(clock)
 
   /** All keys share one counter. So a key gets a higher token than before even if its record has been deleted. */
   const nextToken = () => {
-    lastToken = Math.max(lastToken + 1, leastToken(clock))
+    lastToken = Math.max(lastToken + 1, currentTokenFloor(clock))
     return lastToken
   }
 
   function step<Answer>(
     key: string,
-    run: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordStep<Answer>,
+    run: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordTransition<Answer>,
   ): Answer {
     if (closed) throw recordsClosedError()
     const { record, answer } = run(records.get(key), clock.monoMs())
@@ -83,7 +83,8 @@ export function memoryRecords(options: MemoryRecordsOptions = {}): Records {
       step(key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs)),
     withdraw: async ({ key, claim }) =>
       step<void>(key, (record, nowMs) => ({ record: protocol.withdraw(record, claim, nowMs), answer: undefined })),
-    inspect: async (key) => step(key, (record, nowMs) => ({ record, answer: protocol.view(key, record, nowMs) })),
+    inspect: async (key) =>
+      step(key, (record, nowMs) => ({ record, answer: protocol.toRecordView(key, record, nowMs) })),
     prune: async () => pruneNow(),
     async close() {
       closed = true

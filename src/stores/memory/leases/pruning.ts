@@ -6,7 +6,11 @@ const GROWTH_FACTOR = 1.5
 const ENTRIES_MIN = 100
 
 /** Returns the function to call before each write. It also prunes after `writesMax` writes, for a map that stops growing. */
-export function pruneAsItGrows(map: ReadonlyMap<string, unknown>, writesMax: number, prune: () => unknown): () => void {
+export function createPruneTrigger(
+  map: ReadonlyMap<string, unknown>,
+  writesMax: number,
+  prune: () => unknown,
+): () => void {
   let writes = 0
   let dueSize = ENTRIES_MIN
   return () => {

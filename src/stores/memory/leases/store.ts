@@ -4,15 +4,15 @@
 import { checkDuration } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { warnUnlessBoolean } from '../../../core/ignored-arguments.js'
-import { byText, KEY_BYTES_MAX } from '../../../core/keys.js'
+import { compareUtf8, KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { systemRandom } from '../../../core/random.js'
 import type { LeaseRecord, LeaseStore, StoreCapabilities } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
 import { closedError, DAY_MS } from '../../shared/common.js'
 import { KeyWatchers } from '../../shared/watches/key-watchers.js'
-import { leastToken, tokenBeforeFirst } from './first-token.js'
-import { pruneAsItGrows } from './pruning.js'
+import { createPruneTrigger } from './pruning.js'
+import { currentTokenFloor, reserveInitialTokenFloor } from './token-floor.js'
 
 /** The options of `memoryStore`. */
 export interface MemoryStoreOptions {
@@ -74,7 +74,7 @@ const GRANTS_PER_PRUNE = 10_000
 export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
   checkOptions(options, ['clock', 'endedRetentionMs', 'retentionMs', 'localHandover', 'successors'])
   const clock = options.clock ?? systemClock
-  const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { endless: true })
+  const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { allowsInfinity: true })
   const givenHandover = options.localHandover ?? options.successors
   warnUnlessBoolean(clock, 'localHandover', givenHandover)
   const localHandover = Boolean(givenHandover)
@@ -87,25 +87,28 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
    * Pruning forgets the token of a key, but the key's next token must still be higher. So `prune` raises this value to
    * the highest token that it forgets, and the tokens of an unknown key start above this value.
    */
-  let prunedToken = tokenBeforeFirst(clock)
-  const countWrite = pruneAsItGrows(states, GRANTS_PER_PRUNE, prune)
+  let prunedToken = reserveInitialTokenFloor(clock)
+  const countWrite = createPruneTrigger(states, GRANTS_PER_PRUNE, prune)
 
-  const rules: protocol.Rules = {
-    nextToken: (previous, floor) => protocol.microsecondToken(previous, floor, leastToken(clock)),
+  const rules: protocol.StoreRules = {
+    nextToken: (previous, floor) => protocol.microsecondToken(previous, floor, currentTokenFloor(clock)),
     endedRetentionMs: checkDuration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, {
-      endless: true,
+      allowsInfinity: true,
     }),
     localHandover,
   }
 
-  const stateOf = (key: string) => states.get(key) ?? protocol.unknownKey(prunedToken)
+  const stateOf = (key: string) => states.get(key) ?? protocol.emptyKeyState(prunedToken)
 
   function checkOpen(): void {
     if (closed) throw closedError('memory')
   }
 
   /** One atomic step on one key. */
-  function step<Answer>(key: string, run: (state: protocol.KeyState, nowMs: number) => protocol.Step<Answer>): Answer {
+  function step<Answer>(
+    key: string,
+    run: (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>,
+  ): Answer {
     checkOpen()
     const before = stateOf(key)
     const nowMs = clock.monoMs()
@@ -120,7 +123,7 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
 
   function prune(pruneOptions: { olderThanMs?: number } = {}): number {
     checkOptions(pruneOptions, ['olderThanMs'])
-    const olderThanMs = checkDuration('olderThanMs', pruneOptions.olderThanMs ?? retentionMs, { endless: true })
+    const olderThanMs = checkDuration('olderThanMs', pruneOptions.olderThanMs ?? retentionMs, { allowsInfinity: true })
     const nowMs = clock.monoMs()
     let count = 0
     for (const [key, state] of states) {
@@ -164,7 +167,7 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
       checkOptions(listOptions, ['prefix', 'free'])
       const { prefix = '', free = false } = listOptions
       checkOpen()
-      for (const key of [...states.keys()].filter((name) => name.startsWith(prefix)).sort(byText)) {
+      for (const key of [...states.keys()].filter((name) => name.startsWith(prefix)).sort(compareUtf8)) {
         const record = protocol.record(key, stateOf(key), clock.monoMs())
         if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
       }

@@ -2,7 +2,7 @@
 
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
-import { noFreeConnection } from '../../shared/full-pool.js'
+import { fullPoolAdvice } from '../../shared/full-pool.js'
 import type { Db, Pool } from './client.js'
 
 export const DUPLICATE_KEY = 11_000
@@ -10,23 +10,23 @@ export const WRITE_CONFLICT = 112
 const MAX_TIME_EXPIRED = 50
 
 /** The code of a server's error, which may be the cause of a StoreError. Classes differ between copies of the driver. */
-export const codeOf = (error: unknown): unknown =>
+export const errorCodeOf = (error: unknown): unknown =>
   Object(error instanceof StoreError ? error.cause : error).code as unknown
 
 /** Whether a command has reached its `maxTimeMS`. With `timeoutMS`, the driver wraps the server's error. */
-export const isTimeExpired = (error: unknown): boolean =>
-  error instanceof Error && (codeOf(error) === MAX_TIME_EXPIRED || isTimeExpired(error.cause))
+export const isMaxTimeExpired = (error: unknown): boolean =>
+  error instanceof Error && (errorCodeOf(error) === MAX_TIME_EXPIRED || isMaxTimeExpired(error.cause))
 
-export const hasLabel = (error: unknown, label: string): boolean =>
+export const hasErrorLabel = (error: unknown, label: string): boolean =>
   (Object(error) as { hasErrorLabel?(label: string): boolean }).hasErrorLabel?.(label) === true
 
 /** If the driver has used up its own attempts at a commit, as after a crash of the primary, its error has no label. */
 export const isUnknownCommit = (error: unknown): boolean =>
   /^Mongo(Network|PoolCleared|ServerSelection)/.test(Object(error).name) ||
-  (hasLabel(error, 'UnknownTransactionCommitResult') && !isTimeExpired(error))
+  (hasErrorLabel(error, 'UnknownTransactionCommitResult') && !isMaxTimeExpired(error))
 
 /** NotWritablePrimary, NotPrimaryNoSecondaryOk and NotPrimaryOrSecondary. */
-export const isNotPrimary = (error: unknown): boolean => [10_107, 13_435, 13_436].includes(codeOf(error) as number)
+export const isNotPrimary = (error: unknown): boolean => [10_107, 13_435, 13_436].includes(errorCodeOf(error) as number)
 
 const FIND_PRIMARY =
   'if this lasts, remove directConnection=true from the URL, so that the driver finds the new primary after a failover'
@@ -53,11 +53,11 @@ const PERMANENT = new Map<unknown, string>([
  * Only the errors above prove that a write was not applied. The driver repeats a write by itself, so even an error that
  * says that no server was found can follow an attempt that reached one.
  */
-export function failure(error: unknown, what: string, writes: boolean): HoldfastError {
+export function toStoreError(error: unknown, what: string, writes: boolean): HoldfastError {
   if (error instanceof HoldfastError) return error
-  const advice = PERMANENT.get(codeOf(error)) ?? PERMANENT.get(Object(error).name)
+  const advice = PERMANENT.get(errorCodeOf(error)) ?? PERMANENT.get(Object(error).name)
   const passing = isNotPrimary(error) ? FIND_PRIMARY : undefined
-  const nextStep = POOL_FULL.test(messageOf(error)) ? noFreeConnection('MongoDB') : (advice ?? passing)
+  const nextStep = POOL_FULL.test(messageOf(error)) ? fullPoolAdvice('MongoDB') : (advice ?? passing)
   // The server quotes the whole command that it rejects.
   const message = messageOf(error).replace(/(?<=^not authorized on \S+) to execute command \{.*/s, '')
   return new StoreError(`${what} failed in MongoDB: ${message}${nextStep === undefined ? '' : `; ${nextStep}`}`, {
@@ -76,7 +76,7 @@ export function explainFullPool(db: Db | undefined): string | undefined {
   // Private API of mongodb: db.client.topology.s.servers and their pools, only to explain a timeout.
   const servers = [...(db?.client?.topology?.s?.servers?.values() ?? [])]
   return servers.some(({ description, pool = {} }) => description?.isWritable && isFull(pool))
-    ? noFreeConnection('MongoDB')
+    ? fullPoolAdvice('MongoDB')
     : undefined
 }
 
@@ -93,9 +93,9 @@ export function timeoutError(db: Db, what: string, writes: boolean): StoreError 
 }
 
 /** A standalone server rejects transactions, and the driver wrongly advises `retryWrites=false`. */
-export function explainStandalone(error: unknown): unknown {
+export function withStandaloneAdvice(error: unknown): unknown {
   // Private API of mongodb: error.originalError, to read the server's own code.
-  if (codeOf(Object(error).originalError ?? error) !== 20) return error
+  if (errorCodeOf(Object(error).originalError ?? error) !== 20) return error
   const message = 'a transaction needs a replica set, and this MongoDB server is standalone: start it with --replSet'
   return new StoreError(message, { outcome: 'none', permanent: true })
 }

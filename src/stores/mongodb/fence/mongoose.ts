@@ -7,7 +7,7 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 import { isPlainObject } from '../../../core/options.js'
 import type { Document, MongodbSession } from '../driver/client.js'
 
-export interface Model {
+export interface MongooseModel {
   readonly base: {
     trusted(filter: object): object
     readonly transactionAsyncLocalStorage?: { getStore(): { session?: MongodbSession } | undefined }
@@ -32,7 +32,7 @@ interface WholeDocument {
 /** Listed by name, because a document's own properties, such as `$isNew`, begin with `$` too. */
 const OPERATOR = /^\$(set|unset|inc|mul|min|max|rename|currentDate|push|pop|pull|pullAll|addToSet|bit)$/
 
-export const isPlain = (value: unknown): value is Document =>
+export const isPlainDocument = (value: unknown): value is Document =>
   typeof value === 'object' && value !== null && isPlainObject(value)
 
 const childrenOf = (schema: Schema): Schema[] => Object.values(schema.discriminators ?? {})
@@ -45,7 +45,7 @@ function canStoreToken(schema: Schema, field: string): boolean {
   return ['Number', 'Double', 'BigInt'].includes(path?.instance ?? '') && !path?.options.immutable
 }
 
-export function checkModel(model: Model, field: string): Model {
+export function checkModel(model: MongooseModel, field: string): MongooseModel {
   // Private API of mongoose: a path's defaultValue, to find a default however it was declared.
   if (model.schema.path(field)?.defaultValue !== undefined) {
     const expected = `must have no default for the field ${field}: save() could replace a stored token with the default`
@@ -64,7 +64,7 @@ export function checkModel(model: Model, field: string): Model {
  * for them only at the top level. Repeating others would do harm: MongoDB rejects a second `$text` or `$near`, and a hook
  * that rebuilds the filter from a repeated `_id` would admit stale writes.
  */
-export function discriminatorConditions(filter: object, { schema }: Model, field: string): Document {
+export function discriminatorConditions(filter: object, { schema }: MongooseModel, field: string): Document {
   const canSelectChild = childrenOf(schema).every((child) => canStoreToken(child, field))
   const isRepeated = ([name, condition]: [string, unknown]): boolean => {
     if (name === schema.get('discriminatorKey')) return canSelectChild && isEquality(condition)
@@ -76,7 +76,7 @@ export function discriminatorConditions(filter: object, { schema }: Model, field
 }
 
 const isEquality = (condition: unknown): boolean =>
-  !isPlain(condition) || '$eq' in condition || (Array.isArray(condition.$in) && condition.$in.length === 1)
+  !isPlainDocument(condition) || '$eq' in condition || (Array.isArray(condition.$in) && condition.$in.length === 1)
 
 /** Whether `value` is a document, or a spread one. Parsed JSON can have the same names, but has no class instances. */
 function isDocument(value: unknown): boolean {
@@ -85,23 +85,25 @@ function isDocument(value: unknown): boolean {
   return typeof state === 'object' && state !== null && !Array.isArray(state) && !isPlainObject(state)
 }
 
-export const isWholeDocument = (value: unknown): value is WholeDocument =>
+export const isHydratedDocument = (value: unknown): value is WholeDocument =>
   isDocument(value) && hasMethods(Object(value), 'toBSON')
 
 /**
  * Returns a document's fields, including an object that the application has emptied, which `toBSON` omits. Mongoose also
  * has an empty object in place of nested fields that were not loaded. That one is left out, because it would erase them.
  */
-export function loadedFields(document: WholeDocument, model: Model): Document {
+export function loadedFields(document: WholeDocument, model: MongooseModel): Document {
   const filled = document.toBSON()
   const schemas = [model.schema, ...childrenOf(model.schema)]
   const isLoaded = (name: string): boolean =>
     schemas.every((one) => one.pathType(name) !== 'nested') || name in filled || document.isModified(name)
-  return Object.fromEntries(Object.entries(unwrapDocument({ ...document }, model)).filter(([name]) => isLoaded(name)))
+  return Object.fromEntries(
+    Object.entries(unwrapSpreadDocument({ ...document }, model)).filter(([name]) => isLoaded(name)),
+  )
 }
 
 /** Mongoose replaces a spread document with its `_doc`, which would drop a token beside it. So this unwraps it first. */
-export function unwrapDocument(fields: Document, { schema }: Model): Document {
+export function unwrapSpreadDocument(fields: Document, { schema }: MongooseModel): Document {
   if (fields.$__ === undefined) return fields
   // Private API of mongoose: a document's _doc, to find its fields after a spread.
   const { $__: _state, _doc: stored, ...beside } = fields

@@ -11,47 +11,50 @@ import type {
   RenewRequest,
 } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
-import { checkDriver } from '../driver/client.js'
-import { Documents, type Snapshot, UPSERT } from '../driver/documents.js'
-import type { MongodbDriver, Request } from '../driver/driver.js'
-import { codeOf, DUPLICATE_KEY } from '../driver/failure.js'
-import { applyRequest, LAYOUT, storing } from './layout.js'
+import { checkDriverVersion } from '../driver/client.js'
+import { type DocumentSnapshot, UPSERT_OPTIONS, VersionedDocuments } from '../driver/documents.js'
+import type { DriverRequest, MongodbDriver } from '../driver/driver.js'
+import { DUPLICATE_KEY, errorCodeOf } from '../driver/failure.js'
+import { applyStoredRequest, buildRequestUpdate, LEASE_LAYOUT } from './layout.js'
 
 /** A lease without waiters, which certainly has not expired before `untilMs` on the local clock. */
 interface Uncontended {
-  readonly snapshot: Snapshot<protocol.KeyState>
+  readonly snapshot: DocumentSnapshot<protocol.KeyState>
   readonly untilMs: number
 }
 
 export class FastPath {
-  readonly documents: Documents<protocol.KeyState>
+  readonly documents: VersionedDocuments<protocol.KeyState>
   readonly #random: Random
   /** The keys that were busy when this process last saw them. */
   readonly #busy = new BoundedMap<Uncontended | null>(10_000)
 
   constructor(driver: MongodbDriver, random: Random) {
-    this.documents = new Documents(driver, { ...LAYOUT, onSettled: this.#remember.bind(this) }, random)
+    this.documents = new VersionedDocuments(driver, { ...LEASE_LAYOUT, onSettled: this.#remember.bind(this) }, random)
     this.#random = random
   }
 
   /** Returns undefined if the acquire needs a whole step. */
-  async acquire(asked: AcquireRequest, request: Request): Promise<protocol.Step<Granted | Refused> | undefined> {
+  async acquire(
+    asked: AcquireRequest,
+    request: DriverRequest,
+  ): Promise<protocol.KeyTransition<Granted | Refused> | undefined> {
     const { key, claim, holder, ttlMs, meta = null, limit = 1, replaces } = asked
     if (limit > 1 || replaces !== undefined || this.#busy.has(key)) return undefined
     const { driver } = this.documents
     const sentMs = driver.clock.monoMs()
-    const filter = { _id: key, format: LAYOUT.format, busy: { $ne: true }, lastEnded: { $ne: claim } }
-    const update = storing({ acquire: { claim, holder, ttlMs, meta } }, { version: this.#random.claim() })
+    const filter = { _id: key, format: LEASE_LAYOUT.format, busy: { $ne: true }, lastEnded: { $ne: claim } }
+    const update = buildRequestUpdate({ acquire: { claim, holder, ttlMs, meta } }, { version: this.#random.claim() })
     try {
       const document = await driver.send({ ...request, writes: true }, (collection, limits, db) => {
-        checkDriver(db)
-        return collection.findOneAndUpdate(filter, update, { ...UPSERT, ...limits })
+        checkDriverVersion(db)
+        return collection.findOneAndUpdate(filter, update, { ...UPSERT_OPTIONS, ...limits })
       })
-      this.#remember(key, this.documents.snapshotOf(key, document), sentMs)
-      return applyRequest(document) as protocol.Step<Granted | Refused>
+      this.#remember(key, this.documents.parseSnapshot(key, document), sentMs)
+      return applyStoredRequest(document) as protocol.KeyTransition<Granted | Refused>
     } catch (error) {
       // If the key is busy, the filter matches nothing, and the upsert collides with the key's document.
-      if (codeOf(error) === DUPLICATE_KEY) return undefined
+      if (errorCodeOf(error) === DUPLICATE_KEY) return undefined
       throw error
     }
   }
@@ -64,7 +67,7 @@ export class FastPath {
    * Stores the renewals in one command, each on its remembered version, and reads the documents back. A lease is
    * missing from the result if its document had another version.
    */
-  async renew(leases: readonly RenewRequest[], request: Request): Promise<Map<RenewRequest, RenewOutcome>> {
+  async renew(leases: readonly RenewRequest[], request: DriverRequest): Promise<Map<RenewRequest, RenewOutcome>> {
     const { documents } = this
     const sentMs = documents.driver.clock.monoMs()
     const version = this.#random.claim()
@@ -74,7 +77,7 @@ export class FastPath {
       const before = this.#busy.get(key)?.snapshot
       if (before === undefined || sent.has(key)) return []
       sent.set(key, lease)
-      const update = storing({ renew: { claim, ttlMs } }, { version, state: JSON.stringify(before.state) })
+      const update = buildRequestUpdate({ renew: { claim, ttlMs } }, { version, state: JSON.stringify(before.state) })
       return { updateOne: { filter: { _id: key, version: before.version }, update } }
     })
     const outcomes = new Map<RenewRequest, RenewOutcome>()
@@ -93,18 +96,22 @@ export class FastPath {
   }
 
   /** Swaps on the remembered version. Returns undefined if the release needs a whole step. */
-  async release(key: string, claim: string, request: Request): Promise<protocol.Step<ReleaseOutcome> | undefined> {
+  async release(
+    key: string,
+    claim: string,
+    request: DriverRequest,
+  ): Promise<protocol.KeyTransition<ReleaseOutcome> | undefined> {
     const known = this.#busy.get(key)
     if (known?.snapshot.state.claim !== claim || this.documents.driver.clock.monoMs() >= known.untilMs) return undefined
     this.#busy.delete(key)
     const { state, nowMs } = known.snapshot
     const step = protocol.release(state, claim, nowMs)
-    if ((await this.documents.swap(key, request, known.snapshot, step.state)) === undefined) return undefined
+    if ((await this.documents.compareAndSwap(key, request, known.snapshot, step.state)) === undefined) return undefined
     if (!protocol.isForgettable(step.state, nowMs)) this.#busy.set(key, null)
     return step
   }
 
-  #remember(key: string, snapshot: Snapshot<protocol.KeyState>, sentMs: number): void {
+  #remember(key: string, snapshot: DocumentSnapshot<protocol.KeyState>, sentMs: number): void {
     const { state, nowMs } = snapshot
     const isUncontended = protocol.isHeldExclusively(state, nowMs) && state.queue.length === 0
     if (protocol.isForgettable(state, nowMs)) this.#busy.delete(key)

@@ -3,22 +3,22 @@
 import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
 import type { Document } from '../driver/client.js'
-import type { Layout } from '../driver/documents.js'
-import { microsecondsOf } from '../driver/prune.js'
+import type { DocumentLayout } from '../driver/documents.js'
+import { toMicroseconds } from '../driver/prune.js'
 
-export const RULES: protocol.Rules = {
-  nextToken: (previous, _floor, nowMs) => protocol.microsecondToken(previous, 0, microsecondsOf(nowMs)),
+export const STORE_RULES: protocol.StoreRules = {
+  nextToken: (previous, _floor, nowMs) => protocol.microsecondToken(previous, 0, toMicroseconds(nowMs)),
   endedRetentionMs: protocol.ENDED_RETENTION_MS,
 }
 
 const storedState = ({ state }: Document): protocol.KeyState =>
-  typeof state === 'string' ? JSON.parse(state) : protocol.unknownKey()
+  typeof state === 'string' ? JSON.parse(state) : protocol.emptyKeyState()
 
 /** What the fast path stores as `request`. */
 type StoredRequest = { readonly acquire: Omit<AcquireRequest, 'key'> } | { readonly renew: Omit<RenewRequest, 'key'> }
 
 /** The update that stores a request, with its time of arrival. */
-export const storing = (request: StoredRequest, fields: object): Document => ({
+export const buildRequestUpdate = (request: StoredRequest, fields: object): Document => ({
   $set: { ...fields, busy: true, request: JSON.stringify(request) },
   $currentDate: { stamp: true, requestedAt: true },
 })
@@ -28,16 +28,16 @@ export const storing = (request: StoredRequest, fields: object): Document => ({
  * the resulting state. Every reader applies the request to the stored state, and gets the same result. The next swap
  * removes the request.
  */
-export function applyRequest(document: Document): protocol.Step<unknown> {
+export function applyStoredRequest(document: Document): protocol.KeyTransition<unknown> {
   const request: StoredRequest = JSON.parse(String(document.request))
   const [state, nowMs] = [storedState(document), Number(document.requestedAt)]
   if ('renew' in request) return protocol.renew(state, request.renew, nowMs)
-  return protocol.acquire(state, { ...request.acquire, key: String(document._id) }, nowMs, RULES)
+  return protocol.acquire(state, { ...request.acquire, key: String(document._id) }, nowMs, STORE_RULES)
 }
 
-export const LAYOUT: Layout<protocol.KeyState> = {
+export const LEASE_LAYOUT: DocumentLayout<protocol.KeyState> = {
   format: 'holdfast lease 1',
-  decode: (document) => (document.request ? applyRequest(document).state : storedState(document)),
+  decode: (document) => (document.request ? applyStoredRequest(document).state : storedState(document)),
   encode: (state, nowMs) => ({
     state: JSON.stringify(state),
     request: null,

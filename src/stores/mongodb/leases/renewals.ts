@@ -2,11 +2,11 @@
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { JobQueue } from '../../../core/job-queue.js'
-import { chunks, groupBy } from '../../../core/lists.js'
+import { groupBy, splitIntoChunks } from '../../../core/lists.js'
 import { memoize } from '../../../core/maps.js'
 import type { RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
 import { renewEach } from '../../shared/common.js'
-import type { Request } from '../driver/driver.js'
+import type { DriverRequest } from '../driver/driver.js'
 import type { FastPath } from './fast-path.js'
 
 /** Leaves most of the driver's default pool of 100 connections to the application. */
@@ -15,7 +15,7 @@ const PORTION = 50
 /** No portion starts after this share of its call's timeout. The client sends the remaining renewals again. */
 const START_WITHIN = 0.5
 
-export class Renewals {
+export class RenewalBatcher {
   readonly #queue = new JobQueue(AT_ONCE)
   readonly #fastPath: FastPath
   readonly #clock: Clock
@@ -28,7 +28,7 @@ export class Renewals {
   /** `step` renews a lease that the fast path cannot. */
   send(
     leases: readonly RenewRequest[],
-    request: Request,
+    request: DriverRequest,
     timeoutMs: number | undefined,
     step: (lease: RenewRequest) => Promise<RenewOutcome>,
   ): Promise<RenewOutcome[]> {
@@ -42,7 +42,7 @@ export class Renewals {
 
     const portions = new Map<RenewRequest, Promise<Map<RenewRequest, RenewOutcome>>>()
     const uncontended = leases.filter((lease) => this.#fastPath.canRenew(lease))
-    for (const portion of chunks(uncontended, PORTION)) {
+    for (const portion of splitIntoChunks(uncontended, PORTION)) {
       const outcomes = inTurn(() => this.#renewPortion(portion, request))
       for (const lease of portion) portions.set(lease, outcomes)
     }
@@ -68,7 +68,10 @@ export class Renewals {
    * After a timeout, the client repeats renewals that are still in flight, and these find a new version. Without the
    * second attempt each would need a whole step, which would slow a slow server further.
    */
-  async #renewPortion(portion: readonly RenewRequest[], request: Request): Promise<Map<RenewRequest, RenewOutcome>> {
+  async #renewPortion(
+    portion: readonly RenewRequest[],
+    request: DriverRequest,
+  ): Promise<Map<RenewRequest, RenewOutcome>> {
     const first = await this.#fastPath.renew(portion, request)
     const left = portion.filter((lease) => !first.has(lease) && this.#fastPath.canRenew(lease))
     return new Map([...first, ...(await this.#fastPath.renew(left, request))])

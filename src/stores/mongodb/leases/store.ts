@@ -5,21 +5,21 @@ import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
-import { explainTimeout } from '../../../core/store-call.js'
+import { setTimeoutReason } from '../../../core/store-call.js'
 import type { CallOptions, LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
-import { checkingOptions } from '../../shared/call-options.js'
+import { withOptionChecks } from '../../shared/call-options.js'
 import { closedError, DAY_MS } from '../../shared/common.js'
-import { Pruning, pruneAll } from '../../shared/pruning.js'
+import { Pruner, pruneAll } from '../../shared/pruning.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
 import type { MongodbDatabase } from '../driver/client.js'
-import { MongodbDriver, type Request } from '../driver/driver.js'
+import { type DriverRequest, MongodbDriver } from '../driver/driver.js'
 import { explainFullPool } from '../driver/failure.js'
-import { type Expiry, pruningOf } from '../driver/prune.js'
+import { type PrunePolicy, prunableDocuments } from '../driver/prune.js'
 import { FastPath } from './fast-path.js'
-import { RULES } from './layout.js'
-import { Renewals } from './renewals.js'
-import { Waiters } from './waiters.js'
+import { STORE_RULES } from './layout.js'
+import { RenewalBatcher } from './renewals.js'
+import { WaiterPoller } from './waiters.js'
 
 /** The options of `mongodbStore`. */
 export interface MongodbStoreOptions {
@@ -81,13 +81,16 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
   const { collection = DEFAULT_COLLECTION, clock = systemClock, random = systemRandom } = options
   const driver = new MongodbDriver(db, collection, clock)
   const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
-  const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? RULES.endedRetentionMs)
-  const rules = { ...RULES, endedRetentionMs }
+  const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? STORE_RULES.endedRetentionMs)
+  const rules = { ...STORE_RULES, endedRetentionMs }
   const fastPath = new FastPath(driver, random)
   const { documents } = fastPath
-  const pruning = new Pruning(pruningOf(documents, expiryAfter(retentionMs)), { clock, name: 'the leases in MongoDB' })
-  const renewals = new Renewals(fastPath, clock)
-  const waiters = new Waiters(documents, random)
+  const pruning = new Pruner(prunableDocuments(documents, expiryAfter(retentionMs)), {
+    clock,
+    name: 'the leases in MongoDB',
+  })
+  const renewals = new RenewalBatcher(fastPath, clock)
+  const waiters = new WaiterPoller(documents, random)
   // A change stream would be faster, but occupies a connection of the pool and needs a replica set.
   const watches = new PolledWatches({
     clock,
@@ -98,31 +101,31 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
   })
   let closed = false
 
-  function begin(what: string, call?: CallOptions): Request {
+  function begin(what: string, call?: CallOptions): DriverRequest {
     if (closed) throw closedError('mongodb')
-    return driver.request(what, call)
+    return driver.createRequest(what, call)
   }
 
   /** Wakes the waiters of this process that a stored step names. */
-  function finish<Answer>(key: string, { answer, wake = [] }: protocol.Step<Answer>): Answer {
-    waiters.forget(key)
+  function finish<Answer>(key: string, { answer, wake = [] }: protocol.KeyTransition<Answer>): Answer {
+    waiters.forgetSnapshot(key)
     for (const claim of wake) watches.wake(key, claim)
     return answer
   }
 
   async function step<Answer>(
     key: string,
-    request: Request,
-    decide: (state: protocol.KeyState, nowMs: number) => protocol.Step<Answer>,
+    request: DriverRequest,
+    decide: (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>,
   ): Promise<Answer> {
-    const done = await documents.step(key, request, (before, nowMs) => {
+    const done = await documents.runStep(key, request, (before, nowMs) => {
       const decided = decide(before, nowMs)
       return { state: decided.state, answer: decided }
     })
     return finish(key, done)
   }
 
-  return checkingOptions<MongodbStore>({
+  return withOptionChecks<MongodbStore>({
     name: 'mongodb',
     contract: 1,
     capabilities: mongodbCapabilities,
@@ -130,7 +133,7 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
     async acquire(asked, call) {
       const request = begin('an acquire', call)
       const { key } = asked
-      const refused = await waiters.repeat(asked, call)
+      const refused = await waiters.refreshQueueEntry(asked, call)
       if (refused !== undefined) return refused
       const fast = await fastPath.acquire(asked, request)
       const answer = fast
@@ -141,7 +144,7 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
     },
 
     async renew(leases, call) {
-      explainTimeout(call, () => explainFullPool(driver.db))
+      setTimeoutReason(call, () => explainFullPool(driver.db))
       const request = begin('a renewal', call)
       return renewals.send(leases, request, call?.timeoutMs, (lease) =>
         step(lease.key, request, (state, nowMs) => protocol.renew(state, lease, nowMs)),
@@ -188,11 +191,11 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
 
     watch: (key, { claim, signal }) => watches.watch(key, claim, signal),
 
-    timeMs: async (_key, call) => driver.timeMs(begin('a reading of the clock', call)),
+    timeMs: async (_key, call) => driver.readServerTimeMs(begin('a reading of the clock', call)),
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
       begin('pruning')
-      return pruneAll(pruningOf(documents, expiryAfter(checkInteger('olderThanMs', olderThanMs)), call))
+      return pruneAll(prunableDocuments(documents, expiryAfter(checkInteger('olderThanMs', olderThanMs)), call))
     },
 
     async close() {
@@ -203,9 +206,9 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
   })
 }
 
-const expiryAfter = (retentionMs: number): Expiry<protocol.KeyState> => ({
-  field: 'stamp',
-  dueAt: (nowMs) => new Date(Math.max(0, nowMs - retentionMs)),
+const expiryAfter = (retentionMs: number): PrunePolicy<protocol.KeyState> => ({
+  indexedField: 'stamp',
+  cutoffAt: (nowMs) => new Date(Math.max(0, nowMs - retentionMs)),
   canDelete: protocol.isForgettable,
   tokenOf: ({ token }) => token,
 })

@@ -1,10 +1,10 @@
 // Reads which tables and triggers of a change log are installed.
 import type { Executor } from '../../shared/sql/driver.js'
-import type { Condition } from '../../shared/sql/schema.js'
-import { missingTables, namesIn } from '../driver/catalog.js'
-import { textOf } from '../driver/client.js'
-import { classify } from '../driver/failure.js'
-import type { OwnTables } from './sql.js'
+import type { TablesStatus } from '../../shared/sql/schema.js'
+import { findMissingTables, listObjectNames } from '../driver/catalog.js'
+import { toText } from '../driver/client.js'
+import { classifyError } from '../driver/failure.js'
+import type { ChangeLogTables } from './sql.js'
 
 const TRIGGER_SUFFIX = /^_[0-9a-f]{12}_(insert|update|delete)$/
 
@@ -26,13 +26,13 @@ export interface InstalledTrigger {
 const isOwnTrigger = (name: string, trigger: string): boolean =>
   trigger.startsWith(name) && TRIGGER_SUFFIX.test(trigger.slice(name.length))
 
-export async function textRows(executor: Executor, sql: string): Promise<string[][]> {
-  return (await executor.query(sql)).rows.map((row) => row.map(textOf))
+export async function queryAsText(executor: Executor, sql: string): Promise<string[][]> {
+  return (await executor.query(sql)).rows.map((row) => row.map(toText))
 }
 
 /** Returns the triggers of the change log `logName`, on all tables. */
-export async function installedTriggers(executor: Executor, logName: string): Promise<InstalledTrigger[]> {
-  const rows = await textRows(
+export async function readInstalledTriggers(executor: Executor, logName: string): Promise<InstalledTrigger[]> {
+  const rows = await queryAsText(
     executor,
     `SELECT trigger_name, event_object_table, LOWER(event_manipulation) AS event, definer,
       CAST(UNIX_TIMESTAMP(created) AS CHAR) AS created, action_statement
@@ -46,10 +46,10 @@ export async function installedTriggers(executor: Executor, logName: string): Pr
 }
 
 /** Returns all accounts as `user@host`, or undefined if this user may not list them. */
-export function knownAccounts(executor: Executor): Promise<string[] | undefined> {
-  return textRows(executor, 'SELECT user, host FROM mysql.user LIMIT 1000000').then(
+export function readAccounts(executor: Executor): Promise<string[] | undefined> {
+  return queryAsText(executor, 'SELECT user, host FROM mysql.user LIMIT 1000000').then(
     (rows) => rows.map((row) => row.join('@')),
-    (error) => (classify(error) === 'denied' ? undefined : Promise.reject(error)),
+    (error) => (classifyError(error) === 'denied' ? undefined : Promise.reject(error)),
   )
 }
 
@@ -60,10 +60,13 @@ export function knownAccounts(executor: Executor): Promise<string[] | undefined>
  * Another process may be installing the log at this moment, first the tables and then the triggers. So the triggers are
  * read first. In the other order, this function could see no tables, then see new triggers, and report a loss.
  */
-export async function inspectLog(executor: Executor, { name, log }: Omit<OwnTables, 'inbox'>): Promise<Condition> {
-  const triggers = await namesIn(executor, 'triggers', undefined, name)
+export async function inspectChangeLog(
+  executor: Executor,
+  { name, log }: Omit<ChangeLogTables, 'inbox'>,
+): Promise<TablesStatus> {
+  const triggers = await listObjectNames(executor, 'triggers', undefined, name)
   const logName = `${name}_log`
-  const missing = await missingTables(executor, undefined, [name, logName])
+  const missing = await findMissingTables(executor, undefined, [name, logName])
   const isEmptied =
     !missing.includes(logName) && (await executor.query(`SELECT 1 FROM ${log} WHERE number = 0`)).rows.length === 0
   return {

@@ -4,23 +4,31 @@
 // the cache is following (`later`).
 import { checkColumnsExist } from '../../../cache/follow/columns.js'
 import { digest } from '../../../cache/follow/digest.js'
-import { warnOutdated, whileLocked } from '../../../cache/follow/repair.js'
+import { retryWhileLocked, warnOutdatedTriggers } from '../../../cache/follow/repair.js'
 import { LOSS_RECORD } from '../../../cache/follow/sql-log.js'
-import type { Inspection } from '../../../cache/follow/types.js'
+import type { TableInspection } from '../../../cache/follow/types.js'
 import { systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
-import { Database } from '../../shared/sql/database.js'
-import { type Executor, executorFor } from '../../shared/sql/driver.js'
-import type { Schema } from '../../shared/sql/schema.js'
-import type { Answer } from '../driver/client.js'
-import { errnoOf } from '../driver/failure.js'
+import { ManagedDatabase } from '../../shared/sql/database.js'
+import { createExecutor, type Executor } from '../../shared/sql/driver.js'
+import type { FeatureSchema } from '../../shared/sql/schema.js'
+import type { MysqlResult } from '../driver/client.js'
+import { errorCodeOf } from '../driver/failure.js'
 import type { MysqlDriver } from '../driver/mysql2.js'
-import { identifier, NOW, textSql } from '../driver/names.js'
-import { type InstalledTrigger, inspectLog, installedTriggers, knownAccounts, textRows } from './catalog.js'
-import { FIRST_ID, type FollowedTable, gapSql, LEFT_OUT, type OwnTables, tablesSql, wantedTriggers } from './sql.js'
-import { inTurn, TurnTakenError } from './turn.js'
+import { NOW_US_SQL, quoteIdentifier, quoteLiteral } from '../driver/names.js'
+import { type InstalledTrigger, inspectChangeLog, queryAsText, readAccounts, readInstalledTriggers } from './catalog.js'
+import { TurnTakenError, withGaleraMutex } from './galera-mutex.js'
+import {
+  buildTriggers,
+  type ChangeLogTables,
+  createChangeTablesSql,
+  FIRST_INBOX_ID,
+  type FollowedTable,
+  recordGapSql,
+  UNRECORDED_TYPES,
+} from './sql.js'
 
-export const CALL = { label: 'a statement of the change log', timeoutMs: 30_000 }
+export const CHANGE_LOG_CALL = { label: 'a statement of the change log', timeoutMs: 30_000 }
 /**
  * How long a CREATE or DROP waits for a table's lock. The application's writes to that table are blocked during the
  * wait, so this is the lowest value that MySQL allows.
@@ -29,9 +37,9 @@ const LOCK_WAIT_SECONDS = 1
 const LOCK_WAIT_TIMEOUT = 1205
 /** Galera aborts a statement with this error, even a read of the catalog, if it delays another node's DDL. */
 const DEADLOCK = 1213
-const isAborted = (error: unknown): boolean => errnoOf(error) === DEADLOCK
+const isAborted = (error: unknown): boolean => errorCodeOf(error) === DEADLOCK
 const isLocked = (error: unknown): boolean =>
-  errnoOf(error) === LOCK_WAIT_TIMEOUT || isAborted(error) || error instanceof TurnTakenError
+  errorCodeOf(error) === LOCK_WAIT_TIMEOUT || isAborted(error) || error instanceof TurnTakenError
 
 /** The difference between the installed and the wanted triggers of one table. */
 interface Plan {
@@ -43,35 +51,35 @@ interface Plan {
   readonly isRecorded: boolean
 }
 
-export class Installation {
-  readonly database: Database<Answer>
+export class ChangeLogInstallation {
+  readonly database: ManagedDatabase<MysqlResult>
   readonly recordedNames = new Map<string, string>()
   readonly allColumns = new Map<string, readonly string[]>()
   readonly #driver: MysqlDriver
-  readonly #catalog: Executor<Answer>
-  readonly #own: OwnTables
+  readonly #catalog: Executor<MysqlResult>
+  readonly #own: ChangeLogTables
   readonly #tables: readonly string[]
   readonly #columns: ReadonlyMap<string, readonly string[]>
   #hasWarned = false
 
   constructor(
     driver: MysqlDriver,
-    own: OwnTables,
+    own: ChangeLogTables,
     tables: readonly string[],
     columns: ReadonlyMap<string, readonly string[]>,
   ) {
     this.#driver = driver
-    const { query } = executorFor(driver, CALL)
-    this.#catalog = { query: (...args) => whileLocked(systemClock, isAborted, () => query(...args)) }
+    const { query } = createExecutor(driver, CHANGE_LOG_CALL)
+    this.#catalog = { query: (...args) => retryWhileLocked(systemClock, isAborted, () => query(...args)) }
     this.#own = own
     this.#tables = tables
     this.#columns = columns
-    const schema: Schema = {
+    const schema: FeatureSchema = {
       name: 'the tables of the change log',
       loss: 'Recorded changes were lost, so the caches that follow this log are cleared',
-      inspect: (executor) => inspectLog(executor, own),
+      inspect: (executor) => inspectChangeLog(executor, own),
       create: async () => {
-        const { missing, wasInstalled } = await inspectLog(this.#catalog, own)
+        const { missing, wasInstalled } = await inspectChangeLog(this.#catalog, own)
         // A restore that has just brought the inbox back drops the log next, and fails if Holdfast recreates it.
         if (missing.length === 0) return
         // If the inbox was lost, it may have held changes that no cache has read. The log is then emptied. Each cache
@@ -79,13 +87,14 @@ export class Installation {
         const emptiesLog = wasInstalled && missing.includes(own.name)
         // A trigger may have tried to write to the missing inbox. The trigger's transaction then holds a lock on the
         // inbox's name until the transaction ends. CREATE TABLE can time out on that lock, so it is retried.
-        const run = (): Promise<void> => driver.define(CALL.label, tablesSql(own, { emptiesLog }), LOCK_WAIT_SECONDS)
-        await whileLocked(systemClock, isLocked, run)
+        const run = (): Promise<void> =>
+          driver.runDdl(CHANGE_LOG_CALL.label, createChangeTablesSql(own, { emptiesLog }), LOCK_WAIT_SECONDS)
+        await retryWhileLocked(systemClock, isLocked, run)
       },
       // Existing tables need no update. Without this method, `install` would call `create` and not wait for a restore.
       update: async () => 'usable',
     }
-    this.database = new Database(driver, schema, { migrate: true, clock: systemClock })
+    this.database = new ManagedDatabase(driver, schema, { migrate: true, clock: systemClock })
   }
 
   async repair(when: 'start' | 'later'): Promise<void> {
@@ -93,7 +102,7 @@ export class Installation {
     const absent = this.#tables.find((name) => !plans.some((plan) => plan.name === name))
     if (when === 'start' && absent !== undefined) throw notATable(absent)
     for (const { name, table } of plans) {
-      const names = table.columns.filter(([, type = '']) => !LEFT_OUT.test(type)).map(([column = '']) => column)
+      const names = table.columns.filter(([, type = '']) => !UNRECORDED_TYPES.test(type)).map(([column = '']) => column)
       if (when === 'start') checkColumnsExist(name, this.#columns.get(name), names)
       this.recordedNames.set(name, table.name)
       this.allColumns.set(
@@ -103,17 +112,19 @@ export class Installation {
     }
 
     const script = plans.flatMap(({ statements }) => statements)
-    if ((await inspectLog(this.#catalog, this.#own)).missing.length > 0) {
+    if ((await inspectChangeLog(this.#catalog, this.#own)).missing.length > 0) {
       await this.database.install().catch((error) => {
-        throw this.#explain(error, [...tablesSql(this.#own), ...script])
+        throw this.#explain(error, [...createChangeTablesSql(this.#own), ...script])
       })
     }
     await this.#recordTruncation()
     const failures: unknown[] = []
     for (const { statements } of plans.filter((plan) => plan.statements.length > 0)) {
-      const define = (): Promise<void> => this.#driver.define(CALL.label, statements, LOCK_WAIT_SECONDS)
-      const run = (): Promise<void> => inTurn(this.database.executor(CALL), this.#own.log, define)
-      await (when === 'start' ? whileLocked(systemClock, isLocked, run) : run()).catch((error) => failures.push(error))
+      const define = (): Promise<void> => this.#driver.runDdl(CHANGE_LOG_CALL.label, statements, LOCK_WAIT_SECONDS)
+      const run = (): Promise<void> => withGaleraMutex(this.database.executor(CHANGE_LOG_CALL), this.#own.log, define)
+      await (when === 'start' ? retryWhileLocked(systemClock, isLocked, run) : run()).catch((error) =>
+        failures.push(error),
+      )
     }
     if (failures.length > 0) {
       const failure = this.#explain(failures[0], script)
@@ -122,13 +133,13 @@ export class Installation {
       // tries to recreate up-to-date triggers, as a precaution, if another account defined them. This process may lack
       // the right to recreate them. So warn only if the triggers are really outdated.
       const isOutdated = (await this.#plan('later')).some(({ statements }) => statements.length > 0)
-      if (isOutdated && !this.#hasWarned) warnOutdated(systemClock, this.#tables, failure)
+      if (isOutdated && !this.#hasWarned) warnOutdatedTriggers(systemClock, this.#tables, failure)
     }
     this.#hasWarned = failures.length > 0
     if (absent !== undefined) throw notATable(absent)
   }
 
-  async inspect(): Promise<Inspection> {
+  async inspect(): Promise<TableInspection> {
     const plans = await this.#plan('later')
     const described = plans.map(({ table, triggers }) => [
       table.columns,
@@ -146,12 +157,13 @@ export class Installation {
   async #recordTruncation(): Promise<void> {
     const { inbox } = this.#own
     const { query } = this.#catalog
-    const [[, definition = ''] = []] = await textRows(this.#catalog, `SHOW CREATE TABLE ${inbox}`)
-    if (Number(/ AUTO_INCREMENT=(\d+)/.exec(definition)?.[1]) >= FIRST_ID) return
+    const [[, definition = ''] = []] = await queryAsText(this.#catalog, `SHOW CREATE TABLE ${inbox}`)
+    if (Number(/ AUTO_INCREMENT=(\d+)/.exec(definition)?.[1]) >= FIRST_INBOX_ID) return
     // With some values of sql_mode, SHOW CREATE TABLE omits AUTO_INCREMENT. To learn the next id for certain, insert a
     // dummy record that the caches ignore.
-    const { insertId } = await query(`INSERT INTO ${inbox} (at_us, record) VALUES (${NOW}, '["-"]')`)
-    if (insertId < FIRST_ID) await query(`INSERT IGNORE INTO ${inbox} VALUES (${NOW}, ${NOW}, ${textSql(LOSS_RECORD)})`)
+    const { insertId } = await query(`INSERT INTO ${inbox} (at_us, record) VALUES (${NOW_US_SQL}, '["-"]')`)
+    if (insertId < FIRST_INBOX_ID)
+      await query(`INSERT IGNORE INTO ${inbox} VALUES (${NOW_US_SQL}, ${NOW_US_SQL}, ${quoteLiteral(LOSS_RECORD)})`)
   }
 
   /**
@@ -162,8 +174,8 @@ export class Installation {
     const plans = await this.#plan(when)
     const unrecorded = plans.filter(({ isRecorded }) => !isRecorded)
     if (when === 'start' || unrecorded.length === 0) return plans
-    const reads = unrecorded.map(({ table }) => `SELECT 1 FROM ${identifier('table', table.name)} LIMIT 1`)
-    await this.#driver.define(CALL.label, reads, LOCK_WAIT_SECONDS).catch((error: unknown) => {
+    const reads = unrecorded.map(({ table }) => `SELECT 1 FROM ${quoteIdentifier('table', table.name)} LIMIT 1`)
+    await this.#driver.runDdl(CHANGE_LOG_CALL.label, reads, LOCK_WAIT_SECONDS).catch((error: unknown) => {
       if (isLocked(error)) throw error
     })
     await this.database.awaitRestore(true)
@@ -173,13 +185,13 @@ export class Installation {
   /** Returns a plan for each followed table that exists. */
   async #plan(when: 'start' | 'later'): Promise<Plan[]> {
     const catalog = this.#catalog
-    const [[database, user, ignoresCase] = []] = await textRows(
+    const [[database, user, ignoresCase] = []] = await queryAsText(
       catalog,
       'SELECT DATABASE() AS db, CURRENT_USER() AS account, @@lower_case_table_names > 0 AS ignores_case',
     )
     const fold = (name: string): string => (ignoresCase === '1' ? name.toLowerCase() : name)
-    const installed = await installedTriggers(catalog, this.#own.name)
-    const accounts = installed.some(({ definer }) => definer !== user) ? await knownAccounts(catalog) : undefined
+    const installed = await readInstalledTriggers(catalog, this.#own.name)
+    const accounts = installed.some(({ definer }) => definer !== user) ? await readAccounts(catalog) : undefined
     const isDropped = (definer: string): boolean => accounts?.includes(definer) === false
     // A trigger runs with the rights of its definer, the account that created it. If that account has been dropped, the
     // trigger fails. This process may lack the right to list accounts, and then cannot tell whether a definer still
@@ -195,9 +207,9 @@ export class Installation {
         (await this.#find(name)) ?? (isQualified ? await this.#find(name.slice(`${database}.`.length)) : undefined)
       if (table === undefined) continue
       const triggers = installed.filter((trigger) => fold(trigger.table) === fold(table.name))
-      const wanted = wantedTriggers(this.#own, table, this.#columns.get(name))
-      const whole = wantedTriggers(this.#own, table, undefined)
-      const drop = (trigger: string): string => `DROP TRIGGER IF EXISTS ${identifier('trigger', trigger)}`
+      const wanted = buildTriggers(this.#own, table, this.#columns.get(name))
+      const whole = buildTriggers(this.#own, table, undefined)
+      const drop = (trigger: string): string => `DROP TRIGGER IF EXISTS ${quoteIdentifier('trigger', trigger)}`
       const statements = wanted.flatMap((trigger, i) => {
         // A trigger with this name may be on a different table, because a renamed table keeps its triggers.
         const namesake = installed.find((other) => other.name === trigger.name)
@@ -211,7 +223,7 @@ export class Installation {
         const isSound = triggers.includes(namesake) && !isDropped(namesake.definer) && !isInDoubt(namesake.definer)
         return isSound && namesake.label === label ? [] : [drop(trigger.name), sql]
       })
-      if (statements.length > 0) statements.push(gapSql(this.#own, table.name))
+      if (statements.length > 0) statements.push(recordGapSql(this.#own, table.name))
       const obsolete = triggers.filter((trigger) => !wanted.some((one) => one.name === trigger.name))
       const records = ({ body, definer, label }: InstalledTrigger, i: number): boolean =>
         body.includes(`'${Buffer.from(table.name).toString('hex')}'`) &&
@@ -229,10 +241,10 @@ export class Installation {
   }
 
   async #find(name: string): Promise<FollowedTable | undefined> {
-    const columns = await textRows(
+    const columns = await queryAsText(
       this.#catalog,
       `SELECT column_name, data_type, column_type FROM information_schema.columns
-      WHERE table_schema = DATABASE() AND table_name = ${textSql(name)} ORDER BY ordinal_position`,
+      WHERE table_schema = DATABASE() AND table_name = ${quoteLiteral(name)} ORDER BY ordinal_position`,
     )
     return columns.length === 0 ? undefined : { name, columns }
   }

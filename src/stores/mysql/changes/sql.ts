@@ -5,19 +5,19 @@
 // The log uses InnoDB, so with GTIDs (the default in MySQL 9.6), the triggers make writes to a MyISAM table fail.
 import { createHash } from 'node:crypto'
 import { digest } from '../../../cache/follow/digest.js'
-import { identifier, NOW, textSql } from '../driver/names.js'
+import { NOW_US_SQL, quoteIdentifier, quoteLiteral } from '../driver/names.js'
 
 const ROWS = { insert: ['NEW'], update: ['OLD', 'NEW'], delete: ['OLD'] }
 /** Columns of these types could exceed `max_allowed_packet`, and so make the application's write fail. */
-export const LEFT_OUT = /blob|mediumtext|longtext|json|geom|point|linestring|polygon|vector/
+export const UNRECORDED_TYPES = /blob|mediumtext|longtext|json|geom|point|linestring|polygon|vector/
 const NO_SUCH_TABLE = 1146
 /**
  * The ids of the inbox (the table that the triggers write to) start here. TRUNCATE resets them to 1, so a lower id
  * reveals that the inbox was truncated.
  */
-export const FIRST_ID = 10 ** 15
+export const FIRST_INBOX_ID = 10 ** 15
 
-export interface OwnTables {
+export interface ChangeLogTables {
   readonly name: string
   readonly inbox: string
   readonly log: string
@@ -29,7 +29,7 @@ export interface FollowedTable {
   readonly columns: readonly (readonly string[])[]
 }
 
-export interface WantedTrigger {
+export interface TriggerDefinition {
   readonly name: string
   readonly event: string
   /**
@@ -40,29 +40,29 @@ export interface WantedTrigger {
   readonly sql: string
 }
 
-export const tablesSql = ({ inbox, log }: OwnTables, { emptiesLog = false } = {}): string[] => [
+export const createChangeTablesSql = ({ inbox, log }: ChangeLogTables, { emptiesLog = false } = {}): string[] => [
   `CREATE TABLE IF NOT EXISTS ${inbox}
   (id BIGINT AUTO_INCREMENT PRIMARY KEY, at_us BIGINT NOT NULL, record LONGBLOB NOT NULL)
-  ENGINE = InnoDB AUTO_INCREMENT = ${FIRST_ID}`,
+  ENGINE = InnoDB AUTO_INCREMENT = ${FIRST_INBOX_ID}`,
   `CREATE TABLE IF NOT EXISTS ${log}
   (number BIGINT PRIMARY KEY, at_us BIGINT NOT NULL, records LONGBLOB NOT NULL) ENGINE = InnoDB`,
   ...(emptiesLog ? [`DELETE FROM ${log} WHERE number >= 0`] : []),
-  `INSERT IGNORE INTO ${log} VALUES (0, ${NOW}, '[]')`,
+  `INSERT IGNORE INTO ${log} VALUES (0, ${NOW_US_SQL}, '[]')`,
 ]
 
-const recordSql = ({ inbox }: OwnTables, table: string, rows: string): string =>
-  `INSERT INTO ${inbox} (at_us, record) VALUES (${NOW}, JSON_ARRAY(${textSql(table)}, ${rows}))`
+const recordSql = ({ inbox }: ChangeLogTables, table: string, rows: string): string =>
+  `INSERT INTO ${inbox} (at_us, record) VALUES (${NOW_US_SQL}, JSON_ARRAY(${quoteLiteral(table)}, ${rows}))`
 
 /** Returns an INSERT that tells the caches that any row of the table may have changed without being recorded. */
-export const gapSql = (own: OwnTables, table: string): string => recordSql(own, table, 'NULL')
+export const recordGapSql = (own: ChangeLogTables, table: string): string => recordSql(own, table, 'NULL')
 
 /** Returns the three triggers of a table. They record the `chosen` columns, or whole rows if `chosen` is undefined. */
-export function wantedTriggers(
-  own: OwnTables,
+export function buildTriggers(
+  own: ChangeLogTables,
   table: FollowedTable,
   chosen: readonly string[] | undefined,
-): WantedTrigger[] {
-  const usual = table.columns.filter(([, type = '']) => !LEFT_OUT.test(type))
+): TriggerDefinition[] {
+  const usual = table.columns.filter(([, type = '']) => !UNRECORDED_TYPES.test(type))
   const hash = createHash('sha256')
     .update(JSON.stringify([table.name, usual]))
     .digest('hex')
@@ -80,10 +80,10 @@ export function wantedTriggers(
     //
     // The inner handler ignores a missing inbox. No change is overlooked, because the repair that recreates the inbox
     // also clears the caches.
-    const sql = `CREATE TRIGGER ${identifier('trigger', name)} AFTER ${event} ON ${identifier('table', table.name)} FOR EACH ROW ${label}: BEGIN
+    const sql = `CREATE TRIGGER ${quoteIdentifier('trigger', name)} AFTER ${event} ON ${quoteIdentifier('table', table.name)} FOR EACH ROW ${label}: BEGIN
   DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN
     DECLARE EXIT HANDLER FOR ${NO_SUCH_TABLE} BEGIN END;
-    ${gapSql(own, table.name)};
+    ${recordGapSql(own, table.name)};
   END;
   ${recordSql(own, table.name, objects.join(', '))};
 END`
@@ -92,8 +92,8 @@ END`
 }
 
 function memberSql(row: string, [name = '', type = '', definition = '']: readonly string[]): string {
-  const column = `${row}.${identifier('column', name)}`
-  const member = (value: string) => `${textSql(name)}, ${value}`
+  const column = `${row}.${quoteIdentifier('column', name)}`
+  const member = (value: string) => `${quoteLiteral(name)}, ${value}`
   // MariaDB would write bits as raw bytes, and keep the leading zeros of ZEROFILL. Neither is JSON.
   if (/^(bit|year)$/.test(type) || definition.endsWith('zerofill')) return member(`${column} + 0`)
   if (/int$|decimal|float|double/.test(type)) return member(column)

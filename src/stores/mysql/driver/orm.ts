@@ -1,6 +1,6 @@
 // Wraps an ORM in an object with the `query` method of a mysql2 connection. Fences and idempotency records can then use
 // the same code for ORMs and for mysql2.
-import type { Orm } from '../../shared/sql/orms.js'
+import type { OrmAdapter } from '../../shared/sql/orms.js'
 import type { MysqlStatement, Values } from './client.js'
 
 /** An ORM that acts as a connection. If a statement returns no rows, the answer has only the field `affectedRows`. */
@@ -8,7 +8,7 @@ export interface OrmConnection {
   query(statement: string | MysqlStatement, values?: Values): Promise<[unknown]>
 }
 
-export const connectionThrough = (orm: Orm, object: unknown): OrmConnection => ({
+export const createOrmConnection = (orm: OrmAdapter, object: unknown): OrmConnection => ({
   async query(statement, given) {
     const { sql, values = [] } = typeof statement === 'string' ? { sql: statement, values: given } : statement
     const returnsRows = /^(SET STATEMENT \S+ FOR )?(SHOW |SELECT (?!\w+ INTO @))/.test(sql)

@@ -6,8 +6,8 @@ import type { Statement } from '../../shared/sql/driver.js'
 import type { Values } from './client.js'
 
 /** A condition that is always true, and only adds the extra parameter. Its `?` must be the last in the statement. */
-export const IS_NEW_CALL = '? IS NOT NULL'
+export const CACHE_BUSTER_SQL = '? IS NOT NULL'
 
 /** Returns the values of a statement, with the value for `IS_NEW_CALL` if the text has that condition. */
-export const withProxyValue = ({ text, values }: Statement): Values =>
-  (text.includes(IS_NEW_CALL) ? withCacheBuster(values) : values) as Values
+export const valuesWithCacheBuster = ({ text, values }: Statement): Values =>
+  (text.includes(CACHE_BUSTER_SQL) ? withCacheBuster(values) : values) as Values

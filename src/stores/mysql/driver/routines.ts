@@ -1,11 +1,11 @@
 // Compares the procedures in the database with those that a feature's installation creates.
 import type { Executor } from '../../shared/sql/driver.js'
-import { type RoutineDifferences, tokensOf } from '../../shared/sql/routines.js'
-import type { Updated } from '../../shared/sql/schema.js'
-import { namesIn } from './catalog.js'
-import { textOf } from './client.js'
-import { classify } from './failure.js'
-import { qualified } from './names.js'
+import { type RoutineDifferences, tokenizeSql } from '../../shared/sql/routines.js'
+import type { SchemaUpdateResult } from '../../shared/sql/schema.js'
+import { listObjectNames } from './catalog.js'
+import { toText } from './client.js'
+import { classifyError } from './failure.js'
+import { qualifiedName } from './names.js'
 
 interface Procedure {
   readonly name: string
@@ -13,7 +13,7 @@ interface Procedure {
 }
 
 function proceduresIn(statements: readonly string[]): Procedure[] {
-  return statements.map(tokensOf).flatMap((tokens) => {
+  return statements.map(tokenizeSql).flatMap((tokens) => {
     if (tokens[0] !== 'CREATE' || tokens[1] !== 'PROCEDURE') return []
     const quotedName = tokens[tokens.indexOf('(') - 1] ?? ''
     return [{ name: quotedName.slice(1, -1).replaceAll('``', '`'), body: bodyOf(tokens) }]
@@ -27,7 +27,7 @@ const bodyOf = (tokens: readonly string[]): string => tokens.slice(tokens.indexO
 const withVersionedCode = (sql: string): string => sql.replaceAll(/\/\*!\d*(.*?)\*\//gs, '$1')
 
 async function missingAmong(executor: Executor, database: string | undefined, names: string[]): Promise<string[]> {
-  const existing = await namesIn(executor, 'routines', database, '')
+  const existing = await listObjectNames(executor, 'routines', database, '')
   // Procedure names ignore case, so two stores whose table names differ only in case share their leases.
   return names.filter((name) => !existing.includes(name.toLowerCase()))
 }
@@ -40,7 +40,7 @@ export async function checkProcedures(
   executor: Executor,
   database: string | undefined,
   statements: readonly string[],
-): Promise<Updated> {
+): Promise<SchemaUpdateResult> {
   const names = proceduresIn(statements).map(({ name }) => name)
   return (await missingAmong(executor, database, names)).length > 0 ? 'incomplete' : 'usable'
 }
@@ -57,7 +57,7 @@ export async function compareProcedures(
   const changed: string[] = []
   const unreadable: string[] = []
   for (const name of names.filter((one) => !missing.includes(one))) {
-    const body = await storedBody(executor, qualified(database, name))
+    const body = await storedBody(executor, qualifiedName(database, name))
     if (body === undefined) unreadable.push(name)
     else if (!shipped.some((one) => one.name === name && one.body === body)) changed.push(name)
   }
@@ -68,9 +68,9 @@ export async function compareProcedures(
 async function storedBody({ query }: Executor, procedure: string): Promise<string | undefined> {
   try {
     const [[, , statement] = []] = (await query(`SHOW CREATE PROCEDURE ${procedure}`)).rows
-    return statement ? bodyOf(tokensOf(textOf(statement))) : undefined
+    return statement ? bodyOf(tokenizeSql(toText(statement))) : undefined
   } catch (error) {
-    if (classify(error) === 'denied' || classify(error) === 'missing') return undefined
+    if (classifyError(error) === 'denied' || classifyError(error) === 'missing') return undefined
     throw error
   }
 }

@@ -2,22 +2,22 @@
 // for the lock on the resource's row. docs/internals/mysql-fence.md explains the marks.
 import { systemClock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
-import type { Responses } from '../../../fence/responses.js'
-import type { FenceWaits, SlicedLock } from '../../../fence/waits.js'
-import { errnoOf } from '../driver/failure.js'
-import { type Found, inspect } from './blockers.js'
-import { Marks } from './marks.js'
-import { rejectNested } from './nesting.js'
-import { type RaisedToken, raisedTokenOf } from './raised-tokens.js'
-import { type Connection, LOCK_WAIT_TIMEOUT, orElse, type Session } from './session.js'
+import type { ContendedLock, LockWaitMonitor } from '../../../fence/lock-wait-monitor.js'
+import type { ResponseTimeouts } from '../../../fence/response-timeouts.js'
+import { errorCodeOf } from '../driver/failure.js'
+import { findBlockers, type MysqlBlocker } from './blockers.js'
+import { ResourceMarks } from './marks.js'
+import { checkNotNested } from './nesting.js'
+import { getRaisedToken, type RaisedToken } from './raised-tokens.js'
+import { type FenceSession, fallbackUnlessRolledBack, LOCK_WAIT_TIMEOUT, type Queryable } from './session.js'
 
-export interface Check {
+export interface CheckRequest {
   readonly resource: string
   readonly token: number
   /** With `concurrent`, the lock is shared if this process has already raised the token. */
   readonly lock: 'shared' | 'exclusive' | 'concurrent'
   /** Locks the row and compares the tokens. Resolves with whether it took the exclusive lock. */
-  compare(tx: Connection, isShared: boolean): Promise<boolean>
+  compare(tx: Queryable, isShared: boolean): Promise<boolean>
 }
 
 /**
@@ -27,36 +27,44 @@ export interface Check {
 const OWN_TURN = 5 / 6
 const MEASURE_EVERY_MS = 3_000
 
-const isTimeout = (error: unknown): boolean => errnoOf(error) === LOCK_WAIT_TIMEOUT
+const isTimeout = (error: unknown): boolean => errorCodeOf(error) === LOCK_WAIT_TIMEOUT
 
 /** The state that all checks of one fence share. */
 interface FenceState {
   readonly table: string
-  readonly waits: FenceWaits
+  readonly waits: LockWaitMonitor
   /** This fence's latest admission of each token. */
   readonly latest: WeakMap<RaisedToken, { readonly connection: number; readonly atMs: number }>
   /** For each database user, whether it may set marks. */
   readonly mayMark: Map<string, boolean>
 }
 
-export class FenceChecks {
+export class FenceChecker {
   readonly #fence: FenceState
 
-  constructor(table: string, waits: FenceWaits) {
+  constructor(table: string, waits: LockWaitMonitor) {
     this.#fence = { table, waits, latest: new WeakMap(), mayMark: new Map() }
   }
 
-  async run(tx: Connection, session: Session, checks: readonly Check[], responses: Responses): Promise<void> {
-    await rejectNested(session, checks)
+  async run(
+    tx: Queryable,
+    session: FenceSession,
+    checks: readonly CheckRequest[],
+    responses: ResponseTimeouts,
+  ): Promise<void> {
+    await checkNotNested(session, checks)
     const fence = this.#fence
-    const mayMark = session.survivesTimeouts && (fence.mayMark.get(session.user) ?? (await session.mayDelete()))
+    const mayMark = session.survivesLockTimeouts && (fence.mayMark.get(session.user) ?? (await session.mayDelete()))
     fence.mayMark.set(session.user, mayMark)
     for (const check of checks) {
       const lock = new RowLock(fence, session, check, mayMark, responses)
       await fence.waits.watch(check.resource, async (acquire) => {
-        if (session.survivesTimeouts) await acquire(check.token, lock)
+        if (session.survivesLockTimeouts) await acquire(check.token, lock)
         // The timeout of a slice would roll the transaction back, so the check waits in one piece.
-        else await responses.allowing(session.limitMs, () => lock.compare(tx, session.limitMs, true))
+        else
+          await responses.withExtraTime(session.lockWaitTimeoutMs, () =>
+            lock.compare(tx, session.lockWaitTimeoutMs, true),
+          )
       })
     }
   }
@@ -75,34 +83,40 @@ export class FenceChecks {
 type Phase = 'marking' | 'yielding' | 'locking'
 
 /** The wait of one check for the row of its resource. `FenceWaits` alternates between `take` and `blockers`. */
-class RowLock implements SlicedLock<Found> {
+class RowLock implements ContendedLock<MysqlBlocker> {
   readonly limitMs: number
   readonly #fence: FenceState
-  readonly #session: Session
-  readonly #check: Check
+  readonly #session: FenceSession
+  readonly #check: CheckRequest
   readonly #mayMark: boolean
-  readonly #responses: Responses
-  readonly #marks: Marks
+  readonly #responses: ResponseTimeouts
+  readonly #marks: ResourceMarks
   readonly #raised: RaisedToken
   readonly #sinceMs = systemClock.monoMs()
   #phase: Phase
   /** Whether this transaction has locked a key on each side of the resource's marks. Only then may it test them. */
   #hasBounds = false
 
-  constructor(fence: FenceState, session: Session, check: Check, mayMark: boolean, responses: Responses) {
-    this.limitMs = session.limitMs
+  constructor(
+    fence: FenceState,
+    session: FenceSession,
+    check: CheckRequest,
+    mayMark: boolean,
+    responses: ResponseTimeouts,
+  ) {
+    this.limitMs = session.lockWaitTimeoutMs
     this.#fence = fence
     this.#session = session
     this.#check = check
     this.#mayMark = mayMark
     this.#responses = responses
-    this.#marks = new Marks(check.resource)
-    this.#raised = raisedTokenOf(JSON.stringify([session.database, fence.table, check.resource]), check.token)
+    this.#marks = new ResourceMarks(check.resource)
+    this.#raised = getRaisedToken(JSON.stringify([session.databaseId, fence.table, check.resource]), check.token)
     // The server itself ends a transaction that has an idle limit, so no waiter needs its marks.
     this.#phase = mayMark && !session.hasIdleLimit ? 'marking' : 'locking'
   }
 
-  async take(waitMs: number, isLast: boolean): Promise<boolean> {
+  async tryLock(waitMs: number, isLast: boolean): Promise<boolean> {
     if (this.#phase === 'yielding' && !isLast) {
       await sleep(systemClock, waitMs)
       return false
@@ -115,21 +129,21 @@ class RowLock implements SlicedLock<Found> {
   }
 
   /** Locks the row and compares the tokens. Returns false if a concurrent check did not get its turn within `waitMs`. */
-  async compare(tx: Connection, waitMs: number, isLast: boolean): Promise<boolean> {
+  async compare(tx: Queryable, waitMs: number, isLast: boolean): Promise<boolean> {
     const check = this.#check
-    const connection = this.#session.id
+    const connection = this.#session.connectionId
     const takesTurns = check.lock === 'concurrent'
     const hadTurn =
-      takesTurns && (await this.#raised.run(connection, waitMs, (isShared) => check.compare(tx, isShared)))
+      takesTurns && (await this.#raised.runCheck(connection, waitMs, (isShared) => check.compare(tx, isShared)))
     if (!hadTurn) {
       if (takesTurns && !isLast) return false
-      this.#raised.record(connection, await check.compare(tx, check.lock === 'shared'))
+      this.#raised.recordAdmission(connection, await check.compare(tx, check.lock === 'shared'))
     }
     this.#fence.latest.set(this.#raised, { connection, atMs: systemClock.monoMs() })
     return true
   }
 
-  async blockers(): Promise<Found[]> {
+  async findBlockers(): Promise<MysqlBlocker[]> {
     // An inspection locks gaps, which delays the marks of later transactions. So a holder whose transactions are
     // taking turns does without it.
     const own = this.#assumedOwnBlocker()
@@ -137,7 +151,7 @@ class RowLock implements SlicedLock<Found> {
 
     this.#hasBounds ||= this.#mayMark && (await this.#setBounds())
     const marks = this.#hasBounds ? this.#marks : undefined
-    const { marked, suspects } = await inspect(this.#session, marks, this.#check.token)
+    const { marked, suspects } = await findBlockers(this.#session, marks, this.#check.token)
     // Two waiters would deadlock if each set its marks in the gaps of the other. So a check whose marks were blocked
     // goes on without them, but lets a later holder go first.
     if (this.#phase !== 'locking') this.#phase = marked.some(({ token }) => token === 'higher') ? 'yielding' : 'locking'
@@ -145,17 +159,19 @@ class RowLock implements SlicedLock<Found> {
     return holders.length > 0 ? holders : await suspects()
   }
 
-  end({ connection, since }: Found): Promise<'ended' | 'changed' | 'denied'> {
-    return this.#session.end(connection, since)
+  terminateBlocker({ connection, since }: MysqlBlocker): Promise<'ended' | 'changed' | 'denied'> {
+    return this.#session.terminateIfStillIdle(connection, since)
   }
 
   async #takeWithin(waitMs: number, isLast: boolean): Promise<boolean> {
-    const take = async (limited: Connection): Promise<boolean> => {
+    const take = async (limited: Queryable): Promise<boolean> => {
       if (this.#phase === 'marking' && !isLast) await this.#setMarks(limited)
       return this.compare(limited, waitMs, isLast)
     }
     try {
-      return await this.#session.within(waitMs, (limited) => this.#responses.allowing(waitMs, () => take(limited)))
+      return await this.#session.withLockWaitTimeout(waitMs, (limited) =>
+        this.#responses.withExtraTime(waitMs, () => take(limited)),
+      )
     } catch (error) {
       if (isTimeout(error) && !isLast) return false
       throw error
@@ -163,7 +179,7 @@ class RowLock implements SlicedLock<Found> {
   }
 
   /** The transaction that this fence has recently admitted with the same token, if the check can be waiting for it. */
-  #assumedOwnBlocker(): Found | undefined {
+  #assumedOwnBlocker(): MysqlBlocker | undefined {
     if (this.#phase === 'yielding') return undefined
     if (this.#phase === 'marking' && this.#check.lock !== 'exclusive') return undefined
     const latest = this.#fence.latest.get(this.#raised)
@@ -173,25 +189,27 @@ class RowLock implements SlicedLock<Found> {
   }
 
   /** The marks include bounds. A timeout ends the slice. After a harmless error, the check goes on without marks. */
-  async #setMarks(limited: Connection): Promise<void> {
+  async #setMarks(limited: Queryable): Promise<void> {
     try {
-      await this.#lockKeys(limited, this.#marks.keysOf(this.#session.id, this.#check.token))
+      await this.#lockKeys(limited, this.#marks.markKeys(this.#session.connectionId, this.#check.token))
       this.#hasBounds = true
     } catch (error) {
       if (isTimeout(error)) throw error
-      this.#hasBounds = await orElse(false)(error)
+      this.#hasBounds = await fallbackUnlessRolledBack(false)(error)
     }
     this.#phase = 'locking'
   }
 
   /** Returns whether the bounds were set. */
   #setBounds(): Promise<boolean> {
-    const bounds = this.#marks.boundsOf(this.#session.id)
-    return this.#session.within(0, (limited) => this.#lockKeys(limited, bounds)).then(() => true, orElse(false))
+    const bounds = this.#marks.boundaryKeys(this.#session.connectionId)
+    return this.#session
+      .withLockWaitTimeout(0, (limited) => this.#lockKeys(limited, bounds))
+      .then(() => true, fallbackUnlessRolledBack(false))
   }
 
-  async #lockKeys(limited: Connection, keys: Uint8Array[]): Promise<void> {
-    const leftNoRows = await this.#session.lock(limited, keys)
+  async #lockKeys(limited: Queryable, keys: Uint8Array[]): Promise<void> {
+    const leftNoRows = await this.#session.lockKeys(limited, keys)
     // If rows stay behind, each further check would add more.
     if (!leftNoRows) this.#fence.mayMark.set(this.#session.user, false)
   }

@@ -1,15 +1,15 @@
 // Runs the statements of `install` and `prune` on whatever the application has passed: a pool, a connection or an ORM.
 import { hasMethods } from '../../../core/checks.js'
 import { destroyIfReadOnly, type MysqlFencePool } from '../driver/transaction.js'
-import type { Connection } from './session.js'
+import type { Queryable } from './session.js'
 
 /** False for an ORM or a wrapper, which can use another connection for each statement. */
-export const isOneConnection = (db: Connection): boolean => hasMethods(db, 'beginTransaction')
+export const isSingleConnection = (db: Queryable): boolean => hasMethods(db, 'beginTransaction')
 
 /** Calls `use` with one connection of a pool. Any other `db` is passed on. */
-export async function withConnection<T>(db: Connection, use: (connection: Connection) => Promise<T>): Promise<T> {
+export async function withConnection<T>(db: Queryable, use: (connection: Queryable) => Promise<T>): Promise<T> {
   if (!hasMethods(db, 'getConnection')) return use(db)
-  const connection = await (db as Connection & MysqlFencePool).getConnection()
+  const connection = await (db as Queryable & MysqlFencePool).getConnection()
   try {
     return await use(connection)
   } catch (error) {

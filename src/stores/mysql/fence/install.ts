@@ -2,14 +2,20 @@
 import { systemClock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import { awaitRestore } from '../../shared/sql/restore.js'
-import { explainDenied, repairTrouble } from '../../shared/sql/schema.js'
-import { activity, ifNotExists, inspectMarked, markerSql, needsMarker } from '../driver/catalog.js'
-import { cellsOf } from '../driver/client.js'
-import { classify } from '../driver/failure.js'
-import { qualified } from '../driver/names.js'
-import { COMMIT } from '../driver/transaction.js'
-import { isOneConnection } from './connection.js'
-import type { Connection } from './session.js'
+import { rethrowWithPrivilegeAdvice, tablesRepairedWarning } from '../../shared/sql/schema.js'
+import {
+  addIfNotExists,
+  createMarkerSql,
+  inspectTableAndMarker,
+  needsMarker,
+  readRestoreActivity,
+} from '../driver/catalog.js'
+import { toRowValues } from '../driver/client.js'
+import { classifyError } from '../driver/failure.js'
+import { qualifiedName } from '../driver/names.js'
+import { COMMIT_SQL } from '../driver/transaction.js'
+import { isSingleConnection } from './connection.js'
+import type { Queryable } from './session.js'
 
 interface FenceTable {
   readonly database: string | undefined
@@ -24,31 +30,31 @@ const FENCE = {
   loss: 'The admitted tokens were lost, so a stale holder can write until a newer holder writes',
 }
 
-export async function installTable(
-  connection: Connection,
+export async function installFenceTable(
+  connection: Queryable,
   { database, table, schema, command }: FenceTable,
   hasSeenTable: boolean,
 ): Promise<void> {
-  const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(cellsOf) })
-  const createMarker = () => connection.query(ifNotExists(markerSql(database, table))).catch(() => {})
+  const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(toRowValues) })
+  const createMarker = () => connection.query(addIfNotExists(createMarkerSql(database, table))).catch(() => {})
   // The catalog's functions ignore letter case, and could mistake another table for this one.
-  const exists = await query(`SHOW CREATE TABLE ${qualified(database, table)}`).then(
+  const exists = await query(`SHOW CREATE TABLE ${qualifiedName(database, table)}`).then(
     () => true,
-    (error: unknown) => (['missing', 'denied'].includes(classify(error)) ? false : Promise.reject(error)),
+    (error: unknown) => (['missing', 'denied'].includes(classifyError(error)) ? false : Promise.reject(error)),
   )
   if (exists) {
     if (await needsMarker({ query }, database, table)) await createMarker()
     // Without autocommit, MySQL opens a transaction even to read the catalog.
-    if (isOneConnection(connection)) await connection.query(COMMIT)
+    if (isSingleConnection(connection)) await connection.query(COMMIT_SQL)
     return
   }
   const isLost = async (): Promise<boolean> => {
-    const { missing, wasInstalled } = await inspectMarked({ query }, database, table)
+    const { missing, wasInstalled } = await inspectTableAndMarker({ query }, database, table)
     return missing.length > 0 && (wasInstalled || hasSeenTable)
   }
-  const restored = () => awaitRestore(systemClock, () => activity({ query }, database), true)
+  const restored = () => awaitRestore(systemClock, () => readRestoreActivity({ query }, database), true)
   const isRepair = (await isLost()) && (await restored().then(isLost))
-  await connection.query(schema).catch(explainDenied({ ...FENCE, command }, classify))
+  await connection.query(schema).catch(rethrowWithPrivilegeAdvice({ ...FENCE, command }, classifyError))
   await createMarker()
-  if (isRepair) warn(systemClock, repairTrouble(FENCE, [table]))
+  if (isRepair) warn(systemClock, tablesRepairedWarning(FENCE, [table]))
 }

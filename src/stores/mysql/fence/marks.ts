@@ -5,19 +5,19 @@
 // A waiter can only test whether a key is locked. So a transaction marks each prefix of its token's digits, and the
 // waiter tests the prefixes that a lower token can have. docs/internals/mysql-fence.md has an example.
 import { createHash } from 'node:crypto'
-import type { Blocker } from '../../../fence/waits.js'
+import type { Blocker } from '../../../fence/lock-wait-monitor.js'
 
 /** Six digits hold a token of 53 bits. */
 const DIGITS = 6
 const BASE = 512
 
 /** Whether any of the keys is locked. */
-export type Probe = (keys: readonly Uint8Array[]) => Promise<boolean>
+export type LockProbe = (keys: readonly Uint8Array[]) => Promise<boolean>
 
 const prefixOf = (token: number, digits: number): number => Math.floor(token / BASE ** (DIGITS - digits))
 const lengths = Array.from({ length: DIGITS }, (_, i) => i + 1)
 
-export class Marks {
+export class ResourceMarks {
   readonly #resource: string
   #namespace: string | undefined
 
@@ -29,31 +29,31 @@ export class Marks {
    * The keys that a transaction locks. A test of a missing key locks the gap around it. The last two keys enclose all
    * keys that a waiter tests, so that those gaps never delay another resource.
    */
-  keysOf(connection: number, token: number): Uint8Array[] {
+  markKeys(connection: number, token: number): Uint8Array[] {
     const prefixes = [0, ...lengths].map((digits) => this.#key(2, connection, digits, prefixOf(token, digits)))
     return [...prefixes, this.#key(1, connection), this.#key(3, connection)]
   }
 
   /** Two keys further out, for a waiter that cannot set its marks because another waiter has locked their gaps. */
-  boundsOf(connection: number): Uint8Array[] {
+  boundaryKeys(connection: number): Uint8Array[] {
     return [this.#key(0, connection), this.#key(4, connection)]
   }
 
   /** Returns those of the connections that have a mark. */
-  async find(isLocked: Probe, connections: readonly number[]): Promise<number[]> {
+  async findMarkedConnections(isLocked: LockProbe, connections: readonly number[]): Promise<number[]> {
     if (connections.length === 0) return []
     const keys = () => connections.map((connection) => this.#key(2, connection))
     if (connections.length <= BASE && !(await isLocked(keys()))) return []
     if (connections.length === 1) return [...connections]
     const half = connections.length >> 1
     return [
-      ...(await this.find(isLocked, connections.slice(0, half))),
-      ...(await this.find(isLocked, connections.slice(half))),
+      ...(await this.findMarkedConnections(isLocked, connections.slice(0, half))),
+      ...(await this.findMarkedConnections(isLocked, connections.slice(half))),
     ]
   }
 
   /** Compares the token of a marked connection with `token`. */
-  async compare(isLocked: Probe, connection: number, token: number): Promise<Blocker['token']> {
+  async compareToken(isLocked: LockProbe, connection: number, token: number): Promise<Blocker['token']> {
     if (await isLocked([this.#key(2, connection, DIGITS, token)])) return 'same'
     for (const digits of lengths) {
       const own = prefixOf(token, digits)

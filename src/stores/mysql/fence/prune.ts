@@ -2,21 +2,21 @@
 // process that freezes while it prunes keeps no lock. Resources travel as hex digits, which no character set changes.
 // All values are parameters, because some ORMs prepare each text that they send.
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { PRUNE_BATCH, type PruneRequest, pruneInBatches } from '../../../fence/prune.js'
+import { PRUNE_BATCH_SIZE, type PruneRequest, pruneInBatches } from '../../../fence/prune.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
-import { isOldTokenSql, pruneDeniedError, retryingConflicts } from '../../shared/sql/fence.js'
-import type { Header } from '../driver/client.js'
-import { classify, errnoOf } from '../driver/failure.js'
-import { IS_NEW_CALL } from '../driver/proxies.js'
-import { COMMIT, ROLLBACK } from '../driver/transaction.js'
-import { deleteByKeySql, hexOf, KEYS_IN_JSON, keysParameter, rowsByKeySql } from './by-key.js'
-import { isOneConnection, withConnection } from './connection.js'
-import { type Connection, isMissingTable, textsIn } from './session.js'
+import { isOldTokenSql, pruneDeniedError, retryOnConflict } from '../../shared/sql/fence.js'
+import type { ResultHeader } from '../driver/client.js'
+import { classifyError, errorCodeOf } from '../driver/failure.js'
+import { CACHE_BUSTER_SQL } from '../driver/proxies.js'
+import { COMMIT_SQL, ROLLBACK_SQL } from '../driver/transaction.js'
+import { deleteByKeySql, encodeKeysParameter, KEYS_FROM_JSON_SQL, rowsByKeySql, toHex } from './by-key-sql.js'
+import { isSingleConnection, withConnection } from './connection.js'
+import { isMissingTable, type Queryable, toTextRows } from './session.js'
 
 const TRANSACTION_IS_OPEN = 1568
 
 const READ_SERVER = `SELECT CAST(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) AS CHAR) AS us,
-  VERSION() AS version FROM DUAL WHERE ${IS_NEW_CALL}`
+  VERSION() AS version FROM DUAL WHERE ${CACHE_BUSTER_SQL}`
 
 /** Sorts before every resource. An empty parameter would be NULL with MariaDB's EMPTY_STRING_IS_NULL. */
 const BEFORE_ALL = '00'
@@ -24,20 +24,20 @@ const BEFORE_ALL = '00'
 const IS_OLD = isOldTokenSql('CAST(? AS SIGNED)')
 
 /** `table` is quoted. Returns the number of deleted resources. */
-export async function prune(db: Connection, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
+export async function pruneFence(db: Queryable, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
   const send = (sql: string, values?: string[]) => withConnection(db, (one) => atReadCommitted(one, sql, values))
-  const read = async (sql: string, values: string[] = []) => textsIn(await send(sql, withCacheBuster(values)))
+  const read = async (sql: string, values: string[] = []) => toTextRows(await send(sql, withCacheBuster(values)))
   const [[nowUs, version = ''] = []] = await read(READ_SERVER)
   const cutoffUs = String(Number(nowUs) - olderThanUs)
-  const start = hexOf(prefix)
+  const start = toHex(prefix)
 
   async function deleteUnlocked(keys: readonly string[]): Promise<number> {
     // The LIMIT keeps the server from merging this query into the DELETE, which cannot skip locked rows.
-    const unlocked = `SELECT resource AS k FROM ${rowsByKeySql(table, KEYS_IN_JSON)}
-      LIMIT ${PRUNE_BATCH} FOR UPDATE SKIP LOCKED`
+    const unlocked = `SELECT resource AS k FROM ${rowsByKeySql(table, KEYS_FROM_JSON_SQL)}
+      LIMIT ${PRUNE_BATCH_SIZE} FOR UPDATE SKIP LOCKED`
     const sql = `${deleteByKeySql(table, unlocked, version.includes('MariaDB'))} WHERE ${IS_OLD}`
-    const [header] = await retryingConflicts(classify, () => send(sql, [keysParameter(keys), cutoffUs]))
-    return Number((header as Header).affectedRows)
+    const [header] = await retryOnConflict(classifyError, () => send(sql, [encodeKeysParameter(keys), cutoffUs]))
+    return Number((header as ResultHeader).affectedRows)
   }
 
   try {
@@ -45,17 +45,17 @@ export async function prune(db: Connection, table: string, { olderThanUs, prefix
       // The byte FF never occurs in UTF-8, so it sorts after every name with the prefix.
       const page = await read(
         `SELECT HEX(resource) AS hex, IF(${IS_OLD}, 'old', 'kept') AS age FROM ${table}
-        WHERE resource > UNHEX(?) AND resource >= UNHEX(?) AND resource < UNHEX(?) AND ${IS_NEW_CALL}
-        ORDER BY resource LIMIT ${PRUNE_BATCH}`,
+        WHERE resource > UNHEX(?) AND resource >= UNHEX(?) AND resource < UNHEX(?) AND ${CACHE_BUSTER_SQL}
+        ORDER BY resource LIMIT ${PRUNE_BATCH_SIZE}`,
         [cutoffUs, after || BEFORE_ALL, start || BEFORE_ALL, `${start}ff`],
       )
       const keys = page.filter(([, age]) => age === 'old').map(([hex = '']) => hex)
-      return { deleted: keys.length > 0 ? await deleteUnlocked(keys) : 0, last: page[PRUNE_BATCH - 1]?.[0] }
+      return { deleted: keys.length > 0 ? await deleteUnlocked(keys) : 0, last: page[PRUNE_BATCH_SIZE - 1]?.[0] }
     })
   } catch (error) {
     // The first fenced transaction has yet to create the table.
     if (isMissingTable(error)) return 0
-    throw classify(error) === 'denied' ? pruneDeniedError(table, error) : error
+    throw classifyError(error) === 'denied' ? pruneDeniedError(table, error) : error
   }
 }
 
@@ -63,19 +63,19 @@ export async function prune(db: Connection, table: string, { olderThanUs, prefix
  * Runs one statement as its own transaction. Above READ COMMITTED, a lookup locks a gap if its row is skipped or has
  * just been deleted. An ORM can use another connection for each statement, so it keeps its isolation level.
  */
-async function atReadCommitted(db: Connection, sql: string, values?: string[]): ReturnType<Connection['query']> {
-  if (!isOneConnection(db)) return db.query(sql, values)
+async function atReadCommitted(db: Queryable, sql: string, values?: string[]): ReturnType<Queryable['query']> {
+  if (!isSingleConnection(db)) return db.query(sql, values)
   await db.query('SET TRANSACTION ISOLATION LEVEL READ COMMITTED').catch((error: unknown) => {
-    if (errnoOf(error) !== TRANSACTION_IS_OPEN) throw error
+    if (errorCodeOf(error) !== TRANSACTION_IS_OPEN) throw error
     throw new InvalidArgumentError('db', db, 'must have no open transaction, because prune commits each batch')
   })
   try {
     const result = await db.query(sql, values)
     // The connection may have autocommit turned off.
-    await db.query(COMMIT)
+    await db.query(COMMIT_SQL)
     return result
   } catch (error) {
-    await db.query(ROLLBACK).catch(() => {})
+    await db.query(ROLLBACK_SQL).catch(() => {})
     throw error
   }
 }

@@ -19,7 +19,7 @@ export class RaisedToken {
   }
 
   /** Records an admission of the token. */
-  record(connection: number, hasRaised: boolean): void {
+  recordAdmission(connection: number, hasRaised: boolean): void {
     if (hasRaised) this.#raisedBy = connection
     else if (this.#raisedBy !== connection) this.#isCommitted = true
   }
@@ -29,7 +29,7 @@ export class RaisedToken {
    * checks take turns: two of them would deadlock if both had a shared lock and then had to raise the token. Resolves
    * with false if its turn did not come within `waitMs`.
    */
-  async run(connection: number, waitMs: number, check: (isShared: boolean) => Promise<boolean>): Promise<boolean> {
+  async runCheck(connection: number, waitMs: number, check: (isShared: boolean) => Promise<boolean>): Promise<boolean> {
     const untilMs = systemClock.monoMs() + waitMs
     while (this.#running !== undefined && !this.#isCommitted) {
       const leftMs = untilMs - systemClock.monoMs()
@@ -39,7 +39,7 @@ export class RaisedToken {
       await waitAtMost(systemClock, leftMs, this.#running)
     }
     const checking = check(this.#isCommitted || this.#raisedBy !== undefined).then((hasRaised) =>
-      this.record(connection, hasRaised),
+      this.recordAdmission(connection, hasRaised),
     )
     const settle = (): void => {
       if (this.#running === running) this.#running = undefined
@@ -55,7 +55,7 @@ export class RaisedToken {
 const byRow = new BoundedMap<RaisedToken>(RESOURCES_MAX)
 
 /** `row` identifies the resource's row: its server, table and key. */
-export function raisedTokenOf(row: string, token: number): RaisedToken {
+export function getRaisedToken(row: string, token: number): RaisedToken {
   const known = byRow.get(row)
   if (known?.token === token) return known
   const raised = new RaisedToken(token)

@@ -1,15 +1,15 @@
 // Sends lease operations of one kind in batches, sorted by key. All transactions then lock rows in the same order, and
 // cannot deadlock.
 import { Batcher, keyAndClaim } from '../../shared/batcher.js'
-import { Batches, type RowLocks } from '../../shared/sql/batches.js'
-import type { Call } from '../../shared/sql/driver.js'
+import { LeaseBatcher, type RowLockPolicy } from '../../shared/sql/batches.js'
+import type { SqlCall } from '../../shared/sql/driver.js'
 import { isPerKeyError } from '../driver/failure.js'
-import type { Reply } from './reply.js'
+import type { LeaseReply } from './reply.js'
 
 /** While one batch commits, the server can execute further batches, whose commits then share a disk flush. */
 export const BATCHES_IN_FLIGHT = 3
 
-export interface Claimed {
+export interface KeyClaim {
   readonly key: string
   readonly claim: string
 }
@@ -24,12 +24,15 @@ interface Operation<Op> {
    * insert is therefore sent again alone. In a batch, its wait would delay the other keys.
    */
   readonly inserts?: boolean
-  send(ops: readonly Op[], call: Call): Promise<readonly Reply[]>
+  send(ops: readonly Op[], call: SqlCall): Promise<readonly LeaseReply[]>
 }
 
-export function batchesOf<Op extends Claimed>(locks: RowLocks<Reply>, operation: Operation<Op>): Batches<Op, Reply> {
+export function createLeaseBatcher<Op extends KeyClaim>(
+  locks: RowLockPolicy<LeaseReply>,
+  operation: Operation<Op>,
+): LeaseBatcher<Op, LeaseReply> {
   const { label, batchMax, inserts, send } = operation
-  const batcher = new Batcher<Op, Reply>({
+  const batcher = new Batcher<Op, LeaseReply>({
     keyOf: inserts ? ({ key }) => key : keyAndClaim,
     isPerKeyError,
     clock: locks.clock,
@@ -37,20 +40,20 @@ export function batchesOf<Op extends Claimed>(locks: RowLocks<Reply>, operation:
     batchMax,
     send: (ops, timeoutMs, spareMs) => inKeyOrder(ops, (sorted) => send(sorted, { label, timeoutMs, spareMs })),
   })
-  const resend = async (op: Op, timeoutMs: number): Promise<Reply> =>
-    inserts ? ((await send([op], { label, timeoutMs }))[0] as Reply) : batcher.run(op, { timeoutMs })
-  return new Batches(locks, { label, batcher, resend })
+  const resend = async (op: Op, timeoutMs: number): Promise<LeaseReply> =>
+    inserts ? ((await send([op], { label, timeoutMs }))[0] as LeaseReply) : batcher.run(op, { timeoutMs })
+  return new LeaseBatcher(locks, { label, batcher, resend })
 }
 
-async function inKeyOrder<Op extends Claimed>(
+async function inKeyOrder<Op extends KeyClaim>(
   ops: readonly Op[],
-  send: (sorted: readonly Op[]) => Promise<readonly Reply[]>,
-): Promise<readonly Reply[]> {
+  send: (sorted: readonly Op[]) => Promise<readonly LeaseReply[]>,
+): Promise<readonly LeaseReply[]> {
   if (ops.length === 1) return send(ops)
   const order = ops.map((op, i) => ({ op, i }))
   order.sort((a, b) => (a.op.key < b.op.key ? -1 : 1))
   const replies = await send(order.map(({ op }) => op))
-  const inOriginalOrder: Reply[] = new Array(ops.length)
-  for (const [sorted, { i }] of order.entries()) inOriginalOrder[i] = replies[sorted] as Reply
+  const inOriginalOrder: LeaseReply[] = new Array(ops.length)
+  for (const [sorted, { i }] of order.entries()) inOriginalOrder[i] = replies[sorted] as LeaseReply
   return inOriginalOrder
 }

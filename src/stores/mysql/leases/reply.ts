@@ -10,9 +10,9 @@
 // are hex digits.
 import { groupBy } from '../../../core/lists.js'
 import type { Granted, Json, LeaseRecord, Refused } from '../../../protocol/contract.js'
-import { acquireOutcome, CODE, exactToken } from '../../shared/answer-codes.js'
-import { type HolderRow, withHolders } from '../../shared/sql/shared-rows.js'
-import { type Row, textOf } from '../driver/client.js'
+import { checkSafeToken, RESULT_CODE, toAcquireOutcome } from '../../shared/result-codes.js'
+import { type HolderRow, withHolders } from '../../shared/sql/shared-holders.js'
+import { type Row, toText } from '../driver/client.js'
 
 /** The field `wake` if no waiter is to be woken. Only `acquire` leaves the field empty instead. */
 export const NO_WAKE = '-'
@@ -21,7 +21,7 @@ export const NO_WAKE = '-'
 export const ANY_WAITER = ''
 
 /** The answer to one operation. `code`, `token` and `replaced` are as in answer-codes.ts. */
-export interface Reply {
+export interface LeaseReply {
   readonly code: number
   readonly token: number
   readonly remainingUs: number
@@ -34,22 +34,22 @@ export interface Reply {
   readonly wake: string | undefined
 }
 
-export const isLocked = (reply: Reply): boolean => reply.code === CODE.locked
+export const isRowLocked = (reply: LeaseReply): boolean => reply.code === RESULT_CODE.locked
 
 const fromHex = (digits: string) => Buffer.from(digits, 'hex').toString('utf8')
 
-const SUCCESS: Reply = {
-  code: CODE.ok,
+const SUCCESS: LeaseReply = {
+  code: RESULT_CODE.ok,
   token: 0,
   remainingUs: 0,
-  replaced: CODE.replaced.notRequested,
+  replaced: RESULT_CODE.replaced.notRequested,
   holder: '',
   wake: undefined,
 }
 
 /** Reads the result of `acquire`. An operation without an entry in `answers` was granted, with the token `at_us`. */
-export function acquireReplies(row: Row | undefined, count: number): Reply[] {
-  const token = Number(textOf(row?.at_us))
+export function parseAcquireBatch(row: Row | undefined, count: number): LeaseReply[] {
+  const token = Number(toText(row?.at_us))
   const replies = Array.from({ length: count }, () => ({ ...SUCCESS, token }))
   for (const fields of answersOf(row)) {
     const [ordinal, code, ownToken, remainingUs, replaced, holderHex = '', wakeHex = ''] = fields
@@ -69,26 +69,26 @@ export function acquireReplies(row: Row | undefined, count: number): Reply[] {
  * Reads the result of `renew` or `release`. An operation without an entry in `answers` has succeeded, and its reply
  * gets the given `wake`.
  */
-export function codeReplies(row: Row | undefined, count: number, wake?: string): Reply[] {
-  const replies = Array.from({ length: count }, (): Reply => ({ ...SUCCESS, wake }))
+export function parseResultCodeBatch(row: Row | undefined, count: number, wake?: string): LeaseReply[] {
+  const replies = Array.from({ length: count }, (): LeaseReply => ({ ...SUCCESS, wake }))
   for (const [ordinal, code, wakeHex] of answersOf(row)) replies[Number(ordinal) - 1] = codeReply(code, wakeHex)
   return replies
 }
 
 /** The answer of a procedure for one key. */
-export function singleReply(row: Row | undefined): Reply {
-  const [code, wakeHex] = textOf(row?.answers).split(',')
+export function parseUnbatchedReply(row: Row | undefined): LeaseReply {
+  const [code, wakeHex] = toText(row?.answers).split(',')
   return codeReply(code, wakeHex)
 }
 
-const codeReply = (code: string | undefined, wakeHex = NO_WAKE): Reply => ({
+const codeReply = (code: string | undefined, wakeHex = NO_WAKE): LeaseReply => ({
   ...SUCCESS,
   code: Number(code),
   wake: wakeHex === NO_WAKE ? undefined : fromHex(wakeHex),
 })
 
 function answersOf(row: Row | undefined): string[][] {
-  const text = textOf(row?.answers)
+  const text = toText(row?.answers)
   if (text === '') return []
   return text
     .slice(0, -1)
@@ -96,37 +96,37 @@ function answersOf(row: Row | undefined): string[][] {
     .map((answer) => answer.split(','))
 }
 
-export const readAcquire = (reply: Reply, key: string, ttlMs: number): Granted | Refused =>
-  acquireOutcome({ ...reply, remainingMs: Math.ceil(reply.remainingUs / 1000) }, key, ttlMs)
+export const parseAcquireReply = (reply: LeaseReply, key: string, ttlMs: number): Granted | Refused =>
+  toAcquireOutcome({ ...reply, remainingMs: Math.ceil(reply.remainingUs / 1000) }, key, ttlMs)
 
 /**
  * Builds one record from the rows of each key. There is a row for each waiter, and for each holder of a key that allows
  * several holders. The record is null for a key that was never granted and has no waiters.
  */
-export function readRecords(rows: readonly Row[]): { key: string; record: LeaseRecord | null }[] {
-  const byKey = groupBy(rows, (row) => textOf(row.lease_key))
+export function parseLeaseRecords(rows: readonly Row[]): { key: string; record: LeaseRecord | null }[] {
+  const byKey = groupBy(rows, (row) => toText(row.lease_key))
   return [...byKey].map(([key, rowsOfKey]) => ({ key, record: readRecord(key, rowsOfKey) }))
 }
 
 function readRecord(key: string, rows: readonly Row[]): LeaseRecord | null {
   const [row = {}] = rows
-  const number = (column: string) => Number(textOf(row[column]))
+  const number = (column: string) => Number(toText(row[column]))
   const [atUs, expiresUs, changes] = [number('at_us'), number('expires_us'), number('changes')]
-  const claim = textOf(row.claim)
+  const claim = toText(row.claim)
   const held = claim !== '' && atUs < expiresUs
   const waiters = rows
     .filter((waiter) => waiter.since_us !== null)
     .map((waiter) => ({
-      holder: textOf(waiter.waiter),
-      waitedMs: Math.max(0, Math.floor((atUs - Number(textOf(waiter.since_us))) / 1000)),
+      holder: toText(waiter.waiter),
+      waitedMs: Math.max(0, Math.floor((atUs - Number(toText(waiter.since_us))) / 1000)),
     }))
   if (changes === 0 && waiters.length === 0) return null
   const record: LeaseRecord = {
     key,
     state: held ? 'held' : 'free',
-    holder: textOf(row.holder),
+    holder: toText(row.holder),
     claim,
-    token: exactToken(number('token'), key),
+    token: checkSafeToken(number('token'), key),
     ttlMs: number('ttl_ms'),
     remainingMs: held ? Math.ceil((expiresUs - atUs) / 1000) : 0,
     heldMs: held ? Math.max(0, Math.floor((atUs - number('granted_us')) / 1000)) : 0,
@@ -135,15 +135,15 @@ function readRecord(key: string, rows: readonly Row[]): LeaseRecord | null {
     meta: readMeta(row.meta),
     waiters,
   }
-  return withHolders(record, rows.filter((holder) => textOf(holder.s_token) !== '').map(readHolder))
+  return withHolders(record, rows.filter((holder) => toText(holder.s_token) !== '').map(readHolder))
 }
 
 /** The columns of a shared holder begin with `s_`. */
 function readHolder(row: Row): HolderRow {
-  const number = (column: string) => Number(textOf(row[column]))
+  const number = (column: string) => Number(toText(row[column]))
   return {
-    holder: textOf(row.s_holder),
-    claim: textOf(row.s_claim),
+    holder: toText(row.s_holder),
+    claim: toText(row.s_claim),
     token: number('s_token'),
     limit: number('s_limit'),
     heldMs: Math.max(0, Math.floor((number('at_us') - number('s_granted_us')) / 1000)),
@@ -153,4 +153,4 @@ function readHolder(row: Row): HolderRow {
   }
 }
 
-const readMeta = (cell: unknown) => JSON.parse(textOf(cell) || 'null') as Json
+const readMeta = (cell: unknown) => JSON.parse(toText(cell) || 'null') as Json

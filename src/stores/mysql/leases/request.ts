@@ -11,7 +11,7 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'
 
 /** The index of each field in a request. */
-export const FIELD = {
+export const FIELD_INDEX = {
   key: 0,
   claim: 1,
   ttlMs: 2,
@@ -37,7 +37,7 @@ export function checkClaim(claim: string): void {
 }
 
 /** Most requests have the same holder, so the names are sent once, and each request has an index. */
-export function acquireValues(requests: readonly AcquireRequest[]): [...BatchValues, holders: string] {
+export function encodeAcquires(requests: readonly AcquireRequest[]): [...BatchValues, holders: string] {
   const holders = new Map<string, number>()
   const batch = requests.map((request) => {
     const { key, claim, holder, ttlMs, queue, replaces = '', tokenFloor = 0, meta = null, limit = 1 } = request
@@ -53,12 +53,12 @@ export function acquireValues(requests: readonly AcquireRequest[]): [...BatchVal
   return [JSON.stringify(batch), batch.length, JSON.stringify([...holders.keys()].map(hexOf))]
 }
 
-export const renewValues = (leases: readonly RenewRequest[]): BatchValues => [
+export const encodeRenewals = (leases: readonly RenewRequest[]): BatchValues => [
   JSON.stringify(leases.map(({ key, claim, ttlMs, last }) => [hexOf(key), hexOf(claim), ttlMs, ...(last ? [1] : [])])),
   leases.length,
 ]
 
-export const releaseValues = (claims: readonly { key: string; claim: string }[]): BatchValues => [
+export const encodeKeyClaims = (claims: readonly { key: string; claim: string }[]): BatchValues => [
   JSON.stringify(claims.map(({ key, claim }) => [hexOf(key), hexOf(claim)])),
   claims.length,
 ]

@@ -2,13 +2,13 @@
 // safe to repeat, even in several processes at once.
 import { checkOptions } from '../../../core/options.js'
 import type { Executor } from '../../shared/sql/driver.js'
-import type { Condition } from '../../shared/sql/schema.js'
-import { readVersion, VERSION, type VersionedSchema } from '../../shared/sql/schema-version.js'
-import { createdSql, missingTables, namesIn, schemaCommand } from '../driver/catalog.js'
-import { classify, errnoOf } from '../driver/failure.js'
+import type { TablesStatus } from '../../shared/sql/schema.js'
+import { readSchemaVersion, SCHEMA_VERSION, type VersionedSchema } from '../../shared/sql/schema-version.js'
+import { findMissingTables, listObjectNames, schemaCommand, tableCreationTimeSql } from '../driver/catalog.js'
+import { classifyError, errorCodeOf } from '../driver/failure.js'
 import type { MysqlDriver } from '../driver/mysql2.js'
-import { createDatabaseSql, type MysqlNames, type Names, namesOf, STORE_OPTIONS } from '../driver/names.js'
-import { IS_NEW_CALL } from '../driver/proxies.js'
+import { buildNames, createDatabaseSql, type MysqlNames, STORE_OPTIONS, type StoreNames } from '../driver/names.js'
+import { CACHE_BUSTER_SQL } from '../driver/proxies.js'
 import { checkProcedures } from '../driver/routines.js'
 import { CONVENTIONS, PROCEDURES } from './sql/index.js'
 import { TABLES } from './sql/tables.js'
@@ -17,7 +17,7 @@ import { TABLES } from './sql/tables.js'
  * Raises the schema version. Other processes switch to the new procedures when they see the new version, so this
  * statement runs last, after all procedures exist.
  */
-const UPGRADE = [`UPDATE {meta} SET version = ${VERSION} WHERE id = 1 AND version < ${VERSION}`, 'COMMIT']
+const UPGRADE = [`UPDATE {meta} SET version = ${SCHEMA_VERSION} WHERE id = 1 AND version < ${SCHEMA_VERSION}`, 'COMMIT']
 
 /** A procedure keeps the sql_mode and the character set of the session that created it. */
 const SESSION: readonly string[] = [
@@ -25,7 +25,7 @@ const SESSION: readonly string[] = [
   "SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION,ERROR_FOR_DIVISION_BY_ZERO'",
 ]
 
-export const creationSql = (names: Names): string[] => [
+export const installationSql = (names: StoreNames): string[] => [
   ...SESSION,
   ...createDatabaseSql(names.database),
   ...[...TABLES, ...PROCEDURES, ...UPGRADE].map((text) => named(text, names)),
@@ -35,25 +35,25 @@ export const creationSql = (names: Names): string[] => [
  * Replaces `{leases}` by the name of that table, `{procedure:renew}` by the name of that procedure, and
  * `{created:_meta}` by a query for the creation time of the table with that suffix.
  */
-const named = (text: string, names: Names): string =>
+const named = (text: string, names: StoreNames): string =>
   text.replaceAll(/\{(?:(procedure|created):)?(\w*)\}/g, (_, kind: string | undefined, name: string) => {
-    if (kind === 'created') return createdSql(names.database, names.table + name)
-    return kind === 'procedure' ? names.procedure(name) : String(names[name as keyof Names])
+    if (kind === 'created') return tableCreationTimeSql(names.database, names.table + name)
+    return kind === 'procedure' ? names.procedureName(name) : String(names[name as keyof StoreNames])
   })
 
-const versionSql = ({ meta }: Names): string => `SELECT version FROM ${meta} WHERE ${IS_NEW_CALL}`
+const versionSql = ({ meta }: StoreNames): string => `SELECT version FROM ${meta} WHERE ${CACHE_BUSTER_SQL}`
 
 /**
  * Finds out which tables are missing, and whether the store was installed before. If the procedures exist but the
  * tables do not, the tables were lost. This function looks for the procedures first. In the opposite order, another
  * process could run the first installation between the two reads, and the check would wrongly report lost tables.
  */
-export async function inspectLeases(executor: Executor, names: Names): Promise<Condition> {
+export async function inspectLeaseTables(executor: Executor, names: StoreNames): Promise<TablesStatus> {
   const { database, table } = names
-  const routines = await namesIn(executor, 'routines', database, `${table}_v`)
-  const version = await readVersion(executor, versionSql(names), classify)
+  const routines = await listObjectNames(executor, 'routines', database, `${table}_v`)
+  const version = await readSchemaVersion(executor, versionSql(names), classifyError)
   const suffixes = ['', '_waiter', '_ended', ...(version === 1 ? [] : ['_waiter_limit', '_holder'])]
-  const missing = await missingTables(
+  const missing = await findMissingTables(
     executor,
     database,
     suffixes.map((suffix) => table + suffix),
@@ -70,17 +70,17 @@ export async function inspectLeases(executor: Executor, names: Names): Promise<C
  */
 export const EXECUTE_DENIED = 1370
 
-export const leasesSchema = (driver: MysqlDriver, names: Names): VersionedSchema => ({
+export const leasesSchema = (driver: MysqlDriver, names: StoreNames): VersionedSchema => ({
   name: 'the lease tables and procedures',
   command: schemaCommand(names.given),
   api: 'mysqlSchema()',
   database: names.database,
   loss: "Leases and queues were lost, which holders notice at their next renewal. Tokens keep increasing unless the server's clock steps back",
   versionSql: versionSql(names),
-  mayBeMissing: (error) => classify(error) === 'missing' || errnoOf(error) === EXECUTE_DENIED,
-  inspect: (executor) => inspectLeases(executor, names),
-  update: (executor) => checkProcedures(executor, names.database, creationSql(names)),
-  create: () => driver.define('the creation of tables and procedures', creationSql(names)),
+  mayBeMissingRoutine: (error) => classifyError(error) === 'missing' || errorCodeOf(error) === EXECUTE_DENIED,
+  inspect: (executor) => inspectLeaseTables(executor, names),
+  update: (executor) => checkProcedures(executor, names.database, installationSql(names)),
+  create: () => driver.runDdl('the creation of tables and procedures', installationSql(names)),
 })
 
 /**
@@ -96,11 +96,11 @@ export const leasesSchema = (driver: MysqlDriver, names: Names): VersionedSchema
  */
 export function mysqlSchema(options: MysqlNames = {}): string {
   checkOptions(options, STORE_OPTIONS)
-  const names = namesOf(options)
-  const parts = creationSql(names).map((text) => {
+  const names = buildNames(options)
+  const parts = installationSql(names).map((text) => {
     const [, procedure] = /^CREATE PROCEDURE ((?:`(?:[^`]|``)*`\.?)+)\(/.exec(text) ?? []
     if (procedure === undefined) return `${text};`
     return `DROP PROCEDURE IF EXISTS ${procedure};\nDELIMITER //\n${text}//\nDELIMITER ;`
   })
-  return `-- Holdfast: leases, version ${VERSION}\n${CONVENTIONS}\n\n${parts.join('\n\n')}\n`
+  return `-- Holdfast: leases, version ${SCHEMA_VERSION}\n${CONVENTIONS}\n\n${parts.join('\n\n')}\n`
 }

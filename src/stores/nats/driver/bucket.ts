@@ -7,14 +7,14 @@ import type { NatsStatus } from './client.js'
 
 const MS_PER_NS = 1e-6
 /** The maximum size of a lease's record: 4 KiB of the user's `meta`, plus names and withdrawn claims. */
-export const RECORD_BYTES = 16_384
+export const RECORD_BYTES_MAX = 16_384
 
 /**
  * Whether compare-and-set is safe in a replicated bucket of this server version. Before 2.9.21, replicas other than the
  * leader do not check the revision. Before 2.11, a new leader answers before it has applied its log, and replicas can
  * diverge.
  */
-export function mayReplicate(version = ''): boolean {
+export function isReplicationSafe(version = ''): boolean {
   const [major = 0, minor = 0] = version.split('.').map(Number)
   return major > 2 || (major === 2 && minor >= 11)
 }
@@ -28,19 +28,19 @@ export function whyUnsafe({ bucket, streamInfo: { config } }: NatsStatus): strin
     return `bucket "${bucket}" is a mirror, which is read-only: pass the bucket that it mirrors`
   if (maxAgeMs > 0 && maxAgeMs < DAY_MS)
     return `bucket "${bucket}" deletes entries after ${Math.round(maxAgeMs)} ms (max_age), including held leases: set its ttl to 0`
-  if (num_replicas > 1 && !mayReplicate(config.metadata?.['_nats.ver']))
+  if (num_replicas > 1 && !isReplicationSafe(config.metadata?.['_nats.ver']))
     return `bucket "${bucket}" has ${num_replicas} replicas, and before nats-server 2.11 two clients can both be granted the same lease: upgrade all servers to 2.11 or newer, or use a bucket with one replica`
   if (storage === 'memory')
     return `bucket "${bucket}" keeps its entries in memory: a restart would lose the held leases and reset the tokens; use file storage`
   if (discard === 'old' && isLimited)
     return `bucket "${bucket}" discards its oldest entries when it is full, including held leases: set discard to new, or remove the size limit`
-  if (max_msg_size > 0 && max_msg_size < RECORD_BYTES)
-    return `bucket "${bucket}" limits values to ${max_msg_size} bytes (maxValueSize), but a record can need ${RECORD_BYTES}: raise it`
+  if (max_msg_size > 0 && max_msg_size < RECORD_BYTES_MAX)
+    return `bucket "${bucket}" limits values to ${max_msg_size} bytes (maxValueSize), but a record can need ${RECORD_BYTES_MAX}: raise it`
   return undefined
 }
 
 /** Checks the bucket once, before the first command. */
-export class BucketCheck {
+export class BucketChecker {
   readonly #status: () => Promise<NatsStatus>
   #passed = false
   #maxAgeMs = 0
@@ -52,7 +52,7 @@ export class BucketCheck {
   }
 
   /** Returns the pending check, or undefined once the bucket has passed. */
-  ready(): Promise<void> | undefined {
+  ensureChecked(): Promise<void> | undefined {
     return this.#passed ? undefined : this.#checkOnce()
   }
 

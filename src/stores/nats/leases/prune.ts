@@ -2,17 +2,17 @@
 // file therefore first tries to purge the key from the bucket's stream. The purge stops at the revision that the caller
 // has read. If another client has written the key since then, that write survives.
 import type { NatsKv } from '../driver/client.js'
-import { failure, isConflict } from '../driver/failure.js'
+import { isConflict, toStoreError } from '../driver/failure.js'
 
 /** Removes a key unless it was written after `revision`. Returns whether it was removed. */
-export async function removeKey(kv: NatsKv, key: string, revision: number): Promise<boolean> {
+export async function removeKeyIfUnchanged(kv: NatsKv, key: string, revision: number): Promise<boolean> {
   if (await purge(kv, key, revision)) return true
   try {
     await kv.delete(key, { previousSeq: revision })
     return true
   } catch (error) {
     if (isConflict(error)) return false
-    throw failure(error, 'a pruning')
+    throw toStoreError(error, 'a pruning')
   }
 }
 

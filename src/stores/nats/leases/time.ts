@@ -3,7 +3,7 @@
 //
 // On 2.9, a wrong local clock can make a live lease look abandoned, which slows calls that normally do not wait.
 import type { NatsKv } from '../driver/client.js'
-import { failure } from '../driver/failure.js'
+import { toStoreError } from '../driver/failure.js'
 
 /** Dots in lease keys are escaped, so this name cannot collide with a lease, and lists of leases skip it. */
 const CLOCK_KEY = 'holdfast.clock'
@@ -12,14 +12,14 @@ const CLOCK_KEY = 'holdfast.clock'
  * Returns the server's time in ms, or NaN after a permanent error, such as a full bucket that refuses the empty entry.
  * Scheduled tasks call this function. They can run without the server's time, but an exception would stop them.
  */
-export async function timeMsOf(kv: NatsKv): Promise<number> {
+export async function readServerTimeMs(kv: NatsKv): Promise<number> {
   try {
     const { ts } = (await kv.status()).streamInfo
     if (ts !== undefined) return Date.parse(ts)
     await kv.put(CLOCK_KEY, new Uint8Array())
     return (await kv.get(CLOCK_KEY))?.created?.getTime() ?? Number.NaN
   } catch (cause) {
-    const error = failure(cause, 'a reading of the clock')
+    const error = toStoreError(cause, 'a reading of the clock')
     if (error.permanent) return Number.NaN
     throw error
   }

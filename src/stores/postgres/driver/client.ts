@@ -3,8 +3,8 @@
 import { hasMethods } from '../../../core/checks.js'
 import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { refuseOrmAsPool } from '../../shared/sql/orm-checks.js'
-import type { Adapter } from './adapter.js'
+import { checkPoolIsNotOrm } from '../../shared/sql/orm-checks.js'
+import type { ClientAdapter } from './adapter.js'
 import { pgAdapter } from './pg.js'
 import type { PgPool } from './pg-pool.js'
 import { type PostgresJs, postgresJsAdapter } from './postgres-js.js'
@@ -14,14 +14,14 @@ export type PostgresClient = PgPool | PostgresJs
 
 const EXPECTED = 'must be a Pool of pg (new Pool(...)), or the sql of postgres.js (postgres(...))'
 
-export function adapterOf(client: unknown, clock: Clock, option?: string): Adapter {
+export function createAdapter(client: unknown, clock: Clock, option?: string): ClientAdapter {
   checkClient(client, option)
   return typeof client === 'function' ? postgresJsAdapter(client, clock) : pgAdapter(client, clock)
 }
 
 /** Throws InvalidArgumentError, which names `option`, for anything that is not a supported client. */
 function checkClient(client: unknown, option = 'client'): asserts client is PostgresClient {
-  refuseOrmAsPool(option, client, 'postgres')
+  checkPoolIsNotOrm(option, client, 'postgres')
   if (typeof client === 'function' && hasMethods(client, 'unsafe', 'begin', 'listen')) return
   if (typeof client === 'object' && client !== null && hasMethods(client, 'connect', 'query')) {
     // Private API of pg: connectionParameters, to tell a Client from a Pool.

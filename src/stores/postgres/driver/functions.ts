@@ -1,7 +1,7 @@
 // Compares the functions in the database with those that a feature's installation script creates.
 import type { Executor } from '../../shared/sql/driver.js'
-import { type RoutineDifferences, tokensOf } from '../../shared/sql/routines.js'
-import { literal } from './names.js'
+import { type RoutineDifferences, tokenizeSql } from '../../shared/sql/routines.js'
+import { quoteLiteral } from './names.js'
 
 interface Definition {
   readonly name: string
@@ -21,7 +21,7 @@ const CREATE_FUNCTION = new RegExp(
   'gs',
 )
 
-export function functionsIn(script: string): ShippedFunction[] {
+export function parseFunctions(script: string): ShippedFunction[] {
   return [...script.matchAll(CREATE_FUNCTION)].map(([statement, name = '', header = '', , body = '']) => ({
     statement,
     name: name.replace(/^"(.*)"$/s, '$1').replaceAll('""', '"'),
@@ -32,7 +32,7 @@ export function functionsIn(script: string): ShippedFunction[] {
 
 /** Reads the clauses of the form `set name = value`. */
 function settingsIn(header: string): string[] {
-  const tokens = tokensOf(header)
+  const tokens = tokenizeSql(header)
   return tokens.flatMap((token, i) => (token === 'set' ? [`${tokens[i + 1]}=${tokens[i + 3]}`] : []))
 }
 
@@ -50,7 +50,7 @@ export async function compareFunctions(
   const definition = isReadable ? ", 'body', prosrc, 'settings', coalesce(proconfig, '{}')" : ''
   const { rows } = await executor.query(
     `select json_build_object('name', proname${definition})::text as definition from pg_proc
-    where pronamespace = to_regnamespace(${literal(schema)}) and proname in (${names.map(literal).join(', ')})`,
+    where pronamespace = to_regnamespace(${quoteLiteral(schema)}) and proname in (${names.map(quoteLiteral).join(', ')})`,
   )
   const stored = rows.map(([json]) => JSON.parse(String(json)) as Definition)
   const missing = names.filter((name) => !stored.some((one) => one.name === name))
@@ -63,5 +63,5 @@ export async function compareFunctions(
 /** Administrators may pin `search_path`. That changes nothing, since the functions name the schema of each object. */
 function comparable({ name, body, settings }: Definition): string {
   const relevant = settings.filter((setting) => !setting.startsWith('search_path='))
-  return JSON.stringify([name, relevant.sort(), tokensOf(body)])
+  return JSON.stringify([name, relevant.sort(), tokenizeSql(body)])
 }

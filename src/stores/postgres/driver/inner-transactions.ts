@@ -16,7 +16,7 @@ interface NoticeEmitter {
 }
 
 /** Listens while `run` is pending, which costs no round trip. */
-export async function warningOfInnerTransactions<T>(connection: object, run: () => Promise<T>): Promise<T> {
+export async function withInnerTransactionWarning<T>(connection: object, run: () => Promise<T>): Promise<T> {
   const notices = connection as NoticeEmitter
   if (notices.off === undefined) return run()
   notices.on('notice', onNotice)

@@ -3,8 +3,8 @@
 import type { Clock } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { ListenEvents, Subscription } from './adapter.js'
-import { failure } from './failure.js'
-import { connected, type PgConnection, type PgPool, type PgPoolExtras } from './pg-pool.js'
+import { toStoreError } from './failure.js'
+import { checkOutConnection, type PgConnection, type PgPool, type PgPoolExtras } from './pg-pool.js'
 
 /**
  * pg sends one query at a time, so an unanswered LISTEN blocks all later queries on the connection. If the server does
@@ -27,7 +27,7 @@ const connectionOf = (pool: PgPool) =>
   memoizeOnClient<{ current?: SharedConnection | undefined }>(pool, 'postgres.listener.1', () => ({}))
 
 /** Subscribes to a channel. Resolves when the server has confirmed it. */
-export async function listenBesidePool(
+export async function listenOnSharedConnection(
   pool: PgPool,
   clock: Clock,
   channel: string,
@@ -41,7 +41,7 @@ export async function listenBesidePool(
     await connection.add(subscriber)
   } catch (error) {
     connection.remove(subscriber) // a standby accepts the connection, and refuses LISTEN
-    throw failure(error, 'a subscription', false)
+    throw toStoreError(error, 'a subscription', false)
   } finally {
     timer.cancel()
   }
@@ -126,7 +126,7 @@ class SharedConnection {
       await client.connect()
       connection = client
     } else {
-      const pooled = await connected(this.#pool)
+      const pooled = await checkOutConnection(this.#pool)
       this.#end = () => pooled.release(true)
       if (this.#hasEnded) this.#stop(true) // all subscribers left while the pool had no free connection
       connection = pooled

@@ -47,7 +47,7 @@ const withErrorListener = new WeakSet<object>()
 const ignoreError = (): void => {}
 
 /** A connection emits `error` when it closes, which would end the process. The error also rejects the running query. */
-export function ignoreErrorsOf(connection: ErrorEmitter): void {
+export function ignoreErrorEvents(connection: ErrorEmitter): void {
   if (withErrorListener.has(connection)) return
   withErrorListener.add(connection)
   // A tracer or a fenced transaction can wrap a connection in a new Proxy each time, which the set does not recognize.
@@ -63,10 +63,10 @@ type ConnectCallback = (error: unknown, connection: PooledConnection | undefined
  * error right after the handshake. Without a listener, that error would crash the process. The promise of
  * `pool.connect()` resolves too late to attach the listener, so the callback form is used if the pool supports it.
  */
-export function connected(pool: PgPool): Promise<PooledConnection> {
+export function checkOutConnection(pool: PgPool): Promise<PooledConnection> {
   return new Promise((resolve, reject) => {
     const take = (connection: PooledConnection) => {
-      ignoreErrorsOf(connection)
+      ignoreErrorEvents(connection)
       resolve(connection)
     }
     const connect = pool.connect as (callback: ConnectCallback) => Promise<PooledConnection> | undefined

@@ -9,7 +9,7 @@ const abandoned = new WeakMap<PostgresJs, number>()
 /** Version 4 publishes each new transaction here, and sets its `connection` later. */
 const starts = channel('tracing:postgres:transaction:start')
 
-export function noteAbandoned(sql: PostgresJs, finished: Promise<unknown>): void {
+export function trackAbandonedTransaction(sql: PostgresJs, finished: Promise<unknown>): void {
   const count = (change: number) => abandoned.set(sql, (abandoned.get(sql) ?? 0) + change)
   const forget = () => count(-1)
   count(1)
@@ -17,7 +17,7 @@ export function noteAbandoned(sql: PostgresJs, finished: Promise<unknown>): void
 }
 
 /** Calls `sql.begin`. Once silent connections fill the whole pool, `waitsForPool` is false: none will become free. */
-export function beginOn(
+export function beginWithQueueTracking(
   sql: PostgresJs,
   use: Parameters<PostgresJs['begin']>[1],
 ): { readonly finished: Promise<unknown>; waitsForPool(): boolean } {

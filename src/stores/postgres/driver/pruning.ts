@@ -2,7 +2,7 @@
 // limited range of keys. A process may be short-lived, so a pass cannot rely on knowing where the previous pass
 // stopped. The expiry column has no index, because every renewal would have to update that index. Instead, a pass
 // samples a few pages of the table to find one expired row, and then examines the keys around that row.
-import { literal } from './names.js'
+import { quoteLiteral } from './names.js'
 
 /** Sets the size of the sample: a pass of 80 keys samples about 10 pages. A page has about 40 rows. */
 const KEYS_PER_SAMPLED_PAGE = 8
@@ -16,6 +16,6 @@ export const passStartSql = (table: string, isExpired: string, limit: string): s
   select coalesce((select key from ${table} where key < sample.key order by key desc offset ${limit} / 2 limit 1), '')
   from (
     select key from ${table} tablesample system (least(100, 100.0 * ${limit} / ${KEYS_PER_SAMPLED_PAGE}
-      * current_setting('block_size')::int / greatest(1, pg_relation_size(${literal(table)}::regclass))))
+      * current_setting('block_size')::int / greatest(1, pg_relation_size(${quoteLiteral(table)}::regclass))))
     where ${isExpired} order by random() limit 1
   ) sample)`

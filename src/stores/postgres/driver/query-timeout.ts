@@ -6,7 +6,7 @@ import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { waitAtMost } from '../../../core/time-limit.js'
 import type { Executor } from '../../shared/sql/driver.js'
-import { driverErrorOf, ormOf } from '../../shared/sql/orms.js'
+import { detectOrm, unwrapOrmError } from '../../shared/sql/orms.js'
 
 /** Longer than the longest slice of a wait at the fence. */
 const RECOVERY_LIMIT_MS = 25_000
@@ -14,10 +14,10 @@ const RECOVERY_LIMIT_MS = 25_000
 /** The error has no code. Some ORMs wrap it, and others put text before its message. */
 const isQueryTimeout = (error: unknown): boolean =>
   error instanceof Error &&
-  [error, driverErrorOf(error) as Error].some(({ message }) => /Query read timeout\W*$/.test(message))
+  [error, unwrapOrmError(error) as Error].some(({ message }) => /Query read timeout\W*$/.test(message))
 
 /** Wraps the executor of `tx`. After pg's timeout, a statement rejects only once the connection can take a `rollback`. */
-export const outlastingQueryTimeout = (clock: Clock, tx: unknown, executor: Executor): Executor => ({
+export const withQueryTimeoutRecovery = (clock: Clock, tx: unknown, executor: Executor): Executor => ({
   query: (text, values) =>
     executor.query(text, values).catch(async (cause: unknown) => {
       if (!isQueryTimeout(cause)) throw cause
@@ -48,7 +48,7 @@ async function respondsAgain(clock: Clock, executor: Executor): Promise<boolean>
 
 /** Closes the connection of `tx`, unless its ORM hides it. A pool discards a client that has been ended. */
 async function close(tx: unknown): Promise<void> {
-  const orm = ormOf(tx)
+  const orm = detectOrm(tx)
   const client = Object(orm === undefined ? tx : await orm.connectionOf?.(tx))
   if (hasMethods(client, 'end', 'escapeLiteral')) Promise.resolve(client.end()).catch(() => {})
 }

@@ -1,13 +1,13 @@
 // Recognizes the restore of a backup. `pg_restore` and `psql` drop the objects, create the tables, load the rows, and
 // add primary keys and triggers last.
 import type { Executor } from '../../shared/sql/driver.js'
-import type { Activity } from '../../shared/sql/restore.js'
+import type { RestoreActivity } from '../../shared/sql/restore.js'
 
 /**
  * A condition that is always true and costs nothing to run. But the server refuses the statement if `key` is not the
  * table's primary key, because only then may a query select columns that it does not group by.
  */
-export function hasKeySql(table: string, key: string): string {
+export function requirePrimaryKeySql(table: string, key: string): string {
   // With these prefixes, the error for a missing column names the table.
   const columns = key.split(', ').map((column) => `${table}.${column}`)
   return `(true or exists (select ctid from ${table} group by ${columns.join(', ')}))`
@@ -33,7 +33,7 @@ select coalesce(bool_or(is_restoring), false)::text as restoring, case when coun
   coalesce(bool_or(is_hidden), false)::text as hidden
 from tools`
 
-export async function activity(executor: Executor): Promise<Activity> {
+export async function readRestoreActivity(executor: Executor): Promise<RestoreActivity> {
   const [isRestoring, stamp, isHidden] = (await executor.query(ACTIVITY)).rows[0] ?? []
-  return { isRestoring: isRestoring === 'true', isHidden: isHidden === 'true', stamp: String(stamp) }
+  return { isRestoring: isRestoring === 'true', hasHiddenSession: isHidden === 'true', fingerprint: String(stamp) }
 }

@@ -2,43 +2,43 @@
 // At READ COMMITTED, an uncontended check of a new token takes one statement with pg 8.21 or later, and otherwise two.
 import { BoundedMap } from '../../../core/bounded-map.js'
 import { systemClock } from '../../../core/clock.js'
-import type { Responses } from '../../../fence/responses.js'
-import type { FenceLock } from '../../../fence/transactions.js'
-import type { Blocker, FenceWaits, SlicedLock } from '../../../fence/waits.js'
+import type { Blocker, ContendedLock, LockWaitMonitor } from '../../../fence/lock-wait-monitor.js'
+import type { ResponseTimeouts } from '../../../fence/response-timeouts.js'
+import type { FenceLockMode } from '../../../fence/transactions.js'
 import type { Grant } from '../../../protocol/contract.js'
-import type { Cells, Executor } from '../../shared/sql/driver.js'
-import { type Guarded, TRANSACTION_ID, warnIfUnsafe } from '../driver/application.js'
-import { codeOf } from '../driver/failure.js'
-import { blockersSql, endSql, READ_ENDED } from './blockers-sql.js'
+import type { Executor, RowValues } from '../../shared/sql/driver.js'
+import { type GuardedExecutor, TRANSACTION_ID_SQL, warnIfUnguarded } from '../driver/application-transaction.js'
+import { errorCodeOf } from '../driver/failure.js'
+import { blockersSql, READ_TERMINATION_OUTCOME_SQL, terminateBackendSql } from './blockers-sql.js'
 import {
-  attemptSql,
-  compareSql,
-  type FirstStep,
-  READ_ID,
-  raiseSql,
-  repeatedSql,
-  uncontendedSql,
-  waitSql,
+  compareTokenSql,
+  exclusiveFastPathSql,
+  type FastPathOptions,
+  READ_TRANSACTION_ID_SQL,
+  raiseTokenSql,
+  sharedFastPathSql,
+  tryLocksSql,
+  waitForLocksSql,
 } from './sql.js'
 
-export interface Check extends Pick<FirstStep, 'isConcurrent' | 'isOwn'> {
+export interface CheckRequest extends Pick<FastPathOptions, 'isConcurrent' | 'isOwn'> {
   readonly grant: Grant
   readonly resource: string
-  readonly responses: Responses
+  readonly responses: ResponseTimeouts
 }
 
-export interface Checked {
+export interface CheckResult {
   /** The rows for `verify`, unless the first step has admitted the grant. Empty outside a transaction. */
-  readonly rows: readonly Cells[] | undefined
-  readonly lock: FenceLock
+  readonly rows: readonly RowValues[] | undefined
+  readonly lock: FenceLockMode
   /** Whether the transaction took its snapshot, and then had to wait for the previous holder. */
-  readonly missesCommits: boolean
+  readonly hasStaleSnapshot: boolean
 }
 
 interface Attempt {
   readonly transaction: string
   readonly state: 'locked' | 'blocked' | 'row' | 'unsliced'
-  readonly lock: FenceLock
+  readonly lock: FenceLockMode
   readonly isSafe: unknown
   /** Whether the transaction keeps one snapshot, in which the fence has a lower token. */
   readonly isHandover: boolean
@@ -52,20 +52,20 @@ const needsSlices = ({ state }: Attempt): boolean => state === 'blocked' || stat
 /** A forgotten resource only costs its next check two more statements. */
 const REMEMBERED_MAX = 10_000
 
-export class FenceChecks {
+export class FenceChecker {
   readonly #table: string
-  readonly #waits: FenceWaits
+  readonly #waits: LockWaitMonitor
   /** For each transaction, its latest wait. A transaction has one setting for the request, so its waits take turns. */
   readonly #turns = new Map<string, Promise<unknown>>()
   /** The last admitted token of each resource. It only chooses the first statement, so it may be wrong. */
   readonly #admitted = new BoundedMap<number>(REMEMBERED_MAX)
 
-  constructor(table: string, waits: FenceWaits) {
+  constructor(table: string, waits: LockWaitMonitor) {
     this.#table = table
     this.#waits = waits
   }
 
-  run(tx: Guarded, check: Check): Promise<Checked> {
+  run(tx: GuardedExecutor, check: CheckRequest): Promise<CheckResult> {
     const { grant, resource } = check
     return this.#waits.watch(resource, async (acquire) => {
       // Released programs rely on `admit(pool, …)` to reject without raising the token. On a single connection
@@ -90,37 +90,41 @@ export class FenceChecks {
         await turn.finally(() => this.#turns.get(transaction) === turn && this.#turns.delete(transaction))
       }
       const values = [resource, grant.token, grant.claim, transaction]
-      const rows = await check.responses.allowing(last.state === 'unsliced' ? last.limits.lockMs : 0, async () => {
-        const shared = last.lock === 'shared' ? (await tx.query(compareSql(this.#table), values)).rows : []
-        return shared.length > 0 ? shared : (await tx.query(raiseSql(this.#table), values)).rows
+      const rows = await check.responses.withExtraTime(last.state === 'unsliced' ? last.limits.lockMs : 0, async () => {
+        const shared = last.lock === 'shared' ? (await tx.query(compareTokenSql(this.#table), values)).rows : []
+        return shared.length > 0 ? shared : (await tx.query(raiseTokenSql(this.#table), values)).rows
       })
-      if (rows.length > 0) warnIfUnsafe(first.isSafe)
-      return { rows, lock: last.lock, missesCommits: first.isHandover && first.wasBlocked }
+      if (rows.length > 0) warnIfUnguarded(first.isSafe)
+      return { rows, lock: last.lock, hasStaleSnapshot: first.isHandover && first.wasBlocked }
     })
   }
 
   /** Call this once the grant is admitted. */
-  remember({ grant, resource, isConcurrent }: Check, lock: FenceLock): void {
+  rememberAdmission({ grant, resource, isConcurrent }: CheckRequest, lock: FenceLockMode): void {
     // A new token can still be rolled back. Above READ COMMITTED, the retry would then take its snapshot in a statement
     // that does not notice the previous holder's open transactions.
     if (isConcurrent && lock !== 'outdated') this.#admitted.set(resource, grant.token)
   }
 
   /** Tries to finish the check with one statement. Returns undefined if the check has to go on. */
-  async #firstStep(tx: Guarded, check: Check, lock: 'shared' | 'exclusive'): Promise<Checked | undefined> {
+  async #firstStep(
+    tx: GuardedExecutor,
+    check: CheckRequest,
+    lock: 'shared' | 'exclusive',
+  ): Promise<CheckResult | undefined> {
     const { grant, resource } = check
     const wasOpen = tx.isOpen?.()
-    const step = { ...check, isSafe: tx.isSafe, result: wasOpen ? "''" : TRANSACTION_ID }
-    const sql = lock === 'shared' ? repeatedSql(this.#table, step) : uncontendedSql(this.#table, step)
+    const step = { ...check, isSafe: tx.isSafe, result: wasOpen ? "''" : TRANSACTION_ID_SQL }
+    const sql = lock === 'shared' ? sharedFastPathSql(this.#table, step) : exclusiveFastPathSql(this.#table, step)
     const [admitted] = (await tx.query(sql, [resource, grant.token, grant.claim])).rows
     if (admitted === undefined) return undefined
-    const isOpen = wasOpen ? tx.isOpen?.() : admitted[0] === (await tx.query(READ_ID)).rows[0]?.[0]
-    return { rows: isOpen ? undefined : [], lock, missesCommits: false }
+    const isOpen = wasOpen ? tx.isOpen?.() : admitted[0] === (await tx.query(READ_TRANSACTION_ID_SQL)).rows[0]?.[0]
+    return { rows: isOpen ? undefined : [], lock, hasStaleSnapshot: false }
   }
 
-  async #attempt(tx: Guarded, { grant, resource, isConcurrent }: Check): Promise<Attempt> {
+  async #attempt(tx: GuardedExecutor, { grant, resource, isConcurrent }: CheckRequest): Promise<Attempt> {
     const values = [resource, grant.token, isConcurrent ? 'shared' : 'exclusive']
-    const row = (await tx.query(attemptSql(this.#table, tx.isSafe), values)).rows[0] ?? []
+    const row = (await tx.query(tryLocksSql(this.#table, tx.isSafe), values)).rows[0] ?? []
     const [transaction, state, lock, isSafe, lockMs, statementMs, firstStepFailed] = row
     const [wasBlocked, isHandover] = [
       (firstStepFailed === 'true' && !tx.isPool) || needsSlices({ state } as Attempt),
@@ -130,7 +134,12 @@ export class FenceChecks {
     return { transaction, state, lock, isSafe, isHandover, wasBlocked, limits } as Attempt
   }
 
-  #lockOf(tx: Guarded, check: Check, { limits }: Attempt, isDone: () => Promise<boolean>): SlicedLock<Backend> {
+  #lockOf(
+    tx: GuardedExecutor,
+    check: CheckRequest,
+    { limits }: Attempt,
+    isDone: () => Promise<boolean>,
+  ): ContendedLock<Backend> {
     const table = this.#table
     const timeout = limits.lockMs <= limits.statementMs ? 'lock' : 'statement'
     /** When each backend was first seen waiting for the rest of a statement. */
@@ -138,18 +147,18 @@ export class FenceChecks {
     return {
       limitMs: Math.min(limits.lockMs, limits.statementMs),
 
-      async take(waitMs, isLast) {
+      async tryLock(waitMs, isLast) {
         const untilMs = systemClock.monoMs() + waitMs
         // The wait returns early if the kind of lock that it needs has changed.
         for (let leftMs = waitMs; leftMs > 0; leftMs = untilMs - systemClock.monoMs()) {
-          const sql = waitSql(table, Math.ceil(leftMs), isLast ? timeout : 'slice')
-          await check.responses.allowing(leftMs, () => tx.query(sql))
+          const sql = waitForLocksSql(table, Math.ceil(leftMs), isLast ? timeout : 'slice')
+          await check.responses.withExtraTime(leftMs, () => tx.query(sql))
           if (await isDone()) return true
         }
         return false
       },
 
-      async blockers() {
+      async findBlockers() {
         // Within a transaction, Postgres keeps showing the first contents of `pg_stat_activity`.
         await tx.query('select pg_stat_clear_snapshot()::text as cleared')
         const found = (await tx.query(blockersSql(table), [check.resource])).rows.map(
@@ -172,9 +181,9 @@ export class FenceChecks {
         return holders.length > 0 ? holders : found
       },
 
-      async end({ connection, since }) {
-        await tx.query(endSql(connection, since))
-        return (await tx.query(READ_ENDED)).rows[0]?.[0] as 'ended' | 'changed' | 'denied'
+      async terminateBlocker({ connection, since }) {
+        await tx.query(terminateBackendSql(connection, since))
+        return (await tx.query(READ_TERMINATION_OUTCOME_SQL)).rows[0]?.[0] as 'ended' | 'changed' | 'denied'
       },
     }
   }
@@ -184,7 +193,7 @@ export class FenceChecks {
 export function isTableLocked(tx: Executor, table: string): Promise<boolean> {
   return tx.query(`lock table ${table} in row exclusive mode nowait`).then(
     () => false,
-    (error: unknown) => codeOf(error) === '55P03' || Promise.reject(error),
+    (error: unknown) => errorCodeOf(error) === '55P03' || Promise.reject(error),
   )
 }
 

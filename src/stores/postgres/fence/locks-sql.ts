@@ -11,31 +11,31 @@
 //
 // Transactions that share the row lock use up MultiXact ids. At a sustained high rate, Postgres vacuums all tables more
 // often to prevent their wraparound. `mxid_age(datminmxid)` in `pg_database` shows how close that is.
-import { literal } from '../driver/names.js'
+import { quoteLiteral } from '../driver/names.js'
 
 /** The key of the resource's advisory lock. */
-export const resourceIdSql = (table: string): string => `hashtextextended(${literal(table)} || $1::text, 0)`
+export const resourceIdSql = (table: string): string => `hashtextextended(${quoteLiteral(table)} || $1::text, 0)`
 
 /** The key of a token's gate. `#` is XOR. */
-export const gateOf = (token: string): string => `id # ${token}`
+export const gateKeySql = (token: string): string => `id # ${token}`
 
 /** Tests a gate without keeping a lock. A lock of the transaction could not be released again. */
-export const isGateOpen = (token: string): string =>
-  `case when pg_try_advisory_lock_shared(${gateOf(token)}) then pg_advisory_unlock_shared(${gateOf(token)}) else false end`
+export const isGateOpenSql = (token: string): string =>
+  `case when pg_try_advisory_lock_shared(${gateKeySql(token)}) then pg_advisory_unlock_shared(${gateKeySql(token)}) else false end`
 
 /** Each mark is a pair of `int`s: 31 bits of the resource's id, and 31 bits of the token. */
 export const LOW_31_BITS = 2 ** 31 - 1
 /** Sets both marks, and is true. */
-export const SET_MARKS = `pg_try_advisory_xact_lock_shared(((id >> 32) & ${LOW_31_BITS})::int, ($2::bigint >> 31)::int)
+export const SET_MARKS_SQL = `pg_try_advisory_xact_lock_shared(((id >> 32) & ${LOW_31_BITS})::int, ($2::bigint >> 31)::int)
     and pg_try_advisory_xact_lock_shared((id & ${LOW_31_BITS})::int, ($2::bigint & ${LOW_31_BITS})::int)`
 
 /** A setting of the transaction lists the ids of the resources whose advisory lock it has. */
 const HELD_TEXT = "current_setting('holdfast.fences', true)"
-export const HELD_IDS = `string_to_array(coalesce(${HELD_TEXT}, ''), ' ')`
+export const HELD_IDS_SQL = `string_to_array(coalesce(${HELD_TEXT}, ''), ' ')`
 /** Adds `id` to the list, and is never null. */
-export const NOTE_HELD = `set_config('holdfast.fences', concat_ws(' ', nullif(${HELD_TEXT}, ''), id), true)`
+export const ADD_HELD_ID_SQL = `set_config('holdfast.fences', concat_ws(' ', nullif(${HELD_TEXT}, ''), id), true)`
 
 /** The server's lock table is small. So a transaction's further resources get only the row lock. */
 const ADVISORY_RESOURCES_MAX = 64
-export const HAS_ROOM = `cardinality(${HELD_IDS}) < ${ADVISORY_RESOURCES_MAX}`
-export const IS_FULL_OR_HELD = `cardinality(${HELD_IDS}) >= ${ADVISORY_RESOURCES_MAX} or strpos(${HELD_TEXT}, id::text) > 0`
+export const IS_BELOW_LOCK_LIMIT_SQL = `cardinality(${HELD_IDS_SQL}) < ${ADVISORY_RESOURCES_MAX}`
+export const IS_AT_LOCK_LIMIT_OR_HELD_SQL = `cardinality(${HELD_IDS_SQL}) >= ${ADVISORY_RESOURCES_MAX} or strpos(${HELD_TEXT}, id::text) > 0`

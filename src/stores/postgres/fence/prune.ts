@@ -1,9 +1,9 @@
 // Deletes the fence's old rows. Each batch is one statement, so a process that freezes while it prunes keeps no lock.
-import { PRUNE_BATCH, type PruneRequest, pruneInBatches } from '../../../fence/prune.js'
+import { PRUNE_BATCH_SIZE, type PruneRequest, pruneInBatches } from '../../../fence/prune.js'
 import type { Executor } from '../../shared/sql/driver.js'
-import { isOldTokenSql, pruneDeniedError, retryingConflicts } from '../../shared/sql/fence.js'
-import { classify } from '../driver/failure.js'
-import { literal, NOW } from '../driver/names.js'
+import { isOldTokenSql, pruneDeniedError, retryOnConflict } from '../../shared/sql/fence.js'
+import { classifyError } from '../driver/failure.js'
+import { NOW_US_SQL, quoteLiteral } from '../driver/names.js'
 
 const IS_OLD = isOldTokenSql('$3::text::bigint')
 
@@ -15,7 +15,7 @@ const IS_OLD = isOldTokenSql('$3::text::bigint')
 const batchSql = (table: string): string => `with page as materialized (
   select * from (
     select resource, token from ${table}
-    where resource > $1::text and resource >= $2::text order by resource limit ${PRUNE_BATCH}
+    where resource > $1::text and resource >= $2::text order by resource limit ${PRUNE_BATCH_SIZE}
   ) following where starts_with(resource, $2::text)
 ), unused as materialized (
   select resource from ${table}
@@ -24,21 +24,23 @@ const batchSql = (table: string): string => `with page as materialized (
   delete from ${table} where resource = any(array(select resource from unused)) and ${IS_OLD} returning 1
 )
 select (select count(*) from deleted)::text as deleted,
-  (select max(resource) from page having count(*) = ${PRUNE_BATCH}) as last`
+  (select max(resource) from page having count(*) = ${PRUNE_BATCH_SIZE}) as last`
 
 /** `table` is quoted. Returns the number of deleted resources. */
-export async function prune(db: Executor, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
+export async function pruneFence(db: Executor, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
   try {
-    const [now] = (await db.query(`select ${NOW}::text as us where to_regclass(${literal(table)}) is not null`)).rows
+    const [now] = (
+      await db.query(`select ${NOW_US_SQL}::text as us where to_regclass(${quoteLiteral(table)}) is not null`)
+    ).rows
     // The first fenced transaction has yet to create the table.
     if (now === undefined) return 0
     const [sql, cutoffUs] = [batchSql(table), String(Number(now[0]) - olderThanUs)]
     return await pruneInBatches(async (after) => {
-      const { rows } = await retryingConflicts(classify, () => db.query(sql, [after, prefix, cutoffUs]))
+      const { rows } = await retryOnConflict(classifyError, () => db.query(sql, [after, prefix, cutoffUs]))
       const [deleted, last] = rows[0] as [string, string | null]
       return { deleted: Number(deleted), last: last ?? undefined }
     })
   } catch (error) {
-    throw classify(error) === 'denied' ? pruneDeniedError(table, error) : error
+    throw classifyError(error) === 'denied' ? pruneDeniedError(table, error) : error
   }
 }

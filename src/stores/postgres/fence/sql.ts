@@ -8,27 +8,27 @@
 // The server plans each statement anew. A stored function could be missing, which would abort the application's
 // transaction, so `admit` would have to look for it first. A named prepared statement that was planned for a small table
 // keeps its full scan after the table has grown, and some poolers and ORMs do not support named statements.
-import { TRANSACTION_ID } from '../driver/application.js'
-import { literal } from '../driver/names.js'
-import { SET_IDLE_LIMIT } from '../driver/transaction.js'
+import { TRANSACTION_ID_SQL } from '../driver/application-transaction.js'
+import { quoteLiteral } from '../driver/names.js'
+import { SET_IDLE_LIMIT_SQL } from '../driver/transaction.js'
 import {
-  gateOf,
-  HAS_ROOM,
-  HELD_IDS,
-  IS_FULL_OR_HELD,
-  isGateOpen,
-  NOTE_HELD,
+  ADD_HELD_ID_SQL,
+  gateKeySql,
+  HELD_IDS_SQL,
+  IS_AT_LOCK_LIMIT_OR_HELD_SQL,
+  IS_BELOW_LOCK_LIMIT_SQL,
+  isGateOpenSql,
   resourceIdSql,
-  SET_MARKS,
+  SET_MARKS_SQL,
 } from './locks-sql.js'
 
 /** `waitSql` needs PL/pgSQL. Without it, the statement that compares the tokens waits for the row. */
 const CAN_WAIT = "has_language_privilege('plpgsql', 'usage')"
 const IS_READ_COMMITTED = "current_setting('transaction_isolation') = 'read committed'"
 
-export const doBlock = (code: string): string => `do ${literal(code)}`
+export const doBlockSql = (code: string): string => `do ${quoteLiteral(code)}`
 
-export interface FirstStep {
+export interface FastPathOptions {
   readonly isSafe: string
   /** Whether the lock is shared if the fence already has this token. */
   readonly isConcurrent: boolean
@@ -40,7 +40,7 @@ export interface FirstStep {
 
 /** A subquery with the resource's `id`. `offset 0` computes the id once. */
 function askedSql(table: string, isOwn: boolean): string {
-  const idleLimit = isOwn ? `, ${SET_IDLE_LIMIT}` : ''
+  const idleLimit = isOwn ? `, ${SET_IDLE_LIMIT_SQL}` : ''
   return `(select ${resourceIdSql(table)} as id${idleLimit} offset 0) asked`
 }
 
@@ -62,15 +62,15 @@ function askedSql(table: string, isOwn: boolean): string {
  * | the row is locked exclusively                       | advisory, marks      | no       |
  * | otherwise                                           | advisory, marks, row | yes      |
  */
-export const repeatedSql = (table: string, { isSafe, isOwn, result }: FirstStep): string =>
+export const sharedFastPathSql = (table: string, { isSafe, isOwn, result }: FastPathOptions): string =>
   `select ${result} as result from ${table} f, ${askedSql(table, isOwn)}
 where resource = $1::text and case
   when token <> $2::bigint or claim <> $3::text then false
-  when ${IS_FULL_OR_HELD} then false
+  when ${IS_AT_LOCK_LIMIT_OR_HELD_SQL} then false
   when not (${isSafe}) then false
-  when not ${isGateOpen('token')} then false
+  when not ${isGateOpenSql('token')} then false
   when not pg_try_advisory_xact_lock_shared(id) then false
-  when ${NOTE_HELD} is not null then ${SET_MARKS}
+  when ${ADD_HELD_ID_SQL} is not null then ${SET_MARKS_SQL}
   end
 for share of f skip locked`
 
@@ -88,7 +88,7 @@ for share of f skip locked`
  * | above READ COMMITTED, or the connection is unguarded  | advisory, row         | unchanged                |
  * | otherwise                                             | advisory, row, marks  | written, unless stale    |
  */
-export function uncontendedSql(table: string, { isSafe, isConcurrent, isOwn, result }: FirstStep): string {
+export function exclusiveFastPathSql(table: string, { isSafe, isConcurrent, isOwn, result }: FastPathOptions): string {
   // Null for a new resource, which has no row to lock.
   const needsSharedLocks = `(select ${isConcurrent ? 'token >= $2' : 'false'} from ${table} where resource = $1)`
   const locksRow = `exists (select from ${table} where resource = $1 for no key update skip locked)`
@@ -96,20 +96,20 @@ export function uncontendedSql(table: string, { isSafe, isConcurrent, isOwn, res
     when true then false
     when false then case when pg_try_advisory_xact_lock(id) then ${locksRow} end
     else pg_try_advisory_xact_lock(id) end`
-  const marksIfAllowed = `case when ${IS_READ_COMMITTED} and ${isSafe} then ${SET_MARKS} end`
+  const marksIfAllowed = `case when ${IS_READ_COMMITTED} and ${isSafe} then ${SET_MARKS_SQL} end`
   return `insert into ${table} as f (resource, token, claim)
 select $1::text, $2::bigint, $3::text from ${askedSql(table, isOwn)}
 where case
-  when ${IS_FULL_OR_HELD} then false
+  when ${IS_AT_LOCK_LIMIT_OR_HELD_SQL} then false
   when ${takesExclusiveLocks}
-    then case when ${NOTE_HELD} is not null then ${marksIfAllowed} end
+    then case when ${ADD_HELD_ID_SQL} is not null then ${marksIfAllowed} end
   end
 on conflict (resource) do update set token = $2, claim = $3 where f.token < $2 or f.token = $2 and f.claim = $3
 returning ${result} as result`
 }
 
 /** Shows whether the first step ran in a transaction that is still open, if the client cannot tell. */
-export const READ_ID = `select ${TRANSACTION_ID} as id`
+export const READ_TRANSACTION_ID_SQL = `select ${TRANSACTION_ID_SQL} as id`
 
 const settingMs = (name: string): string =>
   `(1000 * extract(epoch from current_setting('${name}')::interval))::bigint::text`
@@ -132,7 +132,7 @@ const settingMs = (name: string): string =>
  * | the row was free             | `locked`: the tokens can be compared              |
  * | the row is locked or missing | `row`, or `unsliced` for a role without PL/pgSQL  |
  */
-export function attemptSql(table: string, isSafe: string): string {
+export function tryLocksSql(table: string, isSafe: string): string {
   const id = resourceIdSql(table)
   const row = `select from ${table} where resource = $1::text`
   const locksRow = `case when is_shared then exists (${row} for share skip locked)
@@ -144,18 +144,18 @@ export function attemptSql(table: string, isSafe: string): string {
     $2::bigint as token,
     ${isSafe} as is_safe,
     $3::text = 'shared' and exists (${row} and token >= $2::bigint) as is_shared,
-    ${id}::text = any(${HELD_IDS}) as is_held,
-    ${HAS_ROOM} as has_room
+    ${id}::text = any(${HELD_IDS_SQL}) as is_held,
+    ${IS_BELOW_LOCK_LIMIT_SQL} as has_room
 ), tried as materialized (
   select *, case
     when not (is_held or has_room) then true
     when not (is_shared or is_held) and $3::text = 'shared' and ${CAN_WAIT} then false
     when not is_shared then pg_try_advisory_xact_lock(id)
-    when is_held or ${isGateOpen('token')} then pg_try_advisory_xact_lock_shared(id)
+    when is_held or ${isGateOpenSql('token')} then pg_try_advisory_xact_lock_shared(id)
     else false end as is_taken
   from asked
 )
-select ${TRANSACTION_ID} as id,
+select ${TRANSACTION_ID_SQL} as id,
   case
     when not is_taken then 'blocked'
     when ${locksRow} then 'locked'
@@ -166,8 +166,8 @@ select ${TRANSACTION_ID} as id,
   ${settingMs('lock_timeout')} as lock_ms,
   ${settingMs('statement_timeout')} as statement_ms,
   (has_room and not is_held)::text as first_step_failed,
-  case when is_safe and (is_held or has_room) then ${SET_MARKS} end::text as marks,
-  case when is_taken and has_room and not is_held then length(${NOTE_HELD}) end as held,
+  case when is_safe and (is_held or has_room) then ${SET_MARKS_SQL} end::text as marks,
+  case when is_taken and has_room and not is_held then length(${ADD_HELD_ID_SQL}) end as held,
   length(set_config('holdfast.request', ${request}, true)) as request,
   case when ${IS_READ_COMMITTED} then false
     else exists (select from ${table} f where f.resource = $1::text and f.token < tried.token) end::text as is_handover
@@ -201,9 +201,9 @@ const ON_TIMEOUT = {
  * A new resource gets a row with the token 0, which `raiseSql` then raises. If the transaction has too many advisory
  * locks, `id` is null, and the advisory functions do nothing.
  */
-export function waitSql(table: string, ms: number, timeout: keyof typeof ON_TIMEOUT): string {
+export function waitForLocksSql(table: string, ms: number, timeout: keyof typeof ON_TIMEOUT): string {
   const fromRow = `from ${table} f where f.resource = own_resource`
-  return doBlock(`declare
+  return doBlockSql(`declare
   request text[] := nullif(current_setting('holdfast.request', true), '')::text[];
   own_resource text := request[1];
   own_token bigint := request[2];
@@ -216,13 +216,13 @@ begin
     return;
   end if;
   if stored_token < own_token then
-    perform pg_try_advisory_xact_lock(${gateOf('stored_token')});
+    perform pg_try_advisory_xact_lock(${gateKeySql('stored_token')});
   end if;
   begin
     perform set_config('lock_timeout', '${ms}', true);
     if is_concurrent and stored_token >= own_token then
-      if not (id::text = any(${HELD_IDS}) or ${isGateOpen('own_token')}) then
-        perform pg_advisory_xact_lock_shared(${gateOf('own_token')});
+      if not (id::text = any(${HELD_IDS_SQL}) or ${isGateOpenSql('own_token')}) then
+        perform pg_advisory_xact_lock_shared(${gateKeySql('own_token')});
         raise ${RELEASE_AND_RETRY};
       end if;
       perform pg_advisory_xact_lock_shared(id);
@@ -235,8 +235,8 @@ begin
       insert into ${table} (resource, token, claim) values (own_resource, 0, '') on conflict do nothing;
       perform ${fromRow} for no key update;
     end if;
-    if not id::text = any(${HELD_IDS}) then
-      perform ${NOTE_HELD};
+    if not id::text = any(${HELD_IDS_SQL}) then
+      perform ${ADD_HELD_ID_SQL};
     end if;
     perform set_config('lock_timeout', own_limit, true);
   exception
@@ -246,21 +246,21 @@ begin
 end`)
 }
 
-const IS_SAME_TRANSACTION = `${TRANSACTION_ID} = $4::text`
+const IS_SAME_TRANSACTION = `${TRANSACTION_ID_SQL} = $4::text`
 
 /**
  * Parameters: resource, token, claim, and the `TRANSACTION_ID` of the attempt. Compares the tokens under a shared lock.
  * Returns the row for `verify`, or no row in another transaction, or if the stored token is missing or lower.
  */
-export const compareSql = (table: string): string =>
+export const compareTokenSql = (table: string): string =>
   `select resource, token::text as admitted, $2::text as asked, token = $2::bigint and claim = $3 as ok
 from ${table} where resource = $1 and token >= $2::bigint and ${IS_SAME_TRANSACTION} for share`
 
 /** Parameters: as for `compareSql`. Stores a higher token. Returns the row for `verify`, except in another transaction. */
-export const raiseSql = (table: string): string => upsertSql(table, `asked where ${IS_SAME_TRANSACTION}`)
+export const raiseTokenSql = (table: string): string => upsertSql(table, `asked where ${IS_SAME_TRANSACTION}`)
 
 /** Parameters: resource, token, claim. The whole check of `fence.statement`, which takes only the row lock. */
-export const statementSql = (table: string): string => upsertSql(table, 'asked')
+export const standaloneCheckSql = (table: string): string => upsertSql(table, 'asked')
 
 const upsertSql = (table: string, source: string): string =>
   `with asked (resource, token, claim) as (values ($1::text, $2::bigint, $3::text)),
@@ -274,6 +274,6 @@ select f.resource, f.token::text as admitted, asked.token::text as asked, f.toke
 from admitted f, asked`
 
 /** Fails as Postgres does when a snapshot is too old for a write, so that the application's retry applies. */
-export const FAIL_AS_OUTDATED = doBlock(
+export const RAISE_SERIALIZATION_FAILURE_SQL = doBlockSql(
   "begin raise serialization_failure using message = 'could not serialize access: the previous holder may have committed after this transaction began'; end",
 )

@@ -1,10 +1,10 @@
 // The public types of `postgresFence`.
 import type { AdmitOptions } from '../../../fence/fence.js'
+import type { FenceEventOptions } from '../../../fence/lock-wait-monitor.js'
 import type { FencePruneOptions } from '../../../fence/prune.js'
-import type { FenceEventOptions } from '../../../fence/waits.js'
 import type { Grant } from '../../../protocol/contract.js'
 import type { OrmObject } from '../../shared/sql/orms.js'
-import type { PostgresTransaction } from '../driver/application.js'
+import type { PostgresTransaction } from '../driver/application-transaction.js'
 import type { PostgresClient } from '../driver/client.js'
 import type { PostgresNames } from '../driver/names.js'
 import type { PostgresTransactionOf } from '../driver/transaction.js'

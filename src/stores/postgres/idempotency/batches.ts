@@ -5,15 +5,15 @@ import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { Batcher } from '../../shared/batcher.js'
-import { statementMsOf } from '../../shared/call-options.js'
-import type { Database } from '../../shared/sql/database.js'
-import type { Cells } from '../../shared/sql/driver.js'
+import { statementTimeoutMs } from '../../shared/call-options.js'
+import type { ManagedDatabase } from '../../shared/sql/database.js'
+import type { RowValues } from '../../shared/sql/driver.js'
 import type { PostgresDriver } from '../driver/driver.js'
 import { isPerKeyError } from '../driver/failure.js'
 
-export interface RecordBatchesOptions<Op, Answer> {
+export interface RecordBatcherOptions<Op, Answer> {
   readonly driver: PostgresDriver
-  readonly database: Database
+  readonly database: ManagedDatabase
   readonly clock: Clock
   /** Names the operation in error messages: "a claim". */
   readonly label: string
@@ -22,16 +22,16 @@ export interface RecordBatchesOptions<Op, Answer> {
   /** Operations with the same key go into different statements. */
   keyOf(op: Op): string
   /** Returns undefined if the row leaves the operation undecided. */
-  read(row: Cells, op: Op): Answer | undefined
-  sendAlone(op: Op, call: CallOptions | undefined): Promise<Answer>
+  parseRow(row: RowValues, op: Op): Answer | undefined
+  runUnbatched(op: Op, call: CallOptions | undefined): Promise<Answer>
 }
 
-export class RecordBatches<Op, Answer> {
-  readonly #options: RecordBatchesOptions<Op, Answer>
-  readonly #batcher: Batcher<Op, Cells | undefined>
+export class RecordBatcher<Op, Answer> {
+  readonly #options: RecordBatcherOptions<Op, Answer>
+  readonly #batcher: Batcher<Op, RowValues | undefined>
   #inFlight = 0
 
-  constructor(options: RecordBatchesOptions<Op, Answer>) {
+  constructor(options: RecordBatcherOptions<Op, Answer>) {
     const { driver, clock, keyOf } = options
     this.#options = options
     this.#batcher = new Batcher({
@@ -48,7 +48,7 @@ export class RecordBatches<Op, Answer> {
    * leave `op` undecided, which costs a second round trip.
    */
   async run(op: Op, call: CallOptions | undefined): Promise<Answer> {
-    const { clock, read, sendAlone } = this.#options
+    const { clock, parseRow: read, runUnbatched: sendAlone } = this.#options
     try {
       if (this.#inFlight++ === 0) return await sendAlone(op, call)
       const startMonoMs = clock.monoMs()
@@ -59,10 +59,10 @@ export class RecordBatches<Op, Answer> {
     }
   }
 
-  async #send(ops: readonly Op[], timeoutMs: number | undefined, spareMs: number): Promise<(Cells | undefined)[]> {
+  async #send(ops: readonly Op[], timeoutMs: number | undefined, spareMs: number): Promise<(RowValues | undefined)[]> {
     const { driver, database, label, text } = this.#options
     const statement = { text, values: [JSON.stringify(ops)], prepared: true }
-    const { rows } = await database.attempt({ label, timeoutMs, spareMs }, (leftMs) =>
+    const { rows } = await database.withRetryAndRepair({ label, timeoutMs, spareMs }, (leftMs) =>
       driver.run(statement, { label, timeoutMs: leftMs, spareMs }).catch((error: unknown) => {
         // One key may have caused this error, but the server has rolled back the whole batch. Returning no rows leaves
         // all operations undecided, so each operation is sent again alone.
@@ -77,6 +77,6 @@ export class RecordBatches<Op, Answer> {
 }
 
 function shortened(call: CallOptions | undefined, byMs: number): CallOptions | undefined {
-  const timeoutMs = statementMsOf(call)
+  const timeoutMs = statementTimeoutMs(call)
   return timeoutMs === undefined ? undefined : { timeoutMs: Math.max(1, timeoutMs - byMs) }
 }

@@ -3,14 +3,14 @@
 // two connections. So a locked row cannot exhaust the application's pool.
 import type { Clock } from '../../../core/clock.js'
 import type { CallOptions } from '../../../protocol/contract.js'
-import { CODE } from '../../shared/answer-codes.js'
 import { Batcher, keyAndClaim } from '../../shared/batcher.js'
-import { Batches, runSingle } from '../../shared/sql/batches.js'
-import type { Cells, Value } from '../../shared/sql/driver.js'
-import { codeOf, isPerKeyError } from '../driver/failure.js'
+import { RESULT_CODE } from '../../shared/result-codes.js'
+import { LeaseBatcher, runUnbatched } from '../../shared/sql/batches.js'
+import type { RowValues, SqlValue } from '../../shared/sql/driver.js'
+import { errorCodeOf, isPerKeyError } from '../driver/failure.js'
 import type { LeaseDatabase } from './database.js'
-import { isLocked, type Reply, repliesOf } from './reply.js'
-import type { Batch } from './request.js'
+import { isRowLocked, type LeaseReply, parseBatchReplies } from './reply.js'
+import type { EncodedBatch } from './request.js'
 
 /** How long a statement for a single key waits for the row lock. Retries use the longer time. */
 const LOCK_WAIT_MS = 50
@@ -18,7 +18,7 @@ const LOCK_WAIT_AGAIN_MS = 250
 
 const SEE_LOCKS = 'pg_locks'
 
-export interface Operation {
+export interface LeaseOperation {
   readonly database: LeaseDatabase
   readonly clock: Clock
   /** The name of the function that is called. */
@@ -31,45 +31,52 @@ export interface Operation {
  * Batches the calls of one PL/pgSQL function. `encode` builds that function's JSON argument, which has an array for
  * each field of the operations.
  */
-export function batchesOf<Op extends { readonly key: string; readonly claim: string }>(
-  { database, clock, fn, label }: Operation,
-  encode: (ops: readonly Op[]) => Batch,
-): Batches<Op, Reply> {
+export function createLeaseBatcher<Op extends { readonly key: string; readonly claim: string }>(
+  { database, clock, fn, label }: LeaseOperation,
+  encode: (ops: readonly Op[]) => EncodedBatch,
+): LeaseBatcher<Op, LeaseReply> {
   const sender = (lockWaitMs: number) => async (ops: readonly Op[], timeoutMs: number | undefined, spareMs: number) => {
     const values = [JSON.stringify(encode(ops)), lockTimeout(lockWaitMs, timeoutMs)]
     try {
-      return repliesOf(await database.call(fn, values, { label, timeoutMs, spareMs })) ?? ops.map(() => CODE.locked)
+      return (
+        parseBatchReplies(await database.call(fn, values, { label, timeoutMs, spareMs })) ??
+        ops.map(() => RESULT_CODE.locked)
+      )
     } catch (error) {
-      if (isLockTimeout(error) && ops.every(({ key }) => key === ops[0]?.key)) return ops.map(() => CODE.locked)
+      if (isLockTimeout(error) && ops.every(({ key }) => key === ops[0]?.key)) return ops.map(() => RESULT_CODE.locked)
       throw error
     }
   }
   const keyOf = ({ key }: Op) => key
   const statements = database.driver.batchesInFlight
   const common = { keyOf: fn === 'acquire' ? keyOf : keyAndClaim, isPerKeyError, clock, statements }
-  const batcher = new Batcher<Op, Reply>({ ...common, send: sender(LOCK_WAIT_MS) })
-  const singles = new Batcher<Op, Reply>({
+  const batcher = new Batcher<Op, LeaseReply>({ ...common, send: sender(LOCK_WAIT_MS) })
+  const singles = new Batcher<Op, LeaseReply>({
     ...common,
     groupOf: keyOf,
     slowStatements: 0,
     send: sender(LOCK_WAIT_AGAIN_MS),
   })
   const resend = (op: Op, timeoutMs: number) => singles.run(op, { timeoutMs })
-  return new Batches({ clock, seeLocks: SEE_LOCKS, isLocked }, { label, batcher, resend })
+  return new LeaseBatcher({ clock, seeLocks: SEE_LOCKS, isLocked: isRowLocked }, { label, batcher, resend })
 }
 
 /** Calls a function that takes one key. */
-export function callSingle(
-  { database, clock, fn, label }: Operation,
-  values: readonly Value[],
+export function callUnbatched(
+  { database, clock, fn, label }: LeaseOperation,
+  values: readonly SqlValue[],
   call: CallOptions | undefined,
-): Promise<Cells | undefined> {
-  const locks = { clock, seeLocks: SEE_LOCKS, isLocked: (row: Cells | undefined) => row?.[0] === CODE.locked }
-  return runSingle(locks, label, call, (timeoutMs, spareMs) =>
+): Promise<RowValues | undefined> {
+  const locks = {
+    clock,
+    seeLocks: SEE_LOCKS,
+    isLocked: (row: RowValues | undefined) => row?.[0] === RESULT_CODE.locked,
+  }
+  return runUnbatched(locks, label, call, (timeoutMs, spareMs) =>
     database
       .call(fn, [...values, lockTimeout(LOCK_WAIT_AGAIN_MS, timeoutMs)], { label, timeoutMs, spareMs })
       .catch((error) => {
-        if (isLockTimeout(error)) return [CODE.locked]
+        if (isLockTimeout(error)) return [RESULT_CODE.locked]
         throw error
       }),
   )
@@ -79,4 +86,4 @@ export function callSingle(
 const lockTimeout = (waitMs: number, leftMs = Number.POSITIVE_INFINITY) =>
   String(Math.max(1, Math.floor(Math.min(waitMs, leftMs / 2))))
 
-const isLockTimeout = (error: unknown) => codeOf(error) === '55P03'
+const isLockTimeout = (error: unknown) => errorCodeOf(error) === '55P03'

@@ -1,24 +1,24 @@
 // Lists the keys of a store in the order of their text, one page per query.
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
-import { NOW } from '../driver/names.js'
+import { NOW_US_SQL } from '../driver/names.js'
 import type { LeaseDatabase } from './database.js'
-import { readRecord } from './reply.js'
+import { parseLeaseRecord } from './reply.js'
 
 const ROWS_PER_PAGE = 200
 
-export async function* list(
+export async function* listLeases(
   database: LeaseDatabase,
   { prefix = '', free = false }: ListOptions = {},
 ): AsyncGenerator<LeaseRecord> {
-  const { leases, fn } = database.names
+  const { leases, functionName: fn } = database.names
   await database.refreshVersion()
   // The planner turns the pattern into the bounds of the index scan, except under row security, because LIKE is not
   // leakproof. So the query also has its own bounds.
   const end = upperBoundOf(prefix)
   const [inRange, bounds] = end === undefined ? ['key >= $4', [prefix]] : ['key >= $4 and key < $5', [prefix, end]]
-  const text = (version: number) => `select key, ${fn('record', version)}(l, ${NOW}) as record from ${leases} l
+  const text = (version: number) => `select key, ${fn('record', version)}(l, ${NOW_US_SQL}) as record from ${leases} l
     where key > $1 and key like $2 and ${inRange}
-      and ($3::boolean or more or (claim <> '' and expires_us > ${NOW}))
+      and ($3::boolean or more or (claim <> '' and expires_us > ${NOW_US_SQL}))
     order by key limit ${ROWS_PER_PAGE}`
   const pattern = `${prefix.replaceAll(/[\\%_]/g, '\\$&')}%`
   let after = ''
@@ -28,7 +28,7 @@ export async function* list(
     for (const [keyText, recordText] of rows) {
       const key = String(keyText)
       if (!key.startsWith(prefix)) return
-      const record = readRecord(recordText)
+      const record = parseLeaseRecord(recordText)
       if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
       after = key
     }

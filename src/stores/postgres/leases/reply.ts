@@ -3,19 +3,22 @@
 
 import type { Granted, Json, LeaseRecord, Refused, ReleaseOutcome, RenewOutcome } from '../../../protocol/contract.js'
 import {
-  type AcquireAnswer,
-  acquireOutcome,
-  CODE,
-  exactToken,
-  releaseOutcome,
-  renewOutcome,
-} from '../../shared/answer-codes.js'
-import type { Cells } from '../../shared/sql/driver.js'
-import { type HolderRow, withHolders } from '../../shared/sql/shared-rows.js'
+  type AcquireReplyFields,
+  checkSafeToken,
+  RESULT_CODE,
+  toAcquireOutcome,
+  toReleaseOutcome,
+  toRenewOutcome,
+} from '../../shared/result-codes.js'
+import type { RowValues } from '../../shared/sql/driver.js'
+import { type HolderRow, withHolders } from '../../shared/sql/shared-holders.js'
 
 /** The answers of `acquire_one` (sql/acquire-one.ts). */
-type AcquireFields = GrantFields | RefusalFields | readonly [code: typeof CODE.locked | typeof CODE.noTokenLeft]
-type GrantFields = readonly [code: typeof CODE.ok, token: number, replaced: number]
+type AcquireFields =
+  | GrantFields
+  | RefusalFields
+  | readonly [code: typeof RESULT_CODE.locked | typeof RESULT_CODE.noTokenLeft]
+type GrantFields = readonly [code: typeof RESULT_CODE.ok, token: number, replaced: number]
 type RefusalFields = readonly [code: number, holder: string, token: number, remainingMs: number, replaced: number]
 
 /** The answer of `record` (sql/record.ts). */
@@ -47,48 +50,48 @@ type HolderFields = readonly [
 ]
 
 /** The answer to one request of a batch. A number is the token of an acquire, or the code of a renewal or release. */
-export type Reply = number | AcquireFields
+export type LeaseReply = number | AcquireFields
 
 /**
  * Merges the columns `plain` and `rest` (sql/batch.ts) into one reply for each request. Returns null if the session was
  * not READ COMMITTED, and nothing was done.
  */
-export function repliesOf([plainText, restText]: Cells = []): Reply[] | null {
+export function parseBatchReplies([plainText, restText]: RowValues = []): LeaseReply[] | null {
   if (typeof plainText !== 'string') return null
   const plain = JSON.parse(plainText) as (number | null)[]
-  if (typeof restText !== 'string') return plain as Reply[]
+  if (typeof restText !== 'string') return plain as LeaseReply[]
   const rest = JSON.parse(restText) as Record<string, AcquireFields | null>
-  return plain.map((answer, index) => answer ?? rest[index] ?? [CODE.locked])
+  return plain.map((answer, index) => answer ?? rest[index] ?? [RESULT_CODE.locked])
 }
 
-export function isLocked(reply: Reply): boolean {
-  if (typeof reply === 'number') return reply === CODE.locked
+export function isRowLocked(reply: LeaseReply): boolean {
+  if (typeof reply === 'number') return reply === RESULT_CODE.locked
   const [code] = reply
-  return code === CODE.locked
+  return code === RESULT_CODE.locked
 }
 
-export function readAcquire(reply: Reply, key: string, ttlMs: number): Granted | Refused {
-  if (typeof reply === 'number') return { is: 'granted', token: exactToken(reply, key), ttlMs }
-  return acquireOutcome(acquireAnswer(reply), key, ttlMs)
+export function parseAcquireReply(reply: LeaseReply, key: string, ttlMs: number): Granted | Refused {
+  if (typeof reply === 'number') return { is: 'granted', token: checkSafeToken(reply, key), ttlMs }
+  return toAcquireOutcome(acquireAnswer(reply), key, ttlMs)
 }
 
-const isGrant = (fields: AcquireFields): fields is GrantFields => fields[0] === CODE.ok
+const isGrant = (fields: AcquireFields): fields is GrantFields => fields[0] === RESULT_CODE.ok
 
-function acquireAnswer(fields: AcquireFields): AcquireAnswer {
+function acquireAnswer(fields: AcquireFields): AcquireReplyFields {
   if (isGrant(fields)) {
     const [code, token, replaced] = fields
     return { code, token, replaced, holder: '', remainingMs: 0 }
   }
-  const [code, holder = '', token = 0, remainingMs = 0, replaced = CODE.replaced.notRequested] = fields
+  const [code, holder = '', token = 0, remainingMs = 0, replaced = RESULT_CODE.replaced.notRequested] = fields
   return { code, token, replaced, holder, remainingMs }
 }
 
-export const readRenew = (reply: Reply, ttlMs: number): RenewOutcome => renewOutcome(Number(reply), ttlMs)
+export const parseRenewReply = (reply: LeaseReply, ttlMs: number): RenewOutcome => toRenewOutcome(Number(reply), ttlMs)
 
-export const readRelease = (reply: Reply): ReleaseOutcome => releaseOutcome(Number(reply))
+export const parseReleaseReply = (reply: LeaseReply): ReleaseOutcome => toReleaseOutcome(Number(reply))
 
 /** Returns null for a key that was never granted and has no waiters. */
-export function readRecord(text: unknown): LeaseRecord | null {
+export function parseLeaseRecord(text: unknown): LeaseRecord | null {
   if (typeof text !== 'string' || text === 'null') return null
   const [key, isHeld, holder, claim, token, ttlMs, remainingMs, heldMs, changes, revoked, meta, waiters, holders] =
     JSON.parse(text) as RecordFields
@@ -99,7 +102,7 @@ export function readRecord(text: unknown): LeaseRecord | null {
     state: isHeld ? 'held' : 'free',
     holder,
     claim,
-    token: exactToken(token, key),
+    token: checkSafeToken(token, key),
     ttlMs,
     remainingMs,
     heldMs,

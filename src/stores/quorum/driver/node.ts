@@ -4,30 +4,31 @@
 import { messageOf } from '../../../core/causes.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/errors.js'
-import { timeoutReasonOf } from '../../../core/store-call.js'
+import { getTimeoutReason } from '../../../core/store-call.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
 
 /** The answer of a node, or its error. The outcome of a StoreError says whether the request may have been applied. */
-export type Reply<T> =
+export type NodeReply<T> =
   | { readonly is: 'answer'; readonly answer: T }
   | { readonly is: 'failed'; readonly error: HoldfastError }
 
 /** Receives the reply of a node. */
-export interface Listener<T> {
+export interface ReplyListener<T> {
   /** Called once within the time limit, with the answer, an error or a timeout. */
-  reply(reply: Reply<T>): void
+  onReply(reply: NodeReply<T>): void
   /** Called with a reply that arrives after the timeout. */
-  late?(reply: Reply<T>): void
+  onLateReply?(reply: NodeReply<T>): void
 }
 
 /** Whether a failed request may have been applied, or may still be on its way. */
-export const isUnknown = (error: HoldfastError): boolean => error instanceof StoreError && error.outcome === 'unknown'
+export const hasUnknownOutcome = (error: HoldfastError): boolean =>
+  error instanceof StoreError && error.outcome === 'unknown'
 
 /**
  * Extra time for slow nodes. When a time limit runs out, it is extended if too few nodes have answered for a majority,
  * and the pending nodes could still complete that majority.
  */
-export interface Extension {
+export interface TimeoutExtension {
   /** The longest time that is added. */
   readonly ms: number
   /** How many nodes may fail without making a majority impossible. For example, 2 of 5. */
@@ -37,9 +38,9 @@ export interface Extension {
 type OnTimeout = (waitedMs: number) => void
 
 /** The timeout of requests that are sent to several nodes together. They share one timer. */
-export class TimeLimit {
+export class SharedTimeout {
   readonly ms: number
-  readonly extension: Extension | undefined
+  readonly extension: TimeoutExtension | undefined
   readonly #clock: Clock
   readonly #keepAlive: boolean
   readonly #open = new Set<OnTimeout>()
@@ -47,7 +48,7 @@ export class TimeLimit {
   #failures = 0
 
   /** With `keepAlive`, the timer keeps the process alive. */
-  constructor(clock: Clock, ms: number, keepAlive = true, extension?: Extension) {
+  constructor(clock: Clock, ms: number, keepAlive = true, extension?: TimeoutExtension) {
     this.ms = ms
     this.extension = extension
     this.#clock = clock
@@ -55,7 +56,7 @@ export class TimeLimit {
   }
 
   /** Calls `onTimeout` at the timeout, unless `end` is called before. */
-  begin(onTimeout: OnTimeout): void {
+  addRequest(onTimeout: OnTimeout): void {
     this.#open.add(onTimeout)
     if (this.#timer !== undefined) return
     this.#timer = this.#clock.setTimer(this.ms, () => this.#expire(this.extension?.ms ?? 0))
@@ -75,7 +76,7 @@ export class TimeLimit {
     for (const onTimeout of late) onTimeout(this.ms + (this.extension?.ms ?? 0) - extensionLeftMs)
   }
 
-  end(onTimeout: OnTimeout, hasFailed = false): void {
+  finishRequest(onTimeout: OnTimeout, hasFailed = false): void {
     if (hasFailed) this.#failures++
     if (!this.#open.delete(onTimeout) || this.#open.size > 0) return
     this.#timer?.cancel()
@@ -84,13 +85,13 @@ export class TimeLimit {
 }
 
 /** The server ids of the nodes. */
-export class Servers {
+export class ServerIdRegistry {
   readonly #ids = new Map<number, string>()
   /** Set when two nodes turn out to be one server. All further calls fail with this error. */
-  duplicate: InvalidArgumentError | undefined
+  duplicateError: InvalidArgumentError | undefined
 
   /** Records the server id of a node. Throws if another node has the same id, since that server would vote twice. */
-  note(index: number, id: string): void {
+  register(index: number, id: string): void {
     const isNew = !this.#ids.has(index)
     const other = [...this.#ids].find(([one, known]) => known === id && one !== index)?.[0]
     if (other === undefined) {
@@ -102,12 +103,12 @@ export class Servers {
         `node ${index} now points to the same server as node ${other}, so it has no vote: correct its address, or remove it`,
         { outcome: 'none' },
       )
-    this.duplicate = new InvalidArgumentError(
+    this.duplicateError = new InvalidArgumentError(
       `stores[${Math.max(index, other)}]`,
       id,
       `must not be the same server as stores[${Math.min(index, other)}] or a replica of it, which would be counted twice`,
     )
-    throw this.duplicate
+    throw this.duplicateError
   }
 }
 
@@ -115,7 +116,7 @@ export class Servers {
  * At most this many background requests of one kind run at once, so that a backlog cannot flood a node that has just
  * recovered.
  */
-export const BACKGROUND_MAX = 16
+export const BACKGROUND_CONCURRENCY = 16
 
 /** A request that has not been sent yet. */
 interface UnsentRequest {
@@ -123,14 +124,14 @@ interface UnsentRequest {
   fail(thrown: unknown): void
 }
 
-export class Node {
+export class QuorumNode {
   readonly store: LeaseStore
   /** The node's index in the list of stores. */
   readonly index: number
   /** How the node's latest request ended. A timeout counts as `failed`. */
   lastReply: 'none' | 'answer' | 'failed' = 'none'
   readonly #clock: Clock
-  readonly #servers: Servers
+  readonly #servers: ServerIdRegistry
   /** Whether the server id has been checked. A store without `serverId` is trusted. */
   #isIdChecked: boolean
   /** How often the server id has been checked. */
@@ -143,7 +144,7 @@ export class Node {
   #requestsInFlight = 0
   readonly #onIdle: (() => void)[] = []
 
-  constructor(store: LeaseStore, index: number, clock: Clock, servers: Servers) {
+  constructor(store: LeaseStore, index: number, clock: Clock, servers: ServerIdRegistry) {
     this.store = store
     this.index = index
     this.#clock = clock
@@ -156,11 +157,11 @@ export class Node {
   }
 
   /** Sends one request, and waits no longer than the limit. Never throws. */
-  ask<T>(
+  send<T>(
     what: string,
-    limit: TimeLimit,
+    limit: SharedTimeout,
     send: (store: LeaseStore, call: CallOptions) => Promise<T>,
-    listener: Listener<T>,
+    listener: ReplyListener<T>,
   ): void {
     let hasTimedOut = false
     let sent = false
@@ -171,22 +172,22 @@ export class Node {
       waiting?.delete(request)
       this.lastReply = 'failed'
       this.#requireIdCheck(idChecks)
-      const reason = timeoutReasonOf(sent ? call : this.#identifyCall)
+      const reason = getTimeoutReason(sent ? call : this.#identifyCall)
       const advice = `check that server, or raise nodeTimeoutMs${reason === undefined ? '' : `; ${reason}`}`
       const text = `${this.label} did not respond to ${what} within ${Math.round(waitedMs)} ms (${advice})`
-      listener.reply({ is: 'failed', error: new StoreError(text, { outcome: sent ? 'unknown' : 'none' }) })
+      listener.onReply({ is: 'failed', error: new StoreError(text, { outcome: sent ? 'unknown' : 'none' }) })
       this.#countReply()
     }
     this.#requestsInFlight++
-    limit.begin(onTimeout)
-    const settle = (reply: Reply<T>) => {
-      limit.end(onTimeout, reply.is === 'failed')
+    limit.addRequest(onTimeout)
+    const settle = (reply: NodeReply<T>) => {
+      limit.finishRequest(onTimeout, reply.is === 'failed')
       if (!hasTimedOut) {
         this.lastReply = reply.is
         if (reply.is === 'failed' && reply.error instanceof StoreError) this.#requireIdCheck(idChecks)
-        listener.reply(reply)
+        listener.onReply(reply)
         this.#countReply()
-      } else listener.late?.(reply)
+      } else listener.onLateReply?.(reply)
     }
     const call = { timeoutMs: limit.ms, ...(limit.extension && { lateMs: limit.extension.ms }) }
     const request: UnsentRequest = {
@@ -204,17 +205,19 @@ export class Node {
   }
 
   /** Sends one request, with a timeout that does not keep the process alive. Never rejects. */
-  askInBackground<T>(
+  sendInBackground<T>(
     what: string,
     timeoutMs: number,
     send: (store: LeaseStore, call: CallOptions) => Promise<T>,
-    late: (reply: Reply<T>) => void = () => {},
-  ): Promise<Reply<T>> {
-    return new Promise((reply) => this.ask(what, new TimeLimit(this.#clock, timeoutMs, false), send, { reply, late }))
+    late: (reply: NodeReply<T>) => void = () => {},
+  ): Promise<NodeReply<T>> {
+    return new Promise((reply) =>
+      this.send(what, new SharedTimeout(this.#clock, timeoutMs, false), send, { onReply: reply, onLateReply: late }),
+    )
   }
 
   /** Resolves when no request is in flight. */
-  idle(): Promise<void> {
+  waitUntilIdle(): Promise<void> {
     return this.#requestsInFlight === 0 ? Promise.resolve() : new Promise((resolve) => this.#onIdle.push(resolve))
   }
 
@@ -252,12 +255,12 @@ export class Node {
    */
   #startIdCheck(call: CallOptions): Set<UnsentRequest> {
     const waiting = new Set<UnsentRequest>()
-    const limit = new TimeLimit(this.#clock, call.timeoutMs ?? 0, false)
+    const limit = new SharedTimeout(this.#clock, call.timeoutMs ?? 0, false)
     const stopSharing = (): void => {
       if (this.#waitingForId === waiting) this.#waitingForId = undefined
     }
     const finish = (proceed: (request: UnsentRequest) => void): void => {
-      limit.end(stopSharing)
+      limit.finishRequest(stopSharing)
       stopSharing()
       for (const request of waiting) proceed(request)
       waiting.clear()
@@ -267,7 +270,7 @@ export class Node {
       (thrown) => finish((request) => request.fail(thrown)),
     )
     this.#waitingForId = waiting
-    limit.begin(stopSharing) // if the answer is lost, the next request starts a new check
+    limit.addRequest(stopSharing) // if the answer is lost, the next request starts a new check
     return waiting
   }
 
@@ -283,7 +286,7 @@ export class Node {
         cause,
       })
     }
-    if (id !== undefined) this.#servers.note(this.index, id)
+    if (id !== undefined) this.#servers.register(this.index, id)
     this.#isIdChecked = true
     this.#idChecks++
   }

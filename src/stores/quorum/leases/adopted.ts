@@ -5,16 +5,21 @@
 // the reported tokens. That token is at least the grant's token, because this majority shares a node with the majority
 // that granted the lease.
 import type { LeaseRecord, RenewRequest } from '../../../protocol/contract.js'
-import { idOf } from './claims.js'
-import { answersOf, type Quorum, round } from './quorum.js'
+import { toClaimId } from './claims.js'
+import { type Quorum, runRound, successfulAnswers } from './quorum.js'
 
 /**
  * Reads the state of a claim that a majority has just renewed. Calls `onRead` if the read succeeds and the claim still
  * holds the key.
  */
-export function readAdopted(quorum: Quorum, { key, claim }: RenewRequest, untilMs: number, onRead: () => void): void {
-  const { claims, clock, adoptions } = quorum
-  const id = idOf(key, claim)
+export function loadAdoptedClaim(
+  quorum: Quorum,
+  { key, claim }: RenewRequest,
+  untilMs: number,
+  onRead: () => void,
+): void {
+  const { claims, clock, adoptionQueue: adoptions } = quorum
+  const id = toClaimId(key, claim)
   const nowMs = clock.monoMs()
   const state = claims.adopt(id, untilMs - nowMs, nowMs)
   if (state === undefined) return
@@ -22,7 +27,7 @@ export function readAdopted(quorum: Quorum, { key, claim }: RenewRequest, untilM
     const record = await majorityRecord(quorum, key, claim).catch(() => null) // the next renewal tries again
     if (claims.get(id) !== state) return
     if (record === null) {
-      claims.end(id)
+      claims.forget(id)
       return
     }
     state.holder = record.holder
@@ -35,11 +40,11 @@ export function readAdopted(quorum: Quorum, { key, claim }: RenewRequest, untilM
 /** Returns the claim's record, with the greatest token of a majority. Null if the claim is revoked or lost. */
 async function majorityRecord(quorum: Quorum, key: string, claim: string): Promise<LeaseRecord | null> {
   const { nodes, majority } = quorum
-  return await round<LeaseRecord | null, LeaseRecord | null>(quorum, undefined, {
-    what: 'an inspection',
+  return await runRound<LeaseRecord | null, LeaseRecord | null>(quorum, undefined, {
+    label: 'an inspection',
     send: (store, options) => store.inspect(key, options),
-    judge(replies) {
-      const answers = answersOf(replies)
+    decide(replies) {
+      const answers = successfulAnswers(replies)
       const mine = answers.filter((one) => one !== null && one.state === 'held' && one.claim === claim) as LeaseRecord[]
       if (mine.some(({ revoked }) => revoked)) return null
       const [first] = mine

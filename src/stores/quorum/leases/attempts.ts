@@ -9,7 +9,7 @@ interface Attempt {
 }
 
 /** The unfinished attempts, by claim. */
-export class Attempts {
+export class AttemptRegistry {
   readonly #running = new SetMap<Attempt>()
   #last = 0
 

@@ -4,14 +4,14 @@
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { AcquireRequest, Json } from '../../../protocol/contract.js'
-import { isUnknown, type Reply } from '../driver/node.js'
+import { hasUnknownOutcome, type NodeReply } from '../driver/node.js'
 
 /** One claim, as this process knows it. */
 export interface ClaimState {
   holder: string
   meta: Json | undefined
   /** The proposed token. */
-  ballot: number
+  proposedToken: number
   /** The token, once a majority has granted it. */
   token: number | undefined
   /**
@@ -19,25 +19,25 @@ export interface ClaimState {
    */
   replacedExpired: boolean
   /** The claim was ended on at least one node. That node refuses the claim for good, so a new claim is needed. */
-  isSpent: boolean
+  hasEndedOnSomeNode: boolean
   /**
    * A time on the monotonic clock. Once the lease is granted, this is the earliest time at which the lease can expire.
    * Until then, it is the time at which this state may be discarded.
    */
-  untilMs: number
-  readonly inFlight: InFlight
+  expiresAtMs: number
+  readonly inFlight: InFlightAcquires
   /**
    * An attempt that fails normally gives its votes back. But the caller may already have started another attempt with
    * the same claim, which may need those votes. The failed attempt then only lists the nodes here, and the later
    * attempt decides whether to keep the votes.
    */
-  readonly stray: Set<number>
+  readonly nodesToUndo: Set<number>
   /** Nodes whose queue the claim has joined after a split vote. A grant or a withdrawal removes the entry. */
-  readonly queued: Set<number>
+  readonly queuedOnNodes: Set<number>
 }
 
 /** Counts the acquires of one claim that may still reach each node. */
-export class InFlight {
+export class InFlightAcquires {
   readonly #counts: number[]
   readonly #waiting: (() => void)[][]
 
@@ -46,13 +46,13 @@ export class InFlight {
     this.#waiting = Array.from({ length: nodes }, () => [])
   }
 
-  sent(index: number): void {
+  recordSent(index: number): void {
     this.#counts[index] = (this.#counts[index] ?? 0) + 1
   }
 
   /** Records the node's reply to one acquire. After an unknown outcome, the acquire may still be on its way. */
-  replied(index: number, reply: Reply<unknown>): void {
-    if (reply.is === 'failed' && isUnknown(reply.error)) return
+  recordReply(index: number, reply: NodeReply<unknown>): void {
+    if (reply.is === 'failed' && hasUnknownOutcome(reply.error)) return
     this.#counts[index] = (this.#counts[index] ?? 1) - 1
     if (this.has(index)) return
     for (const resolve of this.#waiting[index]?.splice(0) ?? []) resolve()
@@ -67,17 +67,17 @@ export class InFlight {
   }
 
   /** Resolves when the node has answered its acquires in flight. Call it only if `has(index)` is true. */
-  settled(index: number): Promise<void> {
+  waitForReplies(index: number): Promise<void> {
     return new Promise((resolve) => this.#waiting[index]?.push(resolve))
   }
 }
 
 /** A unique id for a key and a claim. */
-export const idOf = (key: string, claim: string): string => `${key.length}:${key}${claim}`
+export const toClaimId = (key: string, claim: string): string => `${key.length}:${key}${claim}`
 
 const PRUNE_FROM = 1_000
 
-export class Claims {
+export class ClaimRegistry {
   readonly #nodes: number
   readonly #claims = new Map<string, ClaimState>()
   #pruneAt = PRUNE_FROM
@@ -87,26 +87,26 @@ export class Claims {
   }
 
   /** Returns the state of the claim, and creates it if necessary. */
-  begin(id: string, request: Pick<AcquireRequest, 'holder' | 'meta' | 'ttlMs'>, nowMs: number): ClaimState {
+  getOrCreate(id: string, request: Pick<AcquireRequest, 'holder' | 'meta' | 'ttlMs'>, nowMs: number): ClaimState {
     const known = this.#claims.get(id)
     if (known !== undefined && !isExpired(known, nowMs)) {
-      known.untilMs = Math.max(known.untilMs, known.token === undefined ? nowMs + request.ttlMs : 0)
+      known.expiresAtMs = Math.max(known.expiresAtMs, known.token === undefined ? nowMs + request.ttlMs : 0)
       return known
     }
     if (this.#claims.size >= this.#pruneAt) this.#prune(nowMs)
-    const inFlight = known?.inFlight ?? new InFlight(this.#nodes)
+    const inFlight = known?.inFlight ?? new InFlightAcquires(this.#nodes)
     const { holder, meta, ttlMs } = request
     const state: ClaimState = {
       holder,
       meta,
-      ballot: 0,
+      proposedToken: 0,
       token: undefined,
       replacedExpired: false,
-      isSpent: false,
-      untilMs: nowMs + ttlMs,
+      hasEndedOnSomeNode: false,
+      expiresAtMs: nowMs + ttlMs,
       inFlight,
-      stray: new Set(),
-      queued: new Set(),
+      nodesToUndo: new Set(),
+      queuedOnNodes: new Set(),
     }
     this.#claims.set(id, state)
     return state
@@ -120,16 +120,16 @@ export class Claims {
   adopt(id: string, ttlMs: number, nowMs: number): ClaimState | undefined {
     const known = this.#claims.get(id)
     if (known !== undefined && !isExpired(known, nowMs)) return undefined
-    return this.begin(id, { holder: '', ttlMs }, nowMs)
+    return this.getOrCreate(id, { holder: '', ttlMs }, nowMs)
   }
 
   /** The claim's state if a majority holds it now, as far as this process knows. */
-  held(id: string, nowMs: number): ClaimState | undefined {
+  getIfHeld(id: string, nowMs: number): ClaimState | undefined {
     const state = this.#claims.get(id)
     return state?.token === undefined || isExpired(state, nowMs) ? undefined : state
   }
 
-  end(id: string): void {
+  forget(id: string): void {
     this.#claims.delete(id)
   }
 
@@ -140,7 +140,7 @@ export class Claims {
   }
 }
 
-const isExpired = (state: ClaimState, nowMs: number) => state.untilMs <= nowMs
+const isExpired = (state: ClaimState, nowMs: number) => state.expiresAtMs <= nowMs
 
 const KEYS_MAX = 1_000
 /**
@@ -153,21 +153,21 @@ const MICROS_PER_MS = 1_000
  * Proposes tokens. A proposal is the wall clock in µs, raised if necessary to exceed the key's last known token. A
  * wrong clock cannot cause two holders at once, because a proposal has no effect on whether a node is free.
  */
-export class Ballots {
+export class TokenProposer {
   readonly #last = new BoundedMap<number>(KEYS_MAX)
 
-  next(key: string, wallMs: number, unit: number): number {
+  propose(key: string, wallMs: number, unit: number): number {
     const ballot = Math.floor(wallMs) * MICROS_PER_MS + Math.floor(unit * MICROS_PER_MS)
-    return Math.min(Math.max(ballot, this.last(key) + 1), Number.MAX_SAFE_INTEGER)
+    return Math.min(Math.max(ballot, this.highestSeen(key) + 1), Number.MAX_SAFE_INTEGER)
   }
 
   /** Records a token from a node's answer. */
-  saw(key: string, token: number): void {
-    const last = this.last(key)
+  observe(key: string, token: number): void {
+    const last = this.highestSeen(key)
     if (last !== token) this.#last.set(key, Math.max(last, token))
   }
 
-  last(key: string): number {
+  highestSeen(key: string): number {
     return this.#last.get(key) ?? 0
   }
 }

@@ -5,14 +5,21 @@ import { type HoldfastError, StoreError } from '../../../core/errors.js'
 import type { JobQueue } from '../../../core/job-queue.js'
 import type { Random } from '../../../core/random.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
-import { type Extension, isUnknown, type Node, type Reply, type Servers, TimeLimit } from '../driver/node.js'
-import type { Attempts } from './attempts.js'
-import type { Ballots, Claims } from './claims.js'
+import {
+  hasUnknownOutcome,
+  type NodeReply,
+  type QuorumNode,
+  type ServerIdRegistry,
+  SharedTimeout,
+  type TimeoutExtension,
+} from '../driver/node.js'
+import type { AttemptRegistry } from './attempts.js'
+import type { ClaimRegistry, TokenProposer } from './claims.js'
 import type { Healing } from './healing.js'
-import type { Withdrawals } from './withdrawals.js'
+import type { WithdrawalQueue } from './withdrawals.js'
 
 export interface Quorum {
-  readonly nodes: readonly Node[]
+  readonly nodes: readonly QuorumNode[]
   readonly majority: number
   readonly clock: Clock
   readonly random: Random
@@ -21,18 +28,18 @@ export interface Quorum {
   readonly waitsForMajority: boolean
   /** After a restart, in which a node may have lost data, the node has no vote for this long. 0 turns the check off. */
   readonly waitAfterLossMs: number
-  readonly servers: Servers
-  readonly claims: Claims
-  readonly ballots: Ballots
-  readonly withdrawals: Withdrawals
+  readonly serverIds: ServerIdRegistry
+  readonly claims: ClaimRegistry
+  readonly tokenProposer: TokenProposer
+  readonly withdrawals: WithdrawalQueue
   readonly healing: Healing
   /** Limits the concurrent reads of adopted leases (adopted.ts). */
-  readonly adoptions: JobQueue
-  readonly attempts: Attempts
+  readonly adoptionQueue: JobQueue
+  readonly attempts: AttemptRegistry
 }
 
 /** The timeout of one request to a node, short enough that `rounds` requests in a row fit into the call. */
-export function nodeMs(quorum: Quorum, call: CallOptions | undefined, rounds: number): number {
+export function timeoutPerRoundMs(quorum: Quorum, call: CallOptions | undefined, rounds: number): number {
   const partMs = (call?.timeoutMs ?? Number.POSITIVE_INFINITY) / (rounds + 0.1)
   return Math.max(1, Math.min(quorum.nodeTimeoutMs, partMs))
 }
@@ -41,46 +48,46 @@ export function nodeMs(quorum: Quorum, call: CallOptions | undefined, rounds: nu
  * The client can still use an answer that arrives up to `lateMs` after the call's timeout. So a slow majority gets that
  * much extra time.
  */
-export function extensionOf(quorum: Quorum, call: CallOptions | undefined): Extension | undefined {
+export function buildTimeoutExtension(quorum: Quorum, call: CallOptions | undefined): TimeoutExtension | undefined {
   const { nodes, majority, waitsForMajority } = quorum
   return waitsForMajority && call?.lateMs ? { ms: call.lateMs, spareNodes: nodes.length - majority } : undefined
 }
 
 /** The time limit of a call that takes one round. */
-export const limitOf = (quorum: Quorum, call: CallOptions | undefined): TimeLimit =>
-  new TimeLimit(quorum.clock, nodeMs(quorum, call, 1), true, extensionOf(quorum, call))
+export const createRoundTimeout = (quorum: Quorum, call: CallOptions | undefined): SharedTimeout =>
+  new SharedTimeout(quorum.clock, timeoutPerRoundMs(quorum, call, 1), true, buildTimeoutExtension(quorum, call))
 
 /** The nodes' replies so far, by index. */
-export type Replies<T> = readonly (Reply<T> | undefined)[]
+export type NodeReplies<T> = readonly (NodeReply<T> | undefined)[]
 
 /** The request of a round, and how its replies are judged. */
-export interface Round<T, V> {
-  readonly what: string
+export interface RoundOptions<T, V> {
+  readonly label: string
   send(store: LeaseStore, call: CallOptions, index: number): Promise<T>
   /** Called after each reply. Returns undefined while the outcome is uncertain. */
-  judge(replies: Replies<T>): V | undefined
+  decide(replies: NodeReplies<T>): V | undefined
   /** Called once every node has replied or run out of time, with the decision if there was one. */
-  end?(replies: Replies<T>, decision: V | undefined): void
+  onAllReplied?(replies: NodeReplies<T>, decision: V | undefined): void
 }
 
 /** Asks all nodes concurrently. Rejects if the outcome is still uncertain after the last reply. */
-export function round<T, V>(quorum: Quorum, call: CallOptions | undefined, how: Round<T, V>): Promise<V> {
-  const replies: (Reply<T> | undefined)[] = quorum.nodes.map(() => undefined)
+export function runRound<T, V>(quorum: Quorum, call: CallOptions | undefined, how: RoundOptions<T, V>): Promise<V> {
+  const replies: (NodeReply<T> | undefined)[] = quorum.nodes.map(() => undefined)
   let left = quorum.nodes.length
   let decision: V | undefined
   return new Promise<V>((resolve, reject) => {
-    const limit = limitOf(quorum, call)
+    const limit = createRoundTimeout(quorum, call)
     for (const node of quorum.nodes) {
-      node.ask(how.what, limit, (store, options) => how.send(store, options, node.index), {
-        reply(reply) {
+      node.send(how.label, limit, (store, options) => how.send(store, options, node.index), {
+        onReply(reply) {
           replies[node.index] = reply
           left--
           if (decision === undefined) {
-            decision = how.judge(replies)
+            decision = how.decide(replies)
             if (decision !== undefined) resolve(decision)
-            else if (left === 0) reject(noMajority(quorum, how.what, errorsOf(replies)))
+            else if (left === 0) reject(noMajorityError(quorum, how.label, errorsOf(replies)))
           }
-          if (left === 0) how.end?.(replies, decision)
+          if (left === 0) how.onAllReplied?.(replies, decision)
         },
       })
     }
@@ -88,22 +95,22 @@ export function round<T, V>(quorum: Quorum, call: CallOptions | undefined, how: 
 }
 
 /** The answers among the replies. */
-export const answersOf = <T>(replies: Replies<T>): T[] =>
+export const successfulAnswers = <T>(replies: NodeReplies<T>): T[] =>
   replies.flatMap((reply) => (reply?.is === 'answer' ? [reply.answer] : []))
 
 /** The errors among the replies. */
-const errorsOf = <T>(replies: Replies<T>): HoldfastError[] =>
+const errorsOf = <T>(replies: NodeReplies<T>): HoldfastError[] =>
   replies.flatMap((reply) => (reply?.is === 'failed' ? [reply.error] : []))
 
 /**
  * Returns the error for a round that ended without a decision. If a node rejected the request itself, for example
  * because of an invalid key, that node's error is returned unchanged.
  */
-export function noMajority(
+export function noMajorityError(
   quorum: Quorum,
   what: string,
   errors: readonly HoldfastError[],
-  outcome: 'none' | 'unknown' = errors.some(isUnknown) ? 'unknown' : 'none',
+  outcome: 'none' | 'unknown' = errors.some(hasUnknownOutcome) ? 'unknown' : 'none',
   detail = '',
 ): HoldfastError {
   const refused = errors.find((error) => !(error instanceof StoreError))
@@ -123,7 +130,7 @@ export function noMajority(
 
 /** Throws if two nodes are one server, or if the call was aborted. */
 export function checkCall(quorum: Quorum, call: CallOptions | undefined, what: string): void {
-  if (quorum.servers.duplicate !== undefined) throw quorum.servers.duplicate
+  if (quorum.serverIds.duplicateError !== undefined) throw quorum.serverIds.duplicateError
   if (call?.signal?.aborted === true)
     throw new StoreError(`${what} was aborted before it was sent`, { outcome: 'none', cause: call.signal.reason })
 }
@@ -135,7 +142,7 @@ export function checkCall(quorum: Quorum, call: CallOptions | undefined, what: s
  *
  * Call it after the node has answered, so that a restart just before the answer is noticed.
  */
-export async function timeSinceRestartMs(
+export async function readUptimeMsIfTooShort(
   { waitAfterLossMs }: Quorum,
   store: LeaseStore,
   call: CallOptions,
@@ -151,7 +158,7 @@ export async function timeSinceRestartMs(
 }
 
 /** The error that stands for the answer of a recently restarted node. */
-export const noVote = (keptForMs: number): StoreError =>
+export const recentRestartError = (keptForMs: number): StoreError =>
   new StoreError(
     `a node has no vote yet: it restarted ${Math.round(keptForMs)} ms ago, so try again after waitAfterLossMs`,
     {

@@ -8,23 +8,23 @@ import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
 import { waitAtMost } from '../../../core/time-limit.js'
 import type { LeaseStore } from '../../../protocol/contract.js'
-import { checkingOptions } from '../../shared/call-options.js'
+import { withOptionChecks } from '../../shared/call-options.js'
 import { closedError } from '../../shared/common.js'
-import { Closing } from '../../shared/watches/closing.js'
-import { BACKGROUND_MAX, Node, Servers } from '../driver/node.js'
+import { WatchScope } from '../../shared/watches/watch-scope.js'
+import { BACKGROUND_CONCURRENCY, QuorumNode, ServerIdRegistry } from '../driver/node.js'
 import { acquire } from './acquire.js'
-import { Attempts } from './attempts.js'
+import { AttemptRegistry } from './attempts.js'
 import { quorumCapabilities } from './capabilities.js'
-import { Ballots, Claims } from './claims.js'
-import { release, revoke, withdraw } from './ends.js'
+import { ClaimRegistry, TokenProposer } from './claims.js'
 import { Healing } from './healing.js'
-import { inspect, list } from './inspect.js'
+import { inspect, listLeases } from './inspect.js'
 import type { Quorum } from './quorum.js'
+import { release, revoke, withdraw } from './release.js'
 import { renew } from './renew.js'
-import { timeMs } from './time.js'
+import { readMajorityTimeMs } from './time.js'
 import { majorityOf } from './vote.js'
-import { watch } from './watch.js'
-import { Withdrawals } from './withdrawals.js'
+import { watchForWakeUps } from './watch.js'
+import { WithdrawalQueue } from './withdrawals.js'
 
 /** Options of `quorumStore`. */
 export interface QuorumStoreOptions {
@@ -81,10 +81,10 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
   if (waitAfterLossMs > 0) checkKeptFor(stores)
   checkBoolean('closeStores', closeStores)
 
-  const servers = new Servers()
-  const nodes = stores.map((store, index) => new Node(store, index, clock, servers))
-  const claims = new Claims(nodes.length)
-  const withdrawals = new Withdrawals(nodes, clock, random, nodeTimeoutMs)
+  const servers = new ServerIdRegistry()
+  const nodes = stores.map((store, index) => new QuorumNode(store, index, clock, servers))
+  const claims = new ClaimRegistry(nodes.length)
+  const withdrawals = new WithdrawalQueue(nodes, clock, random, nodeTimeoutMs)
   const quorum: Quorum = {
     nodes,
     majority: majorityOf(nodes.length),
@@ -93,24 +93,24 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
     nodeTimeoutMs,
     waitsForMajority: options.nodeTimeoutMs === undefined,
     waitAfterLossMs,
-    servers,
+    serverIds: servers,
     claims,
-    ballots: new Ballots(),
+    tokenProposer: new TokenProposer(),
     withdrawals,
     healing: new Healing({ nodes, clock, claims, withdrawals, nodeTimeoutMs }),
-    adoptions: new JobQueue(BACKGROUND_MAX),
-    attempts: new Attempts(),
+    adoptionQueue: new JobQueue(BACKGROUND_CONCURRENCY),
+    attempts: new AttemptRegistry(),
   }
   const watched = stores.filter((store) => store.watch !== undefined).length >= quorum.majority
   const tellsTime = stores.filter((store) => store.timeMs !== undefined).length >= quorum.majority
-  const closing = new Closing()
+  const closing = new WatchScope()
 
   const open = async <T>(run: () => Promise<T>): Promise<T> => {
     if (closing.isClosed) throw closedError('quorum')
     return run()
   }
 
-  return checkingOptions({
+  return withOptionChecks({
     name: 'quorum',
     contract: 1,
     capabilities: quorumCapabilities(stores.map(({ capabilities }) => capabilities)),
@@ -122,13 +122,13 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
     revoke: (key, how = {}, call) => open(() => revoke(quorum, key, how, call)),
     async *list(how = {}) {
       if (closing.isClosed) throw closedError('quorum')
-      yield* list(quorum, how)
+      yield* listLeases(quorum, how)
     },
-    ...(tellsTime ? { timeMs: (key, call) => open(() => timeMs(quorum, key, call)) } : {}),
+    ...(tellsTime ? { timeMs: (key, call) => open(() => readMajorityTimeMs(quorum, key, call)) } : {}),
     ...(watched
       ? {
           watch: (key, { claim, signal }) =>
-            closing.until(signal, (either) => watch(quorum, key, { claim, signal: either })),
+            closing.runUntilClosed(signal, (either) => watchForWakeUps(quorum, key, { claim, signal: either })),
         }
       : {}),
     async close() {
@@ -146,8 +146,8 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
  * then close the store at once. Without this wait, a slower node could miss the release and keep the lease until it
  * expires.
  */
-async function waitForNodes(nodes: readonly Node[], clock: Clock, timeoutMs: number): Promise<void> {
-  await waitAtMost(clock, timeoutMs, Promise.all(nodes.map((node) => node.idle())))
+async function waitForNodes(nodes: readonly QuorumNode[], clock: Clock, timeoutMs: number): Promise<void> {
+  await waitAtMost(clock, timeoutMs, Promise.all(nodes.map((node) => node.waitUntilIdle())))
 }
 
 /** Closes every store, even if one of them fails. */

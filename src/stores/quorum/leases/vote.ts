@@ -19,7 +19,7 @@ export type Vote =
   | { readonly is: 'failed'; readonly error: HoldfastError; readonly applied: 'no' | 'maybe' | 'yes' }
 
 /** The result of the votes so far. */
-export type Decision =
+export type AcquireDecision =
   /** The result depends on votes that are pending. */
   | { readonly is: 'open' }
   /** A majority has granted one and the same token. */
@@ -30,10 +30,10 @@ export type Decision =
   | { readonly is: 'impossible'; readonly refused: boolean }
 
 /** Judges an acquire. */
-export function judge(votes: readonly Vote[], majority: number): Decision {
-  const pending = count(votes, 'pending')
-  if (pending + count(votes, 'granted') < majority) {
-    const [refusals, enough] = [count(votes, 'held'), votes.length - majority + 1]
+export function decideAcquire(votes: readonly Vote[], majority: number): AcquireDecision {
+  const pending = countVotes(votes, 'pending')
+  if (pending + countVotes(votes, 'granted') < majority) {
+    const [refusals, enough] = [countVotes(votes, 'held'), votes.length - majority + 1]
     // The claim cannot win. It remains to decide whether the caller gets a refusal or an error (G13). A node that is
     // down often fails before the healthy nodes answer. So if the pending nodes can still show that the key is held,
     // the decision waits for them. Refusals in favour of different claims do not show that: a pending vote may be this
@@ -41,7 +41,7 @@ export function judge(votes: readonly Vote[], majority: number): Decision {
     const mustWait = pending > 0 && refusals + pending >= enough && !isHeldByAnother(votes, majority)
     return mustWait ? OPEN : { is: 'impossible', refused: refusals >= enough }
   }
-  if (count(votes, 'granted') < majority) return OPEN
+  if (countVotes(votes, 'granted') < majority) return OPEN
   let greatest = 0
   for (const vote of votes) {
     if (vote.is !== 'granted') continue
@@ -53,10 +53,10 @@ export function judge(votes: readonly Vote[], majority: number): Decision {
   return { is: 'raise', token: greatest }
 }
 
-const OPEN: Decision = { is: 'open' }
+const OPEN: AcquireDecision = { is: 'open' }
 
 /** Why a majority is out of a claim's reach. */
-export type Defeat =
+export type DefeatReason =
   /** The claim is refused: it has no vote, or another claim has a majority. */
   | 'taken'
   /** The claim is refused, because its own lease was revoked. Its votes stay until that lease expires. */
@@ -69,8 +69,8 @@ export type Defeat =
   | 'failed'
 
 /** Explains the decision `impossible`, whose field `refused` is the last argument. */
-export function judgeDefeat(votes: readonly Vote[], majority: number, refused: boolean): Defeat {
-  const granted = count(votes, 'granted')
+export function classifyDefeat(votes: readonly Vote[], majority: number, refused: boolean): DefeatReason {
+  const granted = countVotes(votes, 'granted')
   if (refused) {
     if (granted === 0) return 'taken'
     if (countRefusals(votes, 'revoked') > 0) return 'revoked'
@@ -78,17 +78,17 @@ export function judgeDefeat(votes: readonly Vote[], majority: number, refused: b
   }
   const ended = countRefusals(votes, 'ended')
   if (ended > 0 && granted + ended >= majority) return 'split'
-  const isInvalidRequest = errorsOf(votes).some((error) => !(error instanceof StoreError))
+  const isInvalidRequest = collectErrors(votes).some((error) => !(error instanceof StoreError))
   const maybeGranted = votes.filter((vote) => vote.is === 'failed' && vote.applied === 'maybe').length
   return granted + maybeGranted >= majority && !isInvalidRequest ? 'unknown' : 'failed'
 }
 
 /** The errors of the nodes that have failed. */
-export const errorsOf = (votes: readonly Vote[]): HoldfastError[] =>
+export const collectErrors = (votes: readonly Vote[]): HoldfastError[] =>
   votes.flatMap((vote) => (vote.is === 'failed' ? [vote.error] : []))
 
 /** The indexes of the nodes that have granted a smaller token. */
-export const nodesBelow = (votes: readonly Vote[], token: number): number[] =>
+export const nodesWithLowerToken = (votes: readonly Vote[], token: number): number[] =>
   votes.flatMap((vote, index) => (vote.is === 'granted' && vote.granted.token < token ? [index] : []))
 
 /** The shortest TTL with which a node has granted this token. */
@@ -105,8 +105,8 @@ export const grantedTtlMs = (votes: readonly Vote[], token: number): number =>
  * wins. Proposed tokens cannot be used for this: a node may grant a higher token than was proposed, and rivals see only
  * the granted token.
  */
-export function isFirst(votes: readonly Vote[], majority: number): boolean {
-  if (!isSplit(votes, majority)) return false
+export function winsSplitVote(votes: readonly Vote[], majority: number): boolean {
+  if (!isSplitVote(votes, majority)) return false
   const tokens = votes.map(tokenOf)
   return votes[tokens.indexOf(Math.min(...tokens))]?.is === 'granted'
 }
@@ -121,8 +121,8 @@ function tokenOf(vote: Vote): number {
  * Whether this claim and its rivals together have a majority of the votes, while no claim is known to have a majority
  * by itself.
  */
-export function isSplit(votes: readonly Vote[], majority: number): boolean {
-  const mine = count(votes, 'granted')
+export function isSplitVote(votes: readonly Vote[], majority: number): boolean {
+  const mine = countVotes(votes, 'granted')
   if (mine === 0 || mine >= majority) return false
   return mine + rivalsOf(votes).length >= majority && !isHeldByAnother(votes, majority)
 }
@@ -146,15 +146,15 @@ export function isHeldByAnother(votes: readonly Vote[], majority: number): boole
 }
 
 /** Merges the refusals of the nodes into one refusal. */
-export function mergeHeld(votes: readonly Vote[], majority: number): Refused {
+export function mergeRefusals(votes: readonly Vote[], majority: number): Refused {
   const refusals = votes.flatMap((vote) => (vote.is === 'held' ? [vote.held] : []))
   const last = [...refusals].sort((a, b) => b.token - a.token)[0]
   // The key is free as soon as it is free on a majority.
   const remaining = refusals.map(({ remainingMs }) => remainingMs).sort((a, b) => a - b)
   return {
     is: 'held',
-    because: most(refusals.map(({ because }) => because)) ?? 'held',
-    holder: most(refusals.map(({ holder }) => holder).filter((holder) => holder !== '')) ?? '',
+    because: mostFrequent(refusals.map(({ because }) => because)) ?? 'held',
+    holder: mostFrequent(refusals.map(({ holder }) => holder).filter((holder) => holder !== '')) ?? '',
     token: last?.token ?? 0,
     remainingMs: remaining[Math.min(majority, remaining.length) - 1] ?? 0,
   }
@@ -178,22 +178,22 @@ export function mergeReplaced(votes: readonly Vote[], majority: number): boolean
 export type RenewVote = RenewOutcome | undefined
 
 /** Returns `renewed` once a majority has renewed, `lost` once a majority is out of reach, and undefined before. */
-export function judgeRenewal(votes: readonly RenewVote[], majority: number): RenewOutcome | undefined {
+export function decideRenewal(votes: readonly RenewVote[], majority: number): RenewOutcome | undefined {
   const ttls = votes.flatMap((vote) => (vote?.is === 'renewed' ? [vote.ttlMs] : []))
   if (ttls.length >= majority) return { is: 'renewed', ttlMs: Math.min(...ttls) }
   const reasons = votes.flatMap((vote) => (vote?.is === 'lost' ? [vote.reason] : []))
-  if (reasons.length > votes.length - majority) return { is: 'lost', reason: whyLost(reasons) }
+  if (reasons.length > votes.length - majority) return { is: 'lost', reason: mergeLostReasons(reasons) }
   return undefined
 }
 
 const BY_WEIGHT: readonly StoreLostReason[] = ['revoked', 'taken', 'released', 'expired']
 
 /** The reason that most nodes give. A tie goes to the more specific reason. */
-export const whyLost = (reasons: readonly StoreLostReason[]): StoreLostReason =>
-  most([...reasons].sort((a, b) => BY_WEIGHT.indexOf(a) - BY_WEIGHT.indexOf(b))) ?? 'expired'
+export const mergeLostReasons = (reasons: readonly StoreLostReason[]): StoreLostReason =>
+  mostFrequent([...reasons].sort((a, b) => BY_WEIGHT.indexOf(a) - BY_WEIGHT.indexOf(b))) ?? 'expired'
 
 /** How many votes are of this kind. */
-export function count(votes: readonly Vote[], is: Vote['is']): number {
+export function countVotes(votes: readonly Vote[], is: Vote['is']): number {
   let found = 0
   for (const vote of votes) if (vote.is === is) found++
   return found
@@ -204,7 +204,7 @@ export const countRefusals = (votes: readonly Vote[], because: Refused['because'
   votes.filter((vote) => vote.is === 'held' && vote.held.because === because).length
 
 /** The most frequent value. A tie goes to the first value. */
-export function most<T>(values: readonly T[]): T | undefined {
+export function mostFrequent<T>(values: readonly T[]): T | undefined {
   const counts = new Map<T, number>()
   for (const value of values) counts.set(value, (counts.get(value) ?? 0) + 1)
   return [...counts].sort(([, a], [, b]) => b - a)[0]?.[0]

@@ -4,7 +4,11 @@
 import type { WatchOptions } from '../../../protocol/contract.js'
 import type { Quorum } from './quorum.js'
 
-export async function* watch(quorum: Quorum, key: string, { claim, signal }: WatchOptions): AsyncGenerator<void> {
+export async function* watchForWakeUps(
+  quorum: Quorum,
+  key: string,
+  { claim, signal }: WatchOptions,
+): AsyncGenerator<void> {
   const { nodes, majority } = quorum
   const ending = new AbortController()
   const end = () => ending.abort()

@@ -7,8 +7,8 @@ import { JobQueue } from '../../../core/job-queue.js'
 import type { Random } from '../../../core/random.js'
 import type { Grant } from '../../../protocol/contract.js'
 import { SetMap } from '../../shared/set-map.js'
-import { BACKGROUND_MAX, type Node } from '../driver/node.js'
-import { idOf } from './claims.js'
+import { BACKGROUND_CONCURRENCY, type QuorumNode } from '../driver/node.js'
+import { toClaimId } from './claims.js'
 
 const BACKOFF = { minMs: 100, maxMs: 5_000 }
 /**
@@ -26,8 +26,8 @@ interface Withdrawal {
   attempt: number
 }
 
-export class Withdrawals {
-  readonly #nodes: readonly Node[]
+export class WithdrawalQueue {
+  readonly #nodes: readonly QuorumNode[]
   readonly #clock: Clock
   readonly #random: Random
   readonly #timeoutMs: number
@@ -38,44 +38,44 @@ export class Withdrawals {
   readonly #failedAtMs: number[] = []
   #closed = false
 
-  constructor(nodes: readonly Node[], clock: Clock, random: Random, timeoutMs: number) {
+  constructor(nodes: readonly QuorumNode[], clock: Clock, random: Random, timeoutMs: number) {
     this.#nodes = nodes
     this.#clock = clock
     this.#random = random
     this.#timeoutMs = timeoutMs
-    this.#jobs = nodes.map(() => new JobQueue(BACKGROUND_MAX))
+    this.#jobs = nodes.map(() => new JobQueue(BACKGROUND_CONCURRENCY))
   }
 
   /** Returns the nodes on which the claim is being withdrawn. Their grants of this claim do not count. */
-  of(id: string): ReadonlySet<number> | undefined {
+  pendingNodes(id: string): ReadonlySet<number> | undefined {
     return this.#open.get(id)
   }
 
   /** Withdraws a claim on these nodes, and retries for at least two ttls. */
-  add(key: string, claim: string, indexes: readonly number[], ttlMs: number): void {
+  enqueue(key: string, claim: string, indexes: readonly number[], ttlMs: number): void {
     for (const index of indexes) this.#add(index, key, claim, ttlMs, undefined)
   }
 
   /** Releases the grant of one node. No acquire of the claim may be in flight to it. */
-  release(index: number, grant: Grant, ttlMs: number): void {
+  enqueueRelease(index: number, grant: Grant, ttlMs: number): void {
     this.#add(index, grant.key, grant.claim, ttlMs, grant)
   }
 
   #add(index: number, key: string, claim: string, ttlMs: number, grant: Grant | undefined): void {
-    if (this.#closed || !this.begin(idOf(key, claim), index)) return
+    if (this.#closed || !this.markPending(toClaimId(key, claim), index)) return
     const untilMs = this.#clock.monoMs() + Math.max(TRY_FOR_MS, 2 * ttlMs)
     this.#enqueue(index, { key, claim, untilMs, grant, attempt: 0 })
   }
 
   /** Marks a withdrawal as pending. Returns false if it was pending already. */
-  begin(id: string, index: number): boolean {
+  markPending(id: string, index: number): boolean {
     if (this.#open.get(id)?.has(index) === true) return false
     this.#open.add(id, index)
     return true
   }
 
   /** Marks a withdrawal as finished: the node has confirmed it, or the retries have run out. */
-  done(id: string, index: number): void {
+  markFinished(id: string, index: number): void {
     this.#open.remove(id, index)
   }
 
@@ -90,15 +90,15 @@ export class Withdrawals {
       // On a hung node, each attempt takes a whole timeout. If every withdrawal had to fail by itself after its retry
       // time, the queue would grow without limit.
       if ((this.#failedAtMs[index] ?? Number.NEGATIVE_INFINITY) >= withdrawal.untilMs)
-        return this.done(idOf(key, claim), index)
+        return this.markFinished(toClaimId(key, claim), index)
       withdrawal.attempt++
-      const reply = await this.#nodes[index]?.askInBackground<unknown>(
+      const reply = await this.#nodes[index]?.sendInBackground<unknown>(
         'a withdrawal',
         this.#timeoutMs,
         (store, call) => (grant === undefined ? store.withdraw(key, claim, call) : store.release(grant, call)),
       )
       if (reply?.is === 'failed') this.#later(index, withdrawal)
-      else this.done(idOf(key, claim), index)
+      else this.markFinished(toClaimId(key, claim), index)
     })
   }
 
@@ -106,7 +106,7 @@ export class Withdrawals {
     withdrawal.grant = undefined
     this.#failedAtMs[index] = this.#clock.monoMs()
     if (this.#closed || this.#clock.monoMs() >= withdrawal.untilMs) {
-      this.done(idOf(withdrawal.key, withdrawal.claim), index)
+      this.markFinished(toClaimId(withdrawal.key, withdrawal.claim), index)
       return
     }
     const delayMs = backoffMs(withdrawal.attempt, BACKOFF, this.#random.unit())

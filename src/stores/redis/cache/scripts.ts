@@ -2,7 +2,7 @@
 //
 // To review them, read lua/layout.ts for the stored keys, and then the file of an operation.
 // test/stores/redis/rendered/cache has each script as the server receives it.
-import { type Script, scriptOf } from '../driver/script.js'
+import { buildScript, type Script } from '../driver/script.js'
 import { withConstantsInlined } from '../leases/lua/render.js'
 import { INVALIDATE, INVALIDATE_ONE } from './lua/invalidate.js'
 import { ABANDON, CLAIM, FILL } from './lua/loads.js'
@@ -16,7 +16,7 @@ local unusedKey = KEYS[1]
 return redis.call('DEL', unusedKey)
 `
 
-const rendered = (source: string): Script => scriptOf(withConstantsInlined(source))
+const rendered = (source: string): Script => buildScript(withConstantsInlined(source))
 
 export const cacheScripts = {
   invalidateOne: rendered(INVALIDATE_ONE),

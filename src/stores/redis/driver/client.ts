@@ -3,9 +3,14 @@
 
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
-import type { Driver } from './driver.js'
-import { type IoredisClient, type IoredisCluster, ioredisDriver } from './ioredis.js'
-import { type NodeRedisClient, type NodeRedisCluster, type NodeRedisSentinel, nodeRedisDriver } from './node-redis.js'
+import type { RedisDriver } from './driver.js'
+import { createIoredisDriver, type IoredisClient, type IoredisCluster } from './ioredis.js'
+import {
+  createNodeRedisDriver,
+  type NodeRedisClient,
+  type NodeRedisCluster,
+  type NodeRedisSentinel,
+} from './node-redis.js'
 
 /**
  * A client of ioredis 5 or 6 or iovalkey (`Redis`, also through Sentinel, or `Cluster`), or of node-redis 4 to 6
@@ -13,37 +18,41 @@ import { type NodeRedisClient, type NodeRedisCluster, type NodeRedisSentinel, no
  */
 export type RedisClient = IoredisClient | IoredisCluster | NodeRedisClient | NodeRedisCluster | NodeRedisSentinel
 
-export const EXPECTED =
+export const EXPECTED_CLIENT =
   'must be a client of ioredis 5 or 6 or iovalkey (new Redis, new Cluster), or of node-redis 4 to 6 (createClient, createCluster, createSentinel)'
 
 /**
  * Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. `store` names the public
  * function that received the client, and appears in error messages.
  */
-export function driverOf(client: unknown, store = 'redisStore'): Driver {
-  if (typeof client !== 'object' || client === null) throw new InvalidArgumentError('client', client, EXPECTED)
+export function createDriver(client: unknown, store = 'redisStore'): RedisDriver {
+  if (typeof client !== 'object' || client === null) throw new InvalidArgumentError('client', client, EXPECTED_CLIENT)
   if (hasMethods(client, 'call', 'duplicate') && 'status' in client) {
     const { isCluster } = client as { isCluster?: unknown }
-    return ioredisDriver(client as IoredisClient | IoredisCluster, isCluster === true, store)
+    return createIoredisDriver(client as IoredisClient | IoredisCluster, isCluster === true, store)
   }
   if (hasMethods(client, 'sendCommand', 'connect') && 'isOpen' in client) {
     if (hasMethods(client, 'nodeClient'))
-      return nodeRedisDriver({ kind: 'cluster', client: client as NodeRedisCluster }, store)
+      return createNodeRedisDriver({ kind: 'cluster', client: client as NodeRedisCluster }, store)
     if (hasMethods(client, 'getMasterNode', 'use')) {
-      return nodeRedisDriver({ kind: 'sentinel', client: client as NodeRedisSentinel }, store)
+      return createNodeRedisDriver({ kind: 'sentinel', client: client as NodeRedisSentinel }, store)
     }
     if (hasMethods(client, 'subscribe', 'duplicate') && !('totalClients' in client)) {
-      return nodeRedisDriver({ kind: 'client', client: client as NodeRedisClient }, store)
+      return createNodeRedisDriver({ kind: 'client', client: client as NodeRedisClient }, store)
     }
     if ('totalClients' in client) {
-      throw new InvalidArgumentError('client', client, `${EXPECTED}, not a pool: pass the result of createClient`)
+      throw new InvalidArgumentError(
+        'client',
+        client,
+        `${EXPECTED_CLIENT}, not a pool: pass the result of createClient`,
+      )
     }
   }
   if (hasMethods(client, 'sendCommand', 'getSlotMaster')) {
     throw new InvalidArgumentError('client', client, 'must be of node-redis 4.6 or newer for a Cluster: upgrade redis')
   }
   if (hasMethods(client, 'multi', 'exec') && 'isPipeline' in client) {
-    throw new InvalidArgumentError('client', client, `${EXPECTED}, not a pipeline`)
+    throw new InvalidArgumentError('client', client, `${EXPECTED_CLIENT}, not a pipeline`)
   }
-  throw new InvalidArgumentError('client', client, EXPECTED)
+  throw new InvalidArgumentError('client', client, EXPECTED_CLIENT)
 }

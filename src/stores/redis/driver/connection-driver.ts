@@ -3,12 +3,12 @@
 import { messageOf } from '../../../core/causes.js'
 import { systemClock } from '../../../core/clock.js'
 import { ClosedError, StoreError } from '../../../core/errors.js'
-import { hidePasswordsIn } from '../../../core/passwords.js'
-import { FIRST_RESPONSE_MS } from '../../shared/replaceable.js'
-import { type CreatedClient, takeOver } from './created-client.js'
+import { hidePasswordsInError } from '../../../core/passwords.js'
+import { FIRST_RESPONSE_TIMEOUT_MS } from '../../shared/connection-replacer.js'
 import type { Command, Subscriber, SubscriberEvents } from './driver.js'
-import { isForbidden, isVague } from './failure.js'
-import { afterError, type ReconnectAdvice } from './reconnect-advice.js'
+import { isForbidden, isGenericConnectError } from './failure.js'
+import { type ManagedClient, manageClient } from './managed-client.js'
+import { lastErrorAdvice, type ReconnectAdvice } from './reconnect-advice.js'
 import { ReplacingDriver } from './replacing-driver.js'
 
 interface Wait {
@@ -16,7 +16,7 @@ interface Wait {
   end(error?: unknown): void
 }
 
-export class ConnectionDriver extends ReplacingDriver<CreatedClient> {
+export class ConnectionDriver extends ReplacingDriver<ManagedClient> {
   /** Why no client can connect, if one of them or `create` has given a reason. */
   lastError: unknown
   #hasConnected = false
@@ -25,8 +25,8 @@ export class ConnectionDriver extends ReplacingDriver<CreatedClient> {
 
   constructor(create: () => unknown) {
     // Clients emit their errors in later turns of the event loop, when `this` exists.
-    const open = (): CreatedClient =>
-      takeOver(withoutPasswords(create), {
+    const open = (): ManagedClient =>
+      manageClient(withoutPasswords(create), {
         onError: (error) => this.#onError(error),
         onReady: () => {
           this.lastError = undefined
@@ -47,7 +47,7 @@ export class ConnectionDriver extends ReplacingDriver<CreatedClient> {
   }
 
   override get advice(): ReconnectAdvice {
-    return this.lastError === undefined ? super.advice : afterError(messageOf(this.lastError))
+    return this.lastError === undefined ? super.advice : lastErrorAdvice(messageOf(this.lastError))
   }
 
   override send(key: string | undefined, command: Command): Promise<unknown> {
@@ -90,9 +90,9 @@ export class ConnectionDriver extends ReplacingDriver<CreatedClient> {
         else reject(error)
       }
     })
-    const timer = systemClock.setTimer(FIRST_RESPONSE_MS, () => {
+    const timer = systemClock.setTimer(FIRST_RESPONSE_TIMEOUT_MS, () => {
       const why = this.advice.lastError ?? 'check that it is reachable'
-      end(new StoreError(`no connection to Redis within ${FIRST_RESPONSE_MS} ms; ${why}`, { outcome: 'none' }))
+      end(new StoreError(`no connection to Redis within ${FIRST_RESPONSE_TIMEOUT_MS} ms; ${why}`, { outcome: 'none' }))
     })
     return { connected, end }
   }
@@ -103,8 +103,8 @@ export class ConnectionDriver extends ReplacingDriver<CreatedClient> {
   }
 
   #onError(error: unknown): void {
-    hidePasswordsIn(error)
-    if (this.lastError === undefined || !isVague(error)) this.lastError = error
+    hidePasswordsInError(error)
+    if (this.lastError === undefined || !isGenericConnectError(error)) this.lastError = error
     if (isForbidden(error)) this.#wait?.end(error) // Waiting cannot correct a login.
   }
 
@@ -119,7 +119,7 @@ function withoutPasswords(create: () => unknown): unknown {
   try {
     return create()
   } catch (error) {
-    hidePasswordsIn(error)
+    hidePasswordsInError(error)
     throw error
   }
 }

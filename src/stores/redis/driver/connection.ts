@@ -1,8 +1,8 @@
 // `redisConnection`: a connection that Holdfast opens, replaces and closes.
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { driverOf, EXPECTED, type RedisClient } from './client.js'
+import { createDriver, EXPECTED_CLIENT, type RedisClient } from './client.js'
 import { ConnectionDriver } from './connection-driver.js'
-import type { Driver } from './driver.js'
+import type { RedisDriver } from './driver.js'
 
 /**
  * The property in which a connection keeps its driver. Other copies of this library read it too, so change the name
@@ -50,12 +50,12 @@ export function redisConnection(create: () => RedisClient): RedisConnection {
 }
 
 /** The driver of a result of `redisConnection`. Undefined for any other value. */
-export const connectionDriverOf = (value: unknown): ConnectionDriver | undefined => Object(value)[DRIVER]
+export const getConnectionDriver = (value: unknown): ConnectionDriver | undefined => Object(value)[DRIVER]
 
 /** The driver for the first argument of the public function `store`. */
-export function storeDriverOf(client: unknown, store?: string): Driver {
+export function resolveStoreDriver(client: unknown, store?: string): RedisDriver {
   if (typeof client === 'function' || typeof client === 'string') {
-    throw new InvalidArgumentError('client', client, `${EXPECTED}, or redisConnection(() => new Redis(url))`)
+    throw new InvalidArgumentError('client', client, `${EXPECTED_CLIENT}, or redisConnection(() => new Redis(url))`)
   }
-  return connectionDriverOf(client) ?? driverOf(client, store)
+  return getConnectionDriver(client) ?? createDriver(client, store)
 }

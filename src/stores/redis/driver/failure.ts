@@ -2,15 +2,15 @@
 // what to do. A command that the server refused was not applied. After a broken connection the outcome is unknown.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
-import type { ErrorOrigin } from '../../shared/replaceable.js'
-import { RECONNECTS, type ReconnectAdvice } from './reconnect-advice.js'
+import type { ErrorOrigin } from '../../shared/connection-replacer.js'
+import { AUTO_RECONNECT_ADVICE, type ReconnectAdvice } from './reconnect-advice.js'
 
 /**
  * A client may resend a fenced script whose answer was lost. The server does not run the script again, and normally
  * returns the stored answer of the first run. If that answer is not stored, the server returns this error code (see
  * fence/deduplicate.ts).
  */
-export const RAN_BEFORE = 'RANBEFORE'
+export const RAN_BEFORE_CODE = 'RANBEFORE'
 
 /** A Cluster client can also return MOVED or ASK, while slots move between nodes. */
 const IF_REDIRECTED =
@@ -65,7 +65,7 @@ const NOT_SENT: readonly (readonly [RegExp, string])[] = [
 ]
 
 /** Returns the code at the start of a server's error, or undefined for a client's error. */
-export function codeOf(error: unknown): string | undefined {
+export function errorCodeOf(error: unknown): string | undefined {
   const message = messageOf(error)
   if (isForbiddenInScript(message)) return 'NOPERM'
   // An error that a script has caught and thrown again.
@@ -83,7 +83,7 @@ const lastRedirection = (message: string) => /^Too many Cluster redirections.*: 
  * Returns the address to which a Cluster redirects a command. After MOVED, the node at that address owns the slot.
  * After ASK, the slot is still migrating to that node, which accepts the command only if ASKING is sent first.
  */
-export function redirectionOf(error: unknown): { readonly asks: boolean; readonly address: string } | undefined {
+export function parseRedirection(error: unknown): { readonly asks: boolean; readonly address: string } | undefined {
   const [, kind, address] = /^(MOVED|ASK) \d+ (\S+)/.exec(messageOf(error)) ?? []
   return address === undefined ? undefined : { asks: kind === 'ASK', address }
 }
@@ -92,25 +92,25 @@ export function redirectionOf(error: unknown): { readonly asks: boolean; readonl
  * Says whether an error of a client is a response, and whether that response came from a replica. A Cluster's replica
  * responds with MOVED. A Cluster client follows that redirection, but an ordinary client stays with the replica.
  */
-export function originOf(error: unknown, isClusterClient: boolean): ErrorOrigin {
-  const code = codeOf(error)
+export function classifyError(error: unknown, isClusterClient: boolean): ErrorOrigin {
+  const code = errorCodeOf(error)
   if (code === undefined) return 'client'
   return code === 'READONLY' || code === 'MASTERDOWN' || (code === 'MOVED' && !isClusterClient) ? 'replica' : 'server'
 }
 
 /** Unwraps the server's error from a StoreError. */
-export const serverErrorOf = (error: unknown): unknown => (error instanceof StoreError ? error.cause : error)
+export const unwrapStoreError = (error: unknown): unknown => (error instanceof StoreError ? error.cause : error)
 
 /** Whether the command's keys are in several slots. This error proves that the server is a Cluster. */
-export const isCrossSlot = (error: unknown): boolean => codeOf(serverErrorOf(error)) === 'CROSSSLOT'
+export const isCrossSlot = (error: unknown): boolean => errorCodeOf(unwrapStoreError(error)) === 'CROSSSLOT'
 
 /** A Cluster can refuse a multi-key command with these codes, and still accept one command per key. */
 const MULTI_KEY_ERRORS: readonly unknown[] = ['CROSSSLOT', 'MOVED', 'ASK', 'TRYAGAIN']
 
 /** Whether the same operations may succeed with one command for each key. */
-export function mayWorkPerKey(error: unknown): boolean {
-  const answer = serverErrorOf(error)
-  return MULTI_KEY_ERRORS.includes(codeOf(answer)) || lastRedirection(messageOf(answer)) !== undefined
+export function isPerKeyError(error: unknown): boolean {
+  const answer = unwrapStoreError(error)
+  return MULTI_KEY_ERRORS.includes(errorCodeOf(answer)) || lastRedirection(messageOf(answer)) !== undefined
 }
 
 /** Whether a script lacks the permission for a command. Matches the messages of Redis 7.0, Redis 8.0 and Valkey. */
@@ -120,21 +120,22 @@ const isForbiddenInScript = (message: string) =>
 export const isNoScript = (error: unknown): boolean => messageOf(error).startsWith('NOSCRIPT')
 
 /** Whether the user lacks a permission, or has not logged in. */
-export const isForbidden = (error: unknown): boolean => ['NOPERM', 'NOAUTH', 'WRONGPASS'].includes(codeOf(error) ?? '')
+export const isForbidden = (error: unknown): boolean =>
+  ['NOPERM', 'NOAUTH', 'WRONGPASS'].includes(errorCodeOf(error) ?? '')
 
 /** Whether a client's error only sums up its attempts to connect. An earlier error usually names the cause. */
-export const isVague = (error: unknown): boolean =>
+export const isGenericConnectError = (error: unknown): boolean =>
   /^(All sentinels|Failed to refresh|Connection is closed|None of startup|All the root nodes)/.test(messageOf(error))
 
 /**
  * Converts an error for the caller. `what` names the command, such as "an acquire". `mayApplyPartly` says that the
  * command can fail after some of its writes, as a batch or an application's script can.
  */
-export function failure(
+export function toStoreError(
   error: unknown,
   what: string,
   mayApplyPartly = false,
-  reconnect: ReconnectAdvice = RECONNECTS,
+  reconnect: ReconnectAdvice = AUTO_RECONNECT_ADVICE,
 ): HoldfastError {
   if (error instanceof HoldfastError) return error
   const message = messageOf(error)
@@ -147,8 +148,8 @@ export function failure(
       })
     }
   }
-  const code = codeOf(error)
-  if (code === RAN_BEFORE) {
+  const code = errorCodeOf(error)
+  if (code === RAN_BEFORE_CODE) {
     return new StoreError(
       `Redis received ${what} again after its response was lost, and did not run it a second time; whether the first run completed is unknown, so check the data before you retry`,
       { outcome: 'unknown', cause: error },
@@ -182,5 +183,5 @@ export function failure(
 }
 
 /** Whether the server forbids the command. Some managed services use an ACL, and others call the command unknown. */
-export const isUnavailable = (error: unknown): boolean =>
+export const isCommandUnavailable = (error: unknown): boolean =>
   /^(NOPERM|ERR unknown (sub)?command|ERR Unknown|ERR .*not (allowed|supported|permitted))/i.test(messageOf(error))

@@ -1,6 +1,6 @@
 // Reads from INFO which server this is, and for how long it has run. Some Redis-compatible servers lack a field.
 import { StoreError } from '../../../core/errors.js'
-import { isUnavailable } from './failure.js'
+import { isCommandUnavailable } from './failure.js'
 import type { Server } from './server.js'
 
 /**
@@ -13,9 +13,9 @@ const FIELDS = [
 ] as const
 
 /** An id that a server shares only with its replicas. `fallbackId` is used if the server reports no id. */
-export async function serverIdOf(server: Server, fallbackId: string): Promise<string> {
+export async function readServerId(server: Server, fallbackId: string): Promise<string> {
   for (const [section, field] of FIELDS) {
-    const ids = (await server.info(section, field)).filter((id) => /[^0]/.test(id)) // some proxies give zeros
+    const ids = (await server.readInfoField(section, field)).filter((id) => /[^0]/.test(id)) // some proxies give zeros
     if (ids.length > 0) return `redis ${ids.sort()[0]}`
   }
   return `redis ${fallbackId}`
@@ -27,17 +27,17 @@ export async function serverIdOf(server: Server, fallbackId: string): Promise<st
  *
  * `info` sends INFO as a plain command, because some managed services reject it in scripts.
  */
-export async function historyIdOf(info: (section: string) => Promise<unknown>): Promise<string> {
+export async function readHistoryId(info: (section: string) => Promise<unknown>): Promise<string> {
   const read = async ([section, field]: readonly [string, string]): Promise<string> => {
-    const text = await info(section).catch((error) => (isUnavailable(error) ? '' : Promise.reject(error)))
+    const text = await info(section).catch((error) => (isCommandUnavailable(error) ? '' : Promise.reject(error)))
     return new RegExp(`${field}:0*([0-9a-fA-F]*)`).exec(String(text))?.[1] ?? ''
   }
   return (await Promise.all(FIELDS.toReversed().map(read))).join('')
 }
 
 /** How long the server has run at least. In a Cluster, the shortest uptime counts. */
-export async function uptimeMs(server: Server): Promise<number> {
-  const seconds = await server.info('server', 'uptime_in_seconds')
+export async function readUptimeMs(server: Server): Promise<number> {
+  const seconds = await server.readInfoField('server', 'uptime_in_seconds')
   if (seconds.includes(''))
     throw new StoreError(
       'this server reports no uptime_in_seconds in INFO, so the quorum cannot detect its restarts: remove waitAfterLossMs',

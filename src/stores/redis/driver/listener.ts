@@ -4,7 +4,7 @@ import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { Subscriber, SubscriberEvents } from './driver.js'
 
 /** One store's view of the shared connection. */
-export interface Listener extends Subscriber {
+export interface SharedSubscriber extends Subscriber {
   /**
    * Ends this store's use of the connection. The connection closes when no store uses it. Pass `halfOpen` if the
    * connection looks open but delivers no messages. It is then closed at once, and the other stores get a new
@@ -25,11 +25,11 @@ interface Member {
 }
 
 /** Adds a store to the shared connection of `client`. `open` is called for the first store. */
-export const joinListener = (
+export const listenOnSharedConnection = (
   client: object,
   open: (events: SubscriberEvents) => Subscriber,
   events: SubscriberEvents,
-): Listener => memoizeOnClient(client, 'redis.listener.1', () => new Connection(open)).join(events)
+): SharedSubscriber => memoizeOnClient(client, 'redis.listener.1', () => new Connection(open)).join(events)
 
 class Connection {
   readonly #open: (events: SubscriberEvents) => Subscriber
@@ -40,7 +40,7 @@ class Connection {
     this.#open = open
   }
 
-  join(events: SubscriberEvents): Listener {
+  join(events: SubscriberEvents): SharedSubscriber {
     const member: Member = { events, lastUp: this.#connect(), channels: new Set() }
     this.#members.add(member)
     return {

@@ -1,7 +1,7 @@
 // Some commands have to reach every primary of a Cluster, but the client's list of primaries may be out of date. So
 // this file finds, for each shard, a hash tag such as `{3}` that maps to one of the shard's slots. The Cluster routes a
 // command with that tag in its key to the shard's current primary.
-import { slotOf } from './slot.js'
+import { hashSlot } from './slot.js'
 
 interface Range {
   readonly from: number
@@ -9,7 +9,7 @@ interface Range {
 }
 
 /** `reply` is the answer to CLUSTER SLOTS. `prefix` precedes each tag in a key, and must have no hash tag itself. */
-export function shardTags(reply: unknown, prefix = ''): string[] {
+export function hashTagPerShard(reply: unknown, prefix = ''): string[] {
   const widest = new Map<string, Range>()
   for (const [from, to, primary] of reply as [number, number, unknown[]][]) {
     const node = primary.slice(0, 3).join()
@@ -21,7 +21,7 @@ export function shardTags(reply: unknown, prefix = ''): string[] {
 
 function tagIn({ from, to }: Range, prefix: string): string {
   for (let n = 0; ; n++) {
-    const slot = slotOf(`${prefix}{${n}}`)
+    const slot = hashSlot(`${prefix}{${n}}`)
     if (slot >= from && slot <= to) return `{${n}}`
   }
 }

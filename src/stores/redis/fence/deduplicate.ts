@@ -7,7 +7,7 @@ import { systemClock } from '../../../core/clock.js'
 import { systemRandom } from '../../../core/random.js'
 
 /** A call in flight. */
-export interface Call {
+export interface DeduplicatedCall {
   /** The call key. */
   readonly key: string
   /** 16 digits, greater than the number of each earlier call. */
@@ -21,7 +21,7 @@ let keys = 0
 let lastNumber = 0
 
 /** Takes a call key and a number. Call `endCall` after the answer or failure, to free the key. */
-export function beginCall(prefix: string): Call {
+export function beginCall(prefix: string): DeduplicatedCall {
   // The number is based on the clock. Suppose that it were a plain counter, and a virtual machine were restored from a
   // snapshot. The process would use the same call keys and numbers again, and the server would mistake its new calls
   // for repeats.
@@ -29,7 +29,7 @@ export function beginCall(prefix: string): Call {
   return { key: free.get(prefix)?.pop() ?? newKey(prefix), number: String(lastNumber) }
 }
 
-export function endCall(prefix: string, { key }: Call): void {
+export function endCall(prefix: string, { key }: DeduplicatedCall): void {
   const others = free.get(prefix)
   if (others === undefined) free.set(prefix, [key])
   else others.push(key)

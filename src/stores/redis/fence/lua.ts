@@ -16,14 +16,14 @@
 //                +-----------+ - - - - +
 //
 // Every script of the application is sent with its own copy of the check, so long comments stay outside the Lua text.
-import { CLOCK_TOKEN_MIN } from '../../../fence/prune.js'
-import { CODE } from '../../shared/answer-codes.js'
-import { RAN_BEFORE } from '../driver/failure.js'
-import { type Script, scriptOf } from '../driver/script.js'
+import { TIMESTAMP_TOKEN_MIN } from '../../../fence/prune.js'
+import { RESULT_CODE } from '../../shared/result-codes.js'
+import { RAN_BEFORE_CODE } from '../driver/failure.js'
+import { buildScript, type Script } from '../driver/script.js'
 import { withConstantsInlined } from '../leases/lua/render.js'
 
 /** The reply of a fenced script is one of these codes, and a value. */
-export const FENCED = {
+export const FENCE_RESULT_CODE = {
   /** The value is the result of the application's script. */
   admitted: 1,
   /** The value is the highest admitted token. */
@@ -31,7 +31,7 @@ export const FENCED = {
   /** The value is the birth mark. */
   olderThanDataset: -2,
   /** The value is the name of a key of the fence that has data which Holdfast did not write. */
-  foreign: CODE.foreign,
+  foreign: RESULT_CODE.foreign,
 } as const
 
 /** The Lua expression for a new birth mark, from `time`. All versions can parse both of its forms as a number. */
@@ -43,11 +43,11 @@ const CHECK_TOKEN = withConstantsInlined(`
 -- KEYS    the token key, the birth mark, the application's keys, the call key
 -- ARGV    token, claim, whether to check the birth mark, the application's arguments, the call's number
 -- Answer  { code, value }
-local ADMITTED = ${FENCED.admitted}
-local STALE = ${FENCED.stale}
-local OLDER_THAN_DATASET = ${FENCED.olderThanDataset}
-local FOREIGN = ${FENCED.foreign}
-local CLOCK_TOKEN_MIN = ${CLOCK_TOKEN_MIN} -- a smaller token is a counter
+local ADMITTED = ${FENCE_RESULT_CODE.admitted}
+local STALE = ${FENCE_RESULT_CODE.stale}
+local OLDER_THAN_DATASET = ${FENCE_RESULT_CODE.olderThanDataset}
+local FOREIGN = ${FENCE_RESULT_CODE.foreign}
+local CLOCK_TOKEN_MIN = ${TIMESTAMP_TOKEN_MIN} -- a smaller token is a counter
 local FENCE_KEYS = 2 -- how many keys precede the application's
 local FENCE_ARGUMENTS = 3
 
@@ -123,7 +123,7 @@ if lastNumber and lastNumber >= number then
   if hasReply then
     return cmsgpack.unpack(string.sub(lastCall, NUMBER_DIGITS + 1))
   end
-  return redis.error_reply('${RAN_BEFORE} it has run before')
+  return redis.error_reply('${RAN_BEFORE_CODE} it has run before')
 end
 
 -- A script that fails may already have written data, so its number is stored too.
@@ -143,8 +143,8 @@ return replyOrError
  * Wraps an application's script, so that it runs only if the token is admitted, and only once for each call. The
  * application's text comes first, so that it sees none of the fence's variables, and its errors name nearby lines.
  */
-export const fencedScript = (application: string): Script =>
-  scriptOf(`local function checkAndWrite()
+export const buildFencedScript = (application: string): Script =>
+  buildScript(`local function checkAndWrite()
 local function write(KEYS, ARGV)
 ${application}
 end -- of write
@@ -152,12 +152,12 @@ ${CHECK_TOKEN}end -- of checkAndWrite
 ${RUN_ONCE}`)
 
 /** The application's script of `fence.set`. */
-export const SET = `local key, value = KEYS[1], ARGV[1]
+export const SET_LUA = `local key, value = KEYS[1], ARGV[1]
 redis.call('SET', key, value, unpack(ARGV, 2)) -- any further arguments are options of SET
 return 1`
 
 /** The application's script of `fence.del`. */
-export const DEL = `local keysPerCommand = 1000 -- unpack is limited to a few thousand values
+export const DEL_LUA = `local keysPerCommand = 1000 -- unpack is limited to a few thousand values
 local deleted = 0
 for first = 1, #KEYS, keysPerCommand do
   local last = math.min(first + keysPerCommand - 1, #KEYS)
@@ -165,7 +165,7 @@ for first = 1, #KEYS, keysPerCommand do
 end
 return deleted`
 
-export const INSTALL: Script = scriptOf(`
+export const INSTALL_SCRIPT: Script = buildScript(`
 -- Stores the birth mark if it is missing.
 --
 -- KEYS    the birth mark
@@ -180,14 +180,14 @@ local nowMs = time[1] * 1000 + math.floor(time[2] / 1000)
 return math.floor(birthUs / 1000) == nowMs and 1 or 0
 `)
 
-export const DELETE_OLD: Script = scriptOf(
+export const PRUNE_SCRIPT: Script = buildScript(
   withConstantsInlined(`
 -- Deletes the token keys whose token is a time before the cutoff. It only reads and deletes, so a full server runs it.
 --
 -- KEYS    token keys
 -- ARGV    the minimum age in microseconds
 -- Answer  the number of deleted keys
-local CLOCK_TOKEN_MIN = ${CLOCK_TOKEN_MIN} -- a smaller token is a counter
+local CLOCK_TOKEN_MIN = ${TIMESTAMP_TOKEN_MIN} -- a smaller token is a counter
 
 local tokenKeys, olderThanUs = KEYS, tonumber(ARGV[1])
 local time = redis.call('TIME') -- seconds and microseconds

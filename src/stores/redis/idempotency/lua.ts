@@ -2,30 +2,30 @@
 // atomically, by the server's clock. A run is one execution of the caller's function for a key.
 // test/stores/redis/rendered/records has each script as the server receives it.
 import { ENDED_RETENTION_MS } from '../../../idempotency/protocol.js'
-import { CODE } from '../../shared/answer-codes.js'
-import { type Script, scriptOf } from '../driver/script.js'
-import { indented, withConstantsInlined } from '../leases/lua/render.js'
-import { ALLOW_WRITES } from '../leases/lua-full.js'
+import { RESULT_CODE } from '../../shared/result-codes.js'
+import { buildScript, type Script } from '../driver/script.js'
+import { indentLua, withConstantsInlined } from '../leases/lua/render.js'
+import { ALLOW_WRITES } from '../leases/lua-maxmemory.js'
 
 /** The stored state of a record. `unknown` is never stored: `inspect` reports it for a run that has expired. */
-export const STATE = { free: 0, running: 1, returned: 2, threw: 3, unknown: 4 } as const
+export const STATE_CODE = { free: 0, running: 1, returned: 2, threw: 3, unknown: 4 } as const
 
 /** How a run has ended, as the argument of `finish`. Each code is that of the state in which it leaves the record. */
-export const ENDING = {
-  forgotten: STATE.free,
-  unknown: STATE.running,
-  returned: STATE.returned,
-  threw: STATE.threw,
+export const END_CODE = {
+  forgotten: STATE_CODE.free,
+  unknown: STATE_CODE.running,
+  returned: STATE_CODE.returned,
+  threw: STATE_CODE.threw,
 } as const
 
 /** The first field of the reply of `begin`. */
-export const BEGUN = { run: 1, done: 2, running: 3, unknown: 4, ended: -1, reused: -2 } as const
+export const BEGIN_RESULT_CODE = { run: 1, done: 2, running: 3, unknown: 4, ended: -1, reused: -2 } as const
 
 /** Follows `BEGUN.reused` in place of the state, if the run with the other fingerprint has expired. */
 export const REUSED_UNKNOWN = 0
 
 /** The reply of `extend`, `finish` and `withdraw`. */
-export const APPLIED = { ok: 1, lost: 0 } as const
+export const UPDATE_RESULT_CODE = { ok: 1, lost: 0 } as const
 
 const LAYOUT = `--
 -- A record is one Redis string. Processes of other versions share it, so its layout must not change. Sizes are in bytes:
@@ -49,18 +49,18 @@ local UP_TO_KEEP = '>BBdd'
 local TOKEN_POSITION = 19 -- the first byte after keep, counted from 1
 
 -- States:
-local FREE = ${STATE.free}
-local RUNNING = ${STATE.running}
-local RETURNED = ${STATE.returned}
-local THREW = ${STATE.threw}
+local FREE = ${STATE_CODE.free}
+local RUNNING = ${STATE_CODE.running}
+local RETURNED = ${STATE_CODE.returned}
+local THREW = ${STATE_CODE.threw}
 
 -- A free record rejects a delayed begin of its claim. It is kept this long after the run would have expired.
 local ENDED_RETENTION_US = ${ENDED_RETENTION_MS * 1_000}
 
 -- Answers:
-local OK = ${APPLIED.ok}
-local LOST = ${APPLIED.lost} -- the claim is not the record's run
-local FOREIGN = ${CODE.foreign} -- any script answers { FOREIGN } for a value that Holdfast did not write
+local OK = ${UPDATE_RESULT_CODE.ok}
+local LOST = ${UPDATE_RESULT_CODE.lost} -- the claim is not the record's run
+local FOREIGN = ${RESULT_CODE.foreign} -- any script answers { FOREIGN } for a value that Holdfast did not write
 `
 
 /** Sets `bytes` to the stored string: false if the key does not exist, or an error table if the read fails. */
@@ -129,12 +129,12 @@ const BEGIN = batched({
 --           { BEGUN_ENDED }
 `,
   setUp: `
-local BEGUN_RUN = ${BEGUN.run}
-local BEGUN_DONE = ${BEGUN.done}
-local BEGUN_RUNNING = ${BEGUN.running}
-local BEGUN_UNKNOWN = ${BEGUN.unknown}
-local BEGUN_ENDED = ${BEGUN.ended} -- the claim was withdrawn, or its run was forgotten
-local BEGUN_REUSED = ${BEGUN.reused} -- the key has another fingerprint
+local BEGUN_RUN = ${BEGIN_RESULT_CODE.run}
+local BEGUN_DONE = ${BEGIN_RESULT_CODE.done}
+local BEGUN_RUNNING = ${BEGIN_RESULT_CODE.running}
+local BEGUN_UNKNOWN = ${BEGIN_RESULT_CODE.unknown}
+local BEGUN_ENDED = ${BEGIN_RESULT_CODE.ended} -- the claim was withdrawn, or its run was forgotten
+local BEGUN_REUSED = ${BEGIN_RESULT_CODE.reused} -- the key has another fingerprint
 local REUSED_UNKNOWN = ${REUSED_UNKNOWN} -- the run with the other fingerprint has expired
 
 local holder, ttlUs, recordTtlMs, takesOver = ARGV[1], ARGV[2] * 1000, ARGV[3], ARGV[4] == '1'
@@ -244,8 +244,8 @@ const FINISH = batched({
 `,
   setUp: `
 -- An ending is the state RETURNED or THREW, or one of these:
-local ENDING_FORGOTTEN = ${ENDING.forgotten} -- the run had no effect. Equal to FREE
-local ENDING_UNKNOWN = ${ENDING.unknown}
+local ENDING_FORGOTTEN = ${END_CODE.forgotten} -- the run had no effect. Equal to FREE
+local ENDING_UNKNOWN = ${END_CODE.unknown}
 
 local ending, retentionMs = ARGV[1] + 0, ARGV[2]
 local hasResult = ending == RETURNED or ending == THREW
@@ -329,7 +329,7 @@ const INSPECT = batched({
 -- Answer  { state or UNKNOWN, fingerprint, holder, token, attempt, remainingMs, result }, or nil if the key has no run
 `,
   setUp: `
-local UNKNOWN = ${STATE.unknown} -- the run has expired without a result
+local UNKNOWN = ${STATE_CODE.unknown} -- the run has expired without a result
 `,
   parameters: [],
   body: `
@@ -364,13 +364,13 @@ interface Operation {
 /** Builds a script that runs the operation once for each key. */
 function batched({ name, header, setUp = '', parameters, body }: Operation): Script {
   const values = parameters.map((_, n) => `, ARGV[argumentsBefore + ${n + 1}]`).join('')
-  return scriptOf(
+  return buildScript(
     withConstantsInlined(`${header}${LAYOUT}
 local time = redis.call('TIME') -- seconds and microseconds
 local nowUs = time[1] * 1000000 + time[2]
 ${setUp}
 local function ${name}(${['key', ...parameters].join(', ')})
-  ${indented(1, body)}
+  ${indentLua(1, body)}
 end
 
 local ARGUMENTS_PER_REQUEST = ${parameters.length}

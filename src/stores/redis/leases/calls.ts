@@ -5,7 +5,7 @@
 import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'
 import type { ScriptCall } from './batches.js'
 
-export class LeaseCalls {
+export class LeaseScriptCalls {
   readonly release: ScriptCall = {
     id: 'release',
     label: 'a release',

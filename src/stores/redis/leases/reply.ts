@@ -12,7 +12,7 @@ import type {
   RenewOutcome,
   RenewRequest,
 } from '../../../protocol/contract.js'
-import { acquireOutcome, CODE, releaseOutcome, renewOutcome } from '../../shared/answer-codes.js'
+import { RESULT_CODE, toAcquireOutcome, toReleaseOutcome, toRenewOutcome } from '../../shared/result-codes.js'
 import { ACQUIRE_FIELDS, FOREIGN_FIELDS, HOLDER_FIELDS, RECORD_FIELDS, WAITER_FIELDS } from './lua/replies.js'
 
 /** Gives the elements of a list their names. */
@@ -22,28 +22,30 @@ function named<Field extends string>(fields: readonly Field[], list: unknown): P
   return values
 }
 
-export function readAcquire(reply: unknown, key: string, ttlMs: number): Granted | Refused {
+export function parseAcquireReply(reply: unknown, key: string, ttlMs: number): Granted | Refused {
   if (!Array.isArray(reply)) return { is: 'granted', token: Number(reply), ttlMs }
-  checkNotForeign(reply, key)
+  checkNotForeignValue(reply, key)
   const fields = named(ACQUIRE_FIELDS, reply)
   const answer = {
     code: Number(fields.code ?? 0),
     token: Number(fields.token ?? 0),
-    replaced: Number(fields.replaced ?? CODE.replaced.notRequested),
+    replaced: Number(fields.replaced ?? RESULT_CODE.replaced.notRequested),
     remainingMs: Number(fields.remainingMs ?? 0),
     holder: String(fields.holder ?? ''),
   }
-  return acquireOutcome(answer, key, ttlMs)
+  return toAcquireOutcome(answer, key, ttlMs)
 }
 
-export function readRenew(reply: unknown, { key, ttlMs }: RenewRequest): RenewOutcome {
+export function parseRenewReply(reply: unknown, { key, ttlMs }: RenewRequest): RenewOutcome {
   const code = Number(reply)
-  return code === CODE.foreign ? { is: 'unknown', cause: foreign(key, 'something else') } : renewOutcome(code, ttlMs)
+  return code === RESULT_CODE.foreign
+    ? { is: 'unknown', cause: foreign(key, 'something else') }
+    : toRenewOutcome(code, ttlMs)
 }
 
-export function readRelease(reply: unknown, { key }: Grant): ReleaseOutcome {
-  checkNotForeign(reply, key)
-  return releaseOutcome(Number(reply))
+export function parseReleaseReply(reply: unknown, { key }: Grant): ReleaseOutcome {
+  checkNotForeignValue(reply, key)
+  return toReleaseOutcome(Number(reply))
 }
 
 /**
@@ -52,8 +54,8 @@ export function readRelease(reply: unknown, { key }: Grant): ReleaseOutcome {
  * claim that was released last, so the second request is told that the lease was lost. Such a reply proves nothing
  * about the first request, so this function throws with the outcome `unknown`.
  */
-export function readSecondRelease(reply: unknown, grant: Grant): ReleaseOutcome {
-  const outcome = readRelease(reply, grant)
+export function parseReleaseAfterDisconnect(reply: unknown, grant: Grant): ReleaseOutcome {
+  const outcome = parseReleaseReply(reply, grant)
   if (outcome.is === 'released' || outcome.reason === 'revoked') return outcome
   throw new StoreError(
     'the connection to Redis was lost during a release; whether the lease was released or had already been lost is unknown. It is no longer held, so no retry is needed',
@@ -62,9 +64,9 @@ export function readSecondRelease(reply: unknown, grant: Grant): ReleaseOutcome 
 }
 
 /** The record of a key; null when the script found none. */
-export function readRecord(reply: unknown, key: string): LeaseRecord | null {
+export function parseLeaseRecord(reply: unknown, key: string): LeaseRecord | null {
   if (!Array.isArray(reply)) return null
-  checkNotForeign(reply, key)
+  checkNotForeignValue(reply, key)
   const fields = named(RECORD_FIELDS, reply)
   const holders = (fields.holders as readonly unknown[]).map(readHolder)
   return {
@@ -107,12 +109,12 @@ function readHolder(reply: unknown): HolderRecord {
 }
 
 /** Whether the key has a value that Holdfast did not write. */
-export function isForeign(reply: unknown): boolean {
-  return Array.isArray(reply) && Number(named(FOREIGN_FIELDS, reply).code) === CODE.foreign
+export function isForeignValueReply(reply: unknown): boolean {
+  return Array.isArray(reply) && Number(named(FOREIGN_FIELDS, reply).code) === RESULT_CODE.foreign
 }
 
-export function checkNotForeign(reply: unknown, key: string): void {
-  if (isForeign(reply)) throw foreign(key, named(FOREIGN_FIELDS, reply).type)
+export function checkNotForeignValue(reply: unknown, key: string): void {
+  if (isForeignValueReply(reply)) throw foreign(key, named(FOREIGN_FIELDS, reply).type)
 }
 
 const foreign = (key: string, type: unknown) =>

@@ -7,17 +7,17 @@
 // The floor can be inaccessible: its slot may be migrating, or an ACL may allow only some keys of the prefix. Acquires
 // must still work then. So the script does not declare the floor in KEYS, and ignores errors when it accesses the
 // floor. A node that imports the slot must not create the floor, because the migration fails if a key is on both nodes.
-import { slotOf, tagOf } from '../driver/slot.js'
+import { hashSlot, hashTagForSlot } from '../driver/slot.js'
 
 /**
  * Returns the Redis key of the floor that applies to the record `name`. No lease can collide with it, because lease
  * keys cannot contain NUL.
  */
-export function floorOf(prefix: string, name: string, isClustered: boolean): string {
+export function tokenFloorKey(prefix: string, name: string, isClustered: boolean): string {
   if (!isClustered) return `${prefix}\0floor`
-  const slot = slotOf(name)
-  const floor = `${prefix}\0floor{${tagOf(slot)}}`
+  const slot = hashSlot(name)
+  const floor = `${prefix}\0floor{${hashTagForSlot(slot)}}`
   // An unmatched brace in the prefix disables the hash tag. The floor may then be in a different slot from the record,
   // where the script cannot reach it. The empty name tells the script to work without a floor.
-  return slotOf(floor) === slot ? floor : ''
+  return hashSlot(floor) === slot ? floor : ''
 }

@@ -4,10 +4,10 @@
 import type { Clock } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
 import { withTimeLimit } from '../../../core/time-limit.js'
-import { FIRST_RESPONSE_MS } from '../../shared/replaceable.js'
+import { FIRST_RESPONSE_TIMEOUT_MS } from '../../shared/connection-replacer.js'
 import { PushedWatches } from '../../shared/watches/pushed-watches.js'
-import { failure, isForbidden } from '../driver/failure.js'
-import { joinListener } from '../driver/listener.js'
+import { isForbidden, toStoreError } from '../driver/failure.js'
+import { listenOnSharedConnection } from '../driver/listener.js'
 import type { Server } from '../driver/server.js'
 
 interface WatchesOptions {
@@ -27,24 +27,30 @@ interface WatchesOptions {
 function unlessLost(clock: Clock, step: Promise<unknown> | undefined, onLost?: () => void): Promise<unknown> {
   const timedOut = (): Error => {
     onLost?.()
-    return new Error(`no response to a subscription within ${FIRST_RESPONSE_MS} ms`)
+    return new Error(`no response to a subscription within ${FIRST_RESPONSE_TIMEOUT_MS} ms`)
   }
-  return withTimeLimit(clock, { ms: FIRST_RESPONSE_MS, timedOut, keepAlive: false }, () => Promise.resolve(step))
+  return withTimeLimit(clock, { ms: FIRST_RESPONSE_TIMEOUT_MS, timedOut, keepAlive: false }, () =>
+    Promise.resolve(step),
+  )
 }
 
-export const watchesOf = ({ client, server, prefix, inbox, clock, random }: WatchesOptions): PushedWatches =>
+export const createWatches = ({ client, server, prefix, inbox, clock, random }: WatchesOptions): PushedWatches =>
   new PushedWatches({
     clock,
     random,
     async open({ onMessage, onLost }) {
       await unlessLost(clock, server.ready())
-      const listener = joinListener(client, (events) => server.driver.subscriber(server.sharded, events), {
-        // PushedWatches expects `*key` or `!claim`. The scripts publish a bare `*` on the channel of the key, or `!0
-        // claim`. So add the key, or remove the number.
-        onMessage: (channel, message) =>
-          onMessage(message === '*' ? `*${channel.slice(prefix.length)}` : message.replace(/^!\d+ /, '!')),
-        onUp: () => onLost(true),
-      })
+      const listener = listenOnSharedConnection(
+        client,
+        (events) => server.driver.subscriber(server.usesShardedPubSub, events),
+        {
+          // PushedWatches expects `*key` or `!claim`. The scripts publish a bare `*` on the channel of the key, or `!0
+          // claim`. So add the key, or remove the number.
+          onMessage: (channel, message) =>
+            onMessage(message === '*' ? `*${channel.slice(prefix.length)}` : message.replace(/^!\d+ /, '!')),
+          onUp: () => onLost(true),
+        },
+      )
       const replace = (): void => {
         listener.close(true)
         onLost(false)
@@ -54,5 +60,5 @@ export const watchesOf = ({ client, server, prefix, inbox, clock, random }: Watc
     channelOf: (key, isQueued) => (isQueued && inbox !== '' ? inbox : prefix + key),
     watchKey: (key, claim) => server.run('a watch', 'watch', [prefix + key], [claim]),
     probe: (message, channel) => server.run('a probe', 'probe', [channel], [message]),
-    permanentError: (error) => (isForbidden(error) ? failure(error, 'a subscription') : undefined),
+    permanentError: (error) => (isForbidden(error) ? toStoreError(error, 'a subscription') : undefined),
   })

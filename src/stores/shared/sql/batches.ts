@@ -4,7 +4,7 @@ import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import type { Batcher } from '../batcher.js'
-import { spareMsOf, statementMsOf } from '../call-options.js'
+import { extraConnectMs, statementTimeoutMs } from '../call-options.js'
 import { DEFAULT_TIMEOUT_MS } from './driver.js'
 
 /**
@@ -20,10 +20,10 @@ const RESERVED_MS_MAX = 1_000
  * For how long a renewal is retried while its row is locked. A call with several renewals answers only when all of them
  * are done. One locked row would delay the other renewals, so such a call stops retrying early.
  */
-export const lockedRenewalMs = (renewals: number): number => (renewals === 1 ? Number.POSITIVE_INFINITY : 250)
+export const renewalLockRetryMs = (renewals: number): number => (renewals === 1 ? Number.POSITIVE_INFINITY : 250)
 
 /** How an engine reports locked rows. */
-export interface RowLocks<Reply> {
+export interface RowLockPolicy<Reply> {
   readonly clock: Clock
   /** The view in which the server shows its row locks. */
   readonly seeLocks: string
@@ -32,7 +32,7 @@ export interface RowLocks<Reply> {
   pause?(attempt: number, leftMs: number): Promise<void>
 }
 
-export interface BatchesOptions<Op, Reply> {
+export interface LeaseBatcherOptions<Op, Reply> {
   /** Names the operation in error messages: "an acquire". */
   readonly label: string
   readonly batcher: Batcher<Op, Reply>
@@ -41,11 +41,11 @@ export interface BatchesOptions<Op, Reply> {
 }
 
 /** The operations of one kind: acquire, renew or release. */
-export class Batches<Op, Reply> {
-  readonly #locks: RowLocks<Reply>
-  readonly #options: BatchesOptions<Op, Reply>
+export class LeaseBatcher<Op, Reply> {
+  readonly #locks: RowLockPolicy<Reply>
+  readonly #options: LeaseBatcherOptions<Op, Reply>
 
-  constructor(locks: RowLocks<Reply>, options: BatchesOptions<Op, Reply>) {
+  constructor(locks: RowLockPolicy<Reply>, options: LeaseBatcherOptions<Op, Reply>) {
     this.#locks = locks
     this.#options = options
   }
@@ -72,20 +72,20 @@ export class Batches<Op, Reply> {
 }
 
 /** Sends an operation outside of any batch, and again while its row is locked. */
-export async function runSingle<Reply>(
-  locks: RowLocks<Reply>,
+export async function runUnbatched<Reply>(
+  locks: RowLockPolicy<Reply>,
   label: string,
   call: CallOptions | undefined,
   send: (timeoutMs: number, spareMs?: number) => Promise<Reply>,
 ): Promise<Reply> {
   const timeoutMs = call?.timeoutMs ?? DEFAULT_TIMEOUT_MS
   const endMonoMs = locks.clock.monoMs() + timeoutMs
-  const reply = await send(statementMsOf(call) ?? timeoutMs, spareMsOf(call))
+  const reply = await send(statementTimeoutMs(call) ?? timeoutMs, extraConnectMs(call))
   return locks.isLocked(reply) ? retryLocked(locks, label, endMonoMs, send) : reply
 }
 
 async function retryLocked<Reply>(
-  { clock, seeLocks, isLocked, pause }: RowLocks<Reply>,
+  { clock, seeLocks, isLocked, pause }: RowLockPolicy<Reply>,
   label: string,
   endMonoMs: number,
   send: (timeoutMs: number) => Promise<Reply>,

@@ -6,23 +6,23 @@ import { StoreError } from '../../../core/errors.js'
 import { type Random, systemRandom } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
 import {
-  type Call,
+  createExecutor,
   DEFAULT_TIMEOUT_MS,
-  type Driver,
   type Executor,
-  executorFor,
   type FailureKind,
   INSTALL_TIMEOUT_MS,
-  type Result,
+  type QueryResult,
+  type SqlCall,
+  type SqlDriver,
   type Statement,
 } from './driver.js'
 import { Installer } from './installer.js'
 import { RESTORE_POLL_MS } from './restore.js'
-import { explainDenied, missingTablesError, type Schema } from './schema.js'
+import { type FeatureSchema, missingTablesError, rethrowWithPrivilegeAdvice } from './schema.js'
 
 const RETRY_BACKOFF = { minMs: 2, maxMs: 50 }
 
-export interface DatabaseOptions {
+export interface ManagedDatabaseOptions {
   /** Whether a call may create and repair the tables. */
   readonly migrate: boolean
   readonly clock: Clock
@@ -39,17 +39,17 @@ function nextStep(failure: FailureKind, repair: RepairState): 'retry' | 'repair'
   return repair === 'allowed' ? 'repair' : 'report missing'
 }
 
-export class Database<Answer extends Result = Result> {
-  readonly #driver: Driver<Answer>
-  readonly #schema: Schema
-  readonly #options: DatabaseOptions
+export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
+  readonly #driver: SqlDriver<Answer>
+  readonly #schema: FeatureSchema
+  readonly #options: ManagedDatabaseOptions
   readonly #installer: Installer
   /** The running installation or repair, which concurrent callers share. */
   #installing: Promise<void> | undefined
   /** Resolves when the running repair ends, even if the repair fails. Undefined if no repair is running. */
   #repairEnded: Promise<void> | undefined
 
-  constructor(driver: Driver<Answer>, schema: Schema, options: DatabaseOptions) {
+  constructor(driver: SqlDriver<Answer>, schema: FeatureSchema, options: ManagedDatabaseOptions) {
     this.#driver = driver
     this.#schema = schema
     this.#options = options
@@ -62,18 +62,18 @@ export class Database<Answer extends Result = Result> {
   }
 
   /** Runs one statement and commits it. */
-  run(statement: Statement, call: Call): Promise<Answer> {
-    return this.attempt(call, (timeoutMs) => this.#driver.run(statement, { ...call, timeoutMs }))
+  run(statement: Statement, call: SqlCall): Promise<Answer> {
+    return this.withRetryAndRepair(call, (timeoutMs) => this.#driver.run(statement, { ...call, timeoutMs }))
   }
 
   /** Returns an executor that runs each statement with `run`. */
-  executor(call: Call): Executor<Answer> {
-    return executorFor(this, call)
+  executor(call: SqlCall): Executor<Answer> {
+    return createExecutor(this, call)
   }
 
   /** Returns an executor for the application's open transaction. */
-  join(tx: unknown): Promise<Executor<Answer>> {
-    return this.#driver.join(tx)
+  joinTransaction(tx: unknown): Promise<Executor<Answer>> {
+    return this.#driver.joinTransaction(tx)
   }
 
   /**
@@ -83,7 +83,7 @@ export class Database<Answer extends Result = Result> {
    * Success counts as proof that the tables exist. So send a statement that needs none of them through the driver, or
    * the first installation would be reported as a loss of data.
    */
-  async attempt<T>(call: Call, send: (timeoutMs: number) => Promise<T>): Promise<T> {
+  async withRetryAndRepair<T>(call: SqlCall, send: (timeoutMs: number) => Promise<T>): Promise<T> {
     const { clock, migrate } = this.#options
     let endMonoMs = clock.monoMs() + (call.timeoutMs ?? DEFAULT_TIMEOUT_MS)
     let repair: RepairState = migrate ? 'allowed' : 'forbidden'
@@ -116,22 +116,22 @@ export class Database<Answer extends Result = Result> {
    * Like `attempt`, for a call that only reads. If the tables were never installed, returns undefined instead of
    * creating them.
    */
-  read<T>(call: Call, send: (timeoutMs: number) => Promise<T>): Promise<T | undefined> {
+  readIfInstalled<T>(call: SqlCall, send: (timeoutMs: number) => Promise<T>): Promise<T | undefined> {
     const sendOrSkip = (timeoutMs: number): Promise<T> =>
       send(timeoutMs).catch(async (error: unknown) => {
         const mayBeNew = this.#options.migrate && !this.#installer.hasSeenTables
         if (!mayBeNew || this.#driver.classify(error) !== 'missing') throw error
-        const { wasInstalled } = await this.#schema.inspect(this.catalog(timeoutMs))
+        const { wasInstalled } = await this.#schema.inspect(this.catalogExecutor(timeoutMs))
         throw wasInstalled ? error : NOT_INSTALLED
       })
-    return this.attempt(call, sendOrSkip).catch((error) =>
+    return this.withRetryAndRepair(call, sendOrSkip).catch((error) =>
       error === NOT_INSTALLED ? undefined : Promise.reject(error),
     )
   }
 
   /** Creates missing objects and updates outdated ones, even if `migrate` is false. Concurrent calls share one run. */
   install(): Promise<void> {
-    return this.#startOrJoin('install').catch(explainDenied(this.#schema, this.#driver.classify))
+    return this.#startOrJoin('install').catch(rethrowWithPrivilegeAdvice(this.#schema, this.#driver.classify))
   }
 
   /**
@@ -141,7 +141,7 @@ export class Database<Answer extends Result = Result> {
   async repair(tx?: Executor): Promise<void> {
     if (!this.#options.migrate) throw missingTablesError(this.#schema)
     if (tx === undefined) return this.#repair()
-    await this.#installer.repairWithin(tx).catch(explainDenied(this.#schema, this.#driver.classify))
+    await this.#installer.repairInTransaction(tx).catch(rethrowWithPrivilegeAdvice(this.#schema, this.#driver.classify))
   }
 
   /** Waits for a restore to end. Returns whether it may still be running. */
@@ -150,19 +150,19 @@ export class Database<Answer extends Result = Result> {
   }
 
   /** Waits before a retry. `attempt` counts from 1. */
-  pause(attempt: number): Promise<void> {
+  backOff(attempt: number): Promise<void> {
     const { clock, random = systemRandom } = this.#options
     return sleep(clock, backoffMs(attempt, RETRY_BACKOFF, random.unit()))
   }
 
   /** Returns an executor for checks of the tables. It neither installs nor retries. */
-  protected catalog(timeoutMs: number | undefined, spareMs?: number): Executor {
-    return executorFor(this.#driver, { label: 'a check of the tables', timeoutMs, spareMs })
+  protected catalogExecutor(timeoutMs: number | undefined, spareMs?: number): Executor {
+    return createExecutor(this.#driver, { label: 'a check of the tables', timeoutMs, spareMs })
   }
 
   /** Pauses, and returns whether time is left for another attempt. */
   async #pauseBefore(endMonoMs: number, attempt: number): Promise<boolean> {
-    await this.pause(attempt)
+    await this.backOff(attempt)
     return this.#options.clock.monoMs() < endMonoMs
   }
 
@@ -193,10 +193,10 @@ export class Database<Answer extends Result = Result> {
   }
 
   /** Returns the call's new deadline. The first second of a wait for a restore does not count towards its timeout. */
-  async #awaitRepair(repairing: Promise<void>, call: Call, endMonoMs: number, cause?: unknown): Promise<number> {
-    const waitsBefore = this.#installer.restoreWaits
+  async #awaitRepair(repairing: Promise<void>, call: SqlCall, endMonoMs: number, cause?: unknown): Promise<number> {
+    const waitsBefore = this.#installer.restoreWaitCount
     await repairing
-    const extendedMonoMs = endMonoMs + (this.#installer.restoreWaits > waitsBefore ? RESTORE_POLL_MS : 0)
+    const extendedMonoMs = endMonoMs + (this.#installer.restoreWaitCount > waitsBefore ? RESTORE_POLL_MS : 0)
     if (this.#options.clock.monoMs() >= extendedMonoMs) throw installedTooLate(call, cause)
     return extendedMonoMs
   }
@@ -206,5 +206,5 @@ export class Database<Answer extends Result = Result> {
 const NOT_INSTALLED = new Error('the tables were never installed')
 
 /** The error is transient: the tables exist, so the next call succeeds. */
-const installedTooLate = ({ label }: Call, cause: unknown): StoreError =>
+const installedTooLate = ({ label }: SqlCall, cause: unknown): StoreError =>
   new StoreError(`${label} timed out while its tables were being created: try again`, { outcome: 'none', cause })

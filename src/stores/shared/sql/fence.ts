@@ -9,10 +9,10 @@ import { checkOptions } from '../../../core/options.js'
 import { systemRandom } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
 import { checkGrant } from '../../../fence/fence.js'
-import { CLOCK_TOKEN_MIN } from '../../../fence/prune.js'
+import { TIMESTAMP_TOKEN_MIN } from '../../../fence/prune.js'
 import type { Grant } from '../../../protocol/contract.js'
-import type { Cells, FailureKind } from './driver.js'
-import { ormOf } from './orms.js'
+import type { FailureKind, RowValues } from './driver.js'
+import { detectOrm } from './orms.js'
 
 const COLUMNS = ['resource', 'admitted', 'asked', 'ok']
 
@@ -30,7 +30,7 @@ const textOf = (cell: unknown): string => (cell instanceof Uint8Array ? decoder.
 export function verifyAdmission(
   rows: readonly unknown[],
   expected: string,
-  cellsOf: (row: object) => Cells = Object.values,
+  cellsOf: (row: object) => RowValues = Object.values,
 ): void {
   const row: unknown = Array.isArray(rows) && rows.length === 1 ? rows[0] : undefined
   if (typeof row !== 'object' || row === null) throw new InvalidArgumentError('rows', rows, expected)
@@ -42,7 +42,7 @@ export function verifyAdmission(
 }
 
 /** Checks the arguments of `predicate`, and returns the name of the column with the token. */
-export function fenceColumnOf(grant: Grant, options: { readonly column?: string } = {}): string {
+export function resolveFenceColumn(grant: Grant, options: { readonly column?: string } = {}): string {
   checkOptions(options, ['column'])
   checkGrant(grant)
   return options.column === undefined ? 'fence' : options.column
@@ -52,7 +52,7 @@ export function fenceColumnOf(grant: Grant, options: { readonly column?: string 
  * Returns the reason why a fenced UPDATE changed no row. `seen` is the token in the row's fence column, or undefined if
  * the row does not exist. Throws StaleTokenError if `seen` is higher than the grant's token.
  */
-export function whyUnchanged(
+export function diagnoseUnchangedRow(
   { key, token }: Grant,
   seen: number | bigint | string | null | undefined,
 ): 'no such row' | 'not matched' {
@@ -63,13 +63,13 @@ export function whyUnchanged(
 
 /** Throws unless `db` is an ORM or has one of these methods. On Redis and MongoDB, `prune` takes no such argument. */
 export function checkPruneDb(db: unknown, methods: readonly string[]): void {
-  if (ormOf(db) !== undefined || methods.some((method) => hasMethods(Object(db), method))) return
+  if (detectOrm(db) !== undefined || methods.some((method) => hasMethods(Object(db), method))) return
   const expected = "must be a client of the fence's database or a supported ORM, as in fence.prune(db, { olderThanMs })"
   throw new InvalidArgumentError('db', db, expected)
 }
 
 /** An SQL condition: the row's token is a timestamp before `cutoffUs`, which is an SQL expression. */
-export const isOldTokenSql = (cutoffUs: string): string => `token >= ${CLOCK_TOKEN_MIN} AND token < ${cutoffUs}`
+export const isOldTokenSql = (cutoffUs: string): string => `token >= ${TIMESTAMP_TOKEN_MIN} AND token < ${cutoffUs}`
 
 export const pruneDeniedError = (table: string, cause: unknown): StoreError =>
   new StoreError(
@@ -88,7 +88,7 @@ const CONFLICT_BACKOFF = { minMs: 10, maxMs: 2_000 }
  * Repeats a batch of `prune`, which can fail because a new holder has just changed one of its rows. That happens above
  * READ COMMITTED, and on a node of a cluster for as long as it has yet to apply the change.
  */
-export async function retryingConflicts<T>(
+export async function retryOnConflict<T>(
   classify: (error: unknown) => FailureKind,
   batch: () => Promise<T>,
   attempt = 1,
@@ -99,6 +99,6 @@ export async function retryingConflicts<T>(
     if (attempt > CONFLICT_RETRIES || classify(error) !== 'conflict') throw error
     await sleep(systemClock, backoffMs(attempt, CONFLICT_BACKOFF, systemRandom.unit()))
     // If the conflict has aborted a transaction of the application, only the first error names the cause.
-    return retryingConflicts(classify, batch, attempt + 1).catch(() => Promise.reject(error))
+    return retryOnConflict(classify, batch, attempt + 1).catch(() => Promise.reject(error))
   }
 }

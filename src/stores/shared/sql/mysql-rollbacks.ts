@@ -6,12 +6,12 @@
 
 const DEADLOCK = 1213
 /** A changed snapshot, a full lock table and a deadlock roll back the whole transaction. */
-export const ROLLS_BACK: readonly number[] = [1020, 1206, DEADLOCK]
+export const ROLLBACK_ERRNOS: readonly number[] = [1020, 1206, DEADLOCK]
 
 /** Whether the server has rolled back the transaction in which `sql` failed with this error of Prisma's adapter. */
 export const hasRolledBack = (sql: string, error: unknown): boolean =>
   // MariaDB reports a deadlock of named locks as 1213 too, and rolls nothing back.
-  ROLLS_BACK.includes(errnoOfAdapter(error)) && !/\bget_lock\s*\(/i.test(sql)
+  ROLLBACK_ERRNOS.includes(errnoOfAdapter(error)) && !/\bget_lock\s*\(/i.test(sql)
 
 function errnoOfAdapter(error: unknown): number {
   const { errno, cause } = Object(error)
@@ -26,7 +26,7 @@ const WRITE =
 /** `FOR UPDATE` only locks, and `INSERT(` and `REPLACE(` are functions on strings. */
 const WRITING_WITH = /^with\b[\s\S]*\b(?:(?<!\bfor\s+)update|delete|merge|(?:insert|replace)(?!\s*\())\b/i
 
-export function isWrite(sql: string): boolean {
+export function isWriteStatement(sql: string): boolean {
   const statement = sql.replace(BEFORE_KEYWORD, '')
   return WRITE.test(statement) || WRITING_WITH.test(statement)
 }

@@ -1,40 +1,40 @@
 // Refuses an ORM object that was passed in place of a transaction or a pool. The error shows the correct code for that
 // ORM.
 import { InvalidArgumentError } from '../../../core/errors.js'
-import { type Engine, type Orm, ormOf } from './orms.js'
+import { detectOrm, type OrmAdapter, type SqlEngine } from './orms.js'
 
 /** The advice for an object that looks like a transaction, but runs each statement in a different one. */
-export const ONE_TRANSACTION =
+export const SINGLE_TRANSACTION_ADVICE =
   'If a wrapper or an extension opens a transaction for each statement, as for row-level security, pass a tx of the unwrapped client, and set the tenant in that transaction'
 
 /** The error for a `tx` that is the ORM's main object, or whose statements do not share an open transaction. */
-export function outsideOrmTransaction(orm: Orm, tx: unknown): InvalidArgumentError {
-  const { name, opening, ambient } = orm
+export function notInOrmTransactionError(orm: OrmAdapter, tx: unknown): InvalidArgumentError {
+  const { name, transactionExample: opening, ambientTransactionHint: ambient } = orm
   return new InvalidArgumentError(
     'tx',
     tx,
-    `must be an open transaction of ${name}, the tx of ${opening}${ambient ? ` (${ambient})` : ''}: outside a transaction the check and your writes are separate steps, so the check protects nothing${orm.isTransaction(tx) ? `. ${ONE_TRANSACTION}` : ''}`,
+    `must be an open transaction of ${name}, the tx of ${opening}${ambient ? ` (${ambient})` : ''}: outside a transaction the check and your writes are separate steps, so the check protects nothing${orm.isTransaction(tx) ? `. ${SINGLE_TRANSACTION_ADVICE}` : ''}`,
   )
 }
 
 /** Returns the ORM that `tx` belongs to, if any. Throws InvalidArgumentError for an ORM outside a transaction. */
-export function ormOfTransaction(tx: unknown): Orm | undefined {
-  const orm = ormOf(tx)
-  if (orm !== undefined && !orm.isTransaction(tx)) throw outsideOrmTransaction(orm, tx)
+export function detectTransactionOrm(tx: unknown): OrmAdapter | undefined {
+  const orm = detectOrm(tx)
+  if (orm !== undefined && !orm.isTransaction(tx)) throw notInOrmTransactionError(orm, tx)
   return orm
 }
 
-const NEW_CLIENT: Readonly<Record<Engine, string>> = {
+const NEW_CLIENT: Readonly<Record<SqlEngine, string>> = {
   postgres: 'new pg.Pool({ connectionString, connectionTimeoutMillis: 5_000 })',
   mysql: "createPool({ uri }) of 'mysql2/promise'",
   sqlite: "{ path: 'leases.db' }",
 }
 
 /** Throws InvalidArgumentError if a store was given an ORM. */
-export function refuseOrmAsPool(option: string, value: unknown, engine: Engine): void {
-  const orm = ormOf(value)
+export function checkPoolIsNotOrm(option: string, value: unknown, engine: SqlEngine): void {
+  const orm = detectOrm(value)
   if (orm === undefined) return
-  const shared = engine === 'sqlite' ? undefined : orm.pool?.[engine]
+  const shared = engine === 'sqlite' ? undefined : orm.poolExpression?.[engine]
   const expected =
     engine === 'sqlite' ? 'must be the path of a separate file for Holdfast' : 'must be a pool of the driver'
   const line = shared === undefined ? NEW_CLIENT[engine] : `${shared}, or ${NEW_CLIENT[engine]}`
@@ -42,9 +42,9 @@ export function refuseOrmAsPool(option: string, value: unknown, engine: Engine):
 }
 
 /** Throws InvalidArgumentError if `fence.transaction` was given an ORM. */
-export function refuseOrmAsOpener(option: string, value: unknown): void {
-  const orm = ormOf(value)
+export function checkFenceClientIsNotOrm(option: string, value: unknown): void {
+  const orm = detectOrm(value)
   if (orm === undefined) return
-  const advice = `open the transaction with ${orm.opening}, and call fence.admit(tx, grant) in it`
+  const advice = `open the transaction with ${orm.transactionExample}, and call fence.admit(tx, grant) in it`
   throw new InvalidArgumentError(option, value, `must belong to the driver, not to ${orm.name}: ${advice}`)
 }

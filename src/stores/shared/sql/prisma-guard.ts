@@ -13,8 +13,8 @@ import { systemClock } from '../../../core/clock.js'
 import { deferred } from '../../../core/deferred.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { warn } from '../../../core/warnings.js'
-import { hasRolledBack, isWrite } from './mysql-rollbacks.js'
-import { ormOf } from './orms.js'
+import { hasRolledBack, isWriteStatement } from './mysql-rollbacks.js'
+import { detectOrm } from './orms.js'
 
 /** A driver adapter of Prisma, such as a `PrismaPg` or a `PrismaMariaDb`. Prisma's own types are not imported. */
 export interface PrismaAdapter {
@@ -110,7 +110,7 @@ function guardTransaction(tx: Transaction): Transaction {
       return await tx[method](rollbackCause === undefined ? query : { ...query, sql: 'ROLLBACK' })
     }
     if (state !== 'open') throw transactionClosed()
-    if (rollbackCause !== undefined && isWrite(query.sql)) throw rollbackCause
+    if (rollbackCause !== undefined && isWriteStatement(query.sql)) throw rollbackCause
     try {
       return await tx[method](query)
     } catch (error) {
@@ -169,7 +169,7 @@ let hasWarned = false
 
 /** Warns once if `tx` belongs to a Prisma client that has a driver adapter without the guard. */
 export function warnIfUnguardedPrisma(tx: unknown): void {
-  if (hasWarned || ormOf(tx)?.name !== 'Prisma') return
+  if (hasWarned || detectOrm(tx)?.name !== 'Prisma') return
   // Private API of @prisma/client: _engineConfig.adapter, to see whether the adapter has the guard.
   const adapter = Object(tx)._engineConfig?.adapter
   if (!isAdapter(adapter) || adapter[IS_GUARDED] === true) return

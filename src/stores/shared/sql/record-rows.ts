@@ -3,29 +3,30 @@ import { StoreError } from '../../../core/errors.js'
 import type { Begun } from '../../../idempotency/contract.js'
 import type { RecordState } from '../../../idempotency/protocol.js'
 
-export const COLUMNS = 'state, fingerprint, claim, holder, token, attempt, after_unknown, term_us, keep_us, end_text'
+export const RECORD_COLUMNS =
+  'state, fingerprint, claim, holder, token, attempt, after_unknown, term_us, keep_us, end_text'
 
 /** The values of the column `state`. */
-export const STATE_OF = { free: 0, running: 1, done: 2, returned: 2, threw: 3 } as const
+export const STATE_CODE = { free: 0, running: 1, done: 2, returned: 2, threw: 3 } as const
 const STATES = ['free', 'running', 'done', 'done'] as const
 
 /** The record of a key, and the server's time when it was read. */
-export interface Loaded {
+export interface RecordRowSnapshot {
   readonly record: RecordState | undefined
   readonly nowMs: number
 }
 
-export const NO_RECORD: Loaded = { record: undefined, nowMs: 0 }
+export const NO_RECORD: RecordRowSnapshot = { record: undefined, nowMs: 0 }
 
 /**
  * Decodes a row that has the `COLUMNS` and one more column, `us`, with the server's time. The caller reads the token
  * from the row, checks it and passes it in.
  */
-export function decodeRow(
+export function parseRecordRow(
   row: Readonly<Record<string, unknown>>,
   token: number,
   textOf: (cell: unknown) => string,
-): Loaded {
+): RecordRowSnapshot {
   const state = Number(row.state)
   const msOf = (us: unknown): number => Number(textOf(us)) / 1000
   const record: RecordState = {
@@ -44,11 +45,11 @@ export function decodeRow(
 }
 
 /** Rounds the remaining time up to whole ms. */
-export const rounded = (begun: Begun): Begun =>
+export const roundUpRemainingMs = (begun: Begun): Begun =>
   begun.is === 'running' ? { ...begun, remainingMs: Math.ceil(begun.remainingMs) } : begun
 
 /** The limit on attempts at one operation, while other clients keep changing the record. */
 export const ATTEMPTS_MAX = 20
 
-export const keptChangingError = (): StoreError =>
+export const recordContentionError = (): StoreError =>
   new StoreError('other clients kept changing the record of this key: try again', { outcome: 'none' })

@@ -4,13 +4,13 @@ import type { Clock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
 
 /** What a database shows of a restore at one moment. */
-export interface Activity {
+export interface RestoreActivity {
   /** Whether a restore is certainly running. */
   readonly isRestoring: boolean
   /** Whether a session that could be a restore hides its statements from this user. */
-  readonly isHidden?: boolean
+  readonly hasHiddenSession?: boolean
   /** If this differs between two readings, a restore may be running. */
-  readonly stamp: string
+  readonly fingerprint: string
 }
 
 export const RESTORE_POLL_MS = 1_000
@@ -25,16 +25,17 @@ const INSTALL_WAIT_MS = 10_000
  */
 export async function awaitRestore(
   clock: Clock,
-  read: () => Promise<Activity>,
+  read: () => Promise<RestoreActivity>,
   isSuspected: boolean,
 ): Promise<{ hasWaited: boolean; isBusy: boolean }> {
   let before = await read()
-  if (!isSuspected && !before.isRestoring && before.isHidden !== true) return { hasWaited: false, isBusy: false }
+  if (!isSuspected && !before.isRestoring && before.hasHiddenSession !== true)
+    return { hasWaited: false, isBusy: false }
   const endMonoMs = clock.monoMs() + (isSuspected ? REPAIR_WAIT_MS : INSTALL_WAIT_MS)
   for (;;) {
     await sleep(clock, RESTORE_POLL_MS)
     const now = await read()
-    const isBusy = now.isRestoring || now.stamp !== before.stamp
+    const isBusy = now.isRestoring || now.fingerprint !== before.fingerprint
     if (!isBusy || clock.monoMs() >= endMonoMs) return { hasWaited: true, isBusy }
     before = now
   }

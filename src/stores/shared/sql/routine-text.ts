@@ -2,7 +2,7 @@
 //
 // Migration tools, proxies and drivers scan that text without parsing it. So an SQL comment has only ASCII, and no
 // semicolon, quote or placeholder.
-import { CODE } from '../answer-codes.js'
+import { RESULT_CODE } from '../result-codes.js'
 
 /** A template tag that indents each inserted fragment like the line in which it stands, and trims the result. */
 export function sql(texts: TemplateStringsArray, ...fragments: readonly (string | number)[]): string {
@@ -17,22 +17,22 @@ export function sql(texts: TemplateStringsArray, ...fragments: readonly (string 
 }
 
 /** A number in SQL, followed by its meaning. */
-export const labelled = (value: number, meaning: string): string => `${value} /* ${meaning} */`
+export const commentedNumber = (value: number, meaning: string): string => `${value} /* ${meaning} */`
 
 function labelledByName<Name extends string>(codes: Readonly<Record<Name, number>>): Readonly<Record<Name, string>> {
-  const entries = Object.entries<number>(codes).map(([name, code]) => [name, labelled(code, name)])
+  const entries = Object.entries<number>(codes).map(([name, code]) => [name, commentedNumber(code, name)])
   return Object.fromEntries(entries)
 }
 
 // The result codes, as SQL.
-export const OK: string = labelled(CODE.ok, 'ok')
-export const LOCKED: string = labelled(CODE.locked, 'locked')
-export const NOT_HELD: string = labelled(CODE.notHeld, 'not held')
-export const NO_TOKEN_LEFT: string = labelled(CODE.noTokenLeft, 'no token left')
-export const REPLACED: string = labelled(CODE.replaced.yes, 'replaced')
-export const REPLACES_NOTHING: string = labelled(CODE.replaced.notRequested, 'replaces nothing')
-export const REFUSED = labelledByName(CODE.refused)
-export const LOST = labelledByName(CODE.lost)
+export const OK: string = commentedNumber(RESULT_CODE.ok, 'ok')
+export const LOCKED: string = commentedNumber(RESULT_CODE.locked, 'locked')
+export const NOT_HELD: string = commentedNumber(RESULT_CODE.notHeld, 'not held')
+export const NO_TOKEN_LEFT: string = commentedNumber(RESULT_CODE.noTokenLeft, 'no token left')
+export const REPLACED: string = commentedNumber(RESULT_CODE.replaced.yes, 'replaced')
+export const REPLACES_NOTHING: string = commentedNumber(RESULT_CODE.replaced.notRequested, 'replaces nothing')
+export const REFUSED = labelledByName(RESULT_CODE.refused)
+export const LOST = labelledByName(RESULT_CODE.lost)
 
 /** JavaScript would round a higher token. */
-export const TOKEN_MAX: string = labelled(Number.MAX_SAFE_INTEGER, '2^53 - 1')
+export const TOKEN_MAX: string = commentedNumber(Number.MAX_SAFE_INTEGER, '2^53 - 1')

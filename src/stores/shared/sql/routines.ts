@@ -5,7 +5,7 @@
 const TOKEN = /--[^\r\n]*|\/\*[\s\S]*?\*\/|'(?:[^']|'')*'|"(?:[^"]|"")*"|`(?:[^`]|``)*`|\w+|\S/g
 
 /** Splits SQL into its tokens, without comments and white space. */
-export function tokensOf(sql: string): string[] {
+export function tokenizeSql(sql: string): string[] {
   const tokens = sql.replaceAll('\r\n', '\n').match(TOKEN) ?? []
   return tokens.filter((token) => !token.startsWith('--') && !token.startsWith('/*'))
 }

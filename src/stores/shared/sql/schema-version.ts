@@ -4,29 +4,29 @@
 // migration and without new rights.
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
-import { spareMsOf, statementMsOf } from '../call-options.js'
-import { Database, type DatabaseOptions } from './database.js'
-import type { Call, Driver, Executor, Result, Statement } from './driver.js'
-import type { Schema, Updated } from './schema.js'
+import { extraConnectMs, statementTimeoutMs } from '../call-options.js'
+import { ManagedDatabase, type ManagedDatabaseOptions } from './database.js'
+import type { Executor, QueryResult, SqlCall, SqlDriver, Statement } from './driver.js'
+import type { FeatureSchema, SchemaUpdateResult } from './schema.js'
 
 /** The version that this library creates. It is part of the names of functions and procedures. */
-export const VERSION = 2
+export const SCHEMA_VERSION = 2
 
-export interface VersionedSchema extends Schema {
+export interface VersionedSchema extends FeatureSchema {
   /** A query for the version in the meta table. */
   readonly versionSql: string
   /** Whether the error may mean that a routine of the version in use does not exist. */
-  mayBeMissing(error: unknown): boolean
+  mayBeMissingRoutine(error: unknown): boolean
 }
 
 /** A statement that depends on the version, since the names of the routines do. */
-export type Versioned = (version: number) => Statement
+export type VersionedStatement = (version: number) => Statement
 
 /** Returns the version in the meta table, or undefined if that table is missing or empty. */
-export async function readVersion(
+export async function readSchemaVersion(
   { query }: Executor,
   versionSql: string,
-  classify: Driver['classify'],
+  classify: SqlDriver['classify'],
 ): Promise<number | undefined> {
   try {
     const [row] = (await query(versionSql)).rows
@@ -37,15 +37,15 @@ export async function readVersion(
   }
 }
 
-export class VersionedDatabase<Answer extends Result = Result> extends Database<Answer> {
-  readonly #driver: Driver<Answer>
+export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends ManagedDatabase<Answer> {
+  readonly #driver: SqlDriver<Answer>
   readonly #schema: VersionedSchema
-  readonly #options: DatabaseOptions
-  #inUse = VERSION
+  readonly #options: ManagedDatabaseOptions
+  #inUse = SCHEMA_VERSION
   /** Once true, the store never falls back to version 1. Version 1 would ignore the `limit` of a request. */
   #isPinned = false
 
-  constructor(driver: Driver<Answer>, schema: VersionedSchema, options: DatabaseOptions) {
+  constructor(driver: SqlDriver<Answer>, schema: VersionedSchema, options: ManagedDatabaseOptions) {
     super(
       driver,
       {
@@ -61,13 +61,13 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
   }
 
   /** Like `run`, but builds the statement for the version that this store uses. */
-  runVersioned(statement: Versioned, call: Call): Promise<Answer> {
-    return this.attempt(call, (timeoutMs) => this.#send(statement, { ...call, timeoutMs }))
+  runVersioned(statement: VersionedStatement, call: SqlCall): Promise<Answer> {
+    return this.withRetryAndRepair(call, (timeoutMs) => this.#send(statement, { ...call, timeoutMs }))
   }
 
   /** Runs a statement that only reads. Before the first installation it returns undefined, and creates nothing. */
-  readVersioned(statement: Versioned, call: Call): Promise<Answer | undefined> {
-    return this.read(call, (timeoutMs) => this.#send(statement, { ...call, timeoutMs }))
+  readVersioned(statement: VersionedStatement, call: SqlCall): Promise<Answer | undefined> {
+    return this.readIfInstalled(call, (timeoutMs) => this.#send(statement, { ...call, timeoutMs }))
   }
 
   /**
@@ -75,16 +75,19 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
    * holders of a key that is held with a `limit`. Call this method before any operation that needs those holders.
    */
   async refreshVersion(call?: CallOptions): Promise<void> {
-    if (this.#inUse !== VERSION) await this.#differsFrom(this.#inUse, call?.timeoutMs)
+    if (this.#inUse !== SCHEMA_VERSION) await this.#differsFrom(this.#inUse, call?.timeoutMs)
   }
 
   /** Sends a request that has a limit, after upgrading the database if necessary. */
-  async withLimit<T>(call: CallOptions | undefined, send: (call: CallOptions | undefined) => Promise<T>): Promise<T> {
+  async withLimitSupport<T>(
+    call: CallOptions | undefined,
+    send: (call: CallOptions | undefined) => Promise<T>,
+  ): Promise<T> {
     if (this.#isPinned) return send(call)
     const { clock, migrate } = this.#options
     const startMonoMs = clock.monoMs()
-    if ((await this.storedVersion(statementMsOf(call), spareMsOf(call))) === 1) {
-      const advice = `limit needs version ${VERSION} of the tables: run the SQL of ${this.#schema.api} as their owner`
+    if ((await this.readStoredVersion(statementTimeoutMs(call), extraConnectMs(call))) === 1) {
+      const advice = `limit needs version ${SCHEMA_VERSION} of the tables: run the SQL of ${this.#schema.api} as their owner`
       if (!migrate) throw new StoreError(advice, { outcome: 'none', permanent: true })
       await this.install().catch((cause: StoreError) => {
         throw new StoreError(`${advice} (${cause.message})`, { outcome: 'none', permanent: cause.permanent, cause })
@@ -103,8 +106,8 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
    * a lease that was granted with a `limit`, version 1 wrongly answers `taken`. So after that answer, this method reads
    * the database's version. If the database has been upgraded, the call is repeated with version 2.
    */
-  orUpgraded<T extends object>(call: CallOptions | undefined, send: () => Promise<T>): Promise<T> {
-    if (this.#inUse === VERSION) return send()
+  retryIfUpgraded<T extends object>(call: CallOptions | undefined, send: () => Promise<T>): Promise<T> {
+    if (this.#inUse === SCHEMA_VERSION) return send()
     return send().then(async (outcome) => {
       const isTaken = 'reason' in outcome && outcome.reason === 'taken'
       return isTaken && (await this.#differsFrom(1, call?.timeoutMs)) ? send() : outcome
@@ -116,24 +119,25 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
    * database may have the other version. This method then reads the database's version. If the store has to switch
    * versions, the call is repeated.
    */
-  protected withVersion<T>(timeoutMs: number | undefined, send: (version: number) => Promise<T>): Promise<T> {
+  protected withVersionFallback<T>(timeoutMs: number | undefined, send: (version: number) => Promise<T>): Promise<T> {
     const version = this.#inUse
     return send(version).catch(async (error: unknown) => {
-      if (this.#schema.mayBeMissing(error) && (await this.#differsFrom(version, timeoutMs))) return send(this.#inUse)
+      if (this.#schema.mayBeMissingRoutine(error) && (await this.#differsFrom(version, timeoutMs)))
+        return send(this.#inUse)
       throw error
     })
   }
 
-  protected storedVersion(timeoutMs: number | undefined, spareMs?: number): Promise<number | undefined> {
-    return readVersion(this.catalog(timeoutMs, spareMs), this.#schema.versionSql, this.#driver.classify)
+  protected readStoredVersion(timeoutMs: number | undefined, spareMs?: number): Promise<number | undefined> {
+    return readSchemaVersion(this.catalogExecutor(timeoutMs, spareMs), this.#schema.versionSql, this.#driver.classify)
   }
 
-  #send(statement: Versioned, call: Call): Promise<Answer> {
-    return this.withVersion(call.timeoutMs, (version) => this.#driver.run(statement(version), call))
+  #send(statement: VersionedStatement, call: SqlCall): Promise<Answer> {
+    return this.withVersionFallback(call.timeoutMs, (version) => this.#driver.run(statement(version), call))
   }
 
-  async #update(executor: Executor): Promise<Updated> {
-    const stored = await readVersion(executor, this.#schema.versionSql, this.#driver.classify)
+  async #update(executor: Executor): Promise<SchemaUpdateResult> {
+    const stored = await readSchemaVersion(executor, this.#schema.versionSql, this.#driver.classify)
     if (stored === 1 || (await this.#schema.update?.(executor)) !== 'usable') return 'incomplete'
     this.#pin()
     return 'usable'
@@ -142,13 +146,13 @@ export class VersionedDatabase<Answer extends Result = Result> extends Database<
   /** Uses the current version from now on. */
   #pin(): void {
     this.#isPinned = true
-    this.#inUse = VERSION
+    this.#inUse = SCHEMA_VERSION
   }
 
   /** Reads the version of the database. Returns true if further calls will use a version other than `sent`. */
   async #differsFrom(sent: number, timeoutMs?: number): Promise<boolean> {
-    const stored = await this.storedVersion(timeoutMs)
-    this.#inUse = stored === 1 && !this.#isPinned ? 1 : VERSION
+    const stored = await this.readStoredVersion(timeoutMs)
+    this.#inUse = stored === 1 && !this.#isPinned ? 1 : SCHEMA_VERSION
     return this.#inUse !== sent
   }
 }

@@ -31,7 +31,7 @@ export class StatementTimer {
   }
 
   /** The statement has got its connection. */
-  connected(): void {
+  markConnected(): void {
     if (!this.#hasSpare) return
     this.#sinceMonoMs = this.#clock.monoMs()
     this.#limitMs = this.#timeoutMs

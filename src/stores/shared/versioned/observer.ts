@@ -2,29 +2,29 @@
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock } from '../../../core/clock.js'
 import type { KeyState } from '../../../protocol/protocol.js'
-import type { Versioned } from './entries.js'
-import { Heartbeats } from './heartbeats.js'
-import { type Instants, stateOf } from './state.js'
+import type { RecordSnapshot } from './backend.js'
+import { HeartbeatTracker } from './heartbeat-tracker.js'
+import { type ClockReading, toKeyState } from './state.js'
 
 /** The size of the record cache. With a cached record, a write needs no read before it. */
 const KEYS_MAX = 20_000
 
-export class Observer<Read extends Versioned> {
+export class KeyObserver<Read extends RecordSnapshot> {
   readonly #clock: Clock
-  readonly #heartbeats: Heartbeats
+  readonly #heartbeats: HeartbeatTracker
   readonly #cache = new BoundedMap<Read | null>(KEYS_MAX)
 
   constructor(clock: Clock) {
     this.#clock = clock
-    this.#heartbeats = new Heartbeats(clock)
+    this.#heartbeats = new HeartbeatTracker(clock)
   }
 
-  now(): Instants {
+  now(): ClockReading {
     return { monoMs: this.#clock.monoMs(), wallMs: this.#clock.wallMs() }
   }
 
   /** The cached record, which may be stale. Null if the key had no record, and undefined if nothing is cached. */
-  cached(key: string): Read | null | undefined {
+  getCached(key: string): Read | null | undefined {
     return this.#cache.get(key)
   }
 
@@ -41,7 +41,7 @@ export class Observer<Read extends Versioned> {
 
   /** Returns the key's current state. If the record shows a new heartbeat, the countdown of its TTL starts. */
   observe(key: string, read: Read | null): KeyState {
-    return stateOf(key, read, this.#heartbeats, this.now())
+    return toKeyState(key, read, this.#heartbeats, this.now())
   }
 
   /**
@@ -49,10 +49,10 @@ export class Observer<Read extends Versioned> {
    * more than a ttl away from the current time, in either direction. This machine's clock is checked first. If the
    * record looks abandoned by that clock, the check is repeated with the server's clock.
    */
-  async looksAbandoned(key: string, read: Versioned, serverTimeMs: () => Promise<number>): Promise<boolean> {
+  async looksAbandoned(key: string, read: RecordSnapshot, serverTimeMs: () => Promise<number>): Promise<boolean> {
     const { record, writtenAtMs } = read
     if (writtenAtMs === undefined || record.keptUntilMs !== undefined) return false
-    if (this.#heartbeats.hasBeatWithin(key, record.ttlMs)) return false
+    if (this.#heartbeats.hasHeartbeatWithin(key, record.ttlMs)) return false
     const isOldAt = (wallMs: number): boolean => Math.abs(wallMs - writtenAtMs) > record.ttlMs
     return isOldAt(this.#clock.wallMs()) && isOldAt(await serverTimeMs())
   }

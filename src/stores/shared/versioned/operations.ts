@@ -10,45 +10,45 @@ import type {
   RenewRequest,
 } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
-import type { Operation } from './update.js'
+import type { KeyOperation } from './update.js'
 
-const RULES: protocol.Rules = {
+const RULES: protocol.StoreRules = {
   nextToken: protocol.counterToken, // The backend replaces this token.
   endedRetentionMs: protocol.ENDED_RETENTION_MS,
 }
 
 /** `ttlMs` is the request's TTL, rounded up to the backend's resolution. */
-export function acquire(request: AcquireRequest, ttlMs: number): Operation<Granted | Refused> {
+export function acquire(request: AcquireRequest, ttlMs: number): KeyOperation<Granted | Refused> {
   return {
     // A record has room for one holder, so these stores lack the capability `limit`.
     decide: (state, nowMs) => protocol.acquire(state, { ...request, ttlMs, limit: 1 }, nowMs, RULES),
-    kindOf(answer, before, after) {
+    classifyWrite(answer, before, after) {
       if (answer.is === 'held') return 'other'
       // When the answer to a grant is lost, the client repeats its acquire and counts the ttl from the repeated request.
       // Waiters have been counting since the original grant, and would take the key too early. So the repeated acquire
       // is written as a renewal, which makes the waiters count anew.
       return after.changes > before.changes ? 'grant' : 'renewal'
     },
-    tooEarly: (leftMs, { token }) => ({ is: 'held', because: 'new', holder: '', token, remainingMs: leftMs }),
+    onGrantDelay: (leftMs, { token }) => ({ is: 'held', because: 'new', holder: '', token, remainingMs: leftMs }),
   }
 }
 
 /** A renewal is a heartbeat even if it does not extend the lease. A lost renewal writes nothing. */
-export function renew({ claim, last = false }: RenewRequest, ttlMs: number): Operation<RenewOutcome> {
+export function renew({ claim, last = false }: RenewRequest, ttlMs: number): KeyOperation<RenewOutcome> {
   return {
     decide(state, nowMs) {
       const renewed = protocol.renew(state, { claim, ttlMs, last }, nowMs)
       return renewed.answer.is === 'lost' ? { ...renewed, state } : renewed
     },
-    kindOf: () => (last ? 'last renewal' : 'renewal'),
+    classifyWrite: () => (last ? 'last renewal' : 'renewal'),
   }
 }
 
-export function release(claim: string): Operation<ReleaseOutcome> {
+export function release(claim: string): KeyOperation<ReleaseOutcome> {
   return { decide: (state, nowMs) => protocol.release(state, claim, nowMs) }
 }
 
-export function withdraw(claim: string): Operation<unknown> {
+export function withdraw(claim: string): KeyOperation<unknown> {
   return { decide: (state, nowMs) => protocol.withdraw(state, claim, nowMs, RULES) }
 }
 
@@ -56,7 +56,7 @@ export function withdraw(claim: string): Operation<unknown> {
  * Answers with the record from before the revocation, or null if the key was free. Only the holder that the first try
  * has found is revoked. The response to that try may be lost, and the key may have its next holder before the retry.
  */
-export function revoke(key: string, force: boolean): Operation<LeaseRecord | null> {
+export function revoke(key: string, force: boolean): KeyOperation<LeaseRecord | null> {
   let found: LeaseRecord | null = null
   return {
     skipsCache: true,

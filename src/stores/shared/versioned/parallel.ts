@@ -4,7 +4,7 @@
  * Maps `items` through `work`, at most `atOnce` at a time, and keeps their order.
  * If `work` rejects, the call rejects at once, and the other requests go on.
  */
-export async function inParallel<Item, Outcome>(
+export async function mapConcurrently<Item, Outcome>(
   items: readonly Item[],
   atOnce: number,
   work: (item: Item) => Promise<Outcome>,

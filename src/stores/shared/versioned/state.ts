@@ -1,8 +1,8 @@
 // Converts between a key's stored record and the state that protocol.ts works on. The times in that state are on this
 // process's monotonic clock.
-import { ENDED_RETENTION_MS, type KeyState, unknownKey } from '../../../protocol/protocol.js'
-import type { ObservedRecord, Versioned, WriteKind } from './entries.js'
-import type { Heartbeats } from './heartbeats.js'
+import { ENDED_RETENTION_MS, emptyKeyState, type KeyState } from '../../../protocol/protocol.js'
+import type { RecordSnapshot, StoredRecord, WriteKind } from './backend.js'
+import type { HeartbeatTracker } from './heartbeat-tracker.js'
 
 /** A record keeps at most this many withdrawn claims, so that it stays small. */
 const ENDED_MAX = 64
@@ -16,14 +16,19 @@ const ENDED_MAX = 64
  * `keptUntilMs` is set only by a final renewal, which keeps the key locked for the rest of `minHoldMs`. It is the
  * wall-clock time at which the key becomes free, so a new process need not wait a full TTL.
  */
-export function stateOf(key: string, read: Versioned | null, heartbeats: Heartbeats, at: Instants): KeyState {
-  if (read === null) return unknownKey()
+export function toKeyState(
+  key: string,
+  read: RecordSnapshot | null,
+  heartbeats: HeartbeatTracker,
+  at: ClockReading,
+): KeyState {
+  if (read === null) return emptyKeyState()
   const { record, beat } = read
   const { keptUntilMs = Number.POSITIVE_INFINITY } = record
-  const { sinceMs, ended } = heartbeats.see(key, beat, record.ended)
+  const { sinceMs, ended } = heartbeats.observe(key, beat, record.ended)
   const retentionMs = Math.max(ENDED_RETENTION_MS, 2 * record.ttlMs)
   return {
-    ...unknownKey(record.token),
+    ...emptyKeyState(record.token),
     claim: record.claim,
     holder: record.holder,
     ttlMs: record.ttlMs,
@@ -47,12 +52,12 @@ export function stateOf(key: string, read: Versioned | null, heartbeats: Heartbe
  * renewal, so those writes store the lease's remaining time as the TTL. For example, a lease with 20 s left is renewed
  * with a TTL of 5 s. The record then says 20 s, and the lease is not shortened. Other writes keep the stored TTL.
  */
-export function recordOf(
+export function toStoredRecord(
   state: KeyState,
-  before: ObservedRecord | undefined,
+  before: StoredRecord | undefined,
   kind: WriteKind,
-  at: Instants,
-): ObservedRecord {
+  at: ClockReading,
+): StoredRecord {
   const isBeat = kind !== 'other'
   const leftMs = Math.ceil(Math.round((state.expiresMs - at.monoMs) * 1e3) / 1e3)
   const keptUntilMs = kind === 'last renewal' ? at.wallMs + leftMs : isBeat ? undefined : before?.keptUntilMs
@@ -73,7 +78,7 @@ export function recordOf(
 }
 
 /** The same instant on both clocks of this process. */
-export interface Instants {
+export interface ClockReading {
   readonly monoMs: number
   readonly wallMs: number
 }

@@ -4,7 +4,7 @@
 // measures that time on its own monotonic clock.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
-import { byText } from '../../../core/keys.js'
+import { compareUtf8 } from '../../../core/keys.js'
 import { type Random, systemRandom } from '../../../core/random.js'
 import type {
   CallOptions,
@@ -14,21 +14,21 @@ import type {
   StoreCapabilities,
 } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
-import { checkingOptions } from '../call-options.js'
+import { withOptionChecks } from '../call-options.js'
 import { closedError } from '../common.js'
-import { Closing } from '../watches/closing.js'
-import type { Versioned, VersionedRecords } from './entries.js'
-import { Observer } from './observer.js'
+import { WatchScope } from '../watches/watch-scope.js'
+import type { RecordSnapshot, VersionedBackend } from './backend.js'
+import { KeyObserver } from './observer.js'
 import * as operations from './operations.js'
-import { inParallel } from './parallel.js'
-import { type Done, type Operation, Update, type UpdateContext } from './update.js'
-import { wakeUps } from './watch.js'
+import { mapConcurrently } from './parallel.js'
+import { type KeyOperation, OptimisticUpdate, type UpdateContext, type UpdateResult } from './update.js'
+import { watchForWakeUps } from './watch.js'
 
 /** The arguments of `observedStore`. */
-export interface ObservedStoreParts<Read extends Versioned> {
+export interface VersionedStoreOptions<Read extends RecordSnapshot> {
   readonly name: string
   readonly capabilities: StoreCapabilities
-  readonly records: VersionedRecords<Read>
+  readonly records: VersionedBackend<Read>
   readonly clock?: Clock | undefined
   readonly random?: Random | undefined
 }
@@ -37,7 +37,7 @@ export interface ObservedStoreParts<Read extends Versioned> {
 const RENEWED_AT_ONCE = 32
 
 /** A lease store on versioned records. */
-export interface ObservedStore<Read extends Versioned> extends LeaseStore {
+export interface VersionedStore<Read extends RecordSnapshot> extends LeaseStore {
   /**
    * Whether the record may be deleted. Expiry is judged by the heartbeats that this process has seen. A caller that
    * deletes the record must ensure that the key's future tokens are higher than the token in the record.
@@ -46,11 +46,13 @@ export interface ObservedStore<Read extends Versioned> extends LeaseStore {
 }
 
 /** Creates a lease store on versioned records, with the capability `clock: 'observed'`. */
-export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<Read>): ObservedStore<Read> {
+export function createVersionedStore<Read extends RecordSnapshot>(
+  parts: VersionedStoreOptions<Read>,
+): VersionedStore<Read> {
   const { name, capabilities, records, clock = systemClock, random = systemRandom } = parts
-  const observer = new Observer<Read>(clock)
+  const observer = new KeyObserver<Read>(clock)
   const context: UpdateContext<Read> = { records, observer, clock, random }
-  const closing = new Closing()
+  const closing = new WatchScope()
   const grainMs = capabilities.ttlMsGrain
   const rounded = (ttlMs: number) => Math.ceil(ttlMs / grainMs) * grainMs
 
@@ -61,10 +63,10 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
   function update<Answer>(
     key: string,
     call: CallOptions | undefined,
-    operation: Operation<Answer>,
-  ): Promise<Done<Answer>> {
+    operation: KeyOperation<Answer>,
+  ): Promise<UpdateResult<Answer>> {
     checkOpen()
-    return new Update(context, key, call, operation).run()
+    return new OptimisticUpdate(context, key, call, operation).run()
   }
 
   async function serverTimeMs(): Promise<number> {
@@ -78,14 +80,18 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
     return (await observer.looksAbandoned(key, read, timeMs)) ? { ...record, looksAbandoned: true } : record
   }
 
-  return checkingOptions({
+  return withOptionChecks({
     name,
     contract: 1,
     capabilities,
 
     async acquire(request, call) {
       const { key, ttlMs } = request
-      const { answer, token, unchanged } = await update(key, call, operations.acquire(request, rounded(ttlMs)))
+      const {
+        answer,
+        token,
+        unchangedSnapshot: unchanged,
+      } = await update(key, call, operations.acquire(request, rounded(ttlMs)))
       if (answer.is === 'granted') return { ...answer, token }
       const isWorthWatching =
         answer.because === 'held' && unchanged && (await observer.looksAbandoned(key, unchanged, serverTimeMs))
@@ -94,7 +100,7 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
 
     async renew(leases, call) {
       checkOpen()
-      return inParallel(leases, RENEWED_AT_ONCE, async (lease): Promise<RenewOutcome> => {
+      return mapConcurrently(leases, RENEWED_AT_ONCE, async (lease): Promise<RenewOutcome> => {
         try {
           return (await update(lease.key, call, operations.renew(lease, rounded(lease.ttlMs)))).answer
         } catch (cause) {
@@ -126,7 +132,7 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
         const record = await shown(key, read, timeMs)
         if (record !== null && (free || record.state === 'held')) found.push(record)
       }
-      yield* found.sort((a, b) => byText(a.key, b.key))
+      yield* found.sort((a, b) => compareUtf8(a.key, b.key))
     },
 
     async revoke(key, { force = false } = {}, call) {
@@ -137,8 +143,8 @@ export function observedStore<Read extends Versioned>(parts: ObservedStoreParts<
       ? {}
       : {
           watch: (key, { claim, signal }) =>
-            closing.until(signal, (ended) =>
-              wakeUps({
+            closing.runUntilClosed(signal, (ended) =>
+              watchForWakeUps({
                 clock,
                 claim,
                 signal: ended,

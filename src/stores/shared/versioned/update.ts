@@ -10,10 +10,10 @@ import { StoreError } from '../../../core/errors.js'
 import type { Random } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
 import type { CallOptions } from '../../../protocol/contract.js'
-import type { KeyState, Step } from '../../../protocol/protocol.js'
-import { NotYet, type Versioned, type VersionedRecords, type WriteKind } from './entries.js'
-import type { Observer } from './observer.js'
-import { recordOf } from './state.js'
+import type { KeyState, KeyTransition } from '../../../protocol/protocol.js'
+import { GrantDelay, type RecordSnapshot, type VersionedBackend, type WriteKind } from './backend.js'
+import type { KeyObserver } from './observer.js'
+import { toStoredRecord } from './state.js'
 
 /** How often an operation is tried while other clients write the same key. */
 const TRIES = 12
@@ -24,32 +24,32 @@ const BACKOFF: Backoff = { minMs: 20, maxMs: 50, jitter: 1 }
 const OVER_MS = 5
 
 /** The parts that all updates of a store share. */
-export interface UpdateContext<Read extends Versioned> {
-  readonly records: VersionedRecords<Read>
-  readonly observer: Observer<Read>
+export interface UpdateContext<Read extends RecordSnapshot> {
+  readonly records: VersionedBackend<Read>
+  readonly observer: KeyObserver<Read>
   readonly clock: Clock
   readonly random: Random
 }
 
-export interface Operation<Answer> {
+export interface KeyOperation<Answer> {
   /** Set if later tries rely on what the first try has read, which must then be current. */
   readonly skipsCache?: boolean
   /** Applies the protocol, once in each try. If it returns the same state object, nothing is written. */
-  decide(state: KeyState, nowMs: number): Step<Answer>
+  decide(state: KeyState, nowMs: number): KeyTransition<Answer>
   /** The purpose of the write. Default `other`. */
-  kindOf?(answer: Answer, before: KeyState, after: KeyState): WriteKind
+  classifyWrite?(answer: Answer, before: KeyState, after: KeyState): WriteKind
   /** Builds the answer if the backend returns NotYet. */
-  tooEarly?(leftMs: number, state: KeyState): Answer
+  onGrantDelay?(leftMs: number, state: KeyState): Answer
 }
 
 /** The result of an operation. */
-export interface Done<Answer> {
+export interface UpdateResult<Answer> {
   readonly is: 'done'
   readonly answer: Answer
   /** The token of the record after the operation. */
   readonly token: number
   /** The record, if the operation has left it unchanged. */
-  readonly unchanged?: Versioned | null
+  readonly unchangedSnapshot?: RecordSnapshot | null
 }
 
 /** Why a try has to be repeated with a fresh record. */
@@ -61,18 +61,23 @@ type Retry =
   /** The write may have been applied. The next read shows whether it was. */
   | { readonly is: 'unknown'; readonly error: StoreError }
 
-export class Update<Read extends Versioned, Answer> {
+export class OptimisticUpdate<Read extends RecordSnapshot, Answer> {
   readonly #context: UpdateContext<Read>
   readonly #key: string
   readonly #call: CallOptions | undefined
-  readonly #operation: Operation<Answer>
+  readonly #operation: KeyOperation<Answer>
   readonly #timeoutAtMs: number
   /** The time until which the caller accepts a late answer. */
   readonly #giveUpAtMs: number
   /** The error of an earlier write of this call whose outcome is unknown. */
   #unknownWrite: StoreError | undefined
 
-  constructor(context: UpdateContext<Read>, key: string, call: CallOptions | undefined, operation: Operation<Answer>) {
+  constructor(
+    context: UpdateContext<Read>,
+    key: string,
+    call: CallOptions | undefined,
+    operation: KeyOperation<Answer>,
+  ) {
     this.#context = context
     this.#key = key
     this.#call = call
@@ -81,11 +86,11 @@ export class Update<Read extends Versioned, Answer> {
     this.#giveUpAtMs = this.#timeoutAtMs + (call?.lateMs ?? 0)
   }
 
-  async run(): Promise<Done<Answer>> {
+  async run(): Promise<UpdateResult<Answer>> {
     const { observer, clock, random } = this.#context
     for (let tries = 1; ; tries++) {
       const usesCache = tries === 1 && !this.#operation.skipsCache
-      const result = await this.#try(usesCache ? observer.cached(this.#key) : undefined)
+      const result = await this.#try(usesCache ? observer.getCached(this.#key) : undefined)
       if (result.is === 'done') return result
       observer.invalidate(this.#key)
       const isLast = tries >= TRIES || this.#giveUpAtMs - clock.monoMs() <= OVER_MS
@@ -100,7 +105,7 @@ export class Update<Read extends Versioned, Answer> {
   }
 
   /** Reads the record unless it is cached, decides, and writes. */
-  async #try(cached: Read | null | undefined): Promise<Done<Answer> | Retry> {
+  async #try(cached: Read | null | undefined): Promise<UpdateResult<Answer> | Retry> {
     const { records, observer } = this.#context
     const key = this.#key
     const isCached = cached !== undefined
@@ -109,7 +114,7 @@ export class Update<Read extends Versioned, Answer> {
     const now = observer.now()
     const { state, answer } = this.#operation.decide(before, now.monoMs)
     if (state === before)
-      return isCached ? { is: 'unconfirmed' } : { is: 'done', answer, token: state.token, unchanged: read }
+      return isCached ? { is: 'unconfirmed' } : { is: 'done', answer, token: state.token, unchangedSnapshot: read }
 
     // An aborted call must not write. For example, the read above is slow, so the client repeats its request and
     // aborts this call. The holder then finishes early, and shortens its lease to end with `minHoldMs`. A late write
@@ -117,9 +122,9 @@ export class Update<Read extends Versioned, Answer> {
     if (!isCached && this.#call?.signal?.aborted === true)
       this.#fail(new StoreError(`"${key}" was not written: the call was aborted`, { outcome: 'none' }))
 
-    const kind = this.#operation.kindOf?.(answer, before, state) ?? 'other'
-    const next = recordOf(state, read?.record, kind, now)
-    let written: Read | NotYet<Read> | undefined
+    const kind = this.#operation.classifyWrite?.(answer, before, state) ?? 'other'
+    const next = toStoredRecord(state, read?.record, kind, now)
+    let written: Read | GrantDelay<Read> | undefined
     try {
       written = await records.write(key, next, read, kind, this.#remaining())
     } catch (error) {
@@ -128,7 +133,7 @@ export class Update<Read extends Versioned, Answer> {
       this.#fail(error)
     }
     if (written === undefined) return { is: 'conflict' }
-    if (written instanceof NotYet) return this.#tooEarly(written)
+    if (written instanceof GrantDelay) return this.#tooEarly(written)
     observer.observe(key, observer.remember(key, written))
     return { is: 'done', answer, token: written.record.token }
   }
@@ -137,12 +142,12 @@ export class Update<Read extends Versioned, Answer> {
     return this.#context.records.read(this.#key, this.#remaining()).catch((error: unknown) => this.#fail(error))
   }
 
-  #tooEarly({ read, leftMs }: NotYet<Read>): Done<Answer> {
+  #tooEarly({ snapshot: read, remainingMs: leftMs }: GrantDelay<Read>): UpdateResult<Answer> {
     const { observer } = this.#context
     const state = observer.observe(this.#key, observer.remember(this.#key, read))
-    if (this.#operation.tooEarly === undefined)
+    if (this.#operation.onGrantDelay === undefined)
       throw new StoreError(`"${this.#key}" cannot be written yet: try again in a second`, { outcome: 'none' })
-    return { is: 'done', answer: this.#operation.tooEarly(leftMs, state), token: state.token }
+    return { is: 'done', answer: this.#operation.onGrantDelay(leftMs, state), token: state.token }
   }
 
   /** The options for the next request to the backend. The request gets only the time that the call has left. */

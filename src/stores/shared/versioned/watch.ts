@@ -4,13 +4,13 @@ import type { Clock, Timer } from '../../../core/clock.js'
 import { Watcher } from '../watches/watcher.js'
 
 /** The state of a key for one waiter. */
-export interface Availability {
+export interface KeyAvailability {
   readonly mayBeFree: boolean
   /** The holder's remaining time in ms, as observed by this process. */
   readonly leftMs: number
 }
 
-export interface WatchParts<Read> {
+export interface KeyWatchOptions<Read> {
   readonly clock: Clock
   readonly claim: string
   /** Ends the watch. */
@@ -21,11 +21,11 @@ export interface WatchParts<Read> {
    */
   records(signal: AbortSignal): AsyncIterable<Read | null | undefined> | Iterable<never>
   read(): Promise<Read | null>
-  availabilityOf(read: Read | null): Availability
+  availabilityOf(read: Read | null): KeyAvailability
 }
 
 /** Yields wake-ups until the signal aborts. Pending wake-ups are merged. Throws if the backend's watch fails. */
-export async function* wakeUps<Read>(parts: WatchParts<Read>): AsyncGenerator<void> {
+export async function* watchForWakeUps<Read>(parts: KeyWatchOptions<Read>): AsyncGenerator<void> {
   const { clock, claim, signal, records, read, availabilityOf } = parts
   if (signal.aborted) return
   const ending = new AbortController()

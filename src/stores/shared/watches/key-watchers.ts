@@ -39,17 +39,18 @@ export class KeyWatchers {
     return watcher
   }
 
-  ofKey(key: string): KeyWatcher[] {
+  findByKey(key: string): KeyWatcher[] {
     return [...(this.#byKey.get(key) ?? [])]
   }
 
-  ofClaim(claim: string): KeyWatcher[] {
+  findByClaim(claim: string): KeyWatcher[] {
     return [...(this.#byClaim.get(claim) ?? [])]
   }
 
   /** Wakes the watchers of `claim` on this key. An empty claim stands for all watchers of the key. */
   wake(key: string, claim: string): void {
-    for (const watcher of claim === '' ? this.ofKey(key) : this.ofClaim(claim)) if (watcher.key === key) watcher.wake()
+    for (const watcher of claim === '' ? this.findByKey(key) : this.findByClaim(claim))
+      if (watcher.key === key) watcher.wake()
   }
 
   close(): void {

@@ -116,18 +116,18 @@ export class PushedWatches {
   }
 
   /** Notes whether an acquire has left its claim in the key's queue. */
-  answered({ key, claim, queue }: AcquireRequest, answer: Granted | Refused, generation: number): void {
+  recordAcquire({ key, claim, queue }: AcquireRequest, answer: Granted | Refused, generation: number): void {
     if (queue === undefined) return
-    if (answer.is === 'granted') this.unqueued(claim)
+    if (answer.is === 'granted') this.markDequeued(claim)
     if (answer.is === 'granted' || answer.because === 'ended') return
     this.#queued.set(claim, generation)
     // Queued claims can have a different channel than other claims. A watch that began before its claim joined the
     // queue must listen on that channel too.
-    for (const watcher of this.#watchers.ofClaim(claim)) if (watcher.key === key) this.#listen(watcher)
+    for (const watcher of this.#watchers.findByClaim(claim)) if (watcher.key === key) this.#listen(watcher)
   }
 
   /** The claim has left the queue. */
-  unqueued(claim: string): void {
+  markDequeued(claim: string): void {
     if (this.#queued.size > 0) this.#queued.delete(claim)
   }
 
@@ -235,9 +235,9 @@ export class PushedWatches {
     this.#hasReceived = true
     const subject = message.slice(1)
     if (message === this.#probe) this.#probe = undefined
-    else if (message.startsWith('*')) for (const watcher of this.#watchers.ofKey(subject)) this.#catchUp(watcher)
+    else if (message.startsWith('*')) for (const watcher of this.#watchers.findByKey(subject)) this.#catchUp(watcher)
     else if (message.startsWith('!')) {
-      const watchers = this.#watchers.ofClaim(subject)
+      const watchers = this.#watchers.findByClaim(subject)
       if (watchers.length === 0) this.#early.set(subject, true)
       for (const watcher of watchers) watcher.wake()
     }

@@ -7,7 +7,7 @@ import { InvalidArgumentError } from '../../../core/errors.js'
 /** The drivers for Node before 22.13, in the order of preference. */
 export const SQLITE_PACKAGES = ['@photostructure/sqlite', 'better-sqlite3', 'libsql'] as const
 
-export function defaultDriver(): unknown {
+export function loadDefaultDriver(): unknown {
   const builtIn = process.getBuiltinModule?.('node:sqlite') as { DatabaseSync?: unknown } | undefined
   if (builtIn?.DatabaseSync !== undefined) return builtIn.DatabaseSync
   let advice = `run npm install ${SQLITE_PACKAGES[0]}`

@@ -17,7 +17,7 @@ const BY_NUMBER = new Map<number, Code>([
 ])
 
 /** The primary code of a driver's error. Extended codes (BUSY_SNAPSHOT, IOERR_WRITE) map to their primary code. */
-export function codeOf(error: unknown): Code {
+export function errorCodeOf(error: unknown): Code {
   if (typeof error !== 'object' || error === null) return 'OTHER'
   const { code, errcode, rawCode, message } = error as {
     code?: unknown
@@ -38,25 +38,25 @@ export function codeOf(error: unknown): Code {
 
 /** Whether another connection has the lock, so that a retry can succeed. */
 export function isBusy(error: unknown): boolean {
-  const code = codeOf(error)
+  const code = errorCodeOf(error)
   return code === 'BUSY' || code === 'LOCKED'
 }
 
 /** The error message for when the table `holdfast_file` has lost its only row. */
-export const NO_FILE_ROW = 'the table holdfast_file is empty'
+export const NO_FILE_ROW_MESSAGE = 'the table holdfast_file is empty'
 
 export const isMissingTable = (error: unknown): boolean => messageOf(error).includes('no such table')
 
 /** Whether the operation wrote nothing and can succeed on a new connection. Opening a connection repairs the tables. */
 export const isRetryable = (error: unknown): boolean =>
-  isBusy(error) || isMissingTable(error) || messageOf(error) === NO_FILE_ROW
+  isBusy(error) || isMissingTable(error) || messageOf(error) === NO_FILE_ROW_MESSAGE
 
 /**
  * The outcome of a statement that failed outside a transaction. After IOERR or an unrecognised error, the statement may
  * have been applied. After any other error, SQLite has rolled the statement back.
  */
-export function outcomeOf(error: unknown): 'none' | 'unknown' {
-  const code = codeOf(error)
+export function outcomeAfterError(error: unknown): 'none' | 'unknown' {
+  const code = errorCodeOf(error)
   return code === 'IOERR' || code === 'OTHER' ? 'unknown' : 'none'
 }
 
@@ -82,8 +82,11 @@ const ADVICE: Record<Code, (path: string) => string> = {
 }
 
 /** Wraps an error of the driver. A HoldfastError is returned unchanged. */
-export function failure(error: unknown, path: string, outcome: 'none' | 'unknown'): HoldfastError {
+export function toStoreError(error: unknown, path: string, outcome: 'none' | 'unknown'): HoldfastError {
   if (error instanceof HoldfastError) return error
   const unknown = outcome === 'unknown' ? '; whether the last command was applied is unknown' : ''
-  return new StoreError(`${ADVICE[codeOf(error)](path)}${unknown} (${messageOf(error)})`, { outcome, cause: error })
+  return new StoreError(`${ADVICE[errorCodeOf(error)](path)}${unknown} (${messageOf(error)})`, {
+    outcome,
+    cause: error,
+  })
 }

@@ -2,9 +2,9 @@
 // synchronous driver is different: its transaction would end at the first `await`. To serve both kinds with the same
 // code, an operation is written as a generator that yields its statements.
 import { describeCauses } from '../../../core/causes.js'
-import { ormOfTransaction, outsideOrmTransaction } from '../../shared/sql/orm-checks.js'
-import { type Orm, ormOf } from '../../shared/sql/orms.js'
-import type { Cells, SqliteValue } from './client.js'
+import { detectTransactionOrm, notInOrmTransactionError } from '../../shared/sql/orm-checks.js'
+import { detectOrm, type OrmAdapter } from '../../shared/sql/orms.js'
+import type { RowValues, SqliteValue } from './client.js'
 
 /** Drizzle on a synchronous SQLite driver, or its transaction. Lists only enough properties to recognise it. */
 export interface SynchronousDrizzle {
@@ -13,21 +13,21 @@ export interface SynchronousDrizzle {
 }
 
 /** Yields the text and the values of each statement, and receives its rows. */
-export type Steps<Result> = Generator<readonly [string, ...SqliteValue[]], Result, readonly Cells[]>
+export type SqlSteps<Result> = Generator<readonly [string, ...SqliteValue[]], Result, readonly RowValues[]>
 
 export const isAsynchronousOrm = (db: unknown): boolean =>
   // Private API of drizzle-orm: resultKind, to recognize a synchronous driver.
-  ormOf(db) !== undefined && (db as { resultKind?: string }).resultKind !== 'sync'
+  detectOrm(db) !== undefined && (db as { resultKind?: string }).resultKind !== 'sync'
 
 /** Whether an ORM's error says that a table is missing. */
-export const lacksTable = (error: unknown): boolean => describeCauses(error).includes('no such table')
+export const isMissingTableInOrm = (error: unknown): boolean => describeCauses(error).includes('no such table')
 
 /** Runs the steps through `db`, which belongs to an ORM. Returns a promise unless the ORM is synchronous. */
-export function runSteps<Result>(db: unknown, steps: Steps<Result>): Result | Promise<Result> {
-  const orm = ormOf(db) as Orm
+export function runThroughOrm<Result>(db: unknown, steps: SqlSteps<Result>): Result | Promise<Result> {
+  const orm = detectOrm(db) as OrmAdapter
   const send = ([text, ...values]: readonly [string, ...SqliteValue[]]) =>
     orm.send(db, { engine: 'sqlite', text, values, returnsRows: /^SELECT|\bRETURNING \w+$/.test(text) })
-  const rowsOf = (answer: unknown): Cells[] => (Array.isArray(answer) ? answer.map(Object.values) : [])
+  const rowsOf = (answer: unknown): RowValues[] => (Array.isArray(answer) ? answer.map(Object.values) : [])
 
   async function runAsynchronously(): Promise<Result> {
     let step = steps.next()
@@ -56,14 +56,14 @@ export function runSteps<Result>(db: unknown, steps: Steps<Result>): Result | Pr
 }
 
 /** Throws InvalidArgumentError unless `tx` is an open transaction of an ORM. */
-export function* checkOrmTransaction(tx: unknown): Steps<void> {
-  const orm = ormOfTransaction(tx)
-  if (orm?.runsAfterEnd !== true) return
+export function* checkOrmTransaction(tx: unknown): SqlSteps<void> {
+  const orm = detectTransactionOrm(tx)
+  if (orm?.acceptsStatementsAfterEnd !== true) return
   try {
     yield ['BEGIN'] // fails inside a transaction
   } catch {
     return
   }
   yield ['ROLLBACK']
-  throw outsideOrmTransaction(orm, tx)
+  throw notInOrmTransactionError(orm, tx)
 }

@@ -30,17 +30,17 @@ export function sqliteCanLoseWrites(version: string): boolean {
 }
 
 /** The version of SQLite that a connection runs on. */
-export const versionOf = (db: Pick<SqliteDatabase, 'prepare'>): string =>
+export const readSqliteVersion = (db: Pick<SqliteDatabase, 'prepare'>): string =>
   String(prepareReader(db, 'SELECT sqlite_version()').first()?.[0])
 
 const checked = new WeakSet<object>()
 let warned = false
 
 /** Warns once per process if the database has a write-ahead log and an affected SQLite version. */
-export function warnOfLostWrites(db: Pick<SqliteDatabase, 'prepare'>): void {
+export function warnIfCanLoseWrites(db: Pick<SqliteDatabase, 'prepare'>): void {
   if (warned || checked.has(db)) return
   checked.add(db)
-  const version = versionOf(db)
+  const version = readSqliteVersion(db)
   if (!sqliteCanLoseWrites(version) || prepareReader(db, 'PRAGMA journal_mode').first()?.[0] !== 'wal') return
   warned = true
   process.emitWarning(

@@ -11,8 +11,8 @@ import { ClosedError, HoldfastError, StoreError } from '../../../core/errors.js'
 import type { Random } from '../../../core/random.js'
 import { sleep } from '../../../core/sleep.js'
 import type { CallOptions } from '../../../protocol/contract.js'
-import type { Connection, Connections } from './connection.js'
-import { failure, isBusy, isRetryable, outcomeOf } from './failure.js'
+import type { ConnectionManager, FileConnection } from './connection.js'
+import { isBusy, isRetryable, outcomeAfterError, toStoreError } from './failure.js'
 
 /** How long a call without a timeout waits for the lock. */
 export const LOCK_WAIT_MS = 5_000
@@ -37,21 +37,21 @@ const CONTENDED_MS = 100
 const PAUSE_MS = 1
 
 /** One write operation. */
-export interface Work<Value> {
+export interface WriteOperation<Value> {
   /**
    * Runs inside a transaction, and may run again after a rollback. After a HoldfastError, the queue still commits the
    * transaction for the other operations in it. So `run` must not throw a HoldfastError once it has written.
    */
-  run(connection: Connection): Value
+  run(connection: FileConnection): Value
   /** Tries the operation as one statement. Returns undefined, with nothing changed, if `run` is needed. */
-  fastPath?(connection: Connection): Value | undefined
+  fastPath?(connection: FileConnection): Value | undefined
 }
 
 /** A queued operation and its caller. */
 interface Job {
-  run(connection: Connection): void
+  run(connection: FileConnection): void
   /** Returns whether the fast path has completed the job. */
-  fastPath(connection: Connection): boolean
+  fastPath(connection: FileConnection): boolean
   /** After the commit. */
   done(): void
   fail(error: HoldfastError): void
@@ -66,7 +66,7 @@ interface Job {
  * leaves the lock free for GAP_MS.
  */
 export class WriteQueue {
-  readonly #connections: Connections
+  readonly #connections: ConnectionManager
   readonly #path: string
   readonly #clock: Clock
   readonly #random: Random
@@ -84,7 +84,7 @@ export class WriteQueue {
   #contendedUntilMonoMs = 0
   #dataVersion: unknown
 
-  constructor(options: { connections: Connections; path: string; clock: Clock; random: Random }) {
+  constructor(options: { connections: ConnectionManager; path: string; clock: Clock; random: Random }) {
     this.#connections = options.connections
     this.#path = options.path
     this.#clock = options.clock
@@ -95,7 +95,7 @@ export class WriteQueue {
    * Runs the work in a write transaction, and resolves after the commit. Rejects with StoreError. The outcome is
    * `unknown` if the commit failed, and `none` after a timeout, an abort or a rollback.
    */
-  write<Value>(work: Work<Value>, call?: CallOptions): Promise<Value> {
+  write<Value>(work: WriteOperation<Value>, call?: CallOptions): Promise<Value> {
     return new Promise((resolve, reject) => {
       const queuedMonoMs = this.#clock.monoMs()
       let value: Value
@@ -118,7 +118,7 @@ export class WriteQueue {
   }
 
   /** Reads without the write lock. A read has to wait only while the file is being opened, closed or recovered. */
-  async read<Value>(query: (connection: Connection) => Value, call?: CallOptions): Promise<Value> {
+  async read<Value>(query: (connection: FileConnection) => Value, call?: CallOptions): Promise<Value> {
     const deadlineMonoMs = this.#clock.monoMs() + (call?.timeoutMs ?? LOCK_WAIT_MS)
     while (true) {
       if (this.#closed) throw closed(this.#path)
@@ -127,7 +127,7 @@ export class WriteQueue {
       } catch (error) {
         if (error instanceof HoldfastError) throw error
         this.#connections.discard()
-        if (!isRetryable(error) || this.#clock.monoMs() >= deadlineMonoMs) throw failure(error, this.#path, 'none')
+        if (!isRetryable(error) || this.#clock.monoMs() >= deadlineMonoMs) throw toStoreError(error, this.#path, 'none')
       }
       await sleep(this.#clock, this.#retryMs())
       if (call?.signal?.aborted) throw aborted(call.signal)
@@ -204,7 +204,7 @@ export class WriteQueue {
    * Returns the connection, or undefined if the queue cannot write at the moment. That happens when a pause is due or
    * the file cannot be opened. In both cases, this method has scheduled another flush or rejected the jobs.
    */
-  #connection(nowMonoMs: number): Connection | undefined {
+  #connection(nowMonoMs: number): FileConnection | undefined {
     if (this.#loopTurnMonoMs !== undefined && nowMonoMs - this.#loopTurnMonoMs >= BURST_MS) {
       this.#afterLoopTurn()
       return undefined
@@ -220,7 +220,7 @@ export class WriteQueue {
   }
 
   /** Takes the write lock. If another process has it, schedules a retry and returns false. */
-  #begin(connection: Connection, nowMonoMs: number): boolean {
+  #begin(connection: FileConnection, nowMonoMs: number): boolean {
     try {
       connection.begin()
       this.#busyError = undefined
@@ -233,11 +233,11 @@ export class WriteQueue {
   }
 
   /** Tries a single job on the fast path. Returns false if the job needs a transaction. */
-  #fastPath(connection: Connection, job: Job, nowMonoMs: number): boolean {
+  #fastPath(connection: FileConnection, job: Job, nowMonoMs: number): boolean {
     try {
       if (!job.fastPath(connection)) return false
     } catch (error) {
-      this.#handleError(error, nowMonoMs, outcomeOf(error))
+      this.#handleError(error, nowMonoMs, outcomeAfterError(error))
       return true
     }
     this.#busyError = undefined
@@ -254,11 +254,11 @@ export class WriteQueue {
     }
     const jobs = this.#jobs
     this.#jobs = []
-    for (const job of jobs) job.fail(failure(error, this.#path, outcome))
+    for (const job of jobs) job.fail(toStoreError(error, this.#path, outcome))
   }
 
   /** Whether to pause for other processes after a long burst. Queries the file once per burst. */
-  #shouldPause(connection: Connection, nowMonoMs: number): boolean {
+  #shouldPause(connection: FileConnection, nowMonoMs: number): boolean {
     if (nowMonoMs - this.#wroteMonoMs >= PAUSE_MS) {
       this.#burstMonoMs = nowMonoMs
       return false
@@ -279,7 +279,7 @@ export class WriteQueue {
   }
 
   /** Runs jobs in the open transaction and commits. Returns the jobs that still have to run. */
-  #transaction(connection: Connection, jobs: readonly Job[], startMonoMs: number): readonly Job[] {
+  #transaction(connection: FileConnection, jobs: readonly Job[], startMonoMs: number): readonly Job[] {
     const ran: Job[] = []
     let next = 0
     try {
@@ -305,7 +305,7 @@ export class WriteQueue {
     } catch (error) {
       if (isBusy(error)) return [...this.#rolledBack(ran, error, startMonoMs), ...jobs.slice(next)]
       this.#connections.discard()
-      for (const job of ran) job.fail(failure(error, this.#path, 'unknown'))
+      for (const job of ran) job.fail(toStoreError(error, this.#path, 'unknown'))
       return jobs.slice(next)
     }
     if (this.#unbatchedJobs > 0) this.#unbatchedJobs--
@@ -328,7 +328,7 @@ export class WriteQueue {
       return jobs
     }
     if (this.#unbatchedJobs > 0) this.#unbatchedJobs--
-    for (const job of jobs) job.fail(failure(error, this.#path, 'none'))
+    for (const job of jobs) job.fail(toStoreError(error, this.#path, 'none'))
     return EMPTY
   }
 

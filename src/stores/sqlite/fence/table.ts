@@ -1,17 +1,17 @@
 // Creates and prunes the fence's table, on a driver's connection or through an ORM.
-import { type FencePruneOptions, PRUNE_BATCH, pruneRequestOf } from '../../../fence/prune.js'
+import { type FencePruneOptions, PRUNE_BATCH_SIZE, parsePruneOptions } from '../../../fence/prune.js'
 import { isOldTokenSql } from '../../shared/sql/fence.js'
-import { ormOf } from '../../shared/sql/orms.js'
-import { identifier, type SqliteTransactionDatabase } from '../driver/application.js'
+import { detectOrm } from '../../shared/sql/orms.js'
+import { quoteIdentifier, type SqliteTransactionDatabase } from '../driver/application-transaction.js'
 import { prepareReader } from '../driver/client.js'
-import { runSteps, type Steps } from '../driver/orm.js'
+import { runThroughOrm, type SqlSteps } from '../driver/orm.js'
 
 /** 2440587.5 is the Julian day on which 1970 began. */
 const READ_NOW_MS = "SELECT CAST(round((julianday('now') - 2440587.5) * 86400000) AS TEXT) AS ms"
 
 /** Returns a promise only if `db` is an asynchronous ORM. */
-export function runOn<Result>(db: unknown, steps: Steps<Result>): Result | Promise<Result> {
-  if (ormOf(db)) return runSteps(db, steps)
+export function runSqlSteps<Result>(db: unknown, steps: SqlSteps<Result>): Result | Promise<Result> {
+  if (detectOrm(db)) return runThroughOrm(db, steps)
   const connection = db as SqliteTransactionDatabase
   let step = steps.next()
   while (!step.done) {
@@ -27,7 +27,7 @@ export function runOn<Result>(db: unknown, steps: Steps<Result>): Result | Promi
   return step.value
 }
 
-function* exists(table: string): Steps<boolean> {
+function* exists(table: string): SqlSteps<boolean> {
   const rows = yield [
     "SELECT name AS found FROM main.sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE",
     table,
@@ -35,30 +35,30 @@ function* exists(table: string): Steps<boolean> {
   return rows.length > 0
 }
 
-export function* install(table: string, schema: string): Steps<void> {
+export function* installFenceTable(table: string, schema: string): SqlSteps<void> {
   if (!(yield* exists(table))) yield [schema]
 }
 
 /** Returns the number of deleted resources. A read finds each batch, so that the write lock is held only to delete. */
-export function* prune(table: string, options: FencePruneOptions): Steps<number> {
-  const { olderThanUs, prefix } = pruneRequestOf(options)
+export function* pruneFence(table: string, options: FencePruneOptions): SqlSteps<number> {
+  const { olderThanUs, prefix } = parsePruneOptions(options)
   if (!(yield* exists(table))) return 0
-  const name = identifier('table', table)
+  const name = quoteIdentifier('table', table)
   const [[nowMs] = []] = yield [READ_NOW_MS]
   const cutoffUs = String(Number(nowMs) * 1_000 - olderThanUs)
   const isOld = isOldTokenSql('CAST(? AS INTEGER)')
   // The bytes FF FF sort after every character, in UTF-8 and in UTF-16.
   const findSql = `SELECT resource FROM ${name} WHERE resource >= ? AND resource < (? || x'ffff') AND ${isOld}
-ORDER BY resource LIMIT ${PRUNE_BATCH + 1}`
+ORDER BY resource LIMIT ${PRUNE_BATCH_SIZE + 1}`
   const deleteSql = `DELETE FROM ${name} WHERE resource IN (SELECT value FROM json_each(?)) AND ${isOld} RETURNING resource`
   let deleted = 0
   let from: string | undefined = prefix
   while (from !== undefined) {
     const found: string[] = (yield [findSql, from, prefix, cutoffUs]).map(([resource]) => String(resource))
     if (found.length === 0) break
-    const rows = yield [deleteSql, JSON.stringify(found.slice(0, PRUNE_BATCH)), cutoffUs]
+    const rows = yield [deleteSql, JSON.stringify(found.slice(0, PRUNE_BATCH_SIZE)), cutoffUs]
     deleted += rows.length
-    from = found[PRUNE_BATCH]
+    from = found[PRUNE_BATCH_SIZE]
   }
   return deleted
 }

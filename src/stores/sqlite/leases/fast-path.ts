@@ -34,7 +34,7 @@ const RELEASE = `UPDATE holdfast_lease SET claim = '', expires_ms = 0, revoked =
   WHERE key = ? AND claim = ? AND expires_ms > ? AND at_ms <= ? AND queue IS NULL
     AND (SELECT offset_ms FROM holdfast_file) = ?`
 
-export interface FastAcquire {
+export interface FastAcquireRequest {
   readonly key: string
   readonly claim: string
   readonly holder: string
@@ -66,7 +66,7 @@ export class FastPath {
   }
 
   acquire(
-    { key, claim, holder, ttlMs }: FastAcquire,
+    { key, claim, holder, ttlMs }: FastAcquireRequest,
     token: number,
     { nowMs, offsetMs }: FastPathTime,
   ): Granted | undefined {

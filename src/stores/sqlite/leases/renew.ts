@@ -1,10 +1,10 @@
 // Renews many leases in a few short transactions.
 
 import { HoldfastError } from '../../../core/errors.js'
-import { chunks } from '../../../core/lists.js'
+import { splitIntoChunks } from '../../../core/lists.js'
 import type { CallOptions, RenewOutcome, RenewRequest } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
-import type { Connection } from '../driver/connection.js'
+import type { FileConnection } from '../driver/connection.js'
 import type { WriteQueue } from '../driver/write-queue.js'
 
 /** A transaction with this many renewals takes about 2 ms. */
@@ -22,7 +22,7 @@ export async function renewAll(
   const write = (batch: readonly RenewRequest[]) =>
     writes.write({ run: (connection) => renewBatch(connection, batch) }, call)
   if (leases.length > 0 && leases.length <= BATCH_SIZE) return await write(leases)
-  const batches = chunks(leases, BATCH_SIZE).map((batch) =>
+  const batches = splitIntoChunks(leases, BATCH_SIZE).map((batch) =>
     write(batch).catch((cause) => batch.map((): RenewOutcome => ({ is: 'unknown', cause }))),
   )
   return (await Promise.all(batches)).flat()
@@ -32,7 +32,7 @@ export async function renewAll(
  * First tries to renew each lease with a single UPDATE (the fast path). The remaining leases are grouped by key, so
  * that the row of a key with many holders is rewritten only once.
  */
-function renewBatch(connection: Connection, leases: readonly RenewRequest[]): RenewOutcome[] {
+function renewBatch(connection: FileConnection, leases: readonly RenewRequest[]): RenewOutcome[] {
   const outcomes: RenewOutcome[] = []
   const byKey = new Map<string, Map<number, RenewRequest>>()
   for (const [i, lease] of leases.entries()) {
@@ -44,7 +44,7 @@ function renewBatch(connection: Connection, leases: readonly RenewRequest[]): Re
   }
   for (const [key, group] of byKey) {
     try {
-      connection.step(key, (before, nowMs) => {
+      connection.runStep(key, (before, nowMs) => {
         let state = before
         for (const [i, { claim, ttlMs, last = false }] of group) {
           const step = protocol.renew(state, { claim, ttlMs, last }, nowMs)

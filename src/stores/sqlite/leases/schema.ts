@@ -18,7 +18,7 @@ const PAGE_BYTES = 1024
 const CHECKPOINT_PAGES = 4000
 
 /** The log is copied back into the file when it reaches about this size. */
-export const LOG_BYTES = CHECKPOINT_PAGES * PAGE_BYTES
+export const WAL_CHECKPOINT_BYTES = CHECKPOINT_PAGES * PAGE_BYTES
 
 /**
  * `holdfast_lease` has one row for each key, with the key's state as protocol/protocol.ts defines it. `meta`, `ended`
@@ -64,8 +64,9 @@ PRAGMA user_version = ${FORMAT_VERSION};
  * - `has_records` says that `holdfast_record`, the table of idempotency records, has been created. If `has_records`
  *   exists but `holdfast_record` is missing, then `holdfast_record` was dropped.
  */
-export const META_TABLE = 'CREATE TABLE IF NOT EXISTS holdfast_meta (name TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT'
-export const MARK_HAS_RECORDS = `${META_TABLE}; INSERT OR IGNORE INTO holdfast_meta VALUES ('has_records', '')`
+export const CREATE_META_TABLE_SQL =
+  'CREATE TABLE IF NOT EXISTS holdfast_meta (name TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT'
+export const MARK_HAS_RECORDS_SQL = `${CREATE_META_TABLE_SQL}; INSERT OR IGNORE INTO holdfast_meta VALUES ('has_records', '')`
 const HAS_RECORDS = "FROM holdfast_meta WHERE name = 'has_records'"
 
 /** The consequence of losing each table. */
@@ -75,7 +76,7 @@ const LOSSES: Readonly<Record<string, string>> = {
   holdfast_record: 'A repeated `once` runs its function again',
 }
 
-export const lossOf = (tables: readonly string[]): string => tables.map((table) => LOSSES[table]).join('. ')
+export const describeLoss = (tables: readonly string[]): string => tables.map((table) => LOSSES[table]).join('. ')
 
 /**
  * Returns the tables that were dropped. `holdfast_file` also counts as lost if its only row was deleted. For a file

@@ -11,13 +11,13 @@ import type { KeyState } from '../../../protocol/protocol.js'
 /** The claim in the row of a key with shared holders. The client's random claims never contain a `#`. */
 export const SHARED_CLAIM = '#shared'
 
-export function packShared(state: KeyState): KeyState {
+export function packSharedHolders(state: KeyState): KeyState {
   if (state.shared.length === 0) return state
   const expiresMs = Math.max(...state.shared.map((holder) => holder.expiresMs))
   return { ...state, claim: SHARED_CLAIM, expiresMs, meta: { meta: state.meta, shared: state.shared } }
 }
 
-export function unpackShared(row: KeyState): KeyState {
+export function unpackSharedHolders(row: KeyState): KeyState {
   if (row.claim !== SHARED_CLAIM) return row
   const { meta, shared } = row.meta as Pick<KeyState, 'meta' | 'shared'>
   // When an older version of Holdfast revokes the key, it sets the row's `revoked` column and leaves the list of
@@ -27,7 +27,7 @@ export function unpackShared(row: KeyState): KeyState {
 }
 
 /** Takes the `meta` column of a shared key, and returns it with each holder's expiry `byMs` later. */
-export function extendShared(column: string, byMs: number): string {
+export function extendSharedHolders(column: string, byMs: number): string {
   try {
     const { meta, shared } = JSON.parse(column) as Pick<KeyState, 'meta' | 'shared'>
     return JSON.stringify({ meta, shared: shared.map((holder) => ({ ...holder, expiresMs: holder.expiresMs + byMs })) })

@@ -19,20 +19,20 @@ import type {
   StoreCapabilities,
 } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
-import { checkingOptions } from '../../shared/call-options.js'
+import { withOptionChecks } from '../../shared/call-options.js'
 import { DAY_MS } from '../../shared/common.js'
-import { Pruning, pruneAll } from '../../shared/pruning.js'
-import { refuseOrmAsPool } from '../../shared/sql/orm-checks.js'
+import { Pruner, pruneAll } from '../../shared/pruning.js'
+import { checkPoolIsNotOrm } from '../../shared/sql/orm-checks.js'
 import type { SqliteDatabaseClass } from '../driver/client.js'
-import type { Connection } from '../driver/connection.js'
-import { openFile } from '../driver/opening.js'
-import type { Work } from '../driver/write-queue.js'
+import type { FileConnection } from '../driver/connection.js'
+import { openFile } from '../driver/open-file.js'
+import type { WriteOperation } from '../driver/write-queue.js'
 import { microsecondClock } from './microseconds.js'
-import { pruningOf } from './prune.js'
+import { prunableLeases } from './prune.js'
 import { renewAll } from './renew.js'
 import { SHARED_CLAIM } from './shared-holders.js'
 import * as sql from './sql.js'
-import { watchesOf } from './watch.js'
+import { createWatches } from './watch.js'
 
 /** The options of `sqliteStore`. */
 export interface SqliteStoreOptions {
@@ -109,21 +109,21 @@ const ROWS_PER_PAGE = 200
  * ```
  */
 export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
-  refuseOrmAsPool('options', options, 'sqlite')
+  checkPoolIsNotOrm('options', options, 'sqlite')
   checkOptions(options, ['path', 'Database', 'synchronous', 'retentionMs', 'endedRetentionMs', 'clock'])
   const { clock = systemClock, synchronous = 'normal' } = options
-  const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { endless: true })
+  const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { allowsInfinity: true })
   const microseconds = microsecondClock()
-  const rules: protocol.Rules = {
+  const rules: protocol.StoreRules = {
     nextToken: (previous, floor, nowMs) => protocol.microsecondToken(previous, floor, microseconds(nowMs)),
     endedRetentionMs: checkDuration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, {
-      endless: true,
+      allowsInfinity: true,
     }),
   }
 
   const { path, connections, writes } = openFile(options, { synchronous, clock })
-  const watches = watchesOf(connections, clock)
-  const pruning = new Pruning(pruningOf(writes, retentionMs), { clock, name: 'the leases in SQLite' })
+  const watches = createWatches(connections, clock)
+  const pruning = new Pruner(prunableLeases(writes, retentionMs), { clock, name: 'the leases in SQLite' })
 
   /** Applies one operation to one key. Concurrent operations may share a transaction. */
   async function step<Answer>(
@@ -132,7 +132,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
     call?: CallOptions,
     fastPath?: FastStep<Answer>,
   ): Promise<Answer> {
-    const work: Work<Outcome<Answer>> = { run: (connection) => connection.step(key, run) }
+    const work: WriteOperation<Outcome<Answer>> = { run: (connection) => connection.runStep(key, run) }
     if (fastPath !== undefined) work.fastPath = fastPath
     const { answer, wake } = await writes.write(work, call)
     for (const claim of wake ?? []) watches.wake(key, claim)
@@ -140,13 +140,13 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
     return answer
   }
 
-  function fastAcquire(connection: Connection, request: AcquireRequest): Outcome<Granted | Refused> | undefined {
+  function fastAcquire(connection: FileConnection, request: AcquireRequest): Outcome<Granted | Refused> | undefined {
     const time = connection.fastPathTime()
     const answer = connection.fastPath.acquire(request, microseconds(time.nowMs), time)
     return answer && { answer }
   }
 
-  return checkingOptions({
+  return withOptionChecks({
     name: 'sqlite',
     contract: 1,
     capabilities: sqliteCapabilities,
@@ -177,7 +177,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
 
     inspect: (key, call) =>
       writes.read((connection) => {
-        const { state, nowMs } = connection.load(key)
+        const { state, nowMs } = connection.loadKeyState(key)
         return protocol.record(key, state, nowMs)
       }, call),
 
@@ -210,7 +210,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
     },
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
-      return pruneAll(pruningOf(writes, checkDuration('olderThanMs', olderThanMs, { endless: true }), call))
+      return pruneAll(prunableLeases(writes, checkDuration('olderThanMs', olderThanMs, { allowsInfinity: true }), call))
     },
 
     async close() {
@@ -222,32 +222,32 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
   })
 }
 
-type Transition<Answer> = (state: protocol.KeyState, nowMs: number) => protocol.Step<Answer>
+type Transition<Answer> = (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>
 
 type Outcome<Answer> = { answer: Answer; wake?: readonly string[] }
 
-type FastStep<Answer> = (connection: Connection) => Outcome<Answer> | undefined
+type FastStep<Answer> = (connection: FileConnection) => Outcome<Answer> | undefined
 
 const fitsFastPath = ({ replaces, tokenFloor, meta, limit = 1 }: AcquireRequest) =>
   limit === 1 && replaces === undefined && tokenFloor === undefined && (meta === undefined || meta === null)
 
-function fastRelease(connection: Connection, key: string, claim: string): Outcome<ReleaseOutcome> | undefined {
+function fastRelease(connection: FileConnection, key: string, claim: string): Outcome<ReleaseOutcome> | undefined {
   const answer = connection.fastPath.release(key, claim, connection.fastPathTime())
   return answer && { answer, wake: [''] }
 }
 
 /** Reads one page of keys after `after`. `last` is the cursor for the next page, undefined at the end. */
-function readPage(connection: Connection, after: string, { prefix = '', free = false }: ListOptions = {}) {
-  const rows = connection.read(sql.PAGE, after, prefix, after, prefix, free ? 1 : 0, ROWS_PER_PAGE)
+function readPage(connection: FileConnection, after: string, { prefix = '', free = false }: ListOptions = {}) {
+  const rows = connection.read(sql.LIST_PAGE, after, prefix, after, prefix, free ? 1 : 0, ROWS_PER_PAGE)
   const nowMs = connection.nowMs()
   const records: LeaseRecord[] = []
   for (const row of rows) {
-    const key = row[sql.KEY_CELL] as string
+    const key = row[sql.KEY_COLUMN_INDEX] as string
     if (!key.startsWith(prefix)) return { records, last: undefined }
-    const { state, atMs } = sql.decode(row)
+    const { state, writtenAtMs: atMs } = sql.parseLeaseRow(row)
     const record = protocol.record(key, state, Math.max(nowMs, atMs))
     if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) records.push(record)
   }
-  const last = rows.length < ROWS_PER_PAGE ? undefined : (rows.at(-1)?.[sql.KEY_CELL] as string)
+  const last = rows.length < ROWS_PER_PAGE ? undefined : (rows.at(-1)?.[sql.KEY_COLUMN_INDEX] as string)
   return { records, last }
 }

@@ -5,9 +5,9 @@
 import type { Clock } from '../../../core/clock.js'
 import { type KeyState, mayBeFree } from '../../../protocol/protocol.js'
 import { PolledWatches } from '../../shared/watches/polled-watches.js'
-import type { Connections } from '../driver/connection.js'
+import type { ConnectionManager } from '../driver/connection.js'
 
-export const watchesOf = (connections: Connections, clock: Clock): PolledWatches =>
+export const createWatches = (connections: ConnectionManager, clock: Clock): PolledWatches =>
   new PolledWatches({
     clock,
     intervalMs: 5,
@@ -15,7 +15,7 @@ export const watchesOf = (connections: Connections, clock: Clock): PolledWatches
     async poll(watched) {
       const rows = new Map<string, { state: KeyState; nowMs: number }>()
       return watched.map(({ key, claim }) => {
-        const row = rows.get(key) ?? connections.use((connection) => connection.load(key))
+        const row = rows.get(key) ?? connections.use((connection) => connection.loadKeyState(key))
         rows.set(key, row)
         return mayBeFree(row.state, claim, row.nowMs)
       })

@@ -1,8 +1,8 @@
 // Finds the columns of a list that are ignored only because of their names. A name counts as misspelled if it is that of
 // a known column without regard to case and `_`. Postgres, for example, turns an unquoted alias into lower case.
-import { COLUMNS } from '../columns.js'
+import { TIMING_COLUMNS } from '../columns.js'
 
-type Column = 'id' | (typeof COLUMNS)[number]
+type Column = 'id' | (typeof TIMING_COLUMNS)[number]
 type Entry = Record<string, unknown>
 
 export interface Misspelling {
@@ -12,7 +12,7 @@ export interface Misspelling {
 
 const simplified = (name: string): string => name.replaceAll('_', '').toLowerCase()
 
-const SPELLINGS = new Map((['id', ...COLUMNS] as const).map((column) => [simplified(column), column]))
+const SPELLINGS = new Map((['id', ...TIMING_COLUMNS] as const).map((column) => [simplified(column), column]))
 /** The names that other schedulers use. Beside the right column, even a null one, they probably mean something else. */
 const SYNONYMS = new Map<string, Column>([
   ['tz', 'timezone'],
@@ -21,7 +21,7 @@ const SYNONYMS = new Map<string, Column>([
 ])
 
 /** Returns each misspelled column that has a value in a row which would use it. */
-export function misspellingsOf(listed: readonly unknown[]): Misspelling[] {
+export function findMisspelledColumns(listed: readonly unknown[]): Misspelling[] {
   const entries: Entry[] = listed.map(Object)
   return [...namesIn(entries)].flatMap((wrong) => {
     const synonymOf = SYNONYMS.get(simplified(wrong))

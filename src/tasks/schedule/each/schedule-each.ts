@@ -1,10 +1,10 @@
 // `scheduleEach`. It is a function and no method of the client's type, so that test doubles of the client need not have it.
-import type { Leases } from '../../../client/create-leases.js'
+import type { Leases } from '../../../client/client.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { EntryId, EntryRun, IntervalEntry, ScheduleEachOptions, ScheduleEntry, ScheduleSet } from './types.js'
 
 /** The client's hidden method. The symbol is global, because a process can load the library twice. */
-export const ADD_SET: unique symbol = Symbol.for('holdfast.scheduleEach')
+export const ADD_SCHEDULE_SET: unique symbol = Symbol.for('holdfast.scheduleEach')
 
 /**
  * Keeps one schedule for each entry of a list, such as the rows of a table. The entry with the id 42 is an ordinary
@@ -30,7 +30,7 @@ export function scheduleEach<Id extends EntryId>(
   options: ScheduleEachOptions<Id, ScheduleEntry<Id> | IntervalEntry<Id>>,
   work: (run: EntryRun<Id>) => unknown,
 ): ScheduleSet {
-  if (typeof Object(leases)[ADD_SET] !== 'function')
+  if (typeof Object(leases)[ADD_SCHEDULE_SET] !== 'function')
     throw new InvalidArgumentError('leases', leases, 'must be a client from createLeases, and the first argument')
-  return Object(leases)[ADD_SET](name, options, work)
+  return Object(leases)[ADD_SCHEDULE_SET](name, options, work)
 }

@@ -3,19 +3,19 @@
 // applies after a process has frozen or its machine has slept. It assumes that the margin covers the drift of the
 // clocks.
 import type { Fact, History, Violation } from '../history.js'
-import { firstOf } from './store-view.js'
+import { findInHistory } from './store-view.js'
 
 export function deadlines({ facts, allows }: History): Violation | undefined {
   if (allows.twoBelieve === true) return undefined
   /** The claims for which a process has read `lease.held` as false. Such a lease must never be held again. */
   const over = new Map<string, Fact>()
-  return firstOf(facts, (fact, view) => {
+  return findInHistory(facts, (fact, view) => {
     if (fact.is === 'looked' && !fact.held) over.set(fact.claim, fact)
     if (fact.is !== 'looked' || !fact.held) return undefined
     const lost = over.get(fact.claim)
     if (lost !== undefined)
       return { guarantee: 'G5', what: `a lease on ${fact.key} that was lost is held again`, first: lost, second: fact }
-    const hold = view.holdFor(fact.key, fact.claim)
+    const hold = view.latestLeaseForClaim(fact.key, fact.claim)
     if (hold?.claim === fact.claim && hold.ended === undefined && fact.atMs < hold.untilMs) return undefined
     const since =
       hold?.claim === fact.claim

@@ -1,11 +1,11 @@
 // G1: by the store's clock, at most one claim holds a key.
 import type { History, Violation } from '../history.js'
-import { firstOf, isGrant } from './store-view.js'
+import { findInHistory, isGrant } from './store-view.js'
 
 export function exclusion({ facts }: History): Violation | undefined {
-  return firstOf(facts, (fact, view) => {
+  return findInHistory(facts, (fact, view) => {
     if (fact.is !== 'served' || !isGrant(fact)) return undefined
-    const holder = view.holder(fact.key, fact.storeMs)
+    const holder = view.validLeaseAt(fact.key, fact.storeMs)
     if (holder === undefined || holder.claim === fact.claim || holder.claim === fact.replaces) return undefined
     return {
       guarantee: 'G1',

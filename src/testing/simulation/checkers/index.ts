@@ -75,7 +75,7 @@ const OVER_ANY_STORE: readonly (keyof typeof checkers)[] = [
 ]
 
 /** Returns the first violation of each checker that applies to the history. */
-export function check(history: History): Violation[] {
+export function findViolations(history: History): Violation[] {
   return Object.entries(all).flatMap(([name, checker]) => {
     if (
       (history.decides !== 'store' || history.shared === true) &&

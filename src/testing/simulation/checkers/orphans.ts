@@ -6,13 +6,13 @@
 // because the process crashed or its `close()` timed out.
 import { getOrInsert } from '../../../core/maps.js'
 import type { Fact, History, Violation } from '../history.js'
-import { firstOf, type Hold, isGrant, type StoreView } from './store-view.js'
+import { findInHistory, isGrant, type StoreView, type TrackedLease } from './store-view.js'
 
 /**
  * How long background withdrawals may go on after the faults have stopped: the longest pause between two attempts, plus
  * one call, plus some slack.
  */
-export const SETTLE_MS = 8_000
+export const WITHDRAWAL_SETTLE_MS = 8_000
 
 export function orphans({ facts, allows }: History): Violation | undefined {
   const wanted = wantedUntil(facts)
@@ -29,10 +29,10 @@ export function orphans({ facts, allows }: History): Violation | undefined {
   const known = new Set<string>()
   const reportedRevoked = new Set<string>()
   const acquiringUntil = new Map<string, number>()
-  const isAcquiring = ({ process, key, claim }: Hold) =>
+  const isAcquiring = ({ process, key, claim }: TrackedLease) =>
     newest.get(`${process} ${key}`) === claim && (open.get(`${process} ${key}`)?.size ?? 0) > 0
 
-  const judge = (hold: Hold | undefined, endMs: number, second: Fact): Violation | undefined => {
+  const judge = (hold: TrackedLease | undefined, endMs: number, second: Fact): Violation | undefined => {
     if (hold === undefined || hold.byCopy || excused.has(hold.process) || allows.ghostsStay === true) return undefined
     // A grant whose reply has not reached the waiting caller yet is not an orphan, unless the store has told the caller
     // that it was revoked. The caller then switches to a new claim, and the old claim must be withdrawn.
@@ -41,7 +41,7 @@ export function orphans({ facts, allows }: History): Violation | undefined {
       healedMs,
       wanted.get(hold.claim) ?? Math.max(hold.extended.atMs, acquiringUntil.get(hold.claim) ?? 0),
     )
-    if (endMs - fromMs <= SETTLE_MS) return undefined
+    if (endMs - fromMs <= WITHDRAWAL_SETTLE_MS) return undefined
     return {
       guarantee: 'G6',
       what: `an abandoned claim of ${hold.process} holds ${hold.key} for ${Math.round(endMs - fromMs)} ms`,
@@ -50,8 +50,8 @@ export function orphans({ facts, allows }: History): Violation | undefined {
     }
   }
 
-  const ends = new Map<string, Hold>()
-  return firstOf(facts, (fact, view) => {
+  const ends = new Map<string, TrackedLease>()
+  return findInHistory(facts, (fact, view) => {
     if (fact.is === 'asked') getOrInsert(open, `${fact.process} ${fact.key}`, () => new Set()).add(fact.call)
     if (fact.is === 'settled') {
       const name = `${fact.process} ${fact.key}`
@@ -70,11 +70,11 @@ export function orphans({ facts, allows }: History): Violation | undefined {
     if (fact.is !== 'served') return undefined
     if (fact.answer && 'because' in fact.answer && fact.answer.because === 'revoked') reportedRevoked.add(fact.claim)
     if (isGrant(fact)) {
-      const end = view.endOf(fact.key, fact.claim, fact.storeMs)
+      const end = view.requestThatEndedClaim(fact.key, fact.claim, fact.storeMs)
       if (end !== undefined)
         return { guarantee: 'G6', what: 'a claim that was ended is granted again', first: end, second: fact }
     }
-    const hold = view.hold(fact.key)
+    const hold = view.latestLease(fact.key)
     if (hold === undefined) return undefined
     ends.set(fact.key, hold)
     // After the faults have stopped, the store's clock equals the simulation's time, so `untilMs` and `atMs` can be
@@ -84,13 +84,13 @@ export function orphans({ facts, allows }: History): Violation | undefined {
 }
 
 function lastHolds(
-  holds: ReadonlyMap<string, Hold>,
+  holds: ReadonlyMap<string, TrackedLease>,
   view: StoreView,
   end: Fact,
-  judge: (hold: Hold | undefined, endMs: number, second: Fact) => Violation | undefined,
+  judge: (hold: TrackedLease | undefined, endMs: number, second: Fact) => Violation | undefined,
 ): Violation | undefined {
   for (const key of holds.keys()) {
-    const hold = view.hold(key)
+    const hold = view.latestLease(key)
     const found = hold?.ended === undefined ? judge(hold, Math.min(hold?.untilMs ?? 0, end.atMs), end) : undefined
     if (found !== undefined) return found
   }

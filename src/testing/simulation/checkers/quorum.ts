@@ -3,7 +3,7 @@
 // of each quorum node runs a little faster or slower than true time.
 import { getOrInsert } from '../../../core/maps.js'
 import type { Fact, History, Violation } from '../history.js'
-import { type Hold, StoreView } from './store-view.js'
+import { StoreView, type TrackedLease } from './store-view.js'
 
 /**
  * While `lease.held` is true, a majority of the nodes must have the lease. If nodes lose their data, a rightful holder
@@ -14,7 +14,7 @@ export function majority({ facts, allows, nodeRates }: History): Violation | und
   const views = nodeRates.map(() => new StoreView())
   for (const fact of facts) {
     if (fact.is === 'looked' && fact.held) {
-      const holds = views.map((view) => view.hold(fact.key))
+      const holds = views.map((view) => view.latestLease(fact.key))
       const saying = holds.filter(
         (hold, node) =>
           hold?.claim === fact.claim && hold.ended === undefined && fact.atMs < trueEndMs(hold, nodeRates[node] ?? 1),
@@ -33,7 +33,8 @@ export function majority({ facts, allows, nodeRates }: History): Violation | und
 }
 
 /** When a lease expires at a node, in true time. */
-const trueEndMs = ({ untilMs, extended }: Hold, rate: number) => extended.atMs + (untilMs - extended.storeMs) / rate
+const trueEndMs = ({ untilMs, extended }: TrackedLease, rate: number) =>
+  extended.atMs + (untilMs - extended.storeMs) / rate
 
 /**
  * While callers wait for a key, the key must get a holder within `gapMsMax`. A claim counts as a holder only if a
@@ -85,7 +86,7 @@ interface Demand {
 function majorityEndMs(views: readonly StoreView[], rates: readonly number[], key: string): number | undefined {
   const endsByClaim = new Map<string, number[]>()
   for (const [node, view] of views.entries()) {
-    const hold = view.hold(key)
+    const hold = view.latestLease(key)
     if (hold === undefined || hold.ended !== undefined) continue
     getOrInsert(endsByClaim, hold.claim, () => []).push(trueEndMs(hold, rates[node] ?? 1))
   }

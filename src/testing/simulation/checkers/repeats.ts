@@ -1,11 +1,11 @@
 // G3: if the holder repeats its acquire, the acquire succeeds. So a retry after a lost reply is safe.
 import type { History, Violation } from '../history.js'
-import { firstOf, isAnswer } from './store-view.js'
+import { findInHistory, isAnswer } from './store-view.js'
 
 export function repeats({ facts }: History): Violation | undefined {
-  return firstOf(facts, (fact, view) => {
+  return findInHistory(facts, (fact, view) => {
     if (fact.is !== 'served' || fact.verb !== 'acquire' || isAnswer(fact, 'granted')) return undefined
-    const holder = view.holder(fact.key, fact.storeMs)
+    const holder = view.validLeaseAt(fact.key, fact.storeMs)
     if (holder?.claim !== fact.claim || holder.revoked) return undefined
     return {
       guarantee: 'G3',

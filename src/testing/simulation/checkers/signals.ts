@@ -1,7 +1,7 @@
 // G5: `lease.signal` aborts in time. In a running process the signal aborts before the lease can expire at the store.
 // After the process was frozen or its machine slept, the signal aborts when the client next reads the clock.
 import type { Fact, History, Violation } from '../history.js'
-import { firstOf } from './store-view.js'
+import { findInHistory } from './store-view.js'
 
 /**
  * The client reads its clocks periodically to notice a missed deadline. This is the longest interval between two
@@ -17,7 +17,7 @@ export function signals({ facts, allows }: History): Violation | undefined {
   // Detached leases have no signal to abort.
   const passed = new Set<string>()
   const still = new Map<string, number>()
-  return firstOf(facts, (fact, view) => {
+  return findInHistory(facts, (fact, view) => {
     if (fact.is === 'fault' && (fact.fault === 'pause' || fact.fault === 'sleep'))
       still.set(fact.process, Math.max(still.get(fact.process) ?? 0, fact.untilMs ?? 0))
     if (fact.is === 'fault' && fact.fault === 'crash')
@@ -28,7 +28,7 @@ export function signals({ facts, allows }: History): Violation | undefined {
     if (fact.is === 'holds' && fact.listens && !passed.has(fact.claim)) working.set(fact.claim, fact)
     if (fact.is === 'told' || fact.is === 'worked') working.delete(fact.claim)
     for (const holds of working.values()) {
-      const hold = view.holdFor(holds.key, holds.claim)
+      const hold = view.latestLeaseForClaim(holds.key, holds.claim)
       const endMs = hold?.claim === holds.claim ? (hold.ended?.atMs ?? hold.untilMs) : (hold?.since.atMs ?? 0)
       if (fact.atMs <= Math.max(endMs, still.get(holds.process) ?? 0) + intervalMs(holds)) continue
       return {

@@ -3,7 +3,7 @@
 import type { Fact, Served } from '../history.js'
 
 /** The lease of one claim. */
-export interface Hold {
+export interface TrackedLease {
   readonly key: string
   readonly claim: string
   readonly process: string
@@ -35,7 +35,7 @@ interface Biggest {
 export const ENDED_RETENTION_MS = 60_000
 
 export class StoreView {
-  readonly #holds = new Map<string, Hold>()
+  readonly #holds = new Map<string, TrackedLease>()
   /** The local handovers. Each entry maps the new holder's claim to the previous holder's claim. */
   readonly #before = new Map<string, string>()
   readonly #biggest = new Map<string, Biggest>()
@@ -43,7 +43,7 @@ export class StoreView {
   readonly #lastEnded = new Map<string, { claim: string; fact: Served }>()
 
   /** The key's latest lease, which may have ended. */
-  hold(key: string): Hold | undefined {
+  latestLease(key: string): TrackedLease | undefined {
     return this.#holds.get(key)
   }
 
@@ -52,20 +52,20 @@ export class StoreView {
    * afterwards. Until then, the store still lists the previous claim. During that time, this method returns the lease
    * with `claim` as its holder.
    */
-  holdFor(key: string, claim: string): Hold | undefined {
+  latestLeaseForClaim(key: string, claim: string): TrackedLease | undefined {
     const hold = this.#holds.get(key)
     return hold !== undefined && hold.claim === this.#before.get(claim) ? { ...hold, claim } : hold
   }
 
   /** The lease that is valid at this time of the store's clock. */
-  holder(key: string, storeMs: number): Hold | undefined {
+  validLeaseAt(key: string, storeMs: number): TrackedLease | undefined {
     const hold = this.#holds.get(key)
     const isOver = hold === undefined || hold.ended !== undefined || hold.expired || storeMs >= hold.untilMs
     return isOver ? undefined : hold
   }
 
   /** The highest token that was granted. */
-  biggest(key: string): Biggest | undefined {
+  highestToken(key: string): Biggest | undefined {
     return this.#biggest.get(key)
   }
 
@@ -73,7 +73,7 @@ export class StoreView {
    * After a claim has ended, the store must refuse the claim for a while. During that time, this returns the request
    * that ended the claim.
    */
-  endOf(key: string, claim: string, storeMs: number): Served | undefined {
+  requestThatEndedClaim(key: string, claim: string, storeMs: number): Served | undefined {
     const last = this.#lastEnded.get(key)
     if (last?.claim === claim) return last.fact
     const withdrawn = this.#withdrawn.get(`${key} ${claim}`)
@@ -107,7 +107,7 @@ export class StoreView {
     if (!isAnswer(fact, 'granted')) return
     const { token } = fact.answer as { token: number }
     this.#given(fact, token)
-    if (this.holder(fact.key, fact.storeMs)?.claim === fact.claim) {
+    if (this.validLeaseAt(fact.key, fact.storeMs)?.claim === fact.claim) {
       this.#extend(fact)
       return
     }
@@ -137,7 +137,7 @@ export class StoreView {
   }
 
   #revoked(fact: Served): void {
-    const hold = this.holder(fact.key, fact.storeMs)
+    const hold = this.validLeaseAt(fact.key, fact.storeMs)
     if (hold === undefined) return
     if (fact.force === true) {
       this.#withdrawn.set(`${fact.key} ${hold.claim}`, fact)
@@ -163,7 +163,7 @@ export const isGrant = (fact: Served): boolean => fact.verb === 'acquire' && isA
  * Passes each entry of the history to `judge`, with the store's state before that entry. Returns the first result that
  * is not undefined.
  */
-export function firstOf<Found>(
+export function findInHistory<Found>(
   facts: readonly Fact[],
   judge: (fact: Fact, view: StoreView) => Found | undefined,
 ): Found | undefined {

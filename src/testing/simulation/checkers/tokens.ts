@@ -1,13 +1,13 @@
 // G2: each new holder gets a higher token. A renewal, or an acquire repeated by the holder, never changes the token
 // (G3).
 import type { History, Violation } from '../history.js'
-import { firstOf, isGrant } from './store-view.js'
+import { findInHistory, isGrant } from './store-view.js'
 
 export function tokens({ facts }: History): Violation | undefined {
-  return firstOf(facts, (fact, view) => {
+  return findInHistory(facts, (fact, view) => {
     if (fact.is !== 'served' || !isGrant(fact)) return undefined
     const { token } = fact.answer as { token: number }
-    const holder = view.holder(fact.key, fact.storeMs)
+    const holder = view.validLeaseAt(fact.key, fact.storeMs)
     const isRepeat = holder?.claim === fact.claim
     if (isRepeat && token !== holder.token)
       return {
@@ -16,7 +16,7 @@ export function tokens({ facts }: History): Violation | undefined {
         first: holder.since,
         second: fact,
       }
-    const biggest = view.biggest(fact.key)
+    const biggest = view.highestToken(fact.key)
     if (isRepeat || biggest === undefined || token > biggest.token) return undefined
     // In a local handover, the process starts to use the new token and tells the store afterwards. The history records
     // the store's confirmation as a grant, which repeats that token.

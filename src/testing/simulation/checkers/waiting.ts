@@ -1,13 +1,14 @@
 // Checks that waiting is bounded (G8). After the faults have stopped, a key with waiters stays free for at most the
 // scenario's `gapMsMax`. The bound is not zero, because a wake-up may be lost or the first waiter may have crashed. The
 // next grant then comes one or two poll intervals late.
+
+import { defaultLateMs } from '../../../core/hedged-call.js'
 import { getOrInsert } from '../../../core/maps.js'
-import { lateMsOf } from '../../../core/repeats.js'
 import type { History, Violation } from '../history.js'
-import { firstOf, isGrant } from './store-view.js'
+import { findInHistory, isGrant } from './store-view.js'
 
 /** How long a release or a single attempt waits for an answer that a fault has dropped. */
-const ANSWER_MS_MAX = lateMsOf(Number.POSITIVE_INFINITY, 0)
+const ANSWER_MS_MAX = defaultLateMs(Number.POSITIVE_INFINITY, 0)
 
 export function waiting({ facts, gapMsMax }: History): Violation | undefined {
   let healedMs = Number.POSITIVE_INFINITY
@@ -27,7 +28,7 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
   const unblockedMs = new Map<string, number>()
   const leave = (key: string, call: string) => queues.get(key)?.delete(call)
 
-  return firstOf(facts, (fact, view) => {
+  return findInHistory(facts, (fact, view) => {
     if (fact.is === 'phase' && fact.phase === 'liveness') healedMs = fact.atMs
     // A caller of `coalesce` waits for the shared work to end, not for the key.
     if (fact.is === 'asked' && fact.waits && fact.program !== 'coalesce') {
@@ -44,7 +45,7 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
         for (const [call, { process }] of queue) if (process === fact.process) queue.delete(call)
     if (fact.is !== 'served' || !isGrant(fact)) return undefined
 
-    const last = view.hold(fact.key)
+    const last = view.latestLease(fact.key)
     const oldest = [...(queues.get(fact.key)?.values() ?? [])].find(
       ({ process }) => !passed.has(`${process} ${fact.key}`),
     )

@@ -1,15 +1,15 @@
 // The search for an endpoint that answers.
 import { expect, it } from 'vitest'
-import type { Connection } from '../../../../src/stores/etcd/driver/client.js'
-import { firstToAnswer } from '../../../../src/stores/etcd/driver/probe.js'
+import type { ConnectionSettings } from '../../../../src/stores/etcd/driver/client.js'
+import { findResponsiveEndpoint } from '../../../../src/stores/etcd/driver/probe.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 
 it('when all endpoints stay silent, the search ends in time and aborts its requests', async () => {
   const clock = new VirtualClock()
   const signals: AbortSignal[] = []
-  const fetch: Connection['fetch'] = (_, { signal }) => new Promise(() => signals.push(signal))
-  const connection = { urls: ['first', 'second'], fetch } as unknown as Connection
-  const search = firstToAnswer(connection, clock, 1_000, new AbortController().signal)
+  const fetch: ConnectionSettings['fetch'] = (_, { signal }) => new Promise(() => signals.push(signal))
+  const connection = { urls: ['first', 'second'], fetch } as unknown as ConnectionSettings
+  const search = findResponsiveEndpoint(connection, clock, 1_000, new AbortController().signal)
   await clock.advance(1_000)
   expect(await search).toBeUndefined()
   expect(signals.map(({ aborted }) => aborted)).toEqual([true, true])

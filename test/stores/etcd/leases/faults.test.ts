@@ -369,7 +369,7 @@ describe('etcd behind a proxy', () => {
     const own = await tcpProxy({ port: server.port })
     const endpoints = [`http://127.0.0.1:${own.port}`, server.url]
     const gateway = new Gateway({ endpoints }, systemClock)
-    await gateway.ask('a read', '/kv/range', { key: btoa('x') }, gateway.deadline(FIRST_CALL))
+    await gateway.request('a read', '/kv/range', { key: btoa('x') }, gateway.createDeadline(FIRST_CALL))
     const body = JSON.stringify({ create_request: { key: btoa('never written') } })
     let lines = 0
     const streams = Array.from({ length: 3 }, async () => {
@@ -378,8 +378,8 @@ describe('etcd behind a proxy', () => {
     const ends = Promise.allSettled(streams)
     await waitUntil('the streams', () => lines === 3)
     own.hang()
-    const deadline = { untilMonoMs: systemClock.monoMs() + 300, signal: undefined }
-    expect(await failed(gateway.ask('a read', '/kv/range', { key: btoa('x') }, deadline))).toMatchObject({
+    const deadline = { deadlineMonoMs: systemClock.monoMs() + 300, signal: undefined }
+    expect(await failed(gateway.request('a read', '/kv/range', { key: btoa('x') }, deadline))).toMatchObject({
       outcome: 'unknown',
     })
     expect(gateway.endpoint).toBe(`${server.url}/v3`)

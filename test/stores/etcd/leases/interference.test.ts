@@ -2,7 +2,7 @@
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
-import { namesOf } from '../../../../src/stores/etcd/leases/names.js'
+import { buildNames } from '../../../../src/stores/etcd/leases/names.js'
 import { EtcdServer } from '../../../servers/etcd.js'
 import { lenientClock } from '../../shared/sql/timing.js'
 
@@ -50,7 +50,7 @@ function open(prefix = `${keys++}/`) {
     },
   })
   onTestFinished(() => store.close())
-  const held = (key: string) => namesOf(prefix, key).held
+  const held = (key: string) => buildNames(prefix, key).held
   const etcdLeaseOf = async (key: string) => (await post('/kv/range', { key: held(key) })).kvs?.[0]?.lease
   return {
     store,

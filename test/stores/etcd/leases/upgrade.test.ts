@@ -1,6 +1,6 @@
 // The keys that commit 8c1611f stored in etcd work with this version.
 import { expect, it, onTestFinished } from 'vitest'
-import { encode, put } from '../../../../src/stores/etcd/driver/wire.js'
+import { put, toBase64 } from '../../../../src/stores/etcd/driver/wire.js'
 import { etcdFence, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { EtcdServer, post } from '../../../servers/etcd.js'
 import { expectLeases, sampleOf } from '../../shared/versioned/upgrade.js'
@@ -16,7 +16,7 @@ it('leases, waiters and fences that version 0.1.0 stored in etcd are read back',
   for (let revision = 2; stored.some(({ modified }) => modified >= revision); revision++) {
     const success = stored
       .filter(({ created, modified }) => created === revision || modified === revision)
-      .map(({ key, value, expires }) => put(encode(key), value, expires ? lease : undefined))
+      .map(({ key, value, expires }) => put(toBase64(key), value, expires ? lease : undefined))
     await post(server.url, '/v3/kv/txn', { success })
   }
   const fence = etcdFence({ endpoints: [server.url] })

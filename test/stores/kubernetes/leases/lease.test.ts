@@ -1,7 +1,7 @@
 // How Lease objects are read: claims in the holder's identity, and objects that Holdfast did not write.
 import { expect, it } from 'vitest'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
-import { keyOf, readLease } from '../../../../src/stores/kubernetes/leases/lease.js'
+import { parseLease, parseLeaseKey } from '../../../../src/stores/kubernetes/leases/lease.js'
 import { virtualApi } from '../virtual.js'
 
 it.each(['a_b', '100%', '%5F_%25'])('another process reads the claim %s and its holder unchanged', async (claim) => {
@@ -12,7 +12,7 @@ it.each(['a_b', '100%', '%5F_%25'])('another process reads the claim %s and its 
 })
 
 it('a Lease without a creationTimestamp is refused, because its token is unknown', () => {
-  expect(() => readLease('k', { metadata: { name: 'k' } })).toThrow('has no creationTimestamp')
+  expect(() => parseLease('k', { metadata: { name: 'k' } })).toThrow('has no creationTimestamp')
 })
 
 it.each([
@@ -20,5 +20,5 @@ it.each([
   ['jobs', {}, undefined],
   ['holdfast-jobs', { 'holdfast/record': '{}' }, undefined],
 ])('listings give the Lease %s with the annotations %j the key %s', (name, annotations, key) => {
-  expect(keyOf({ metadata: { name, annotations } })).toBe(key)
+  expect(parseLeaseKey({ metadata: { name, annotations } })).toBe(key)
 })

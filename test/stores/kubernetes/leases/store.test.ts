@@ -10,7 +10,7 @@ import {
   kubernetesRole,
   kubernetesStore,
 } from '../../../../src/stores/kubernetes/index.js'
-import { readLease } from '../../../../src/stores/kubernetes/leases/lease.js'
+import { parseLease } from '../../../../src/stores/kubernetes/leases/lease.js'
 import { fromMicroTime, toMicroTime } from '../../../../src/stores/kubernetes/leases/micro-time.js'
 import { fromLeaseName, toLeaseName } from '../../../../src/stores/kubernetes/leases/names.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
@@ -212,12 +212,12 @@ describe.concurrent('the object', () => {
 
   it('a carried count that is no number is refused', () => {
     const metadata = { name: 'k', annotations: { 'holdfast/carried-transitions': 'many' } }
-    expect(() => readLease('k', { metadata })).toThrow(/is not a count/)
+    expect(() => parseLease('k', { metadata })).toThrow(/is not a count/)
   })
 
   it('a Lease that is recreated after 1,000 grants a second continues with a bigger token', () => {
     const tokenOf = (createdS: number, leaseTransitions: number) =>
-      readLease('k', {
+      parseLease('k', {
         metadata: { name: 'k', creationTimestamp: new Date(1_000 * createdS) },
         spec: { leaseTransitions },
       }).record.token
@@ -302,7 +302,7 @@ describe.concurrent('names', () => {
 it('a Lease whose times a client gives as Dates, and its watch as text, has not been renewed in between', () => {
   const [acquireTime, renewTime] = ['2026-01-01T00:00:00.123456Z', '2026-01-01T00:00:10.999999Z']
   const beatOf = (spec: object) =>
-    readLease('k', { metadata: { name: 'k', creationTimestamp: new Date(0) }, spec }).beat
+    parseLease('k', { metadata: { name: 'k', creationTimestamp: new Date(0) }, spec }).beat
   const text = beatOf({ acquireTime, renewTime })
   expect(beatOf({ acquireTime: new Date(acquireTime), renewTime: new Date(renewTime) })).toBe(text)
   expect(beatOf({ acquireTime, renewTime: '2026-01-01T00:00:11.999999Z' })).not.toBe(text)

@@ -1,6 +1,6 @@
 import { expect, it } from 'vitest'
 import type { KubernetesWatch } from '../../../../src/stores/kubernetes/index.js'
-import { WatchHub } from '../../../../src/stores/kubernetes/leases/watch.js'
+import { SharedWatch } from '../../../../src/stores/kubernetes/leases/watch.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 
 it('an event that the client delivers after its watch was closed does not reach a waiter', async () => {
@@ -12,7 +12,7 @@ it('an event that the client delivers after its watch was closed does not reach 
     },
   }
   const listen = async () => {
-    for await (const change of new WatchHub(client, 'jobs', clock).changes('k', ending.signal)) seen.push(change)
+    for await (const change of new SharedWatch(client, 'jobs', clock).watchLease('k', ending.signal)) seen.push(change)
   }
   const listening = listen()
   await clock.settle()

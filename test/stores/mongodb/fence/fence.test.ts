@@ -2,11 +2,11 @@
 import type { ClientSession } from 'mongodb'
 import { Mongoose, Schema } from 'mongoose'
 import { describe, expect, it } from 'vitest'
-import { RESPONSE_CLOCK } from '../../../../src/fence/responses.js'
+import { RESPONSE_CLOCK_OPTION } from '../../../../src/fence/response-timeouts.js'
 import { StaleTokenError, systemClock } from '../../../../src/index.js'
 import { MongodbDriver } from '../../../../src/stores/mongodb/driver/driver.js'
-import { Admissions } from '../../../../src/stores/mongodb/fence/admission.js'
-import { inOneTransaction } from '../../../../src/stores/mongodb/fence/transaction.js'
+import { FenceChecker } from '../../../../src/stores/mongodb/fence/check.js'
+import { runInTransaction } from '../../../../src/stores/mongodb/fence/transaction.js'
 import { type FenceEvent, mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -38,7 +38,7 @@ it('a wait is not reported after it has ended with an admission', async () => {
   const [appName, collection, grant] = [fresh(), fresh(), grantOf(fresh(), 1)]
   const [db, clock, events] = [h.connect({ appName }), new VirtualClock(), [] as FenceEvent[]]
   await mongodbFence(db, { collection }).transaction(grant)
-  const admissions = new Admissions(new MongodbDriver(db, collection, clock), {
+  const admissions = new FenceChecker(new MongodbDriver(db, collection, clock), {
     onEvent: (event) => events.push(event),
   })
   const admit = () =>
@@ -75,7 +75,7 @@ it('a frozen holder is reported to both kinds of waiter, until the server ends i
 
 it("a new holder's waiting transactions use at most two connections", async () => {
   const [key, clock, db] = [fresh(), new VirtualClock(), h.connect({ monitorCommands: true })]
-  const fence = mongodbFence(db, { [RESPONSE_CLOCK]: clock, onEvent() {} } as object)
+  const fence = mongodbFence(db, { [RESPONSE_CLOCK_OPTION]: clock, onEvent() {} } as object)
   await fence.transaction(grantOf(key, 1))
   const seen = { inUse: 0, most: 0, checks: 0 }
   db.client.on('connectionCheckedOut', () => (seen.most = Math.max(seen.most, ++seen.inUse)))
@@ -101,7 +101,7 @@ it.each([
   db.client.on('commandStarted', ({ commandName }) => commandName === 'commitTransaction' && commits++)
   const driver = new MongodbDriver(db, fresh(), { ...systemClock, monoMs: () => 50_000 * commits })
   h.defer(await failCommand(h.server, 'alwaysOn', { appName, failCommands: ['commitTransaction'], ...failure }))
-  const committing = inOneTransaction(driver, (session) => driver.collection(db as never).findOne({}, { session }))
+  const committing = runInTransaction(driver, (session) => driver.getCollection(db as never).findOne({}, { session }))
   await expect(committing).rejects.toMatchObject({ outcome: 'unknown' })
   expect(commits).toBe(attempts)
 })
@@ -117,7 +117,7 @@ it('a commit has an unknown outcome if the client is closed before it is repeate
   const setTimer: typeof systemClock.setTimer = (_, repeat) =>
     systemClock.setTimer(0, () => db.client.close().then(repeat))
   const driver = new MongodbDriver(db, fresh(), { ...systemClock, setTimer })
-  const committing = inOneTransaction(driver, (session) => driver.collection(db as never).findOne({}, { session }))
+  const committing = runInTransaction(driver, (session) => driver.getCollection(db as never).findOne({}, { session }))
   await expect(committing).rejects.toMatchObject({ outcome: 'unknown' })
 })
 

@@ -1,7 +1,7 @@
 // `fence.prune` on MongoDB, where a resource has 16 documents.
 import { expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
-import { idsOf } from '../../../../src/stores/mongodb/fence/admission.js'
+import { fenceDocumentIds } from '../../../../src/stores/mongodb/fence/check.js'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { A_WEEK, grantAt, intercepting, OLD, pruneCases, RECENT, type Subject } from '../../../fence/prune-cases.js'
 import { fresh, named, useMongodb } from '../harness.js'
@@ -13,7 +13,7 @@ function open(collection = fresh()): Subject {
   return {
     write: (grant) => fence.transaction(grant),
     seed: (resources, token) =>
-      documents.insertMany(resources.flatMap(idsOf).map((_id) => ({ _id, token, claim: 'a' }))),
+      documents.insertMany(resources.flatMap(fenceDocumentIds).map((_id) => ({ _id, token, claim: 'a' }))),
     prune(options, before = () => {}) {
       const db = h.db.client.db(h.db.databaseName)
       Object.assign(db, { collection: () => intercepting(documents, 'deleteMany', before) })
@@ -30,7 +30,8 @@ it('if a new holder writes when prune has deleted half of the documents, all of 
   await fence.write(grantAt('order', OLD))
   let deletes = 0
   expect(await fence.prune(A_WEEK, () => ++deletes === 9 && fence.write(grantAt('order', RECENT)))).toBe(0)
-  for (const _ of idsOf('order')) await expect(fence.write(grantAt('order', OLD))).rejects.toThrow(StaleTokenError)
+  for (const _ of fenceDocumentIds('order'))
+    await expect(fence.write(grantAt('order', OLD))).rejects.toThrow(StaleTokenError)
 })
 
 it('prune through Mongoose keeps each document with a recent announcement, until that is old too', async () => {

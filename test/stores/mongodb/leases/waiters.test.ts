@@ -2,7 +2,7 @@
 import { setMaxListeners } from 'node:events'
 import { expect, it } from 'vitest'
 import { systemClock } from '../../../../src/index.js'
-import { LEADER_MARK } from '../../../../src/protocol/claims.js'
+import { LEADER_CLAIM_SUFFIX } from '../../../../src/protocol/claims.js'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { asking, fresh, granted, named, useMongodb } from '../harness.js'
@@ -99,7 +99,7 @@ it('standbys are not polled, and their repeated acquires share three commands ev
   h.defer(() => Promise.all([others.close(), store.close()]))
   const grants = await Promise.all(Array.from({ length: 20 }, () => granted(others, asking(fresh()))))
   const queue = { pollMs: 600_000 }
-  const standbys = () => grants.map(({ key }) => asking(key, { claim: fresh() + LEADER_MARK, queue }))
+  const standbys = () => grants.map(({ key }) => asking(key, { claim: fresh() + LEADER_CLAIM_SUFFIX, queue }))
   const [own, rivals] = [standbys(), standbys()]
   await Promise.all(own.map((request) => store.acquire(request)))
   const commands: string[] = []

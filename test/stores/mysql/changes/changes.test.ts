@@ -1,6 +1,6 @@
 import type { PoolOptions } from 'mysql2/promise'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
-import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { ChangedRow } from '../../../../src/cache/index.js'
 import { mysqlChanges } from '../../../../src/stores/mysql/index.js'
 import { openCache, range } from '../../../cache/helpers.js'
@@ -63,7 +63,7 @@ it('mysqlChanges neither waits for an open transaction nor skips it when it comm
 it('an idle poll of MySQL is one statement, and fails in a transaction that the application has left open', async () => {
   await newDatabase()
   const pool = newPool({ connectionLimit: 1 })
-  const log = await (mysqlChanges(pool) as ChangeDatabase).open(['items'])
+  const log = await (mysqlChanges(pool) as ChangeSourceBackend).open(['items'])
   const position = await log.end()
   const sent = async () => Number(((await pool.query("SHOW STATUS LIKE 'Questions'"))[0] as ChangedRow)[0].Value)
   const before = await sent()
@@ -120,7 +120,7 @@ it('mysqlChanges passes rows exactly, for any table name, column type and pool o
 it('writes go on and reach the cache after a column is dropped, and the MySQL triggers are replaced', async () => {
   const pool = await newDatabase()
   const { until } = await following()
-  const log = await (mysqlChanges(pool) as ChangeDatabase).open(['items'])
+  const log = await (mysqlChanges(pool) as ChangeSourceBackend).open(['items'])
   await pool.query('ALTER TABLE items DROP COLUMN extra; UPDATE items SET n = 1')
   await until(1, 1)
   await log.maintain()

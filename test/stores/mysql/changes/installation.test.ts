@@ -1,7 +1,7 @@
 // Migrations and accounts around a change log in MySQL: writes go on, and the follower finds out what it missed.
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
-import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { ChangedRow } from '../../../../src/cache/index.js'
 import { changeLogFinding } from '../../../../src/cli/stores/mysql/doctor-changes.js'
 import { type MysqlChangesOptions, mysqlChanges } from '../../../../src/stores/mysql/index.js'
@@ -36,7 +36,7 @@ async function newUser(admin: Pool, name: string) {
 
 const select = async (pool: Pool, sql: string) => (await pool.query<RowDataPacket[]>(sql))[0]
 const openLog = (pool: Pool, options: MysqlChangesOptions = {}, table = 'items') =>
-  (mysqlChanges(pool, options) as ChangeDatabase).open([table])
+  (mysqlChanges(pool, options) as ChangeSourceBackend).open([table])
 
 async function following(pool: Pool, options: MysqlChangesOptions = {}, table = 'items') {
   const cache = hurriedCache()

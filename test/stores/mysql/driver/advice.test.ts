@@ -1,7 +1,7 @@
 // The advice for applications with an ORM or a full pool, on MySQL and MariaDB.
 
 import { expect, it, onTestFinished } from 'vitest'
-import { failure } from '../../../../src/stores/mysql/driver/failure.js'
+import { toStoreError } from '../../../../src/stores/mysql/driver/failure.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { fullPool, loseLease, NO_RESPONSE } from '../../shared/lost-lease.js'
 import { adviceCases } from '../../shared/sql/advice.js'
@@ -34,7 +34,7 @@ it.each([
 it('the error of a Galera node without a majority advises another node', () => {
   const message = 'WSREP has not yet prepared node for application use'
   const error = Object.assign(new Error(message), { errno: 1047, sqlState: '08S01' })
-  expect(failure(error, 'an acquire', true).message).toMatch(/lost the majority.*another node/)
+  expect(toStoreError(error, 'an acquire', true).message).toMatch(/lost the majority.*another node/)
 })
 
 it('a lease lost to a slow server does not blame the pool', async () => {

@@ -2,7 +2,7 @@
 import type { Pool, PoolConnection, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
-import { type FenceEvent, IDLE_LIMIT } from '../../../../src/fence/waits.js'
+import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../../../src/fence/lock-wait-monitor.js'
 import { type MysqlFenceConnection, mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { intercepting } from '../../../fence/prune-cases.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
@@ -13,7 +13,7 @@ const bench = Bench.here({ args: ['--innodb-lock-wait-timeout=300'] })
 /** A fence with its own table. Its waiters end a marked transaction as soon as they have seen it idle. */
 async function scene() {
   const [table, events] = [fresh('fence'), [] as FenceEvent[]]
-  const options = { table, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: 1 }
+  const options = { table, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 1 }
   const fence = mysqlFence(options)
   await fence.install(bench.shared)
   const leftMarks = async () =>

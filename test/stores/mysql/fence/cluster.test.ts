@@ -5,10 +5,10 @@ import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
-import { classify, errnoOf } from '../../../../src/stores/mysql/driver/failure.js'
-import { connectionThrough } from '../../../../src/stores/mysql/driver/orm.js'
+import { classifyError, errorCodeOf } from '../../../../src/stores/mysql/driver/failure.js'
+import { createOrmConnection } from '../../../../src/stores/mysql/driver/orm.js'
 import { type MysqlFenceConnection, mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { ormOf } from '../../../../src/stores/shared/sql/orms.js'
+import { detectOrm } from '../../../../src/stores/shared/sql/orms.js'
 import { A_WEEK, grantAt, OLD, RECENT } from '../../../fence/prune-cases.js'
 import { SOAK } from '../../../runner/soak.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
@@ -25,7 +25,7 @@ const fence = mysqlFence({ onEvent() {} })
 const concurrent = mysqlFence({ concurrent: true, onEvent() {} })
 
 /** A group reports 1180 if it has rolled the transaction back for one of another member just before the commit. */
-const isConflict = (error: unknown): boolean => classify(error) === 'conflict' || errnoOf(error) === 1180
+const isConflict = (error: unknown): boolean => classifyError(error) === 'conflict' || errorCodeOf(error) === 1180
 
 async function inTransaction<T>(pool: Pool, work: (tx: PoolConnection) => Promise<T>): Promise<T> {
   const tx = await pool.getConnection()
@@ -91,7 +91,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
       return (grant, work) =>
         orm.transaction(async (tx) => {
           await concurrent.admit(tx, grant)
-          return work?.(connectionThrough(ormOf(tx) as never, tx))
+          return work?.(createOrmConnection(detectOrm(tx) as never, tx))
         })
     }
 
@@ -209,7 +209,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     const nested = admitting(concurrent)(0)(grant, () =>
       inTransaction(pool, (tx) => tx.query('SET innodb_lock_wait_timeout = 1').then(() => concurrent.admit(tx, grant))),
     )
-    expect(errnoOf(await reasonOf(nested))).toBe(1205)
+    expect(errorCodeOf(await reasonOf(nested))).toBe(1205)
   })
 
   it('a user with privileges on the fence table alone also writes its row in each transaction', async () => {
@@ -227,7 +227,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     await fence.transaction(near, grantAt(key, OLD))
     await delayOtherNode(1)
     await fence.transaction(far, grantAt(key, RECENT))
-    expect(await fence.prune(near, { ...A_WEEK, prefix: key }).catch(classify)).toBeOneOf([0, 'conflict'])
+    expect(await fence.prune(near, { ...A_WEEK, prefix: key }).catch(classifyError)).toBeOneOf([0, 'conflict'])
     await cluster.caughtUp()
     await expect(fence.transaction(near, grantAt(key, OLD))).rejects.toThrow(StaleTokenError)
   })

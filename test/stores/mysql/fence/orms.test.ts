@@ -4,9 +4,9 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import { InvalidArgumentError } from '../../../../src/core/errors.js'
 import { memoize } from '../../../../src/core/maps.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
-import { connectionThrough } from '../../../../src/stores/mysql/driver/orm.js'
+import { createOrmConnection } from '../../../../src/stores/mysql/driver/orm.js'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { ormOf } from '../../../../src/stores/shared/sql/orms.js'
+import { detectOrm } from '../../../../src/stores/shared/sql/orms.js'
 import { type Client, type Engine, entranceCases } from '../../../fence/entrance-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { loadOrms, ORMS, type Place } from '../../shared/sql/opened-orm.js'
@@ -83,8 +83,8 @@ describe('every entrance', () => {
   const rowsOf = async (sql: string) => (await admin.query<RowDataPacket[]>(sql))[0]
 
   async function ask(tx: unknown, sql: string): Promise<string | undefined> {
-    const orm = ormOf(tx)
-    const [rows] = await (orm ? connectionThrough(orm, tx).query(sql) : (tx as PoolConnection).query(sql))
+    const orm = detectOrm(tx)
+    const [rows] = await (orm ? createOrmConnection(orm, tx).query(sql) : (tx as PoolConnection).query(sql))
     return Array.isArray(rows) && rows.length > 0 ? String(Object.values(rows[0])[0]) : undefined
   }
 

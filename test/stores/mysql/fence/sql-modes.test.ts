@@ -2,7 +2,7 @@
 import type { RowDataPacket } from 'mysql2/promise'
 import { it } from 'vitest'
 import { LeaseLostError, StaleTokenError } from '../../../../src/core/errors.js'
-import { IDLE_LIMIT } from '../../../../src/fence/waits.js'
+import { IDLE_LIMIT_OPTION } from '../../../../src/fence/lock-wait-monitor.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { A_WEEK, grantAt, OLD, RECENT } from '../../../fence/prune-cases.js'
 import { isMysql } from '../../../servers/mysql.js'
@@ -28,7 +28,7 @@ it.concurrent.for(MODES)('with sql_mode "%s", every method of the fence works', 
   pool.pool.on('connection', (one) => one.query(`SET sql_mode = '${mode}'`))
   const store = mysqlStore(pool)
   onTestFinished(() => store.close().then(() => pool.end()))
-  const options = { concurrent: true, onEvent() {}, [IDLE_LIMIT]: 1 }
+  const options = { concurrent: true, onEvent() {}, [IDLE_LIMIT_OPTION]: 1 }
   const fence = mysqlFence(options)
 
   for (const key of [KEY, 'mail:1', 'mail:2']) await fence.transaction(pool, grantAt(key, OLD))

@@ -3,7 +3,7 @@
 import type { RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { MysqlDriver } from '../../../../src/stores/mysql/driver/mysql2.js'
-import { namesOf } from '../../../../src/stores/mysql/driver/names.js'
+import { buildNames } from '../../../../src/stores/mysql/driver/names.js'
 import { type MysqlStore, mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { FastPath } from '../../../../src/stores/mysql/leases/fast-path.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
@@ -45,8 +45,8 @@ async function grantedElsewhere(table: string, keys: readonly string[]): Promise
 describe.skipIf(isMysql)('the fast path', () => {
   it('remembers the latest 10,000 released keys only', async () => {
     const clock = lenientClock()
-    const fastPath = new FastPath(new MysqlDriver(bench.shared, clock), namesOf({}), clock)
-    for (let i = 0; i <= 10_000; i++) fastPath.released(`key ${i}`)
+    const fastPath = new FastPath(new MysqlDriver(bench.shared, clock), buildNames({}), clock)
+    for (let i = 0; i <= 10_000; i++) fastPath.markUncontended(`key ${i}`)
     await waitUntil('the version of the server', () => fastPath.canRelease('key 10000'))
     expect([fastPath.canRelease('key 0'), fastPath.canRelease('key 1')]).toEqual([false, true])
   })

@@ -2,12 +2,12 @@
 
 import { createPool } from 'mysql2/promise'
 import { expect, it } from 'vitest'
-import { LEADER_MARK } from '../../../../src/protocol/claims.js'
+import { LEADER_CLAIM_SUFFIX } from '../../../../src/protocol/claims.js'
 import { mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 
 it.each([
-  { claim: `standby${LEADER_MARK}`, polls: 0 },
+  { claim: `standby${LEADER_CLAIM_SUFFIX}`, polls: 0 },
   { claim: 'waiter', polls: 1 },
 ])('the watch of the claim $claim schedules $polls polls', async ({ claim, polls }) => {
   // The time never advances, so the pool never connects.

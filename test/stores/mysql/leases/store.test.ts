@@ -8,7 +8,7 @@ import { createPool as createCallbackPool, createConnection } from 'mysql2'
 import { createConnection as connect, type Pool, type RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { InvalidArgumentError, StoreError } from '../../../../src/core/errors.js'
-import { chunks } from '../../../../src/core/lists.js'
+import { splitIntoChunks } from '../../../../src/core/lists.js'
 import { createLeases } from '../../../../src/index.js'
 import { checkVersion } from '../../../../src/stores/mysql/driver/mysql2.js'
 import { type MysqlPool, type MysqlStore, mysqlSchema, mysqlStore } from '../../../../src/stores/mysql/index.js'
@@ -383,7 +383,7 @@ describe('tables and rights', () => {
     // On a busy machine, the last of 1,200 concurrent calls would time out.
     async function inRounds<T>(all: string[], call: (key: string) => Promise<T>) {
       const results: T[] = []
-      for (const round of chunks(all, 100)) results.push(...(await Promise.all(round.map(call))))
+      for (const round of splitIntoChunks(all, 100)) results.push(...(await Promise.all(round.map(call))))
       return results
     }
     const tokens = await inRounds(keys, (key) => granted(store, key, 'a'))

@@ -3,7 +3,7 @@
 import { Kvm } from '@nats-io/kv'
 import { connect } from '@nats-io/transport-node'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import { mayReplicate, whyUnsafe } from '../../../../src/stores/nats/driver/bucket.js'
+import { isReplicationSafe, whyUnsafe } from '../../../../src/stores/nats/driver/bucket.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -38,7 +38,7 @@ describe('three servers of the installed version', () => {
     const store = natsStore(bucket)
     expect(store.capabilities.holdSurvives).not.toContain('fail-over')
     const held = { key: 'k', claim: 'a', holder: 'a', ttlMs: 60_000 }
-    if (mayReplicate(connection.info?.version)) {
+    if (isReplicationSafe(connection.info?.version)) {
       const granted = await store.acquire(held)
       expect(granted).toMatchObject({ is: 'granted' })
       expect(store.capabilities.holdSurvives).toContain('fail-over')
@@ -57,5 +57,5 @@ it('several clients that write over one revision all win on nats-server 2.9, and
   const isDecided = ({ severalWinners }: { severalWinners: number }) => severalWinners > 0
   const found = await raceOverRevisions({ forMs: 3_000, changesLeader: false, isDecided })
   expect(found.rounds).toBeGreaterThan(0)
-  if (mayReplicate(found.version)) expect(found).toMatchObject({ severalWinners: 0, lost: 0, forks: 0 })
+  if (isReplicationSafe(found.version)) expect(found).toMatchObject({ severalWinners: 0, lost: 0, forks: 0 })
 })

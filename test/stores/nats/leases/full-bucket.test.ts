@@ -1,7 +1,7 @@
 // A bucket with a limit of bytes or messages that is full: the error says what to do, and that helps.
 import { jetstreamManager } from '@nats-io/jetstream'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
-import { isOlder } from '../../../../src/cli/doctor/finding.js'
+import { isVersionOlder } from '../../../../src/cli/doctor/finding.js'
 import { systemRandom } from '../../../../src/core/random.js'
 import { type NatsKv, type NatsStore, natsStore } from '../../../../src/stores/nats/index.js'
 import { counted, NatsBench } from '../harness.js'
@@ -106,9 +106,9 @@ it.each([1, 5])(
     })
     // nats-server 2.9 lets an entry grow by a few bytes, and 2.15 does not.
     const version = (await bench.connection()).info?.version ?? ''
-    const isRefused = history > 1 || !isOlder(version, '2.15')
+    const isRefused = history > 1 || !isVersionOlder(version, '2.15')
     if (isRefused) await expect(use()).rejects.toMatchObject(fullError('max_bytes'))
-    if (isRefused || !isOlder(version, '2.10')) expect(await store.prune()).toBeGreaterThan(0)
+    if (isRefused || !isVersionOlder(version, '2.10')) expect(await store.prune()).toBeGreaterThan(0)
     await use()
   },
 )

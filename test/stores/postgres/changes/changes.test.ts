@@ -1,7 +1,7 @@
 import { Cluster } from 'ioredis5'
 import postgresJs from 'postgres'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { ChangedRow } from '../../../../src/cache/index.js'
 import { postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../../src/stores/redis/index.js'
@@ -22,13 +22,13 @@ async function following(world: World, from: 'triggers' | 'replication' = 'trigg
     cache,
     items,
     follower,
-    log: await (source as ChangeDatabase).open(['items']),
+    log: await (source as ChangeSourceBackend).open(['items']),
     until: (id: number, n?: number) => waitUntil(`item ${id} is ${n}`, async () => (await items.get(id)) === n),
   }
 }
 
 /** A read of a slot returns no changes if the server needs more than a second to decode them. */
-const nextBatch = (log: Awaited<ReturnType<ChangeDatabase['open']>>, position: string) =>
+const nextBatch = (log: Awaited<ReturnType<ChangeSourceBackend['open']>>, position: string) =>
   waitUntil('a batch', async () => {
     const batch = await log.read(position)
     return batch?.changes.length ? batch : undefined
@@ -109,7 +109,7 @@ describe.each(['triggers', 'replication'] as const)('postgresChanges from %s', (
 
   it('delivers every row of a large backlog in small batches', { timeout: 600_000 }, async () => {
     const world = await newWorld()
-    const log = await (postgresChanges(world.pool, { from }) as ChangeDatabase).open(['items'])
+    const log = await (postgresChanges(world.pool, { from }) as ChangeSourceBackend).open(['items'])
     let position = await log.end()
     const total = SOAK ? 1_000_000 : 52_000
     await world.pool.query(`insert into items select generate_series(100, ${total - 1})`)
@@ -141,7 +141,7 @@ describe('logical replication', () => {
     // Only the writer waits, so that the follower's own commits cannot hide a missing check.
     const pool = pgPool(world.url, { options: '-c synchronous_commit=local' })
     onTestFinished(() => pool.end())
-    const log = await (postgresChanges(pool, { from: 'replication' }) as ChangeDatabase).open(['items'])
+    const log = await (postgresChanges(pool, { from: 'replication' }) as ChangeSourceBackend).open(['items'])
     const position = await log.end()
     const setStandby = async (name: string) => {
       await world.postgres.sql(`alter system set synchronous_standby_names = '${name}'`)
@@ -326,7 +326,7 @@ describe('setup', () => {
 
 it('a stalled reader that reuses the number of a pruned batch leaves the changes to other readers', async () => {
   const { pool } = await newWorld()
-  const log = await (postgresChanges(pool) as ChangeDatabase).open(['items'])
+  const log = await (postgresChanges(pool) as ChangeSourceBackend).open(['items'])
   const position = await log.end()
   await pool.query('update items set n = 1 where id = 1')
   const blocker = await pool.connect()

@@ -1,7 +1,7 @@
 // Migrations, locks and rights around a change log in Postgres: writes go on, and the follower finds out what it missed.
 import { randomBytes } from 'node:crypto'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { ChangedRow } from '../../../../src/cache/index.js'
 import { changeLogFindings } from '../../../../src/cli/stores/postgres/doctor-changes.js'
 import { SlotStream } from '../../../../src/stores/postgres/changes/stream.js'
@@ -27,7 +27,7 @@ async function following({ pool, load }: World, options: PostgresChangesOptions 
 }
 
 const openLog = ({ pool }: World, options: PostgresChangesOptions = {}, tables = ['items']) =>
-  (postgresChanges(pool, options) as ChangeDatabase).open(tables)
+  (postgresChanges(pool, options) as ChangeSourceBackend).open(tables)
 
 async function begin({ pool }: World, sql: string) {
   const connection = await pool.connect()

@@ -1,7 +1,7 @@
 // The publication and the slot on Postgres 18, which has rules for generated columns and can invalidate an idle slot.
 import type pg from 'pg'
 import { beforeAll, beforeEach, expect, it, onTestFinished, vi } from 'vitest'
-import type { ChangeDatabase, ChangeLog } from '../../../../src/cache/follow/types.js'
+import type { ChangeLog, ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import { changeLogFindings } from '../../../../src/cli/stores/postgres/doctor-changes.js'
 import { CacheTables } from '../../../../src/stores/postgres/driver/cache-tables.js'
 import { postgresChanges } from '../../../../src/stores/postgres/index.js'
@@ -28,7 +28,7 @@ const hasTriggers = () => has("pg_trigger where tgrelid = 'app.users'::regclass"
 const doctor = async () => (await changeLogFindings(pool)).map(({ read }) => read)
 
 async function open(from: 'replication' | 'triggers' = 'replication', client = pool): Promise<ChangeLog> {
-  const log = await (postgresChanges(client, { from }) as ChangeDatabase).open(['app.users'])
+  const log = await (postgresChanges(client, { from }) as ChangeSourceBackend).open(['app.users'])
   onTestFinished(() => log.release())
   return log
 }

@@ -1,9 +1,9 @@
 // Before Postgres 18, a slot cannot decode a write that was made while its publication was missing, as in a restore.
 import { execFileSync } from 'node:child_process'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import { systemClock } from '../../../../src/core/clock.js'
-import { Replication } from '../../../../src/stores/postgres/changes/replication.js'
+import { ReplicationFeed } from '../../../../src/stores/postgres/changes/replication.js'
 import { CacheTables } from '../../../../src/stores/postgres/driver/cache-tables.js'
 import { postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { programPath } from '../../../servers/programs.js'
@@ -22,7 +22,7 @@ async function followedDatabase(kind: 'pg' | 'postgres.js') {
   const pool = bench.pool({}, url)
   await pool.query('create table items (id int primary key); insert into items values (1)')
   const { client } = bench.closing(clientKind(kind).open(url))
-  const log = await (postgresChanges(client, { from: 'replication' }) as ChangeDatabase).open(['items'])
+  const log = await (postgresChanges(client, { from: 'replication' }) as ChangeSourceBackend).open(['items'])
   onTestFinished(() => log.release())
   const hasSlot = async (condition = 'true') =>
     (await pool.query(`select from ${SLOT} and ${condition}`)).rowCount === 1
@@ -66,7 +66,7 @@ describe('a failed poll rethrows its error', () => {
   async function beginPoll() {
     const database = await followedDatabase('postgres.js')
     const tables = new CacheTables(database.client, 'public', 'holdfast_changes', 'a test')
-    const replication = new Replication(tables, database.client, systemClock)
+    const replication = new ReplicationFeed(tables, database.client, systemClock)
     const [[state = ''] = []] = await tables.catalog(`select ${replication.stateSql}`)
     async function failWith(code: string, message: string): Promise<void> {
       const error = Object.assign(new Error(message), { code })

@@ -4,17 +4,17 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'v
 import { createCache } from '../../../../src/cache/index.js'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
 import { once } from '../../../../src/idempotency/index.js'
-import { executorOf } from '../../../../src/stores/postgres/driver/application.js'
+import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import { MIGRATION_CALL } from '../../../../src/stores/postgres/driver/catalog.js'
 import { PostgresDriver } from '../../../../src/stores/postgres/driver/driver.js'
-import { namesOf } from '../../../../src/stores/postgres/driver/names.js'
+import { buildNames } from '../../../../src/stores/postgres/driver/names.js'
 import {
   type PostgresClient,
   postgresChanges,
   postgresJournal,
   postgresRecords,
 } from '../../../../src/stores/postgres/index.js'
-import { tablesOf } from '../../../../src/stores/postgres/leases/schema.js'
+import { leaseTableNames } from '../../../../src/stores/postgres/leases/schema.js'
 import { printedWarnings } from '../../../core/printed.js'
 import { PgBouncer, waitUntil } from '../../../servers/postgres.js'
 import { lenientClock } from '../../shared/sql/timing.js'
@@ -100,10 +100,11 @@ async function openIn(schema: string): Promise<string[]> {
   return rows.map(({ tablename }) => `${schema}.${tablename}`).sort()
 }
 
-const leaseTables = (schema: string) => tablesOf(namesOf({ schema })).map((table) => table.replaceAll('"', ''))
+const leaseTables = (schema: string) =>
+  leaseTableNames(buildNames({ schema })).map((table) => table.replaceAll('"', ''))
 const lockLikeBackup = (tables: readonly string[]) => begin(bench, `lock ${tables.join()} in access share mode`)
 const lockInstallation = (schema: string) =>
-  begin(bench, 'select pg_advisory_xact_lock(hashtextextended($1, 0))', [namesOf({ schema }).channel])
+  begin(bench, 'select pg_advisory_xact_lock(hashtextextended($1, 0))', [buildNames({ schema }).channel])
 
 /** Returns a function that lists the tables in the warnings about `schema`. */
 function watchWarnings(schema: string): () => string[] {
@@ -160,7 +161,7 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
       { role: 'app', open: 5 },
     ])("a start as $role inside the application's transaction keeps its writes", async ({ role, open }) => {
       const [schema, client, orders] = [await exposedSchema(leases), connect(), fresh('orders')]
-      const application = executorOf(client)
+      const application = createClientExecutor(client)
       await admin.query(`create table ${orders} (id int)`)
       await application.query('begin')
       await application.query(`insert into ${orders} values (1)`)
@@ -177,7 +178,7 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
       await lockInstallation(schema)
       await restart(leases, client, schema)
       expect(warned()).toEqual(leaseTables(schema).sort())
-      expect((await executorOf(client).query('show lock_timeout')).rows).toEqual([['0']])
+      expect((await createClientExecutor(client).query('show lock_timeout')).rows).toEqual([['0']])
     })
   })
 })

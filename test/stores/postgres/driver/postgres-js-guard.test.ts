@@ -10,7 +10,7 @@ import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { deferred } from '../../../../src/core/deferred.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
-import { inTransaction } from '../../../../src/stores/postgres/driver/transaction.js'
+import { runInTransaction } from '../../../../src/stores/postgres/driver/transaction.js'
 import { postgresFence, postgresJournal, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { older } from '../../older-clients.js'
@@ -156,7 +156,7 @@ describe.each([
   describe.each(['begin', 'lock table'])('a foreign commit directly after "%s"', (start) => {
     it.each<[string, (sql: postgres.Sql, work: Work) => Promise<unknown>]>([
       ...ways.slice(0, 2),
-      ["the journal's transaction", (sql, work) => inTransaction(sql, {}, work as never)],
+      ["the journal's transaction", (sql, work) => runInTransaction(sql, {}, work as never)],
     ])('lets %s store all or nothing', async (_, guardedly) => {
       const name = fresh()
       const { sql, events, resume } = await openBeside(NEIGHBOURS.commit, name)

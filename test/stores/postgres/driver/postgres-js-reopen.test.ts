@@ -6,7 +6,7 @@ import postgres from 'postgres'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { deferred } from '../../../../src/core/deferred.js'
-import { serverBehind } from '../../../../src/stores/postgres/driver/failover.js'
+import { probeAndEvictStandbys } from '../../../../src/stores/postgres/driver/failover.js'
 import { postgresJsAdapter } from '../../../../src/stores/postgres/driver/postgres-js.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { Authority } from '../../../servers/certificates.js'
@@ -61,7 +61,7 @@ async function stalePool(options: postgres.Options<Record<string, never>> = {}, 
 
 function replaceConnections(sql: postgres.Sql): Promise<unknown> {
   const sinceMonoMs = systemClock.monoMs()
-  return serverBehind(postgresJsAdapter(sql, systemClock), systemClock, {
+  return probeAndEvictStandbys(postgresJsAdapter(sql, systemClock), systemClock, {
     sinceMonoMs,
     untilMonoMs: sinceMonoMs + HOUR_MS,
   })

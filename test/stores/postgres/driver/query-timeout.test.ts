@@ -4,8 +4,8 @@ import pg from 'pg'
 import { beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { deferred } from '../../../../src/core/deferred.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
-import { executorOf } from '../../../../src/stores/postgres/driver/application.js'
-import { outlastingQueryTimeout } from '../../../../src/stores/postgres/driver/query-timeout.js'
+import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
+import { withQueryTimeoutRecovery } from '../../../../src/stores/postgres/driver/query-timeout.js'
 import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -120,8 +120,10 @@ it.each(['pg', 'Drizzle', 'Drizzle 1', 'TypeORM', 'Knex'] as const)(
     await other.query('select pg_advisory_lock(1)')
     const timeOut = controlTimeouts()
     const waiting = async (tx: unknown) => {
-      const executor = executorOf(tx)
-      const error = await errorOf(outlastingQueryTimeout(clock, tx, executor).query('select pg_advisory_xact_lock(1)'))
+      const executor = createClientExecutor(tx)
+      const error = await errorOf(
+        withQueryTimeoutRecovery(clock, tx, executor).query('select pg_advisory_xact_lock(1)'),
+      )
       await other.query('select pg_advisory_unlock(1)')
       const later = await errorOf(executor.query('select 1'))
       expect([String(error), later]).toEqual([expect.stringMatching(/query_timeout.*25 s/), expect.any(Error)])

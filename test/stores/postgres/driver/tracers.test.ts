@@ -5,7 +5,7 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
-import { guardInPlace } from '../../../../src/stores/postgres/driver/postgres-js-guard.js'
+import { guardExistingTransaction } from '../../../../src/stores/postgres/driver/postgres-js-guard.js'
 import { postgresFence, postgresJournal } from '../../../../src/stores/postgres/index.js'
 import { printedWarnings } from '../../../core/printed.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -98,7 +98,7 @@ describe.each([
 
   it('behind a wrapper that drops the options of unsafe counts as guarded only on version 4', async () => {
     const isGuarded = await open(connect).begin((tx) =>
-      guardInPlace(replacing(tx, 'unsafe', async (text: string) => tx.unsafe(text)) as never),
+      guardExistingTransaction(replacing(tx, 'unsafe', async (text: string) => tx.unsafe(text)) as never),
     )
     expect(isGuarded).toBe(version === 4)
   })

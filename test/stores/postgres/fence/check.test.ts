@@ -7,7 +7,7 @@ import type pg from 'pg'
 import postgres from 'postgres'
 import { beforeAll, expect, it, onTestFinished } from 'vitest'
 import { deferred } from '../../../../src/core/deferred.js'
-import { IDLE_LIMIT } from '../../../../src/fence/waits.js'
+import { IDLE_LIMIT_OPTION } from '../../../../src/fence/lock-wait-monitor.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { type FenceEvent, postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { printedWarnings } from '../../../core/printed.js'
@@ -166,7 +166,7 @@ it.concurrent('a holder that froze between the messages of one statement is ende
     submit: (connection) => connection.parse({ name: '', text: 'select 1', types: [] }, true),
     handleError() {},
   } as pg.Submittable)
-  const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: 500 }
+  const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 500 }
   await postgresFence(options).transaction(bench.pool(), grantOf(key, 'b', 2))
   expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
 })
@@ -200,7 +200,7 @@ async function pausedReader(key: string, sql: string): Promise<{ resume(): Promi
 it.concurrent('a holder that froze while it received a large result is ended', async () => {
   const [key, events] = [fresh(), [] as FenceEvent[]]
   const reader = await pausedReader(key, LARGE)
-  const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: 500 }
+  const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 500 }
   await postgresFence(options).transaction(bench.pool(), grantOf(key, 'b', 2))
   expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
   expect(await reader.resume()).toBe('failed')
@@ -211,7 +211,7 @@ it.concurrent.each([
   ["an earlier holder's COPY", 2, `/* export */ COPY (${LARGE}) TO\n STDOUT`],
   ['a COPY whose text pg_stat_activity truncates', 2, `\n COPY (${LARGE}${' '.repeat(1_024)}) TO STDOUT`],
 ])('a waiter does not end a paused reader of %s', async (_, token, sql) => {
-  const [key, options] = [fresh(), { onEvent() {}, [IDLE_LIMIT]: 1 }]
+  const [key, options] = [fresh(), { onEvent() {}, [IDLE_LIMIT_OPTION]: 1 }]
   const reader = await pausedReader(key, sql)
   const pool = bench.pool({ options: '-c lock_timeout=2s' })
   const waited = await errorOf(postgresFence(options).transaction(pool, grantOf(key, 'a', token)))

@@ -6,7 +6,7 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { beforeAll, expect, it } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
-import { executorOf } from '../../../../src/stores/postgres/driver/application.js'
+import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import {
   type PostgresClient,
   postgresFence,
@@ -58,8 +58,8 @@ const inJournal =
     let calls = 0
     async function write(tx: unknown) {
       if (calls++ > 0) return
-      await executorOf(tx).query('set local lock_timeout = 0')
-      return work((id) => executorOf(tx).query(insert(id)), tx)
+      await createClientExecutor(tx).query('set local lock_timeout = 0')
+      return work((id) => createClientExecutor(tx).query(insert(id)), tx)
     }
     const failures: unknown[] = []
     const cache = createCache({ onEvent: (event) => event.type === 'save-failed' && failures.push(event.cause) })
@@ -173,7 +173,7 @@ it("with pg, the journal's locks are free once a delete has rejected, although a
   const observer = await bench.session()
   let pid: unknown
   const deleting = inJournal('delete', bench.pool())(freshGrant(), async (_, tx) => {
-    const { query } = executorOf(tx)
+    const { query } = createClientExecutor(tx)
     pid = (await query('select pg_backend_pid()')).rows[0]?.[0]
     await Promise.all([query('select pg_sleep(0.3)'), Promise.reject(FAILURE)])
   })

@@ -3,7 +3,7 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
-import { executorOf } from '../../../../src/stores/postgres/driver/application.js'
+import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
 import { type Client, type Engine, entranceCases } from '../../../fence/entrance-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
@@ -51,7 +51,8 @@ it('a Prisma extension that opens a transaction for each statement is rejected, 
 })
 
 describe('every entrance', () => {
-  const ask = async (tx: unknown, sql: string) => (await executorOf(tx).query(sql)).rows[0]?.[0] as string | undefined
+  const ask = async (tx: unknown, sql: string) =>
+    (await createClientExecutor(tx).query(sql)).rows[0]?.[0] as string | undefined
   const writer = (tx: unknown) => (id: string) => ask(tx, `insert into notes values ('${id}')`)
 
   function driver({ user, max = 10 }: { user?: string; max?: number } = {}): Client {
@@ -103,7 +104,7 @@ describe('every entrance', () => {
     async admitAsBefore(tx, grant) {
       const fence = postgresFence()
       const { sql, params } = fence.statement(grant)
-      fence.verify((await executorOf(tx).query(sql, params)).rows)
+      fence.verify((await createClientExecutor(tx).query(sql, params)).rows)
     },
     limits: [
       ["set local lock_timeout = '3s'", /due to lock timeout/],

@@ -3,9 +3,9 @@ import type pg from 'pg'
 import postgres from 'postgres'
 import { describe, expect, it, onTestFinished } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
-import { IDLE_LIMIT } from '../../../../src/fence/waits.js'
+import { IDLE_LIMIT_OPTION } from '../../../../src/fence/lock-wait-monitor.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
-import { guardNew } from '../../../../src/stores/postgres/driver/postgres-js-guard.js'
+import { guardNewTransaction } from '../../../../src/stores/postgres/driver/postgres-js-guard.js'
 import { type FenceEvent, type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { begin, commitAhead, untilBlocked } from '../blocking.js'
@@ -53,7 +53,7 @@ describe.each([
     const { old } = await grants()
     const [blocker, events] = [await withRowLock(old), [] as FenceEvent[]]
     const { pid } = (await blocker.query('select pg_backend_pid() as pid')).rows[0]
-    const options = { concurrent, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT]: 1 }
+    const options = { concurrent, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 1 }
     const admitting = admit(await begin(bench), old, options)
     expect(await untilBlocked(bench, admitting)).toEqual(['transactionid ShareLock'])
     await waitUntil('a report that names the blocker', () =>
@@ -127,6 +127,6 @@ it('without PL/pgSQL, a concurrent check is rejected if a new holder with only t
 it('with postgres.js 3, the guard rejects a new transaction that a commit just ahead of it ends', async () => {
   const sql = postgres(bench.server.url, { max: 1, onnotice() {} })
   onTestFinished(() => sql.end({ timeout: 1 }))
-  const ended = sql.begin((tx) => Promise.all([tx.unsafe('commit').execute(), guardNew(tx as never)]))
+  const ended = sql.begin((tx) => Promise.all([tx.unsafe('commit').execute(), guardNewTransaction(tx as never)]))
   await expect(ended).rejects.toThrow('transaction')
 })

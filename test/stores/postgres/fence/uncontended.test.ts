@@ -3,11 +3,11 @@
 import type pg from 'pg'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { InvalidArgumentError, StaleTokenError } from '../../../../src/core/errors.js'
-import { UNLIMITED } from '../../../../src/fence/responses.js'
-import { FenceWaits } from '../../../../src/fence/waits.js'
+import { LockWaitMonitor } from '../../../../src/fence/lock-wait-monitor.js'
+import { NO_RESPONSE_TIMEOUTS } from '../../../../src/fence/response-timeouts.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
-import { guard } from '../../../../src/stores/postgres/driver/application.js'
-import { FenceChecks } from '../../../../src/stores/postgres/fence/check.js'
+import { guardTransaction } from '../../../../src/stores/postgres/driver/application-transaction.js'
+import { FenceChecker } from '../../../../src/stores/postgres/fence/check.js'
 import { type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
 import { printedWarnings } from '../../../core/printed.js'
 import { PgBouncer, PgpoolII, PostgresServer, waitUntil } from '../../../servers/postgres.js'
@@ -332,12 +332,12 @@ describe('a token that the fence object has admitted before', () => {
     { others: 9_999, statements: 2 },
     { others: 10_000, statements: 3 },
   ])('after $others other resources, a repeated token takes $statements statements', async ({ others, statements }) => {
-    const [grant, checks] = [await remembered(), new FenceChecks('holdfast_fence', new FenceWaits())]
-    const check = { grant, resource: grant.key, isConcurrent: true, isOwn: false, responses: UNLIMITED }
-    checks.remember(check, 'shared')
-    for (let i = 0; i < others; i++) checks.remember({ ...check, resource: String(i) }, 'exclusive')
+    const [grant, checks] = [await remembered(), new FenceChecker('holdfast_fence', new LockWaitMonitor())]
+    const check = { grant, resource: grant.key, isConcurrent: true, isOwn: false, responses: NO_RESPONSE_TIMEOUTS }
+    checks.rememberAdmission(check, 'shared')
+    for (let i = 0; i < others; i++) checks.rememberAdmission({ ...check, resource: String(i) }, 'exclusive')
     const sent: string[] = []
-    await checks.run(await guard(observed(await begin(), (text) => sent.push(text))), check)
+    await checks.run(await guardTransaction(observed(await begin(), (text) => sent.push(text))), check)
     expect(sent).toHaveLength(statements)
   })
 })

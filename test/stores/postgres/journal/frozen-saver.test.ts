@@ -4,7 +4,7 @@ import pg from 'pg'
 import postgres from 'postgres'
 import { afterAll, beforeAll, beforeEach, describe, expect, it, onTestFinished } from 'vitest'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
-import { executorOf } from '../../../../src/stores/postgres/driver/application.js'
+import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import { type PostgresClient, postgresJournal } from '../../../../src/stores/postgres/index.js'
 import { range } from '../../../cache/helpers.js'
 import { PostgresServer, waitUntil } from '../../../servers/postgres.js'
@@ -72,7 +72,7 @@ function saverOn(client: PostgresClient) {
 }
 
 const limitOf = async (client: unknown): Promise<unknown> =>
-  (await executorOf(client as never).query("select current_setting('tcp_user_timeout')")).rows[0]?.[0]
+  (await createClientExecutor(client as never).query("select current_setting('tcp_user_timeout')")).rows[0]?.[0]
 
 describe.each(clientKinds)('with $name', (kind) => {
   // Only Linux has this socket option, and conda-forge's Postgres 12 is built without it. The setting then stays 0.
@@ -97,7 +97,7 @@ describe.each(clientKinds)('with $name', (kind) => {
   it('a save that takes longer than the limit for a frozen saver succeeds', async () => {
     const saver = saverOn(opened(kind, (await shorteningProxy({ freezes: false })).url))
     await saver.append(1, 'value')
-    expect(await saver.save((tx) => executorOf(tx).query('select pg_sleep(0.7)'))).toBe(1)
+    expect(await saver.save((tx) => createClientExecutor(tx).query('select pg_sleep(0.7)'))).toBe(1)
   })
 
   it("the limit for a frozen saver is 30 s, and does not stay on the application's connection", async () => {

@@ -1,6 +1,6 @@
 // A standby must never answer for the journal or the change log: it may lack the newest entries.
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
-import type { ChangeDatabase } from '../../../../src/cache/follow/types.js'
+import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
 import { postgresChanges, postgresJournal } from '../../../../src/stores/postgres/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
@@ -28,7 +28,7 @@ beforeAll(async () => {
   standby = await PostgresServer.start({ standbyOf: { primary, name: 'other' } })
   const pool = pgPool(primary.url)
   await pool.query('create table items (id int)')
-  await (postgresChanges(pool) as ChangeDatabase).open(['items'])
+  await (postgresChanges(pool) as ChangeSourceBackend).open(['items'])
   await journalOn(pool).append(SCOPE, [entry('k', 'old')])
   await waitUntil('the entry on the standby', () =>
     standby.sql('select 1 from holdfast_journal').then(
@@ -63,7 +63,7 @@ it('after a failover, the journal reads from the new primary', async () => {
 })
 
 it('after a failover, the change log is opened on the new primary', async () => {
-  const log = await (postgresChanges(await poolAfterFailover()) as ChangeDatabase).open(['items'])
+  const log = await (postgresChanges(await poolAfterFailover()) as ChangeSourceBackend).open(['items'])
   const position = await log.end()
   await primary.sql('insert into items values (7)')
   expect(await log.read(position)).toMatchObject({ changes: [{ table: 'items', row: { id: 7 } }] })

@@ -2,7 +2,7 @@
 import type pg from 'pg'
 import { expect, it, onTestFinished, vi } from 'vitest'
 import type { PostgresStore } from '../../../../src/stores/postgres/index.js'
-import { Pruning } from '../../../../src/stores/shared/pruning.js'
+import { Pruner } from '../../../../src/stores/shared/pruning.js'
 import { waitUntil } from '../../../servers/postgres.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from '../harness.js'
 
@@ -38,7 +38,7 @@ async function rowsRead(pool: pg.Pool): Promise<number> {
 
 it('no operation scans a table that was analyzed while it was small and has grown since', async () => {
   // Pruning reads the rows of other keys on purpose.
-  const pruning = vi.spyOn(Pruning.prototype, 'countWrite').mockReturnValue()
+  const pruning = vi.spyOn(Pruner.prototype, 'countWrite').mockReturnValue()
   onTestFinished(() => pruning.mockRestore())
   const pool = bench.pool({ max: 1, idleTimeoutMillis: 0 })
   const store = bench.store({}, pool)

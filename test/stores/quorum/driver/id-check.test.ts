@@ -4,7 +4,12 @@ import { runInNewContext } from 'node:vm'
 import { expect, it } from 'vitest'
 import { deferred } from '../../../../src/core/deferred.js'
 import { memoryStore } from '../../../../src/stores/memory/index.js'
-import { type Extension, Node, Servers, TimeLimit } from '../../../../src/stores/quorum/driver/node.js'
+import {
+  QuorumNode,
+  ServerIdRegistry,
+  SharedTimeout,
+  type TimeoutExtension,
+} from '../../../../src/stores/quorum/driver/node.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 
 setFlagsFromString('--expose-gc')
@@ -15,13 +20,18 @@ const TIMEOUT_MS = 100
 function hungNode() {
   const clock = new VirtualClock()
   const id = deferred<string>()
-  const node = new Node({ ...memoryStore({ clock }), serverId: () => id.promise }, 0, clock, new Servers())
+  const node = new QuorumNode(
+    { ...memoryStore({ clock }), serverId: () => id.promise },
+    0,
+    clock,
+    new ServerIdRegistry(),
+  )
   const log: string[] = []
   /** Returns a reference that lives as long as the node keeps the request. */
-  function ask(name: string, extension?: Extension): WeakRef<object> {
+  function ask(name: string, extension?: TimeoutExtension): WeakRef<object> {
     const send = async (): Promise<unknown> => log.push(`${name}: sent`)
-    const limit = new TimeLimit(clock, TIMEOUT_MS, true, extension)
-    node.ask(name, limit, send, { reply: ({ is }) => log.push(`${name}: ${is}`) })
+    const limit = new SharedTimeout(clock, TIMEOUT_MS, true, extension)
+    node.send(name, limit, send, { onReply: ({ is }) => log.push(`${name}: ${is}`) })
     return new WeakRef(send)
   }
   return { clock, log, ask, resume: () => id.resolve('server') }

@@ -1,10 +1,10 @@
 // The quorum's memory of claims stays small, although lost leases are never released.
 import { expect, it } from 'vitest'
-import { Claims } from '../../../../src/stores/quorum/leases/claims.js'
+import { ClaimRegistry } from '../../../../src/stores/quorum/leases/claims.js'
 
 it('a quorum with many claims forgets the expired ones and keeps the others', () => {
-  const claims = new Claims(3)
-  claims.begin('long', { holder: 'a', ttlMs: 60_000 }, 0)
-  for (let nowMs = 0; nowMs < 2_000; nowMs++) claims.begin(`short-${nowMs}`, { holder: 'a', ttlMs: 10 }, nowMs)
+  const claims = new ClaimRegistry(3)
+  claims.getOrCreate('long', { holder: 'a', ttlMs: 60_000 }, 0)
+  for (let nowMs = 0; nowMs < 2_000; nowMs++) claims.getOrCreate(`short-${nowMs}`, { holder: 'a', ttlMs: 10 }, nowMs)
   expect(['long', 'short-0', 'short-1999'].map((id) => claims.get(id) !== undefined)).toEqual([true, false, true])
 })

@@ -1,15 +1,15 @@
 // The pure functions that decide on votes, which the model checker also runs.
 import { describe, expect, it } from 'vitest'
 import type { Refused } from '../../../../src/protocol/contract.js'
-import { Ballots } from '../../../../src/stores/quorum/leases/claims.js'
+import { TokenProposer } from '../../../../src/stores/quorum/leases/claims.js'
 import {
-  isFirst,
-  judge,
-  judgeRenewal,
+  decideAcquire,
+  decideRenewal,
   majorityOf,
-  mergeHeld,
+  mergeRefusals,
   mergeReplaced,
   type Vote,
+  winsSplitVote,
 } from '../../../../src/stores/quorum/leases/vote.js'
 
 const yes = (token: number, replaced?: boolean): Vote => ({
@@ -51,40 +51,40 @@ describe('a majority', () => {
     ['half of four', [yes(5), yes(5), no(4), failed], { is: 'impossible', refused: false }],
     ['two of four refuse', [yes(5), yes(5), no(4), no(4)], { is: 'impossible', refused: true }],
   ])('an acquire is decided by its votes: %s', (_, votes, decision) => {
-    expect(judge(votes, majorityOf(votes.length))).toEqual(decision)
+    expect(decideAcquire(votes, majorityOf(votes.length))).toEqual(decision)
   })
 
   it('a renewal is renewed, lost or undecided', () => {
     const renewed = { is: 'renewed', ttlMs: 9 } as const
     const gone = (reason: 'expired' | 'taken') => ({ is: 'lost', reason }) as const
-    expect(judgeRenewal([renewed, undefined, { ...renewed, ttlMs: 7 }], 2)).toEqual({ is: 'renewed', ttlMs: 7 })
-    expect(judgeRenewal([gone('expired'), gone('taken'), undefined], 2)).toEqual({ is: 'lost', reason: 'taken' })
-    expect(judgeRenewal([renewed, gone('expired'), { is: 'unknown', cause: '' }], 2)).toBeUndefined()
+    expect(decideRenewal([renewed, undefined, { ...renewed, ttlMs: 7 }], 2)).toEqual({ is: 'renewed', ttlMs: 7 })
+    expect(decideRenewal([gone('expired'), gone('taken'), undefined], 2)).toEqual({ is: 'lost', reason: 'taken' })
+    expect(decideRenewal([renewed, gone('expired'), { is: 'unknown', cause: '' }], 2)).toBeUndefined()
   })
 })
 
 describe('a split vote', () => {
   it('the claim with the smallest token keeps its votes', () => {
-    expect(isFirst([yes(3), no(5), no(7)], 2)).toBe(true)
-    expect(isFirst([yes(5), no(3), no(7)], 2)).toBe(false)
+    expect(winsSplitVote([yes(3), no(5), no(7)], 2)).toBe(true)
+    expect(winsSplitVote([yes(5), no(3), no(7)], 2)).toBe(false)
   })
 
   it('exactly one claim stays, also if the tokens are equal or a claim has several', () => {
-    expect([isFirst([yes(5), no(5), open], 2), isFirst([no(5), yes(5), open], 2)]).toEqual([true, false])
-    expect(isFirst([yes(3), yes(9), no(5), no(5), open], 3)).toBe(true)
-    expect(isFirst([no(3), no(9), yes(5), yes(5), open], 3)).toBe(false)
+    expect([winsSplitVote([yes(5), no(5), open], 2), winsSplitVote([no(5), yes(5), open], 2)]).toEqual([true, false])
+    expect(winsSplitVote([yes(3), yes(9), no(5), no(5), open], 3)).toBe(true)
+    expect(winsSplitVote([no(3), no(9), yes(5), yes(5), open], 3)).toBe(false)
   })
 
   it('a claim withdraws if it has no vote, meets a majority, or cannot win', () => {
-    expect(isFirst([no(5), no(7), failed], 2)).toBe(false)
-    expect(isFirst([yes(3), no(5), no(5)], 2)).toBe(false)
-    expect(isFirst([yes(3), no(5, 1, 'ended'), failed], 2)).toBe(false)
+    expect(winsSplitVote([no(5), no(7), failed], 2)).toBe(false)
+    expect(winsSplitVote([yes(3), no(5), no(5)], 2)).toBe(false)
+    expect(winsSplitVote([yes(3), no(5, 1, 'ended'), failed], 2)).toBe(false)
   })
 })
 
 describe('refusals', () => {
   it('a merged refusal lasts until a majority of nodes is free', () => {
-    expect(mergeHeld([no(5, 100), no(7, 300), no(5, 200)], 2)).toEqual({
+    expect(mergeRefusals([no(5, 100), no(7, 300), no(5, 200)], 2)).toEqual({
       is: 'held',
       because: 'held',
       holder: 'x',
@@ -102,19 +102,19 @@ describe('refusals', () => {
 
 describe('ballots', () => {
   it('ballots follow the wall clock, and exceed the last token of the key', () => {
-    const ballots = new Ballots()
-    expect(ballots.next('k', 1_000, 0.5)).toBe(1_000_500)
-    ballots.saw('k', 2_000_000)
-    ballots.saw('k', 1)
-    expect(ballots.next('k', 1_000, 0.5)).toBe(2_000_001)
-    expect(ballots.next('other', 1_000, 0)).toBe(1_000_000)
-    ballots.saw('k', Number.MAX_SAFE_INTEGER)
-    expect(ballots.next('k', 1_000, 0)).toBe(Number.MAX_SAFE_INTEGER)
+    const ballots = new TokenProposer()
+    expect(ballots.propose('k', 1_000, 0.5)).toBe(1_000_500)
+    ballots.observe('k', 2_000_000)
+    ballots.observe('k', 1)
+    expect(ballots.propose('k', 1_000, 0.5)).toBe(2_000_001)
+    expect(ballots.propose('other', 1_000, 0)).toBe(1_000_000)
+    ballots.observe('k', Number.MAX_SAFE_INTEGER)
+    expect(ballots.propose('k', 1_000, 0)).toBe(Number.MAX_SAFE_INTEGER)
   })
 
   it('the last token is remembered for a thousand keys', () => {
-    const ballots = new Ballots()
-    for (let i = 0; i <= 1_000; i++) ballots.saw(`k${i}`, 9)
-    expect([ballots.last('k0'), ballots.last('k1'), ballots.last('k1000')]).toEqual([0, 9, 9])
+    const ballots = new TokenProposer()
+    for (let i = 0; i <= 1_000; i++) ballots.observe(`k${i}`, 9)
+    expect([ballots.highestSeen('k0'), ballots.highestSeen('k1'), ballots.highestSeen('k1000')]).toEqual([0, 9, 9])
   })
 })

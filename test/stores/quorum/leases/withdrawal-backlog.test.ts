@@ -1,9 +1,9 @@
 // A hung node gets more withdrawals than can time out in their minute, in virtual time.
 import { expect, it } from 'vitest'
 import { memoryStore } from '../../../../src/stores/memory/index.js'
-import { Node, Servers } from '../../../../src/stores/quorum/driver/node.js'
-import { idOf } from '../../../../src/stores/quorum/leases/claims.js'
-import { Withdrawals } from '../../../../src/stores/quorum/leases/withdrawals.js'
+import { QuorumNode, ServerIdRegistry } from '../../../../src/stores/quorum/driver/node.js'
+import { toClaimId } from '../../../../src/stores/quorum/leases/claims.js'
+import { WithdrawalQueue } from '../../../../src/stores/quorum/leases/withdrawals.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { seededRandom } from '../../../../src/testing/random.js'
 
@@ -20,10 +20,19 @@ function backlog(hangMs: number) {
       confirmed.add(key)
       clock.setTimer(2_000, resolve)
     })
-  const node = new Node({ ...memoryStore({ clock }), serverId: async () => 'id', withdraw }, 0, clock, new Servers())
-  const withdrawals = new Withdrawals([node], clock, seededRandom(1), TIMEOUT_MS)
-  for (const key of KEYS) withdrawals.add(key, 'claim', [0], 0)
-  return { clock, confirmed, pending: () => KEYS.filter((key) => withdrawals.of(idOf(key, 'claim'))).length }
+  const node = new QuorumNode(
+    { ...memoryStore({ clock }), serverId: async () => 'id', withdraw },
+    0,
+    clock,
+    new ServerIdRegistry(),
+  )
+  const withdrawals = new WithdrawalQueue([node], clock, seededRandom(1), TIMEOUT_MS)
+  for (const key of KEYS) withdrawals.enqueue(key, 'claim', [0], 0)
+  return {
+    clock,
+    confirmed,
+    pending: () => KEYS.filter((key) => withdrawals.pendingNodes(toClaimId(key, 'claim'))).length,
+  }
 }
 
 it('the withdrawals for a hung node leave the memory after their minute, even if they never had their turn', async () => {

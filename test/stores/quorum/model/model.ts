@@ -6,13 +6,13 @@
 import type { Granted, RenewOutcome } from '../../../../src/protocol/contract.js'
 import * as protocol from '../../../../src/protocol/protocol.js'
 import {
-  count,
-  isFirst,
+  countVotes,
+  decideAcquire,
+  decideRenewal,
   isHeldByAnother,
-  judge,
-  judgeRenewal,
   majorityOf,
   type Vote,
+  winsSplitVote,
 } from '../../../../src/stores/quorum/leases/vote.js'
 import type { Model } from '../../../protocol/model/explorer.js'
 import { NOW, plain, rules, textOf, tick, unknown } from '../../../protocol/model/key-store.js'
@@ -230,9 +230,9 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
   function look(state: State, c: number, broken: (rule: Rule, why: string) => void): State {
     const client = state.clients[c] as Client
     const votes = state.columns.map((column) => column.votes[c] as Vote)
-    let decision = judge(votes, majority)
+    let decision = decideAcquire(votes, majority)
     if (decision.is === 'raise' && !on('writesBack')) decision = { is: 'granted', token: decision.token }
-    if (!on('waitsForPendingVotes') && count(votes, 'held') > scope.nodes - majority)
+    if (!on('waitsForPendingVotes') && countVotes(votes, 'held') > scope.nodes - majority)
       decision = { is: 'impossible', refused: true }
     if (decision.is === 'open') return state
     if (decision.is === 'raise') {
@@ -253,7 +253,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
       if (client.left === 0) return giveUp(counted, c)
       return setClient(counted, c, { is: 'held', token })
     }
-    if (client.repeats > 0 && isFirst(votes, majority)) {
+    if (client.repeats > 0 && winsSplitVote(votes, majority)) {
       const again = message({ kind: 'acquire', client: c, claim: client.claim, n: client.n, floor: client.ballot })
       return setClient(
         mapColumns(state, (column) => {
@@ -324,7 +324,7 @@ export function quorumModel(scope: Scope, off: readonly Guard[] = []): Model<Sta
     if (client.confirmed)
       return { ...updated, columns: updated.columns.map((column, i) => (i === index ? heal(column) : column)) }
     if (client.renewing === 0) return updated
-    const decision = judgeRenewal(
+    const decision = decideRenewal(
       updated.columns.map((column) => column.renewals[c]),
       majority,
     )

@@ -2,8 +2,8 @@
 import { Redis } from 'ioredis'
 import { createClient } from 'redis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
-import type { Backend } from '../../../../src/cache/backend/contract.js'
-import { REFRESH_MS, TRUST_MS } from '../../../../src/cache/time.js'
+import type { CacheBackend } from '../../../../src/cache/backend/contract.js'
+import { STATUS_REFRESH_MS, STATUS_TRUST_MS } from '../../../../src/cache/time.js'
 import {
   type RedisClient,
   type RedisConnection,
@@ -31,15 +31,17 @@ afterAll(() => Promise.all([old, promoted, cluster].map((servers) => servers?.st
 function open({ client, close }: { client: RedisClient | RedisConnection; close(): Promise<void> | void }) {
   onTestFinished(close)
   const clock = new VirtualClock()
-  const store = redisCacheStore(client, { prefix: expect.getState().currentTestName?.slice(0, 100) ?? '' }) as Backend
+  const store = redisCacheStore(client, {
+    prefix: expect.getState().currentTestName?.slice(0, 100) ?? '',
+  }) as CacheBackend
   const status = vi.spyOn(store, 'status')
   /** Lets one status check become due, and waits for its response. */
   const tick = async (): Promise<void> => {
-    await clock.advance(REFRESH_MS)
+    await clock.advance(STATUS_REFRESH_MS)
     await Promise.allSettled(status.mock.results.map(({ value }) => value))
   }
   const becomeIdle = async (): Promise<void> => {
-    for (const _ of range(40_000 / REFRESH_MS)) await tick()
+    for (const _ of range(40_000 / STATUS_REFRESH_MS)) await tick()
     status.mockClear()
   }
   const statuses = () => status.mock.settledResults.flatMap((one) => (one.type === 'fulfilled' ? [one.value] : []))
@@ -84,7 +86,7 @@ it.each([...clientKinds, ...connections])(
     address.failOver()
     await waitUntil('the new value', async () => {
       await writer.tick()
-      reader.clock.block(TRUST_MS)
+      reader.clock.block(STATUS_TRUST_MS)
       return (await versionOf(rows.get(1))) === 2
     })
     expect(writer.clock.keepsAlive).toBe(false)
@@ -164,7 +166,7 @@ it('one failover with twelve busy namespaces prints no warning', async () => {
   await readAll()
   address.failOver()
   await waitUntil('the broken connection', () => link.breaks > 0)
-  clock.block(TRUST_MS)
+  clock.block(STATUS_TRUST_MS)
   await readAll()
   expect(statuses().filter(({ hasCleared }) => hasCleared).length).toBeGreaterThan(10)
   expect(printed).toEqual([])

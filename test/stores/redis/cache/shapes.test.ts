@@ -2,8 +2,8 @@
 import { randomUUID } from 'node:crypto'
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
-import type { Backend } from '../../../../src/cache/backend/contract.js'
-import { entryOfShape, formatEntry } from '../../../../src/cache/backend/entry.js'
+import type { CacheBackend } from '../../../../src/cache/backend/contract.js'
+import { formatEntry, parseEntryForShape } from '../../../../src/cache/backend/entry.js'
 import { MemoryCacheStore } from '../../../../src/cache/backend/memory-store.js'
 import { MemoryBudget } from '../../../../src/cache/local/memory-budget.js'
 import { systemClock } from '../../../../src/core/clock.js'
@@ -27,8 +27,8 @@ const typesOf = (build: number) => ({
   [`URL${build}`]: { class: URL, encode: String, decode: (text: string) => new URL(text) },
 })
 
-describe.each<[string, () => Backend]>([
-  ['Redis', () => redisCacheStore(client, { prefix: randomUUID() }) as Backend],
+describe.each<[string, () => CacheBackend]>([
+  ['Redis', () => redisCacheStore(client, { prefix: randomUUID() }) as CacheBackend],
   ['memory', () => new MemoryCacheStore(systemClock, new MemoryBudget(2 ** 26))],
 ])('in %s', (_, newStore) => {
   it.each(['shapeVersion', 'types'])(
@@ -89,7 +89,7 @@ describe.each<[string, () => Backend]>([
     await waitUntil('the expiry', async () => (await store.status([])).nowMs > expiresAtMs)
     const kept = async (...shapes: string[]) => {
       const text = await stored()
-      return shapes.filter((shape) => entryOfShape(text, shape))
+      return shapes.filter((shape) => parseEntryForShape(text, shape))
     }
     await fill('v2')
     expect(await kept('v1&f', 'brief', 'v2')).toEqual(['v1&f', 'v2'])

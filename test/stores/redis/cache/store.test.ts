@@ -1,9 +1,9 @@
 // The cache on a real Redis that is killed, frozen, full or failed over; and what it sends to Redis and keeps there.
 import { Cluster, type Redis } from 'ioredis'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
-import type { Backend } from '../../../../src/cache/backend/contract.js'
+import type { CacheBackend } from '../../../../src/cache/backend/contract.js'
 import type { CacheOptions } from '../../../../src/cache/index.js'
-import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisCacheStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
@@ -24,7 +24,7 @@ async function started<Server extends { stop(): Promise<void> }>(starting: Promi
 async function open(connecting: Promise<Connected>, options: CacheOptions = {}, table = new Table()) {
   const { client, close } = await connecting
   onTestFinished(close)
-  const store = redisCacheStore(client) as Backend
+  const store = redisCacheStore(client) as CacheBackend
   const cache = openCache({ store, ...options })
   const settings = { load: table.load, ttlMs: 600_000, loadTimeoutMs: 15_000 }
   const rows = cache.namespace('rows', settings)
@@ -134,7 +134,7 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
 
   async function inCluster() {
     const cluster = await started(RedisCluster.start({ replicas: true }))
-    return { servers: cluster, ...(await cluster.shardOf(slotOf(ENTRY))), connecting: kind.cluster(cluster) }
+    return { servers: cluster, ...(await cluster.shardOf(hashSlot(ENTRY))), connecting: kind.cluster(cluster) }
   }
 
   async function throughSentinel() {

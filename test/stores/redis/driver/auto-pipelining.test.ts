@@ -4,8 +4,8 @@ import { Cluster as Cluster6 } from 'ioredis'
 import { Cluster as Cluster5 } from 'ioredis5'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
-import { driverOf } from '../../../../src/stores/redis/driver/client.js'
-import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { createDriver } from '../../../../src/stores/redis/driver/client.js'
+import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisCacheStore, redisStore } from '../../../../src/stores/redis/index.js'
 import { RedisCluster } from '../../../servers/redis.js'
 import { fresh, granted, grantOf, HOUR_MS } from '../harness.js'
@@ -39,7 +39,7 @@ describe.each([
       expect(results).toEqual(keys.map(() => ({ is: 'released' })))
     }
     await useAll()
-    await cluster.moveSlot(slotOf(`holdfast:${keys[0]}`), useAll)
+    await cluster.moveSlot(hashSlot(`holdfast:${keys[0]}`), useAll)
     await useAll()
     await store.close()
   })
@@ -51,7 +51,7 @@ describe.each([
     const keys = manyKeys()
     const readAll = async () => expect(await Promise.all(keys.map((key) => rows.get(key)))).toEqual(keys)
     await readAll()
-    await cluster.moveSlot(slotOf(`{rows:${keys[0]}}`), readAll)
+    await cluster.moveSlot(hashSlot(`{rows:${keys[0]}}`), readAll)
     expect(rows.stats.loads).toBe(keys.length)
     await Promise.all(keys.map((key) => rows.invalidate(key)))
     await readAll()
@@ -62,7 +62,7 @@ describe.each([
 
   it('with auto-pipelining, a rejected command fails alone, and its neighbors run exactly once', async () => {
     const client = connect()
-    const driver = driverOf(client)
+    const driver = createDriver(client)
     const key = fresh()
     await client.set(key, '0')
     const results = await Promise.allSettled([

@@ -1,7 +1,7 @@
 // A blocked event loop looks like a silent connection. This test has its own file, because it blocks its worker.
 import { expect, it } from 'vitest'
 import { redisStore } from '../../../../src/stores/redis/index.js'
-import { SILENCE_MS } from '../../../../src/stores/shared/replaceable.js'
+import { UNRESPONSIVE_AFTER_MS } from '../../../../src/stores/shared/connection-replacer.js'
 import { clientKind } from '../clients.js'
 import { granted, grantOf, HOUR_MS } from '../harness.js'
 import { connectionOf, startServer } from './recovery.js'
@@ -25,7 +25,7 @@ it('renewals that are in flight while a job blocks the event loop for six second
     const renewals = Promise.all(holders.map((renew) => renew()))
     await nextTurn() // The store sends its batch.
     await nextTurn() // node-redis writes it.
-    block(SILENCE_MS + 1_000)
+    block(UNRESPONSIVE_AFTER_MS + 1_000)
     expect((await renewals).flat()).toMatchObject([{ is: 'renewed' }, { is: 'renewed' }])
   }
 })

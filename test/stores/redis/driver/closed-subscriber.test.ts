@@ -4,7 +4,7 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import type { Socket } from 'node:net'
 import { expect, it } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
-import { driverOf } from '../../../../src/stores/redis/driver/client.js'
+import { createDriver } from '../../../../src/stores/redis/driver/client.js'
 import { cli, isRedis6, RedisServer } from '../../../servers/redis.js'
 import { clientKind } from '../clients.js'
 import { quiet, started } from './recovery.js'
@@ -20,7 +20,7 @@ it.skipIf(await isRedis6())(
     test.onTestFinished(() => void unsubscribe('net.client.socket', onSocket))
     const { client, close } = await clientKind('ioredis 5').cluster({ ports: [server.port] })
     test.onTestFinished(close)
-    const subscriber = driverOf(client).subscriber(true, { onMessage: quiet, onUp: quiet })
+    const subscriber = createDriver(client).subscriber(true, { onMessage: quiet, onUp: quiet })
     await subscriber.subscribe('key')
     const [, port] = / addr=\S+:(\d+) /.exec(await cli(server.port, 'client', 'list', 'type', 'pubsub')) ?? []
     const socket = sockets.find(({ localPort }) => localPort === Number(port))

@@ -3,8 +3,8 @@
 // slots.
 import { Cluster, type Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
-import { BATCH_MAX } from '../../../../src/cache/backend/batches.js'
-import type { Backend, Invalidation } from '../../../../src/cache/backend/contract.js'
+import { NAMES_PER_CALL_MAX } from '../../../../src/cache/backend/batches.js'
+import type { CacheBackend, Invalidation } from '../../../../src/cache/backend/contract.js'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import {
   type RedisClient,
@@ -117,7 +117,7 @@ describe('the limit of 3,999 arguments that ElastiCache Serverless has', () => {
     onTestFinished(close)
     const sizes: number[] = []
     const measured = intercepting(client as Redis, 'call', (...command) => sizes.push(command.length))
-    return { store: redisCacheStore(measured, { prefix }) as Backend, largest: () => Math.max(...sizes) }
+    return { store: redisCacheStore(measured, { prefix }) as CacheBackend, largest: () => Math.max(...sizes) }
   }
 
   it('a cache reads and invalidates 4,200 tags on a Cluster within the limit of arguments', async () => {
@@ -134,7 +134,7 @@ describe('the limit of 3,999 arguments that ElastiCache Serverless has', () => {
 
   it('each operation of a cache on a full batch in one slot stays within the limit of arguments', async () => {
     const { store, largest } = await measuredStore(`{${fresh('cache')}}:`)
-    const names = range(BATCH_MAX).map((id) => `{rows:${id}}`)
+    const names = range(NAMES_PER_CALL_MAX).map((id) => `{rows:${id}}`)
     const offer = { kind: 'replace', shape: 'v1', version: '1', tags: [], ttlMs: HOUR_MS, payload: '1' } as const
     const offers = names.map((name): Invalidation => ({ ...offer, name }))
     // This call comes first, when the store has yet to learn that the server is a Cluster.
@@ -186,7 +186,7 @@ describe('a user who may not run some commands', () => {
   it("without CLUSTER INFO, the cache's store reports no epoch instead of failing", async () => {
     const { client, close } = await clientKind('ioredis 6').standalone(server.port, await userWithout('cluster|info'))
     onTestFinished(close)
-    const store = redisCacheStore(client) as Backend
+    const store = redisCacheStore(client) as CacheBackend
     await store.read(['a'])
     expect(await store.clusterEpoch()).toBe('')
   })

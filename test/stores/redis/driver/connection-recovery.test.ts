@@ -6,9 +6,9 @@ import { systemClock } from '../../../../src/core/clock.js'
 import { once } from '../../../../src/idempotency/index.js'
 import { createLeases } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
-import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { type RedisConnection, redisCacheStore, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
-import { SILENCE_MS } from '../../../../src/stores/shared/replaceable.js'
+import { UNRESPONSIVE_AFTER_MS } from '../../../../src/stores/shared/connection-replacer.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { freePort } from '../../../servers/ports.js'
 import { cli, RedisCluster, RedisReplication, type RedisServer, waitUntil } from '../../../servers/redis.js'
@@ -180,7 +180,11 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
 
   it.for(LIBRARIES)('%s: a large result whose upload takes over 5 seconds is sent once', async (name, test) => {
     const result = 'x'.repeat(900_000)
-    const uplink = await slowUplink((await startServer(test)).port, result.length / (SILENCE_MS / 1_000 + 1), test)
+    const uplink = await slowUplink(
+      (await startServer(test)).port,
+      result.length / (UNRESPONSIVE_AFTER_MS / 1_000 + 1),
+      test,
+    )
     const storeRedis = connectionTo(name, uplink.port, test)
     const records = redisRecords(storeRedis)
     const options = { fingerprint: 'same', callTimeoutMs: RESUME_MS, ttlMs: HOUR_MS }
@@ -208,7 +212,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
 
   it.for(LIBRARIES)('%s: in a Cluster, all features resume after the host of a primary is lost', async (name, test) => {
     const cluster = await started(RedisCluster.start({ replicas: true }), test)
-    const { node, replica } = await cluster.shardOf(slotOf('{lost}'))
+    const { node, replica } = await cluster.shardOf(hashSlot('{lost}'))
     const work = allFeaturesOn(
       connectionOf(() => clientKind(name).create.cluster(cluster), test),
       test,

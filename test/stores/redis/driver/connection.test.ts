@@ -7,7 +7,7 @@ import { type CacheEvent, createCache } from '../../../../src/cache/index.js'
 import { systemClock } from '../../../../src/core/clock.js'
 import { once } from '../../../../src/idempotency/index.js'
 import { createLeases } from '../../../../src/index.js'
-import { takeOver } from '../../../../src/stores/redis/driver/created-client.js'
+import { manageClient } from '../../../../src/stores/redis/driver/managed-client.js'
 import {
   type RedisClient,
   redisCacheStore,
@@ -122,7 +122,7 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
   it('node-redis: a second wait for the first connection does not connect the client again', async (test) => {
     const client = createClient({ url: `redis://127.0.0.1:${(await startServer(test)).port}` })
     const connect = vi.spyOn(client, 'connect')
-    const created = takeOver(client, { onError: quiet, onReady: quiet })
+    const created = manageClient(client, { onError: quiet, onReady: quiet })
     test.onTestFinished(() => created.close())
     await Promise.all([created.connect(), created.connect()])
     test.expect(connect).toHaveBeenCalledOnce()

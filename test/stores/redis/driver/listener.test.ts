@@ -3,11 +3,11 @@
 import type { EventEmitter } from 'node:events'
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
-import { driverOf } from '../../../../src/stores/redis/driver/client.js'
+import { createDriver } from '../../../../src/stores/redis/driver/client.js'
 import type { SubscriberEvents } from '../../../../src/stores/redis/driver/driver.js'
-import { joinListener } from '../../../../src/stores/redis/driver/listener.js'
+import { listenOnSharedConnection } from '../../../../src/stores/redis/driver/listener.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
-import { FIRST_RESPONSE_MS } from '../../../../src/stores/shared/replaceable.js'
+import { FIRST_RESPONSE_TIMEOUT_MS } from '../../../../src/stores/shared/connection-replacer.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import {
@@ -211,7 +211,7 @@ describe.each(everyRoute)('%s, %s: the connection for wake-ups', (kind, topology
 it.each(clientKinds)('$name: in a Cluster, a subscriber without sharding reports each reconnection', async (kind) => {
   const { client } = bench.closing(await kind.cluster(cluster))
   const onUp = vi.fn()
-  const subscriber = driverOf(client).subscriber(false, { onUp, onMessage() {} })
+  const subscriber = createDriver(client).subscriber(false, { onUp, onMessage() {} })
   onTestFinished(() => subscriber.close())
   for (const channel of [fresh(), fresh()]) {
     await subscriber.subscribe(channel)
@@ -251,7 +251,7 @@ describe.each(clientKinds)('$name: two stores on one client', ({ name }) => {
     await other.store.inspect('checked')
     one.each((proxy) => proxy.halfOpen('server'))
     other.watch(fresh(), 'a')
-    await clock.advance(FIRST_RESPONSE_MS)
+    await clock.advance(FIRST_RESPONSE_TIMEOUT_MS)
     await other.comes('a wake-up by a new connection', () => other.wakeUps > 0, 5)
     expect(one.count('accepted')).toBe(2)
     await one.store.close()
@@ -383,8 +383,8 @@ it('a replaced connection that comes up late, and a second close of one store, d
     return { subscribe: async () => {}, unsubscribe: async () => {}, close() {} }
   }
   const [client, onUp] = [{}, vi.fn()]
-  const leaving = joinListener(client, open, { onUp() {}, onMessage() {} })
-  joinListener(client, open, { onUp, onMessage() {} })
+  const leaving = listenOnSharedConnection(client, open, { onUp() {}, onMessage() {} })
+  listenOnSharedConnection(client, open, { onUp, onMessage() {} })
   leaving.close(true)
   leaving.close(true)
   for (const events of opened) events.onUp()
@@ -397,7 +397,7 @@ it('node-redis through Sentinel subscribes again after a refusal, and not when o
   const { client, close } = await clientKind('node-redis 6').sentinel(replication)
   onTestFinished(close)
   const [port, events] = [await replication.primary(), { onUp: vi.fn(), onMessage: vi.fn() }]
-  const subscriber = driverOf(client).subscriber(false, events)
+  const subscriber = createDriver(client).subscriber(false, events)
   onTestFinished(() => subscriber.close())
   await cli(port, 'acl', 'setuser', 'default', 'resetchannels', '&__sentinel__:hello')
   await expect(subscriber.subscribe('news')).rejects.toThrow('NOPERM')

@@ -4,7 +4,7 @@ import { describe, it, type TestContext, vi } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { deferred } from '../../../../src/core/deferred.js'
 import { redisFence, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
-import { FIRST_RESPONSE_MS } from '../../../../src/stores/shared/replaceable.js'
+import { FIRST_RESPONSE_TIMEOUT_MS } from '../../../../src/stores/shared/connection-replacer.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { cli, waitUntil } from '../../../servers/redis.js'
 import { grantOf, request } from '../harness.js'
@@ -53,7 +53,7 @@ describe.concurrent('the check of the server', { timeout: 2 * RESUME_MS }, () =>
     const connects = vi.spyOn(client, 'duplicate')
     await loseFirstCommand(() => store.watch('key', { claim: 'a', signal: test.signal })[Symbol.asyncIterator]().next())
     await waitUntil('the connection for wake-ups', async () => {
-      await clock.advance(FIRST_RESPONSE_MS / 4)
+      await clock.advance(FIRST_RESPONSE_TIMEOUT_MS / 4)
       return connects.mock.calls.length > 0
     })
     await waitUntil('the subscription', async () => (await cli(server.port, 'pubsub', 'channels')) === 'holdfast:key')

@@ -4,7 +4,7 @@ import { Cluster as Cluster5 } from 'ioredis5'
 import { createCluster } from 'redis'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
-import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { type RedisClient, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
 import { A_WEEK, grantAt, OLD } from '../../../fence/prune-cases.js'
 import { cli, RedisCluster, RedisServer, waitUntil } from '../../../servers/redis.js'
@@ -124,7 +124,7 @@ describe('a client that knows the replicas', () => {
     const store = redisStore(client)
     await acquireAll(client, prefix)
     expect(await countListed(store, prefix)).toBe(COUNT)
-    const ownReplicas = await cli(first, 'cluster', 'replicas', (await cluster.ownerOf(slotOf(prefix))).id)
+    const ownReplicas = await cli(first, 'cluster', 'replicas', (await cluster.ownerOf(hashSlot(prefix))).id)
     for (const { port } of [...cluster.nodes, ...cluster.replicas]) {
       if (!ownReplicas.includes(`:${port}@`)) await dropNode(client, port)
     }
@@ -168,7 +168,7 @@ it('a listing includes a shard that is newer than its client, and fails while th
 
   const added = await RedisServer.start('--cluster-enabled', 'yes')
   onTestFinished(() => added.stop())
-  const [id, slot] = [await cli(added.port, 'cluster', 'myid'), String(slotOf('new:added'))]
+  const [id, slot] = [await cli(added.port, 'cluster', 'myid'), String(hashSlot('new:added'))]
   await onMasters('flushall') // only an empty slot can change its owner without a migration
   await onMasters('cluster', 'meet', HOST, String(added.port))
   await waitUntil('the new node', async () => (await cli(added.port, 'cluster', 'info')).includes('state:ok'))

@@ -2,7 +2,7 @@
 import type { Redis } from 'ioredis'
 import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
-import { driverOf } from '../../../../src/stores/redis/driver/client.js'
+import { createDriver } from '../../../../src/stores/redis/driver/client.js'
 import {
   type RedisClient,
   redisCacheStore,
@@ -65,7 +65,7 @@ it.for([
   async ([name, mode]) => {
     const sharded = mode === 'sharded'
     const onUp = vi.fn()
-    const subscriber = driverOf(await clusterClient(name)).subscriber(sharded, { onUp, onMessage() {} })
+    const subscriber = createDriver(await clusterClient(name)).subscriber(sharded, { onUp, onMessage() {} })
     onTestFinished(() => subscriber.close())
     await subscriber.subscribe('channel')
     onUp.mockClear()
@@ -80,7 +80,7 @@ it('with node-redis 4.0, a subscriber that is closed while its server is down st
   await server.kill()
   const client = older<NodeRedis>('redis').createClient({ socket: { ...seed(), port: server.port } })
   const duplicate = vi.spyOn(client, 'duplicate')
-  const subscriber = driverOf(client).subscriber(false, { onUp() {}, onMessage() {} })
+  const subscriber = createDriver(client).subscriber(false, { onUp() {}, onMessage() {} })
   subscriber.close()
   await expect.poll(() => duplicate.mock.results[0]?.value.isOpen).toBe(false)
 })

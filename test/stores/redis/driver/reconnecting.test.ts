@@ -3,7 +3,7 @@
 import { Redis, type RedisOptions } from 'ioredis'
 import { createClient } from 'redis'
 import { describe, it, type TestContext, vi } from 'vitest'
-import type { Backend } from '../../../../src/cache/backend/contract.js'
+import type { CacheBackend } from '../../../../src/cache/backend/contract.js'
 import { createLeases } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { type RedisClient, redisCacheStore, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
@@ -55,7 +55,7 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     await address.failOver()
     const remedy = /pass redisConnection.*MOVED/
     test.expect(await messageOfFailure(lockerOn(store, test, 10_000))).toMatch(remedy)
-    const cacheStore = redisCacheStore(client) as Backend
+    const cacheStore = redisCacheStore(client) as CacheBackend
     test.expect(await messageOfFailure(() => cacheStore.read(['name']))).toMatch(remedy)
   })
 

@@ -5,7 +5,7 @@ import { afterEach, describe, expect, it } from 'vitest'
 import { LeaseHeldError, StoreError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
-import { failure } from '../../../../src/stores/redis/driver/failure.js'
+import { toStoreError } from '../../../../src/stores/redis/driver/failure.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { cli, isRedis6, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { type ClientKind, clientKinds } from '../clients.js'
@@ -56,7 +56,7 @@ it('a right that is missing within a script is recognised on Redis 7.0, on Redis
     "ERR ACL failure in script: User u has no permissions to run the 'time' command script: 104ae65d, on @user_script:1.",
   ]) {
     const expected = { outcome: 'none', permanent: true, message: expect.stringContaining('the ACL needs +evalsha') }
-    expect(failure(new Error(said), 'an acquire')).toMatchObject(expected)
+    expect(toStoreError(new Error(said), 'an acquire')).toMatchObject(expected)
   }
 })
 

@@ -2,7 +2,7 @@
 // tag in the prefix, a batch has keys of one server only.
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
-import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { type RedisClient, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { asks } from '../../../idempotency/record-cases.js'
 import { RedisServer } from '../../../servers/redis.js'
@@ -26,7 +26,7 @@ function sharding(): RedisClient {
     async call(name, ...args) {
       if (name === 'info') throw new Error("ERR unknown command 'info'")
       const key = args[name.startsWith('eval') ? 2 : 0] ?? ''
-      return (shards[slotOf(key) % shards.length] as Redis).call(name, ...args)
+      return (shards[hashSlot(key) % shards.length] as Redis).call(name, ...args)
     },
   }
 }

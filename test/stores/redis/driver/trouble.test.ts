@@ -6,7 +6,7 @@ import { describe, expect, it } from 'vitest'
 import { exponential } from '../../../../src/client/retry.js'
 import type { LeaseEvent } from '../../../../src/core/events.js'
 import { createLeases } from '../../../../src/index.js'
-import { failure } from '../../../../src/stores/redis/driver/failure.js'
+import { toStoreError } from '../../../../src/stores/redis/driver/failure.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { freePort } from '../../../servers/ports.js'
@@ -172,7 +172,7 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
     ['MOVED 3999 127.0.0.1:6381', false],
     ['Connection is closed.', false],
   ])('is the error permanent? %s', (said, permanent) => {
-    expect(failure(new Error(said), 'an acquire')).toMatchObject({ permanent })
+    expect(toStoreError(new Error(said), 'an acquire')).toMatchObject({ permanent })
   })
 })
 

@@ -7,7 +7,12 @@ import type { AcquireRequest, LeaseStore } from '../../../../src/protocol/contra
 import * as protocol from '../../../../src/protocol/protocol.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { encodeAcquireOptions } from '../../../../src/stores/redis/leases/calls.js'
-import { readAcquire, readRecord, readRelease, readRenew } from '../../../../src/stores/redis/leases/reply.js'
+import {
+  parseAcquireReply,
+  parseLeaseRecord,
+  parseReleaseReply,
+  parseRenewReply,
+} from '../../../../src/stores/redis/leases/reply.js'
 import { cli } from '../../../servers/redis.js'
 import { sameAsProtocol } from '../../shared/histories.js'
 import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
@@ -35,15 +40,15 @@ function olderStore(redis: Redis): Store {
     async acquire(asked) {
       const { key, claim, holder, ttlMs } = asked
       const args = [holder, ttlMs, 2 * ttlMs, asked.queue?.pollMs ?? 0, claim, encodeAcquireOptions(asked)]
-      return readAcquire(await run('acquire', key, ...args), key, ttlMs)
+      return parseAcquireReply(await run('acquire', key, ...args), key, ttlMs)
     },
     renew: (leases) =>
       Promise.all(
-        leases.map(async (one) => readRenew(await run('renew', one.key, one.ttlMs, HOUR_MS, one.claim), one)),
+        leases.map(async (one) => parseRenewReply(await run('renew', one.key, one.ttlMs, HOUR_MS, one.claim), one)),
       ),
-    release: async (grant) => readRelease(await run('release', grant.key, grant.claim), grant),
+    release: async (grant) => parseReleaseReply(await run('release', grant.key, grant.claim), grant),
     withdraw: async (key, claim) => void (await run('withdraw', key, claim)),
-    inspect: async (key) => readRecord(((await run('inspect', key)) as unknown[])[0], key),
+    inspect: async (key) => parseLeaseRecord(((await run('inspect', key)) as unknown[])[0], key),
   }
 }
 
@@ -83,14 +88,14 @@ describe('an indexed record', () => {
     listener.on('pmessage', (_pattern, _channel, message: string) => woken.add(message.slice('!0 '.length)))
     await listener.psubscribe('holdfast:*')
     const rules = { nextToken: protocol.counterToken, endedRetentionMs: 60_000 }
-    let [state, nowMs, claims, indexedSteps] = [protocol.unknownKey(), 1, 0, 0]
+    let [state, nowMs, claims, indexedSteps] = [protocol.emptyKeyState(), 1, 0, 0]
     const asks = new Map<string, AcquireRequest>()
     const dice = fc.sample(fc.noBias(fc.tuple(fc.nat(199), fc.nat(9_999))), {
       seed: 1,
       numRuns: SOAK ? 30_000 : 1_500,
     })
 
-    async function check<Answer>(step: protocol.Step<Answer>, answering: Promise<unknown>) {
+    async function check<Answer>(step: protocol.KeyTransition<Answer>, answering: Promise<unknown>) {
       const coarse = (answer: unknown) =>
         JSON.parse(
           JSON.stringify(answer ?? null, (name, value) =>

@@ -3,7 +3,7 @@ import type { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { createLeases } from '../../../../src/index.js'
-import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { asks } from '../../../idempotency/record-cases.js'
 import { cli, RedisCluster, RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
@@ -266,7 +266,7 @@ describe('a Cluster with replicas', () => {
       expect(await granted(store, key, 'a')).toBe(token)
       await granted(store, fresh(), 'a')
     }
-    await cluster.moveSlot(slotOf(prefix), works) // the key has moved, its slot has not: ASK
+    await cluster.moveSlot(hashSlot(prefix), works) // the key has moved, its slot has not: ASK
     await works() // MOVED
     await close()
   })

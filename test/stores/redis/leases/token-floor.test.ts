@@ -3,9 +3,9 @@ import type { Redis } from 'ioredis'
 import { expect, it } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
-import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
-import { floorOf } from '../../../../src/stores/redis/leases/token-floor.js'
+import { tokenFloorKey } from '../../../../src/stores/redis/leases/token-floor.js'
 import { RedisServer, waitUntil } from '../../../servers/redis.js'
 import { clientKind } from '../clients.js'
 import { Bench, fresh, granted, grantedBriefly, grantOf, HOUR_MS } from '../harness.js'
@@ -20,7 +20,7 @@ async function setUp() {
   async function stepBackAnHour(): Promise<number> {
     const floor = Buffer.alloc(8)
     floor.writeDoubleBE(Number((await redis.time())[0]) * 1_000_000 + HOUR_US)
-    await redis.set(floorOf(prefix, '', false), floor)
+    await redis.set(tokenFloorKey(prefix, '', false), floor)
     return floor.readDoubleBE()
   }
   return { store: await bench.store({ prefix }), redis, prefix, stepBackAnHour }
@@ -35,8 +35,8 @@ it('released keys are kept for minutes, and one floor with their highest token s
     expect(await redis.pttl(prefix + key)).toBeLessThanOrEqual(330_000)
     await redis.del(prefix + key)
   }
-  expect(await redis.keys(`${prefix}*`)).toEqual([floorOf(prefix, '', false)])
-  expect((await redis.getBuffer(floorOf(prefix, '', false)))?.readDoubleBE()).toBe(token)
+  expect(await redis.keys(`${prefix}*`)).toEqual([tokenFloorKey(prefix, '', false)])
+  expect((await redis.getBuffer(tokenFloorKey(prefix, '', false)))?.readDoubleBE()).toBe(token)
 })
 
 it.each([
@@ -103,7 +103,7 @@ it('in a Cluster each slot has its own floor, from the first acquire of a store'
   const client = (await bench.client(clientKind('ioredis 6'), server.port)) as unknown as Redis
   const store = bench.closing(redisStore(client))
   for (const key of ['{a}1', '{a}2', '{b}']) await granted(store, key, 'a')
-  const floors = (await client.keys('*floor*')).map(slotOf)
-  expect(floors.sort()).toEqual([slotOf('a'), slotOf('b')].sort())
-  expect(floorOf('{}', '{}key', true)).toBe('')
+  const floors = (await client.keys('*floor*')).map(hashSlot)
+  expect(floors.sort()).toEqual([hashSlot('a'), hashSlot('b')].sort())
+  expect(tokenFloorKey('{}', '{}key', true)).toBe('')
 })

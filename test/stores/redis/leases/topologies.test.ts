@@ -4,8 +4,8 @@ import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
-import { driverOf } from '../../../../src/stores/redis/driver/client.js'
-import { slotOf } from '../../../../src/stores/redis/driver/slot.js'
+import { createDriver } from '../../../../src/stores/redis/driver/client.js'
+import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import {
   cli,
@@ -43,7 +43,7 @@ describe('in a Cluster', () => {
     it('a lease can be renewed, waited for and released while its slot moves to another node', async () => {
       const key = fresh()
       const first = await granted(store, key, 'a')
-      await cluster.moveSlot(slotOf(`holdfast:${key}`), async () => {
+      await cluster.moveSlot(hashSlot(`holdfast:${key}`), async () => {
         // The key is on the other node already, which does not own the slot yet: ASK.
         expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       })
@@ -72,9 +72,9 @@ describe('in a Cluster', () => {
         }
         expect((await Promise.all(cluster.nodes.map(({ port }) => hasFloor(port)))).filter(Boolean)).toHaveLength(1)
       }
-      await cluster.moveSlot(slotOf(prefix), acquireOnTarget, 0)
+      await cluster.moveSlot(hashSlot(prefix), acquireOnTarget, 0)
       await granted(own, 'after', 'a')
-      expect(await hasFloor((await cluster.ownerOf(slotOf(prefix))).port)).toBe(true)
+      expect(await hasFloor((await cluster.ownerOf(hashSlot(prefix))).port)).toBe(true)
     })
 
     it('a listing shows a lease while its slot moves to another node', async () => {
@@ -82,7 +82,7 @@ describe('in a Cluster', () => {
       const own = redisStore(connected.client, { prefix })
       await granted(own, 'moving', 'a')
       const listed: string[] = []
-      await cluster.moveSlot(slotOf(`${prefix}moving`), async () => {
+      await cluster.moveSlot(hashSlot(`${prefix}moving`), async () => {
         for await (const { key } of own.list()) listed.push(key)
       })
       expect(listed).toEqual(['moving'])
@@ -96,7 +96,7 @@ describe('in a Cluster', () => {
       await Promise.all(['held', ...names].map((key) => granted(own, key, 'a')))
       await Promise.all(names.map((key) => own.release(grantOf(key, 'a'))))
       await Promise.all(
-        names.map((key) => driverOf(connected.client).send(`${prefix}c:${key}`, ['set', `${prefix}c:${key}`, 'x'])),
+        names.map((key) => createDriver(connected.client).send(`${prefix}c:${key}`, ['set', `${prefix}c:${key}`, 'x'])),
       )
       const sentBytes = async () => {
         const texts = await Promise.all(cluster.ports.map((port) => cli(port, 'info', 'stats')))
@@ -142,7 +142,7 @@ describe('in a Cluster', () => {
         const released = await Promise.all(keys.slice(3).map((key) => together.release(grantOf(key, 'a'))))
         expect(released.map(({ is }) => is)).toEqual(released.map(() => 'released'))
       }
-      await cluster.moveSlot(slotOf(prefix), operations, moved)
+      await cluster.moveSlot(hashSlot(prefix), operations, moved)
       const after = await Promise.all(keys.map((key) => granted(together, key, 'z', { holder: 'me' })))
       expect(after.every((token, i) => token > (tokens[i] ?? 0))).toBe(true)
     })
@@ -171,7 +171,7 @@ describe('in a Cluster', () => {
     const store = redisStore(client, { prefix: '{billing}:' })
     const keys = Array.from({ length: 256 }, () => fresh())
     await Promise.all(keys.map((key) => granted(store, key, 'a')))
-    const { port } = await cluster.ownerOf(slotOf('{billing}:'))
+    const { port } = await cluster.ownerOf(hashSlot('{billing}:'))
     await cli(port, 'config', 'resetstat')
     await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: 2 * HOUR_MS })))
     expect(await cli(port, 'info', 'commandstats')).toContain('cmdstat_evalsha:calls=2,')
@@ -181,7 +181,7 @@ describe('in a Cluster', () => {
 
   it('a client of one node gets an error that names Cluster clients, for a key on another node', async () => {
     const key = fresh()
-    const owner = await cluster.ownerOf(slotOf(`holdfast:${key}`))
+    const owner = await cluster.ownerOf(hashSlot(`holdfast:${key}`))
     const client = new Redis({ port: cluster.ports.find((port) => port !== owner.port) ?? 0 })
     await expect(redisStore(client).acquire(request(key, 'a'))).rejects.toMatchObject({
       outcome: 'none',
@@ -200,7 +200,7 @@ describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_MS }, ()
     const holds = createLeases({ store })
     const key = fresh()
     const full = `holdfast:${key}`
-    const { node, replica } = await cluster.shardOf(slotOf(full))
+    const { node, replica } = await cluster.shardOf(hashSlot(full))
     const lease = await holds.acquire(key, { ttlMs, renewEveryMs: 200 })
     const waiter = await waitInQueue(client, key, 'b')
     await waitUntil('the record on the replica', async () => (await readOf(replica, 'exists', full)) === '1')

@@ -1,6 +1,6 @@
 // The retries of an operation whose row is locked.
 import { expect, it } from 'vitest'
-import { runSingle } from '../../../../src/stores/shared/sql/batches.js'
+import { runUnbatched } from '../../../../src/stores/shared/sql/batches.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 
 it.each([
@@ -11,7 +11,7 @@ it.each([
   const clock = new VirtualClock()
   const endMs = clock.monoMs() + timeoutMs
   const locks = { clock, seeLocks: 'pg_locks', isLocked: () => true }
-  const refused = runSingle(locks, 'a release', { timeoutMs }, () => clock.advance(10))
+  const refused = runUnbatched(locks, 'a release', { timeoutMs }, () => clock.advance(10))
   await expect(refused).rejects.toMatchObject({ outcome: 'none' })
   expect(endMs - clock.monoMs()).toSatisfy((leftMs: number) => Math.abs(leftMs - reservedMs) <= 10)
 })

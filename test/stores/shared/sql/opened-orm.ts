@@ -1,6 +1,6 @@
 // The interface to the real ORMs of test/clients/orms. That folder is compiled separately, since its packages are heavy.
 
-import type { Engine, OrmObject } from '../../../../src/stores/shared/sql/orms.js'
+import type { OrmObject, SqlEngine } from '../../../../src/stores/shared/sql/orms.js'
 import type { SynchronousDrizzle } from '../../../../src/stores/sqlite/driver/orm.js'
 import type { LIBRARIES, Library, Recipes } from '../../../cache/write/ambient-library.js'
 
@@ -16,7 +16,7 @@ export const LATEST = ['Prisma 8', 'Drizzle 1', 'Drizzle 1 on postgres.js'] as c
 export type OrmName = (typeof ORMS | typeof ONLY_ON_POSTGRES | typeof LATEST)[number] | 'Prisma 7'
 
 export interface Place {
-  readonly engine: Engine
+  readonly engine: SqlEngine
   /** For SQLite, the path of the file. */
   readonly url: string
   /** The most connections to Postgres or MySQL. Default: that of the library. */
@@ -46,7 +46,7 @@ export type Openers = Record<OrmName, (place: Place) => Opened | Promise<Opened>
   synchronousDrizzle(path: string): OpenedSynchronously
   synchronousDrizzle1(path: string): Promise<OpenedSynchronously>
   /** Drizzle on the `tx` of `fence.transaction`, with pg or mysql2. */
-  drizzleOn(engine: Engine, tx: never): Pick<Opened, 'transaction'> & { write(id: string): PromiseLike<unknown> }
+  drizzleOn(engine: SqlEngine, tx: never): Pick<Opened, 'transaction'> & { write(id: string): PromiseLike<unknown> }
 }
 
 /** `write` is for a library whose `query` does not send a write the way an application does. */

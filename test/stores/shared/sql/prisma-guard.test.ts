@@ -2,7 +2,7 @@
 import { inspect } from 'node:util'
 import pg from 'pg'
 import { expect, it } from 'vitest'
-import { hasRolledBack, isWrite } from '../../../../src/stores/shared/sql/mysql-rollbacks.js'
+import { hasRolledBack, isWriteStatement } from '../../../../src/stores/shared/sql/mysql-rollbacks.js'
 import { guardPrisma, warnIfUnguardedPrisma } from '../../../../src/stores/shared/sql/prisma-guard.js'
 import { printedWarnings } from '../../../core/printed.js'
 
@@ -63,14 +63,14 @@ it.each([
   '/*!50000 DELETE FROM t */',
   'with old as (select 1 for update)\nupdate t, old set n = 1',
   'WITH old AS (SELECT 1) DELETE FROM t',
-])('after a deadlock, %j counts as a write', (sql) => expect(isWrite(sql)).toBe(true))
+])('after a deadlock, %j counts as a write', (sql) => expect(isWriteStatement(sql)).toBe(true))
 
 it.each([
   'select * from t for update',
   '/* update */ set foreign_key_checks = 1',
   '-- delete\ndrop temporary table t',
   "with names as (select replace(name, 'a', 'b'), updated_at from t) select * from names for update",
-])('after a deadlock, %j does not count as a write', (sql) => expect(isWrite(sql)).toBe(false))
+])('after a deadlock, %j does not count as a write', (sql) => expect(isWriteStatement(sql)).toBe(false))
 
 it('only the errors that roll back a whole MySQL transaction count as a rollback', () => {
   const errnos = [1020, 1062, 1205, 1206, 1213, Number.NaN]

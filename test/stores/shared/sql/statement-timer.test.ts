@@ -16,7 +16,7 @@ it.each([
     const startMs = clock.monoMs()
     const ends: number[] = []
     const timer = new StatementTimer(clock, 1_000, spareMs, () => ends.push(clock.monoMs() - startMs))
-    if (connectedMs !== undefined) clock.setTimer(connectedMs, () => timer.connected())
+    if (connectedMs !== undefined) clock.setTimer(connectedMs, () => timer.markConnected())
     await clock.advance(10_000)
     expect(ends).toEqual([endsMs])
   },

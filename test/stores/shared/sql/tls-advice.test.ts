@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import type { LeaseStore } from '../../../../src/index.js'
 import { mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
-import { adviceOnConnection } from '../../../../src/stores/shared/sql/failure.js'
+import { connectionAdvice } from '../../../../src/stores/shared/sql/failure.js'
 import { Authority } from '../../../servers/certificates.js'
 import { removeFolder, serverFolder, serverUser } from '../../../servers/folders.js'
 import { MysqlServer } from '../../../servers/mysql.js'
@@ -86,5 +86,5 @@ it.each([
   ['getaddrinfo ENOTFOUND certificates-db', 'the address is correct'],
   ['getaddrinfo ENOTFOUND db-certificate', 'the address is correct'],
 ])('the advice for "%s" mentions %s', (message, advice) => {
-  expect(adviceOnConnection(message)).toContain(advice)
+  expect(connectionAdvice(message)).toContain(advice)
 })

@@ -1,7 +1,7 @@
 // The protocol of observed expiry, over an engine in memory that has versions and no clock.
 import { describe, it } from 'vitest'
 import { KEY_BYTES_MAX } from '../../../../src/core/keys.js'
-import { observedStore } from '../../../../src/stores/shared/versioned/store.js'
+import { createVersionedStore } from '../../../../src/stores/shared/versioned/store.js'
 import { runConformance, seededRandom, VirtualClock } from '../../../../src/testing/index.js'
 import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
@@ -15,7 +15,7 @@ runConformance({
     const clock = new VirtualClock()
     const register = new VersionedRegister()
     const open = () =>
-      observedStore({
+      createVersionedStore({
         name: 'register',
         records: register.connect(),
         clock,

@@ -2,8 +2,8 @@
 import { describe, expect, it } from 'vitest'
 import { createLeases, StoreError } from '../../../../src/index.js'
 import { memoryCapabilities } from '../../../../src/stores/memory/leases/store.js'
-import type { Versioned } from '../../../../src/stores/shared/versioned/entries.js'
-import { observedStore } from '../../../../src/stores/shared/versioned/store.js'
+import type { RecordSnapshot } from '../../../../src/stores/shared/versioned/backend.js'
+import { createVersionedStore } from '../../../../src/stores/shared/versioned/store.js'
 import { seededRandom, VirtualClock } from '../../../../src/testing/index.js'
 import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
 
@@ -13,7 +13,7 @@ it('a grant that is repeated is a heartbeat: others may have seen the first one 
   const clock = new VirtualClock()
   const register = new VersionedRegister()
   const open = () =>
-    observedStore({
+    createVersionedStore({
       name: 'register',
       capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
       records: register.connect(),
@@ -35,7 +35,7 @@ it('a grant that is repeated is a heartbeat: others may have seen the first one 
 it('a waiter whose watch has missed a write takes over from a dead holder all the same (G8)', async () => {
   const clock = new VirtualClock()
   const register = new VersionedRegister()
-  const store = observedStore({
+  const store = createVersionedStore({
     name: 'register',
     capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
     records: {
@@ -48,7 +48,12 @@ it('a waiter whose watch has missed a write takes over from a dead holder all th
     clock,
     random: seededRandom(1),
   })
-  const others = observedStore({ name: 'others', capabilities: store.capabilities, records: register.connect(), clock })
+  const others = createVersionedStore({
+    name: 'others',
+    capabilities: store.capabilities,
+    records: register.connect(),
+    clock,
+  })
   const first = { key: 'k', claim: 'a', holder: 'a', ttlMs: TTL_MS, token: 0 }
   await others.acquire(first)
   const waiting = createLeases({ store, clock }).acquire('k', { ttlMs: TTL_MS, waitMs: Number.POSITIVE_INFINITY })
@@ -66,11 +71,11 @@ it('a record that goes back to an older state, as after a power failure, begins 
   const clock = new VirtualClock()
   const register = new VersionedRegister()
   const engine = register.connect()
-  const lost = new Map<string, Versioned | null>()
+  const lost = new Map<string, RecordSnapshot | null>()
   const capabilities = { ...memoryCapabilities, clock: 'observed' as const, fair: false, tokenFloor: false }
-  const holder = observedStore({ name: 'holder', capabilities, records: engine, clock })
+  const holder = createVersionedStore({ name: 'holder', capabilities, records: engine, clock })
   const records = { ...engine, read: async (key: string) => lost.get(key) ?? register.read(key) }
-  const other = observedStore({ name: 'other', capabilities, records, clock })
+  const other = createVersionedStore({ name: 'other', capabilities, records, clock })
   const mine = { key: 'k', claim: 'a', holder: 'a', ttlMs: TTL_MS }
   const ask = () => other.acquire({ key: 'k', claim: 'b', holder: 'b', ttlMs: TTL_MS })
   await holder.acquire(mine)
@@ -89,13 +94,13 @@ it("if the server does not tell its time, the machine's clock decides that a hol
   const clock = new VirtualClock()
   const register = new VersionedRegister()
   const capabilities = { ...memoryCapabilities, clock: 'observed' as const, fair: false, tokenFloor: false }
-  const holder = observedStore({ name: 'holder', capabilities, records: register.connect(), clock })
+  const holder = createVersionedStore({ name: 'holder', capabilities, records: register.connect(), clock })
   await holder.acquire({ key: 'k', claim: 'a', holder: 'a', ttlMs: TTL_MS })
-  const found = { ...(register.read('k') as Versioned), writtenAtMs: clock.wallMs() }
+  const found = { ...(register.read('k') as RecordSnapshot), writtenAtMs: clock.wallMs() }
   await clock.advance(10 * TTL_MS)
   const askWith = (serverTimeMs: () => Promise<number>) => {
     const records = { ...register.connect(), read: async () => found, serverTimeMs }
-    const store = observedStore({ name: 'other', capabilities, records, clock })
+    const store = createVersionedStore({ name: 'other', capabilities, records, clock })
     return store.acquire({ key: 'k', claim: 'b', holder: 'b', ttlMs: TTL_MS })
   }
   const answer = await askWith(() => Promise.reject(new Error('refused')))
@@ -108,7 +113,7 @@ async function revoking(firstWrite: (write: () => Promise<unknown>, handOver: ()
   const clock = new VirtualClock()
   const records = new VersionedRegister().connect()
   const capabilities = { ...memoryCapabilities, clock: 'observed' as const, fair: false, tokenFloor: false }
-  const holders = observedStore({ name: 'holders', capabilities, records, clock })
+  const holders = createVersionedStore({ name: 'holders', capabilities, records, clock })
   const acquire = (claim: string) => holders.acquire({ key: 'k', claim, holder: claim, ttlMs: TTL_MS })
   async function handOver(): Promise<void> {
     await holders.release({ key: 'k', claim: 'a', holder: 'a', token: 1 })
@@ -121,7 +126,7 @@ async function revoking(firstWrite: (write: () => Promise<unknown>, handOver: ()
     return undefined // a conflict
   }
   await acquire('a')
-  const operator = observedStore({ name: 'operator', capabilities, records: { ...records, write }, clock })
+  const operator = createVersionedStore({ name: 'operator', capabilities, records: { ...records, write }, clock })
   return { holders, operator, handOver }
 }
 

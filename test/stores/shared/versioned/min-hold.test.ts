@@ -4,7 +4,7 @@
 import { describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { memoryCapabilities } from '../../../../src/stores/memory/leases/store.js'
-import { observedStore } from '../../../../src/stores/shared/versioned/store.js'
+import { createVersionedStore } from '../../../../src/stores/shared/versioned/store.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
 
@@ -15,7 +15,7 @@ function setUp() {
   return {
     clock,
     /** A process of its own, which has seen nothing yet. */
-    store: () => observedStore({ name: 'register', capabilities, records: register.connect(), clock }),
+    store: () => createVersionedStore({ name: 'register', capabilities, records: register.connect(), clock }),
   }
 }
 

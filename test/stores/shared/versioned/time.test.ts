@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import { StoreError } from '../../../../src/index.js'
 import type { CallOptions } from '../../../../src/protocol/contract.js'
 import { memoryCapabilities } from '../../../../src/stores/memory/leases/store.js'
-import { observedStore } from '../../../../src/stores/shared/versioned/store.js'
+import { createVersionedStore } from '../../../../src/stores/shared/versioned/store.js'
 import { seededRandom, VirtualClock } from '../../../../src/testing/index.js'
 import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
 
@@ -17,7 +17,7 @@ function unanswered(ms: (timeoutMs: number) => number) {
   const times: string[] = []
   const note = (what: string, call?: CallOptions) => times.push(`${what} ${call?.timeoutMs}`)
   let failing = false
-  const store = observedStore({
+  const store = createVersionedStore({
     name: 'register',
     capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
     records: {

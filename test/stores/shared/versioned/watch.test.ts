@@ -1,5 +1,5 @@
 import { expect, it, vi } from 'vitest'
-import { wakeUps } from '../../../../src/stores/shared/versioned/watch.js'
+import { watchForWakeUps } from '../../../../src/stores/shared/versioned/watch.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 
 const parts = {
@@ -11,11 +11,11 @@ const parts = {
 
 it('a watch whose signal has aborted ends without asking the backend', async () => {
   const records = vi.fn(() => [])
-  expect(await wakeUps({ ...parts, signal: AbortSignal.abort(), records }).next()).toMatchObject({ done: true })
+  expect(await watchForWakeUps({ ...parts, signal: AbortSignal.abort(), records }).next()).toMatchObject({ done: true })
   expect(records).not.toHaveBeenCalled()
 })
 
 it("a watch fails if the backend's watch ends, so that the waiter watches again", async () => {
-  const watch = wakeUps({ ...parts, signal: new AbortController().signal, records: () => [] })
+  const watch = watchForWakeUps({ ...parts, signal: new AbortController().signal, records: () => [] })
   await expect(watch.next()).rejects.toThrow('closed unexpectedly')
 })

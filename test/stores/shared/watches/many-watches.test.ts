@@ -3,7 +3,7 @@ import { afterEach, beforeEach, expect, it } from 'vitest'
 import { createLeases, type LeaseStore } from '../../../../src/index.js'
 import { memoryCapabilities, memoryStore } from '../../../../src/stores/memory/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
-import { observedStore } from '../../../../src/stores/shared/versioned/store.js'
+import { createVersionedStore } from '../../../../src/stores/shared/versioned/store.js'
 import { VersionedRegister } from '../../../../src/testing/versioned-register.js'
 import { waitUntil } from '../../../servers/waiting.js'
 
@@ -22,7 +22,7 @@ afterEach(() => {
 function versionedStores(): LeaseStore[] {
   const register = new VersionedRegister()
   const capabilities = { ...memoryCapabilities, clock: 'observed', fair: false } as const
-  return [0, 1].map(() => observedStore({ name: 'register', capabilities, records: register.connect() }))
+  return [0, 1].map(() => createVersionedStore({ name: 'register', capabilities, records: register.connect() }))
 }
 
 function quorums(): LeaseStore[] {

@@ -73,7 +73,7 @@ function setUp(more: Partial<PushedWatchesOptions> = {}) {
   }
   /** Puts a claim in the queue of a key, as a refused acquire does. */
   const queue = (name: string, claim: string) =>
-    watches.answered(
+    watches.recordAcquire(
       { key: name, claim, holder: 'h', ttlMs: 1, queue: { pollMs: 1 } },
       { is: 'held', because: 'held', holder: 'other', token: 1, remainingMs: 1 },
       watches.generation,

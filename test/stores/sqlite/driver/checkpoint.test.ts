@@ -5,7 +5,7 @@ import { join } from 'node:path'
 import Libsql from 'libsql'
 import { expect, it } from 'vitest'
 import type { SqliteDatabaseClass } from '../../../../src/stores/sqlite/index.js'
-import { LOG_BYTES } from '../../../../src/stores/sqlite/leases/schema.js'
+import { WAL_CHECKPOINT_BYTES } from '../../../../src/stores/sqlite/leases/schema.js'
 import { type Fixture, request, runCase, waitUntil } from '../harness.js'
 
 const MIB = 1024 ** 2
@@ -48,7 +48,7 @@ it('checkpoints come while the write lock is held, and the log does not grow wit
         expect(new Set(seen)).toEqual(new Set(['SQLITE_BUSY']))
         expect(most).toBeLessThan(64 * MIB)
         await store.acquire(request('last', 'c'))
-        expect(logBytes()).toBeLessThan(2 * LOG_BYTES)
+        expect(logBytes()).toBeLessThan(2 * WAL_CHECKPOINT_BYTES)
       },
     },
     Libsql,

@@ -8,7 +8,7 @@ import {
   sqliteRecords,
   sqliteTransactionRecords,
 } from '../../../../src/stores/sqlite/index.js'
-import { PAGE } from '../../../../src/stores/sqlite/leases/sql.js'
+import { LIST_PAGE } from '../../../../src/stores/sqlite/leases/sql.js'
 import { type Case, grantOf, request, SettableClock } from '../harness.js'
 
 const TWO_DAYS_MS = 172_800_000
@@ -25,13 +25,13 @@ async function leaveFreeKeys(store: SqliteStore, length: number): Promise<void> 
 
 /** Creates the table of the first release, which has no index, with 250 expired records. */
 function leaveExpiredRecords(db: SqliteDatabase): void {
-  db.exec(recordsSql('holdfast_record').table)
+  db.exec(recordsSql('holdfast_record').createTable)
   db.exec(`WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 250)
     INSERT INTO holdfast_record SELECT 'old-' || i, 2, 'f', 'c', 'h', i, 1, 0, 0, 1000, 1, '1' FROM n`)
 }
 
 function assertUsesIndex(db: SqliteDatabase): void {
-  const plan = db.prepare(`EXPLAIN QUERY PLAN ${recordsSql('holdfast_record').expired}`).all(0, 1)
+  const plan = db.prepare(`EXPLAIN QUERY PLAN ${recordsSql('holdfast_record').selectExpired}`).all(0, 1)
   assert.match(JSON.stringify(plan), /SEARCH holdfast_record USING INDEX/)
 }
 
@@ -44,12 +44,15 @@ export const pruningCases: readonly Case[] = [
       const [db, values] = [raw(), ['', 'job/', '', 'job/', 0, 10]]
       assert.deepEqual(
         db
-          .prepare(PAGE)
+          .prepare(LIST_PAGE)
           .all(...values)
           .map((row) => (row as { key: string }).key),
         ['job/', 'job/😀'],
       )
-      assert.match(JSON.stringify(db.prepare(`EXPLAIN QUERY PLAN ${PAGE}`).all(...values)), /\(key>\? AND key<\?\)/)
+      assert.match(
+        JSON.stringify(db.prepare(`EXPLAIN QUERY PLAN ${LIST_PAGE}`).all(...values)),
+        /\(key>\? AND key<\?\)/,
+      )
     },
   },
   {

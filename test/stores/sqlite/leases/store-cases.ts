@@ -4,7 +4,7 @@ import { rmSync } from 'node:fs'
 import { StoreError } from '../../../../src/core/errors.js'
 import type { SqliteDatabase } from '../../../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
-import { openingCases } from '../driver/opening-cases.js'
+import { openingCases } from '../driver/open-file-cases.js'
 import {
   type Case,
   driverError,

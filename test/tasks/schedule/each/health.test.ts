@@ -1,9 +1,9 @@
 // The problem "List broken" of a set, and its record, in virtual time.
 import { describe, expect, it } from 'vitest'
 import { StoreError } from '../../../../src/index.js'
-import { problemsOf } from '../../../../src/tasks/health/problems.js'
-import { FactsReader } from '../../../../src/tasks/health/reader.js'
-import { isRegister } from '../../../../src/tasks/health/records.js'
+import { HealthReader } from '../../../../src/tasks/health/health-reader.js'
+import { detectProblems } from '../../../../src/tasks/health/problems.js'
+import { isTaskRegister } from '../../../../src/tasks/health/records.js'
 import type { FaultyStoreOptions } from '../../../../src/testing/index.js'
 import { expectedWarnings } from '../../../core/expected-warnings.js'
 import type { Node } from '../../cluster.js'
@@ -179,7 +179,7 @@ describe('the health record of a set', () => {
       return listed
     }
     expect(await world.finish(keys())).toEqual(['sync'])
-    expect(problemsOf(await world.facts())).toMatchObject([
+    expect(detectProblems(await world.facts())).toMatchObject([
       { name: 'List broken', key: 'sync' },
       { name: 'Run failed', key: 'sync' },
     ])
@@ -188,7 +188,7 @@ describe('the health record of a set', () => {
   it("leaves an application's lock a lock, even if its meta has the field listProblem", async () => {
     const world = new Tenants()
     await world.finish(world.operator.acquire('import', { meta: { listProblem: 'row 7 is empty' } }))
-    expect(isRegister('import', await world.store.inspect('import'))).toBe(false)
+    expect(isTaskRegister('import', await world.store.inspect('import'))).toBe(false)
   })
 
   it("does not replace an application's lock of the same key", async () => {
@@ -206,7 +206,7 @@ describe('the health record of a set', () => {
     world.worker()
     await world.advance(SECOND)
     const namesOf = async (node: Node, prefix: string) =>
-      problemsOf(await world.finish(new FactsReader(contextOf(node)).read({ prefix }))).map(({ name }) => name)
+      detectProblems(await world.finish(new HealthReader(contextOf(node)).read({ prefix }))).map(({ name }) => name)
     expect(await namesOf(world.observer, 'sync:')).toEqual(['List broken'])
     expect(await namesOf(world.observer, 'other:')).toEqual([])
     expect(await namesOf(world.start({ faults: denied }), 'sync:')).toEqual([])
@@ -235,7 +235,7 @@ it('a run that hangs for an hour after its entry is removed is a problem, becaus
   world.remove(1)
   expect(await world.watch(4 * MINUTE, 20 * SECOND)).toEqual([''])
   await world.advanceTo(71 * MINUTE)
-  expect(problemsOf(await world.facts())).toEqual([
+  expect(detectProblems(await world.facts())).toEqual([
     { name: 'Run missed', key: 'sync:1', detail: expect.stringMatching(/removed, but its run is still in progress/) },
   ])
   await world.advanceTo(75.1 * MINUTE)

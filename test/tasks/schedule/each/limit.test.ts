@@ -1,8 +1,8 @@
 // The `limit` of `scheduleEach`, in virtual time. Six entries are due at 00:10, and each run takes two minutes.
 import { beforeEach, describe, expect, it } from 'vitest'
 import { fixed, type LeaseEvent, type OperatorClient, scheduleEach } from '../../../../src/index.js'
-import { problemsOf } from '../../../../src/tasks/health/problems.js'
-import { FactsReader } from '../../../../src/tasks/health/reader.js'
+import { HealthReader } from '../../../../src/tasks/health/health-reader.js'
+import { detectProblems } from '../../../../src/tasks/health/problems.js'
 import type { FaultyCall } from '../../../../src/testing/index.js'
 import { contextOf, DAY, HOUR, MINUTE, pause, SECOND } from '../../health/world.js'
 import { AT_10, Tenants } from './tenants.js'
@@ -239,9 +239,11 @@ describe('a run that waits for a permit', () => {
     world.runMs = DAY
     for (let count = 0; count < 2; count++) world.worker({ limit: 1, ttlMs: 10 * MINUTE })
     await world.advanceTo(69 * MINUTE)
-    const reader = new FactsReader(contextOf(world.observer))
+    const reader = new HealthReader(contextOf(world.observer))
     for (const prefix of ['', 'sync', 'sync:', `sync:${last()}`])
-      expect(problemsOf(await world.finish(reader.look({ prefix }, MINUTE, 2 * SECOND)))).toEqual([])
+      expect(detectProblems(await world.finish(reader.readAndWatchStuckKeys({ prefix }, MINUTE, 2 * SECOND)))).toEqual(
+        [],
+      )
     await world.advanceTo(71 * MINUTE)
     expect(await world.problems()).toEqual(
       Array(5).fill(expect.stringMatching(/^Run missed.*waiting for a concurrency slot/)),

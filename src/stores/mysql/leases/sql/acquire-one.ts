@@ -9,7 +9,7 @@ import {
   sql,
   TOKEN_MAX,
 } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { IS_LISTED_AS_ENDED, wasReleased } from './claims.js'
 import { ADD_SHARED_HOLDER, hasRoom, READ_OWN_SHARED_LEASE, removeSharedHolder } from './limit.js'
 import { JOIN_QUEUE, WRITE_QUEUE_STATE } from './queue.js'
@@ -45,7 +45,7 @@ END IF;
 
 const PREPARE_NEXT_TOKEN = sql`
 -- If the key may get a new holder, check that its token can be raised before anything is changed.
-IF NOT (${IS_HELD}) OR v_claim <=> p_replaces OR v_claim = '${SHARED}' THEN
+IF NOT (${IS_HELD}) OR v_claim <=> p_replaces OR v_claim = '${SHARED_CLAIM}' THEN
   -- Transactions that called fence.whileHeld under the old lease have locked this entry of the index.
   SELECT 1 INTO v_has_token_lock FROM {leases} FORCE INDEX (by_token)
   WHERE lease_key = p_key AND token = v_token FOR UPDATE SKIP LOCKED;
@@ -112,7 +112,7 @@ IF p_limit > 1 THEN
 END IF;
 UPDATE {leases} SET
   token = v_next_token,
-  claim = IF(p_limit > 1, '${SHARED}', p_claim),
+  claim = IF(p_limit > 1, '${SHARED_CLAIM}', p_claim),
   holder = p_holder,
   ttl_ms = p_ttl_ms,
   granted_us = v_now_us,

@@ -1,22 +1,22 @@
 // Acquires a batch of keys. The bulk statements grant only the common case: a request of the batch's first holder,
 // without options, for a key that is new, or free and without waiters. acquire-one.ts decides all other requests.
 import { REPLACES_NOTHING, sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
-import { FIELD } from '../request.js'
+import { NOW_US_SQL } from '../../driver/names.js'
+import { FIELD_INDEX } from '../request.js'
 import {
   BATCH_VARIABLES,
-  forEachRemaining,
+  forEachRemainingRequest,
   HAS_REMAINING_REQUESTS,
   JOIN_KEY_ROWS,
   LOCK_KEY_ROWS,
   ROWS_PER_REQUEST,
-  requestsWith,
+  requestsTable,
   SKIP_AFTER_LOCK_TIMEOUT,
 } from './batch.js'
 import { CHECK_IF_TABLE_HAS_ROWS } from './row.js'
 import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
-const BULK_REQUESTS = requestsWith('key_hex', 'claim_hex', 'ttl_ms', 'holder_index', 'has_options')
+const BULK_REQUESTS = requestsTable('key_hex', 'claim_hex', 'ttl_ms', 'holder_index', 'has_options')
 
 const GRANT_FREE_KEYS = sql`
 -- First the free keys without waiters or ended claims. Their token is the time.
@@ -83,10 +83,10 @@ const DECIDE_REQUEST = sql`
 SET v_holder = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_holders, CONCAT('$[', v_holder_index, ']'))));
 SET v_replaces = NULL, v_token_floor = 0, v_meta = NULL, v_limit = 1, v_wake = NULL;
 IF v_has_options THEN
-  SET v_replaces = UNHEX(JSON_UNQUOTE(${option(FIELD.replaces)}));
-  SET v_token_floor = ${option(FIELD.tokenFloor)};
-  SET v_meta = UNHEX(JSON_UNQUOTE(${option(FIELD.meta)}));
-  SET v_limit = COALESCE(JSON_UNQUOTE(${option(FIELD.limit)}), 1);
+  SET v_replaces = UNHEX(JSON_UNQUOTE(${option(FIELD_INDEX.replaces)}));
+  SET v_token_floor = ${option(FIELD_INDEX.tokenFloor)};
+  SET v_meta = UNHEX(JSON_UNQUOTE(${option(FIELD_INDEX.meta)}));
+  SET v_limit = COALESCE(JSON_UNQUOTE(${option(FIELD_INDEX.limit)}), 1);
 END IF;
 CALL {procedure:acquire_one}(
   v_key, v_claim, v_holder, v_ttl_ms, v_poll_ms,
@@ -127,7 +127,7 @@ BEGIN
       SELECT
         request.ordinal, UNHEX(request.key_hex), UNHEX(request.claim_hex),
         request.ttl_ms, request.poll_ms, request.holder_index, request.has_options
-      FROM ${requestsWith('ordinal', 'key_hex', 'claim_hex', 'ttl_ms', 'poll_ms', 'holder_index', 'has_options')}
+      FROM ${requestsTable('ordinal', 'key_hex', 'claim_hex', 'ttl_ms', 'poll_ms', 'holder_index', 'has_options')}
       WHERE p_batch_size = 1 OR NOT EXISTS (
         SELECT 1 FROM {leases} key_row
         WHERE key_row.lease_key = UNHEX(request.key_hex)
@@ -138,14 +138,14 @@ BEGIN
       ORDER BY request.ordinal;
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_is_at_end = 1;
     ${START_TRANSACTION}
-    SET v_now_us = ${NOW};
+    SET v_now_us = ${NOW_US_SQL};
 
     ${GRANT_FREE_KEYS}
 
     ${GRANT_NEW_KEYS}
 
     -- Then the remaining requests.
-    ${forEachRemaining('v_ordinal, v_key, v_claim, v_ttl_ms, v_poll_ms, v_holder_index, v_has_options', DECIDE_REQUEST)}
+    ${forEachRemainingRequest('v_ordinal, v_key, v_claim, v_ttl_ms, v_poll_ms, v_holder_index, v_has_options', DECIDE_REQUEST)}
 
     ${COMMIT_TRANSACTION}
     SELECT CAST(v_now_us AS CHAR) AS at_us, v_answers AS answers;

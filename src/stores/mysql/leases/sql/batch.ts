@@ -3,24 +3,24 @@
 // A bulk statement changes existing rows with INSERT ... SELECT ... ON DUPLICATE KEY UPDATE, because a plain UPDATE
 // cannot skip locked rows. It reports only how many rows it changed. So if any request remains, a cursor selects those
 // whose rows do not show the statement's effect.
-import { labelled, sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
-import { FIELD } from '../request.js'
+import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
+import { NOW_US_SQL } from '../../driver/names.js'
+import { FIELD_INDEX } from '../request.js'
 import { FAIL_IF_ROLLED_BACK, LOCK_TIMEOUT } from './transaction.js'
 
 const COLUMNS = {
   ordinal: 'FOR ORDINALITY',
-  key_hex: `VARCHAR(1024) CHARACTER SET ascii PATH '$[${FIELD.key}]'`,
-  claim_hex: `VARCHAR(510) CHARACTER SET ascii PATH '$[${FIELD.claim}]'`,
-  ttl_ms: `BIGINT PATH '$[${FIELD.ttlMs}]'`,
-  is_last: `INT EXISTS PATH '$[${FIELD.isLast}]'`,
-  poll_ms: `BIGINT PATH '$[${FIELD.pollMs}]'`,
-  holder_index: `INT PATH '$[${FIELD.holderIndex}]'`,
-  has_options: `INT EXISTS PATH '$[${FIELD.replaces}]'`,
+  key_hex: `VARCHAR(1024) CHARACTER SET ascii PATH '$[${FIELD_INDEX.key}]'`,
+  claim_hex: `VARCHAR(510) CHARACTER SET ascii PATH '$[${FIELD_INDEX.claim}]'`,
+  ttl_ms: `BIGINT PATH '$[${FIELD_INDEX.ttlMs}]'`,
+  is_last: `INT EXISTS PATH '$[${FIELD_INDEX.isLast}]'`,
+  poll_ms: `BIGINT PATH '$[${FIELD_INDEX.pollMs}]'`,
+  holder_index: `INT PATH '$[${FIELD_INDEX.holderIndex}]'`,
+  has_options: `INT EXISTS PATH '$[${FIELD_INDEX.replaces}]'`,
 }
 
 /** The batch as the table `request`, with these columns. */
-export function requestsWith(...columns: readonly (keyof typeof COLUMNS)[]): string {
+export function requestsTable(...columns: readonly (keyof typeof COLUMNS)[]): string {
   const definitions = columns.map((column) => `${column} ${COLUMNS[column]}`)
   return sql`
 JSON_TABLE(p_requests, '$[*]' COLUMNS (
@@ -40,7 +40,7 @@ export const JOIN_KEY_ROWS =
 export const LOCK_KEY_ROWS = 'FOR UPDATE /*!80000 OF key_row */ SKIP LOCKED'
 
 /** ON DUPLICATE KEY UPDATE reports two affected rows for each row that it changes. */
-export const ROWS_PER_REQUEST = labelled(2, 'affected rows per request')
+export const ROWS_PER_REQUEST = commentedNumber(2, 'affected rows per request')
 
 export const HAS_REMAINING_REQUESTS = `v_affected_rows < ${ROWS_PER_REQUEST} * p_batch_size`
 
@@ -62,22 +62,22 @@ END;
 `
 
 /** The longest time that a bulk renewal or release may take. */
-export const SLACK_US = labelled(250_000, 'slack')
+export const BULK_SLACK_US = commentedNumber(250_000, 'slack')
 
 /** Runs the bulk statement of a renewal or release. */
-export const withinSlack = (statement: string): string => sql`
+export const runBulkWithinSlack = (statement: string): string => sql`
 -- The bulk statement reads the clock before it locks the rows, and a lease could expire in between. So it skips
 -- the leases that expire within the slack, and is undone if it takes longer.
 -- Afterwards v_now_us is the time that the statement used, or 0 if it did not run or was undone for taking too long.
 SET v_now_us = 0;
 IF p_batch_size > 1 THEN
-  SET v_now_us = ${NOW};
+  SET v_now_us = ${NOW_US_SQL};
   BEGIN
     ${SKIP_AFTER_LOCK_TIMEOUT}
     ${statement}
     SET v_affected_rows = ROW_COUNT();
   END;
-  IF ${NOW} > v_now_us + ${SLACK_US} THEN
+  IF ${NOW_US_SQL} > v_now_us + ${BULK_SLACK_US} THEN
     ROLLBACK AND NO CHAIN NO RELEASE;
     SET TRANSACTION ISOLATION LEVEL READ COMMITTED;
     START TRANSACTION READ WRITE;
@@ -87,7 +87,7 @@ END IF;
 `
 
 /** Fetches each row of the cursor `v_remaining` into `variables`, and runs `body`. */
-export const forEachRemaining = (variables: string, body: string): string => sql`
+export const forEachRemainingRequest = (variables: string, body: string): string => sql`
 IF ${HAS_REMAINING_REQUESTS} THEN
   OPEN v_remaining;
   each_request: LOOP

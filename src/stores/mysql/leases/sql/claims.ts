@@ -1,6 +1,6 @@
 // Ends a claim, and tells later requests of that claim how it ended. The fragments use the variables of row.ts.
 import { LOST, sql } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 
 /**
  * `wasReleased` of protocol.ts: whether this claim was the last to release the key, so that a repeated release succeeds
@@ -28,7 +28,7 @@ ELSEIF ${IS_LISTED_AS_ENDED} THEN
 ELSEIF v_last_ended = p_claim THEN
   SET o_code = ${LOST.released};
 ELSE
-  SET o_code = IF(v_claim IN ('', '${SHARED}'), ${LOST.expired}, ${LOST.taken});
+  SET o_code = IF(v_claim IN ('', '${SHARED_CLAIM}'), ${LOST.expired}, ${LOST.taken});
 END IF;
 `
 

@@ -1,12 +1,12 @@
 // The plain UPDATEs with which ../fast-path.ts acquires and releases uncontended keys on MariaDB. Each is sent as one
 // line, so it cannot have SQL comments.
-import { NOW } from '../../driver/names.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 
 /**
  * The numbers of keys for which a statement is prepared. A batch of another size is padded by repeating its last key.
  * The list is short because the server limits the total number of prepared statements over all connections.
  */
-export const SIZES: readonly number[] = [1, 4, 16, 64]
+export const BATCH_SIZES: readonly number[] = [1, 4, 16, 64]
 
 /** Without FORCE INDEX, the server might scan a small table or use `by_token`, and so lock the rows of other keys. */
 const updateWithoutWaiting = (table: string): string =>
@@ -24,18 +24,18 @@ function acquireSql(table: string, size: number): string {
   const isRequested = size === 1 ? 'lease_key = ?' : `lease_key IN (${list})`
   const hasNotEnded = size === 1 ? 'last_ended <> ?' : `last_ended NOT IN (${list})`
   return `${updateWithoutWaiting(table)} SET
-      token = LAST_INSERT_ID(${NOW}),
+      token = LAST_INSERT_ID(${NOW_US_SQL}),
       claim = ${claimOfKey},
       holder = ?,
       ttl_ms = ?,
-      granted_us = ${NOW},
-      expires_us = ${NOW} + ? * 1000,
+      granted_us = ${NOW_US_SQL},
+      expires_us = ${NOW_US_SQL} + ? * 1000,
       revoked = 0,
       changes = changes + 1,
       meta = NULL
     WHERE ${isRequested}
-      AND token < ${NOW}
-      AND expires_us <= ${NOW}
+      AND token < ${NOW_US_SQL}
+      AND expires_us <= ${NOW_US_SQL}
       AND ${hasNotEnded}
       AND more = 0`
 }
@@ -50,11 +50,11 @@ function releaseSql(table: string, size: number): string {
   const isRequested = size === 1 ? 'lease_key = ? AND claim = ?' : `(lease_key, claim) IN (${repeated('(?, ?)', size)})`
   return `${updateWithoutWaiting(table)} SET
       last_ended = claim,
-      expires_us = ${NOW},
+      expires_us = ${NOW_US_SQL},
       revoked = 0,
       claim = ''
     WHERE ${isRequested}
-      AND expires_us > ${NOW}
+      AND expires_us > ${NOW_US_SQL}
       AND more = 0`
 }
 
@@ -62,7 +62,7 @@ function releaseSql(table: string, size: number): string {
 const oneLine = (text: string): string => text.replaceAll(/\s+/g, ' ')
 
 /** The statements for each of SIZES. */
-export const textsOf = (table: string): { acquires: string[]; releases: string[] } => ({
-  acquires: SIZES.map((size) => oneLine(acquireSql(table, size))),
-  releases: SIZES.map((size) => oneLine(releaseSql(table, size))),
+export const fastPathSql = (table: string): { acquires: string[]; releases: string[] } => ({
+  acquires: BATCH_SIZES.map((size) => oneLine(acquireSql(table, size))),
+  releases: BATCH_SIZES.map((size) => oneLine(releaseSql(table, size))),
 })

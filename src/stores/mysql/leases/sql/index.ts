@@ -7,7 +7,7 @@ import { sql } from '../../../shared/sql/routine-text.js'
 import { ACQUIRE } from './acquire.js'
 import { ACQUIRE_ONE } from './acquire-one.js'
 import { END_CLAIM } from './claims.js'
-import { LOOK } from './poll.js'
+import { POLL } from './poll.js'
 import { PRUNE } from './prune.js'
 import { PASS_TURN } from './queue.js'
 import { INSPECT, LIST, STORE_NAME } from './record.js'
@@ -47,7 +47,7 @@ export const PROCEDURES: readonly string[] = [
   REVOKE,
   INSPECT,
   LIST,
-  LOOK,
+  POLL,
   PRUNE,
   STORE_NAME,
 ]

@@ -2,11 +2,11 @@
 // holders. The key's own row has the placeholder claim SHARED, and the latest expiry of those holders (see
 // `shared/sql/shared-rows.ts`). The fragments use the variables of row.ts.
 import { LIMIT_MAX } from '../../../../protocol/contract.js'
-import { labelled, sql } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
+import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { IS_SHARED, NEW_EXPIRY } from './row.js'
 
-const HIGHEST_LIMIT = labelled(LIMIT_MAX, 'highest limit')
+const HIGHEST_LIMIT = commentedNumber(LIMIT_MAX, 'highest limit')
 
 export const WAITERS_WITH_LIMITS = sql`
 {waiters} waiter
@@ -30,7 +30,7 @@ interface RoomRequest {
 export function hasRoom({ key, keyClaim, claim, limit }: RoomRequest): string {
   const fromHolders = sql`
 FROM {holders} shared
-WHERE ${keyClaim} = '${SHARED}' AND shared.lease_key = ${key} AND v_now_us < shared.expires_us
+WHERE ${keyClaim} = '${SHARED_CLAIM}' AND shared.lease_key = ${key} AND v_now_us < shared.expires_us
 `
   const fromWaitersAhead = sql`
 FROM ${WAITERS_WITH_LIMITS}

@@ -1,8 +1,8 @@
 // Polls the keys for which a process is waiting, with one query that locks nothing.
 import { sql } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
-import { NOW } from '../../driver/names.js'
-import { requestsWith } from './batch.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
+import { NOW_US_SQL } from '../../driver/names.js'
+import { requestsTable } from './batch.js'
 import { hasRoom, SMALLEST_WAITER_LIMIT, WAITERS_WITH_LIMITS } from './limit.js'
 import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
@@ -22,7 +22,7 @@ const HAS_ROOM = hasRoom({
   limit: OWN_LIMIT,
 })
 
-export const LOOK = sql`
+export const POLL = sql`
 CREATE PROCEDURE {procedure:look}(IN p_requests LONGTEXT CHARACTER SET ascii) SQL SECURITY INVOKER
 BEGIN
   -- mayBeFree of protocol.ts, for a batch. Returns the ordinals of the claims whose acquire could succeed.
@@ -31,15 +31,15 @@ BEGIN
     DECLARE v_now_us BIGINT;
     ${START_TRANSACTION}
 
-    SET v_now_us = ${NOW};
+    SET v_now_us = ${NOW_US_SQL};
     SELECT request.ordinal AS place
-    FROM ${requestsWith('ordinal', 'key_hex', 'claim_hex')}
+    FROM ${requestsTable('ordinal', 'key_hex', 'claim_hex')}
     LEFT JOIN {leases} key_row ON key_row.lease_key = UNHEX(request.key_hex)
     WHERE CASE
       -- The key has no row.
       WHEN key_row.lease_key IS NULL THEN 1
       -- It has an exclusive holder.
-      WHEN key_row.claim NOT IN ('', '${SHARED}') AND v_now_us < key_row.expires_us THEN 0
+      WHEN key_row.claim NOT IN ('', '${SHARED_CLAIM}') AND v_now_us < key_row.expires_us THEN 0
       -- It is free, and no reservation is running.
       WHEN (key_row.claim = '' OR key_row.expires_us <= v_now_us)
         AND (key_row.more = 0 OR v_now_us >= key_row.reserved_us) THEN 1

@@ -1,6 +1,6 @@
 // Deletes the rows of unused keys, one page of keys in each call.
 import { sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
 const IS_OLD = sql`
@@ -51,7 +51,7 @@ BEGIN
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_is_at_end = 1;
     ${START_TRANSACTION}
 
-    SET v_now_us = ${NOW};
+    SET v_now_us = ${NOW_US_SQL};
     SELECT lease_key INTO v_last_key FROM {leases}
     WHERE lease_key > p_after_key ORDER BY lease_key LIMIT p_page_size, 1;
 

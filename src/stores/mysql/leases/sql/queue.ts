@@ -1,8 +1,8 @@
 // Adds waiters to the queue of a key, and advances it. The fragments use the variables of row.ts.
-import { labelled, sql } from '../../../shared/sql/routine-text.js'
+import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
 import { IGNORE_NOT_FOUND } from './transaction.js'
 
-const FRESH_UNTIL = `v_now_us + ${labelled(2_000, 'two polls')} * p_poll_ms`
+const FRESH_UNTIL = `v_now_us + ${commentedNumber(2_000, 'two polls')} * p_poll_ms`
 
 export const JOIN_QUEUE = sql`
 -- joinQueue: a claim that is already queued keeps its place.

@@ -1,7 +1,7 @@
 // Describes keys for `inspect`, `list` and `revoke`, and the store for `serverId`. These queries lock nothing.
 import { sql } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
-import { NOW } from '../../driver/names.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
 /** `readRecords` in reply.ts decodes the result. */
@@ -32,7 +32,7 @@ SELECT
   shared.revoked AS s_revoked
 FROM ${keyRows} key_row
 JOIN (SELECT 0 AS is_for_holders UNION ALL SELECT 1) part
-  ON part.is_for_holders = 0 OR key_row.claim = '${SHARED}'
+  ON part.is_for_holders = 0 OR key_row.claim = '${SHARED_CLAIM}'
 LEFT JOIN {waiters} waiter
   ON part.is_for_holders = 0 AND waiter.lease_key = key_row.lease_key AND waiter.fresh_us > v_now_us
 LEFT JOIN {holders} shared
@@ -52,7 +52,7 @@ BEGIN
     DECLARE v_now_us BIGINT;
     ${START_TRANSACTION}
 
-    SET v_now_us = ${NOW};
+    SET v_now_us = ${NOW_US_SQL};
     ${SELECT_RECORD}
 
     ${COMMIT_TRANSACTION}
@@ -82,7 +82,7 @@ BEGIN
     DECLARE v_now_us BIGINT;
     ${START_TRANSACTION}
 
-    SET v_now_us = ${NOW};
+    SET v_now_us = ${NOW_US_SQL};
     ${selectRecords(PAGE_OF_KEYS)}
 
     ${COMMIT_TRANSACTION}

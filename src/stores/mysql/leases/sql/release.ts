@@ -1,15 +1,15 @@
 // Releases leases: one key, or a batch.
 import { LOCKED, LOST, OK, sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import { NO_WAKE } from '../reply.js'
 import {
   BATCH_VARIABLES,
-  forEachRemaining,
+  BULK_SLACK_US,
+  forEachRemainingRequest,
   JOIN_KEY_ROWS,
   LOCK_KEY_ROWS,
-  requestsWith,
-  SLACK_US,
-  withinSlack,
+  requestsTable,
+  runBulkWithinSlack,
 } from './batch.js'
 import { ANSWER_WHY_LOST, wasReleased } from './claims.js'
 import { removeSharedHolder } from './limit.js'
@@ -41,7 +41,7 @@ step: BEGIN
   ${IGNORE_NOT_FOUND}
 
   ${LOCK_ROW}
-  SET v_now_us = ${NOW};
+  SET v_now_us = ${NOW_US_SQL};
 
   IF v_token IS NULL THEN
     ${CHECK_IF_LOCKED}
@@ -78,10 +78,10 @@ END
 const RELEASE_KEYS_WITHOUT_WAITERS = sql`
 INSERT INTO {leases} (lease_key, expires_us)
 SELECT key_row.lease_key, v_now_us
-FROM ${requestsWith('key_hex', 'claim_hex')}
+FROM ${requestsTable('key_hex', 'claim_hex')}
 ${JOIN_KEY_ROWS}
 WHERE key_row.claim = UNHEX(request.claim_hex)
-  AND key_row.expires_us > v_now_us + ${SLACK_US}
+  AND key_row.expires_us > v_now_us + ${BULK_SLACK_US}
   AND key_row.more = 0
 ${LOCK_KEY_ROWS}
 ON DUPLICATE KEY UPDATE
@@ -110,7 +110,7 @@ BEGIN
     -- The requests that the bulk statement has not released.
     DECLARE v_remaining CURSOR FOR
       SELECT request.ordinal, UNHEX(request.key_hex), UNHEX(request.claim_hex)
-      FROM ${requestsWith('ordinal', 'key_hex', 'claim_hex')}
+      FROM ${requestsTable('ordinal', 'key_hex', 'claim_hex')}
       WHERE v_now_us = 0 OR NOT EXISTS (
         SELECT 1 FROM {leases} key_row
         WHERE key_row.lease_key = UNHEX(request.key_hex)
@@ -122,9 +122,9 @@ BEGIN
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_is_at_end = 1;
     ${START_TRANSACTION}
 
-    ${withinSlack(RELEASE_KEYS_WITHOUT_WAITERS)}
+    ${runBulkWithinSlack(RELEASE_KEYS_WITHOUT_WAITERS)}
 
-    ${forEachRemaining('v_ordinal, v_key, v_claim', DECIDE_REQUEST)}
+    ${forEachRemainingRequest('v_ordinal, v_key, v_claim', DECIDE_REQUEST)}
 
     ${COMMIT_TRANSACTION}
     SELECT v_answers AS answers;

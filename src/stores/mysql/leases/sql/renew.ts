@@ -1,14 +1,14 @@
 // Renews leases: one key, or a batch.
 import { LOCKED, LOST, OK, sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import {
   BATCH_VARIABLES,
-  forEachRemaining,
+  BULK_SLACK_US,
+  forEachRemainingRequest,
   JOIN_KEY_ROWS,
   LOCK_KEY_ROWS,
-  requestsWith,
-  SLACK_US,
-  withinSlack,
+  requestsTable,
+  runBulkWithinSlack,
 } from './batch.js'
 import { ANSWER_WHY_LOST } from './claims.js'
 import { READ_OWN_SHARED_LEASE } from './limit.js'
@@ -38,7 +38,7 @@ step: BEGIN
   ${IGNORE_NOT_FOUND}
 
   ${LOCK_ROW}
-  SET v_now_us = ${NOW};
+  SET v_now_us = ${NOW_US_SQL};
 
   IF v_token IS NULL THEN
     ${CHECK_IF_LOCKED}
@@ -67,10 +67,10 @@ END
 const RENEW_EXCLUSIVE_LEASES = sql`
 INSERT INTO {leases} (lease_key, expires_us, ttl_ms)
 SELECT key_row.lease_key, GREATEST(key_row.expires_us, v_now_us + request.ttl_ms * 1000), request.ttl_ms
-FROM ${requestsWith('key_hex', 'claim_hex', 'ttl_ms')}
+FROM ${requestsTable('key_hex', 'claim_hex', 'ttl_ms')}
 ${JOIN_KEY_ROWS}
 WHERE key_row.claim = UNHEX(request.claim_hex)
-  AND key_row.expires_us > v_now_us + ${SLACK_US}
+  AND key_row.expires_us > v_now_us + ${BULK_SLACK_US}
   AND key_row.revoked = 0
 ${LOCK_KEY_ROWS}
 ON DUPLICATE KEY UPDATE expires_us = VALUES(expires_us), ttl_ms = VALUES(ttl_ms);
@@ -97,7 +97,7 @@ BEGIN
     -- The requests that the bulk statement has not renewed.
     DECLARE v_remaining CURSOR FOR
       SELECT request.ordinal, UNHEX(request.key_hex), UNHEX(request.claim_hex), request.ttl_ms, request.is_last
-      FROM ${requestsWith('ordinal', 'key_hex', 'claim_hex', 'ttl_ms', 'is_last')}
+      FROM ${requestsTable('ordinal', 'key_hex', 'claim_hex', 'ttl_ms', 'is_last')}
       WHERE v_now_us = 0 OR NOT EXISTS (
         SELECT 1 FROM {leases} key_row
         WHERE key_row.lease_key = UNHEX(request.key_hex)
@@ -109,9 +109,9 @@ BEGIN
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_is_at_end = 1;
     ${START_TRANSACTION}
 
-    ${withinSlack(RENEW_EXCLUSIVE_LEASES)}
+    ${runBulkWithinSlack(RENEW_EXCLUSIVE_LEASES)}
 
-    ${forEachRemaining('v_ordinal, v_key, v_claim, v_ttl_ms, v_is_last', DECIDE_REQUEST)}
+    ${forEachRemainingRequest('v_ordinal, v_key, v_claim, v_ttl_ms, v_is_last', DECIDE_REQUEST)}
 
     ${COMMIT_TRANSACTION}
     SELECT v_answers AS answers;

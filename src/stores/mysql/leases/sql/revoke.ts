@@ -1,7 +1,7 @@
 // Revokes the leases of all holders of a key.
 import { LOCKED, NOT_HELD, OK, sql } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
-import { NOW } from '../../driver/names.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import { NO_WAKE } from '../reply.js'
 import { SELECT_RECORD } from './record.js'
 import { CHECK_IF_LOCKED, IS_HELD } from './row.js'
@@ -41,7 +41,7 @@ BEGIN
 
     SELECT token, claim, expires_us INTO v_token, v_claim, v_expires_us
     FROM {leases} WHERE lease_key = p_key FOR UPDATE SKIP LOCKED;
-    SET v_now_us = ${NOW};
+    SET v_now_us = ${NOW_US_SQL};
     ${SELECT_RECORD}
 
     IF v_token IS NULL THEN
@@ -49,7 +49,7 @@ BEGIN
       SET v_code = IF(v_is_locked, ${LOCKED}, ${NOT_HELD});
     ELSEIF ${IS_HELD} THEN
       SET v_code = ${OK};
-      IF p_force AND v_claim = '${SHARED}' THEN
+      IF p_force AND v_claim = '${SHARED_CLAIM}' THEN
         ${FORGET_SHARED_HOLDERS}
       ELSEIF p_force THEN
         ${FORGET_CLAIM}

@@ -1,8 +1,8 @@
 // Locks the row of the key `p_key`, and copies it into variables: `v_token` for the column `token`, and so on.
 // These fragments run in the procedures for one key, whose body has the label `step`.
 import { LOCKED, sql } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
-import { NOW } from '../../driver/names.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import { FAIL_IF_ROLLED_BACK, LOCK_TIMEOUT } from './transaction.js'
 
 export const ROW_VARIABLES = sql`
@@ -19,7 +19,7 @@ DECLARE v_revoked, v_more INT DEFAULT 0;
 export const IS_HELD = "v_claim <> '' AND v_now_us < v_expires_us"
 
 /** Whether the key is held with a limit above 1. The table of holders counts only if this is true. */
-export const IS_SHARED = `v_claim = '${SHARED}' AND v_now_us < v_expires_us`
+export const IS_SHARED = `v_claim = '${SHARED_CLAIM}' AND v_now_us < v_expires_us`
 
 /** When a lease expires that the request acquires or renews. */
 export const NEW_EXPIRY = 'v_now_us + p_ttl_ms * 1000'
@@ -78,9 +78,9 @@ WHILE v_token IS NULL DO
       LEAVE step;
     END IF;
     INSERT INTO {leases} (lease_key, token, expires_us)
-    SELECT p_key, pruned_token, ${NOW} FROM {meta}
+    SELECT p_key, pruned_token, ${NOW_US_SQL} FROM {meta}
     ON DUPLICATE KEY UPDATE lease_key = VALUES(lease_key);
   END IF;
 END WHILE;
-SET v_now_us = ${NOW};
+SET v_now_us = ${NOW_US_SQL};
 `

@@ -1,8 +1,8 @@
 // The tables of the lease store. Keys, claims and holders are binary, since a collation would ignore case, accents or
 // trailing spaces.
 import { sql } from '../../../shared/sql/routine-text.js'
-import { VERSION } from '../../../shared/sql/schema-version.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
+import { SCHEMA_VERSION } from '../../../shared/sql/schema-version.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 
 const OPTIONS = 'ENGINE = InnoDB ROW_FORMAT = DYNAMIC DEFAULT CHARACTER SET = utf8mb4'
 
@@ -12,7 +12,7 @@ CREATE TABLE IF NOT EXISTS {leases} (
   -- Columns that end in _us are instants, in microseconds since 1970 by the clock of the server.
   lease_key VARBINARY(512) NOT NULL,             -- the name of the lock
   token BIGINT NOT NULL DEFAULT 0,               -- the fencing token of the latest grant, normally equal to granted_us
-  claim VARBINARY(255) NOT NULL DEFAULT '',      -- the id of the granted request, empty once ended, or ${SHARED}
+  claim VARBINARY(255) NOT NULL DEFAULT '',      -- the id of the granted request, empty once ended, or ${SHARED_CLAIM}
   holder VARBINARY(1024) NOT NULL DEFAULT '',    -- the name of the latest holder, for display
   ttl_ms BIGINT NOT NULL DEFAULT 0,              -- the TTL of the latest grant or renewal
   granted_us BIGINT NOT NULL DEFAULT 0,          -- when the latest lease was granted
@@ -57,7 +57,7 @@ CREATE TABLE IF NOT EXISTS {waiterLimits} (
 
 const HOLDERS = sql`
 CREATE TABLE IF NOT EXISTS {holders} (
-  -- The leases that were granted with a limit above 1. They count only while the claim of their key is ${SHARED}.
+  -- The leases that were granted with a limit above 1. They count only while the claim of their key is ${SHARED_CLAIM}.
   lease_key VARBINARY(512) NOT NULL,  -- the key that the holders share
   claim VARBINARY(255) NOT NULL,      -- the id of the granted request
   holder VARBINARY(1024) NOT NULL,    -- the name of the holder, for display
@@ -93,6 +93,6 @@ CREATE TABLE IF NOT EXISTS {meta} (
 ) ${OPTIONS}
 `
 
-const META_ROW = `INSERT INTO {meta} (id, version, name) VALUES (1, ${VERSION}, UUID()) ON DUPLICATE KEY UPDATE id = 1`
+const META_ROW = `INSERT INTO {meta} (id, version, name) VALUES (1, ${SCHEMA_VERSION}, UUID()) ON DUPLICATE KEY UPDATE id = 1`
 
 export const TABLES: readonly string[] = [LEASES, WAITERS, WAITER_LIMITS, HOLDERS, ENDED, META, META_ROW]

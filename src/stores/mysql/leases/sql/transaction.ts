@@ -3,7 +3,7 @@
 // The procedures skip locked rows, so they wait only when another transaction is inserting the same row. The lock
 // timeout for that wait is one second, which is MySQL's minimum. MariaDB allows 0, but version 10.11 then fails SKIP
 // LOCKED with error 1180.
-import { labelled, sql } from '../../../shared/sql/routine-text.js'
+import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
 
 /**
  * Opens the outer block of a procedure. If the application has left a transaction open, SET TRANSACTION fails here,
@@ -30,7 +30,7 @@ COMMIT AND NO CHAIN NO RELEASE;
 SET SESSION innodb_lock_wait_timeout = v_session_lock_wait;
 `
 
-export const LOCK_TIMEOUT = labelled(1205, 'lock timeout')
+export const LOCK_TIMEOUT = commentedNumber(1205, 'lock timeout')
 
 /** A lock timeout rolls back only its statement, unless the server is configured to roll back the transaction. */
 export const FAIL_IF_ROLLED_BACK = sql`

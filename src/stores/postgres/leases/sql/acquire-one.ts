@@ -1,7 +1,7 @@
 // Decides who gets a key: every case of an acquire. acquire.ts has the shortcuts for free keys without waiters.
 // The function at the end lists the steps, and declares their variables.
 import {
-  labelled,
+  commentedNumber,
   NO_TOKEN_LEFT,
   OK,
   REFUSED,
@@ -10,18 +10,18 @@ import {
   sql,
   TOKEN_MAX,
 } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import { IS_HELD, IS_HELD_EXCLUSIVELY, IS_SHARED, msUntil } from './row.js'
 
 const NEW_EXPIRY = 'now_us + request_ttl_ms * 1000'
-const FRESH_UNTIL = `now_us + ${labelled(2_000, 'two polls')} * request_poll_ms`
+const FRESH_UNTIL = `now_us + ${commentedNumber(2_000, 'two polls')} * request_poll_ms`
 
 const LOCK_ROW = sql`
 key_row := {function:lock}(request_key, may_wait);
 if key_row.key is null then
   return null;
 end if;
-now_us := ${NOW};
+now_us := ${NOW_US_SQL};
 
 -- A new holder has to wait for the transactions that called fence.whileHeld under the old lease. They lock the row
 -- FOR KEY SHARE, which only FOR UPDATE conflicts with.
@@ -34,7 +34,7 @@ if not (${IS_HELD}) or key_row.claim = replaces then
       return null;
     end if;
   end if;
-  now_us := ${NOW};
+  now_us := ${NOW_US_SQL};
 end if;
 `
 

@@ -2,14 +2,14 @@
 // key that is new, or free and without waiters. acquire-one.ts decides all other requests.
 //
 // A shortcut locks the row FOR UPDATE, so it skips a key on which a transaction has called `fence.whileHeld`.
-import { CODE } from '../../../shared/answer-codes.js'
-import { labelled, sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
-import { CLAIMS, HOLDERS, KEYS, OPTIONS, POLLS, SAME_KEY, TTLS } from './batch.js'
-import { INDEX_JOINS, INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
+import { RESULT_CODE } from '../../../shared/result-codes.js'
+import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
+import { NOW_US_SQL } from '../../driver/names.js'
+import { CLAIMS, HOLDERS, KEYS, OPTIONS, POLL_INTERVALS, SAME_KEY, TTLS } from './batch.js'
+import { FORCE_INDEX_JOINS, FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
 /** A token below this value can be raised and still be a safe integer in JavaScript. */
-const RAISABLE_BELOW = labelled(Number.MAX_SAFE_INTEGER - 1, '2^53 - 2')
+const RAISABLE_BELOW = commentedNumber(Number.MAX_SAFE_INTEGER - 1, '2^53 - 2')
 
 const SELECT_REQUESTS = sql`
 select ordinal, key, claim, holder, ttl_text::bigint as ttl_ms
@@ -27,7 +27,7 @@ const ACQUIRE_SINGLE_KEY = sql`
 -- A single key has its own statements, which take a quarter less CPU time than those for batches.
 if ${OPTIONS} is null then
   select * into key_row from {leases} where key = request_key for update skip locked;
-  now_us := ${NOW};
+  now_us := ${NOW_US_SQL};
   if found then
     -- As in acquire_plain.
     if not key_row.more
@@ -74,7 +74,7 @@ rest := jsonb_build_object('0', {function:acquire_one}(
   request_claim,
   request_holder,
   request_ttl_ms,
-  (${POLLS}->>0)::bigint,
+  (${POLL_INTERVALS}->>0)::bigint,
   coalesce(${OPTIONS}->0, '{}'),
   true -- may_wait
 ));
@@ -83,7 +83,7 @@ rest := jsonb_build_object('0', {function:acquire_one}(
 export const ACQUIRE_FUNCTIONS = sql`
 -- acquire of protocol.ts, for a batch in which no key occurs twice.
 create or replace function {function:acquire}(ops text, wait text, out plain text, out rest text)
-language plpgsql ${INDEX_LOOKUPS} as $body$
+language plpgsql ${FORCE_INDEX_LOOKUPS} as $body$
 declare
   lock_wait_ms alias for wait;
   batch jsonb := ops;
@@ -135,11 +135,11 @@ begin
         ${CLAIMS}->>(ordinal - 1),
         ${HOLDERS}->>(ordinal - 1),
         (${TTLS}->>(ordinal - 1))::bigint,
-        (${POLLS}->>(ordinal - 1))::bigint,
+        (${POLL_INTERVALS}->>(ordinal - 1))::bigint,
         coalesce(nullif(${OPTIONS}->(ordinal - 1), 'null'), '{}'),
         false -- may_wait
       );
-      answers := jsonb_set(answers, array[(ordinal - 1)::text], coalesce(answer, '[${CODE.locked}]' /* locked */));
+      answers := jsonb_set(answers, array[(ordinal - 1)::text], coalesce(answer, '[${RESULT_CODE.locked}]' /* locked */));
     end loop;
     rest := answers;
   end if;
@@ -150,7 +150,7 @@ end $body$;
 -- watchers. Returns the ordinals and the tokens of the granted requests.
 create or replace function {function:acquire_plain}(j jsonb, out places int[], out tokens bigint[])
 language plpgsql
-${INDEX_JOINS}
+${FORCE_INDEX_JOINS}
 as $body$
 declare
   batch alias for j;
@@ -169,7 +169,7 @@ begin
       meta = null
     from (
       -- The inner query locks a row, and then the outer query reads the clock.
-      select *, ${NOW} as now_us
+      select *, ${NOW_US_SQL} as now_us
       from (
         select
           lease.token as old_token,
@@ -200,7 +200,7 @@ end $body$;
 -- grant of protocol.ts, for the requests without options whose keys have no row. Fills in their tokens.
 create or replace function {function:acquire_new}(j jsonb, inout tokens bigint[])
 language plpgsql
-${INDEX_JOINS}
+${FORCE_INDEX_JOINS}
 as $body$
 declare
   batch alias for j;
@@ -218,7 +218,7 @@ begin
     from undecided request
     cross join (
       -- The offset keeps this query from being inlined, so that all columns of a row get the same time.
-      select pruned_token, ${NOW} as now_us
+      select pruned_token, ${NOW_US_SQL} as now_us
       from {meta} offset 0
     ) store
     where not exists (select from {leases} lease where ${SAME_KEY})

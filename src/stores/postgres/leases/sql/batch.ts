@@ -30,7 +30,7 @@ export const KEYS = "batch->'k'"
 export const CLAIMS = "batch->'c'"
 export const HOLDERS = "batch->'h'"
 export const TTLS = "batch->'t'"
-export const POLLS = "batch->'p'"
+export const POLL_INTERVALS = "batch->'p'"
 export const OPTIONS = "batch->'o'"
 export const LAST_FLAGS = "batch->'l'"
 

@@ -1,6 +1,6 @@
 // Ends a claim, and tells later requests of that claim how it ended.
 import { LOST, sql } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { IS_SHARED } from './row.js'
 
 export const CLAIM_FUNCTIONS = sql`
@@ -80,6 +80,6 @@ begin
   if key_row.last_ended = request_claim then
     return ${LOST.released};
   end if;
-  return case when key_row.claim in ('', '${SHARED}') then ${LOST.expired} else ${LOST.taken} end;
+  return case when key_row.claim in ('', '${SHARED_CLAIM}') then ${LOST.expired} else ${LOST.taken} end;
 end $body$;
 `

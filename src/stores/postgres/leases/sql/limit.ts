@@ -2,7 +2,7 @@
 // holders. The key's own row has the placeholder claim SHARED, and the latest expiry of those holders (see
 // `shared/sql/shared-rows.ts`).
 import { sql } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { wakeWaiter } from './queue.js'
 import { IS_SHARED } from './row.js'
 
@@ -80,7 +80,7 @@ begin
   values (
     key_row.key, granted.claim, granted.holder, granted.token, request_limit, now_us, granted.expires_us, granted.meta
   );
-  granted.claim := '${SHARED}';
+  granted.claim := '${SHARED_CLAIM}';
   if ${IS_SHARED} then
     granted.expires_us := greatest(granted.expires_us, key_row.expires_us);
   end if;

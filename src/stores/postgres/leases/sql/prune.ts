@@ -1,20 +1,20 @@
 // Deletes the rows of unused keys, one page of keys in each call.
 import { sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
-import { INDEX_JOINS, REQUIRE_READ_COMMITTED } from './settings.js'
+import { NOW_US_SQL } from '../../driver/names.js'
+import { FORCE_INDEX_JOINS, REQUIRE_READ_COMMITTED } from './settings.js'
 
 export const PRUNE_FUNCTION = sql`
 -- Deletes the keys of one page that have been free for older_than_ms, and meet isForgettable of protocol.ts.
 -- Returns [number of deleted keys, last key of the page]. After the last page, that key is null.
 create or replace function {function:prune}(after text, older_ms bigint, most int, out plain text)
 language plpgsql
-${INDEX_JOINS}
+${FORCE_INDEX_JOINS}
 as $body$
 declare
   after_key alias for after;
   older_than_ms alias for older_ms;
   page_size alias for most;
-  now_us bigint := ${NOW};
+  now_us bigint := ${NOW_US_SQL};
   last_key text;
   forgettable_keys text[];
   highest_token bigint;

@@ -1,8 +1,8 @@
 // Advances the queue of a key, and wakes waiting clients. `shared/watches/pushed-watches.ts` receives the wake-ups.
-import { CODE } from '../../../shared/answer-codes.js'
+import { RESULT_CODE } from '../../../shared/result-codes.js'
 import { sql } from '../../../shared/sql/routine-text.js'
 import { IS_HELD, IS_HELD_EXCLUSIVELY } from './row.js'
-import { INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
+import { FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
 /** Wakes the waiter with this claim. */
 export const wakeWaiter = (claim: string): string => `pg_notify({literal:channel}, '!' || ${claim})`
@@ -71,7 +71,7 @@ end $body$;
 -- Registers a watcher, unless its claim is queued. protocol.ts has no such step, since its freed always wakes the
 -- watchers. Here, the flag watched saves the notification for all other keys.
 create or replace function {function:look}(k text, c text, wait text, out plain text)
-language plpgsql ${INDEX_LOOKUPS} as $body$
+language plpgsql ${FORCE_INDEX_LOOKUPS} as $body$
 declare
   request_key alias for k;
   request_claim alias for c;
@@ -81,7 +81,7 @@ begin
   ${REQUIRE_READ_COMMITTED}
   ${SET_LOCK_TIMEOUT}
   select * into key_row from {leases} where key = request_key for no key update;
-  plain := '${CODE.ok}'; -- ok
+  plain := '${RESULT_CODE.ok}'; -- ok
   if not found
     or key_row.watched
     or exists (select from {waiters} where key = request_key and claim = request_claim)

@@ -1,12 +1,12 @@
 // Describes a key for `inspect`, `list` and `revoke`. `RecordFields` in reply.ts names the elements of the result.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { IS_HELD, IS_SHARED, msSince, msUntil } from './row.js'
-import { INDEX_LOOKUPS } from './settings.js'
+import { FORCE_INDEX_LOOKUPS } from './settings.js'
 
 export const RECORD_FUNCTION = sql`
 -- record of protocol.ts: a key with its waiters and holders, as a JSON array.
 create or replace function {function:record}(r {leases}, us bigint)
-returns text language plpgsql stable ${INDEX_LOOKUPS} as $body$
+returns text language plpgsql stable ${FORCE_INDEX_LOOKUPS} as $body$
 declare
   key_row alias for r;
   now_us alias for us;

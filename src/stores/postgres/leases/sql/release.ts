@@ -1,10 +1,10 @@
 // Releases leases.
-import { CODE } from '../../../shared/answer-codes.js'
+import { RESULT_CODE } from '../../../shared/result-codes.js'
 import { OK, sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import { CLAIMS, KEYS, RETURN_IF_ALL_DECIDED, SAME_KEY } from './batch.js'
 import { IS_HELD, IS_SHARED, LOCK_EXISTING_ROW } from './row.js'
-import { INDEX_JOINS, INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
+import { FORCE_INDEX_JOINS, FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
 /**
  * Whether the row's header shows no lock. This check is cheaper than locking the row, but another transaction may lock
@@ -17,7 +17,7 @@ const LOOKS_UNLOCKED = '(lease.xmax = 0 or lease.xmax = lease.xmin) /* the row h
 
 const RELEASE_SINGLE_KEY = sql`
 -- As in release_plain.
-now_us := ${NOW};
+now_us := ${NOW_US_SQL};
 update {leases} lease
 set claim = '', expires_us = now_us, revoked = false, last_ended = request_claim
 where lease.key = request_key
@@ -26,7 +26,7 @@ where lease.key = request_key
   and not lease.more
   and ${LOOKS_UNLOCKED};
 if found then
-  plain := '[${CODE.ok}]'; -- ok
+  plain := '[${RESULT_CODE.ok}]'; -- ok
   return;
 end if;
 plain := '[' || {function:release_one}(request_key, request_claim, true /* may_wait */) || ']';
@@ -66,7 +66,7 @@ end $body$;
 
 -- release of protocol.ts, for a batch.
 create or replace function {function:release}(ops text, wait text, out plain text, out rest text)
-language plpgsql ${INDEX_LOOKUPS} as $body$
+language plpgsql ${FORCE_INDEX_LOOKUPS} as $body$
 declare
   lock_wait_ms alias for wait;
   batch jsonb := ops;
@@ -110,7 +110,7 @@ end $body$;
 -- Returns their ordinals.
 create or replace function {function:release_plain}(j jsonb, out places int[])
 language plpgsql
-${INDEX_JOINS}
+${FORCE_INDEX_JOINS}
 as $body$
 declare
   batch alias for j;
@@ -120,7 +120,7 @@ begin
     update {leases} lease
     set claim = '', expires_us = request.now_us, revoked = false, last_ended = request.claim
     from (
-      select *, ${NOW} as now_us
+      select *, ${NOW_US_SQL} as now_us
       from rows from (
         jsonb_array_elements_text(${KEYS}),
         jsonb_array_elements_text(${CLAIMS})

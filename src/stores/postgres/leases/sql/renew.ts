@@ -1,10 +1,10 @@
 // Renews leases. A renewal locks the row FOR NO KEY UPDATE, so it does not wait for `fence.whileHeld`.
 import { LOST, OK, sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import { CLAIMS, KEYS, LAST_FLAGS, RETURN_IF_ALL_DECIDED, SAME_KEY, TTLS } from './batch.js'
 import { wakeWaiter } from './queue.js'
 import { IS_HELD, IS_SHARED, LOCK_EXISTING_ROW } from './row.js'
-import { INDEX_JOINS, INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
+import { FORCE_INDEX_JOINS, FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
 export const RENEW_FUNCTIONS = sql`
 -- renew of protocol.ts. Returns ok, locked, or why the lease is lost.
@@ -70,7 +70,7 @@ end $body$;
 
 -- renew of protocol.ts, for a batch.
 create or replace function {function:renew}(ops text, wait text, out plain text, out rest text)
-language plpgsql ${INDEX_LOOKUPS} as $body$
+language plpgsql ${FORCE_INDEX_LOOKUPS} as $body$
 declare
   lock_wait_ms alias for wait;
   batch jsonb := ops;
@@ -114,7 +114,7 @@ end $body$;
 -- renew of protocol.ts, for the exclusive leases that are neither expired nor revoked. Returns their ordinals.
 create or replace function {function:renew_plain}(j jsonb, out places int[])
 language plpgsql
-${INDEX_JOINS}
+${FORCE_INDEX_JOINS}
 as $body$
 declare
   batch alias for j;
@@ -126,7 +126,7 @@ begin
       ttl_ms = request.ttl_ms::bigint
     from (
       -- The inner query locks a row, and then the outer query reads the clock.
-      select *, ${NOW} as now_us
+      select *, ${NOW_US_SQL} as now_us
       from (
         select lease.claim as old_claim, lease.expires_us as old_expires_us, lease.revoked as old_revoked, request.*
         from rows from (

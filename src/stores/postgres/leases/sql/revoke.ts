@@ -1,15 +1,15 @@
 // Revokes the leases of all holders of a key.
 import { sql } from '../../../shared/sql/routine-text.js'
-import { NOW } from '../../driver/names.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 import { IS_SHARED } from './row.js'
-import { INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
+import { FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
 export const REVOKE_FUNCTION = sql`
 -- revoke of protocol.ts. With force, the key is free immediately. Without, its holders cannot renew their leases.
 -- Returns the record from before the revocation, or JSON null if the key was free.
 create or replace function {function:revoke}(
   k text, force boolean, keep_ms bigint, wait text, out plain text
-) language plpgsql ${INDEX_LOOKUPS} as $body$
+) language plpgsql ${FORCE_INDEX_LOOKUPS} as $body$
 declare
   request_key alias for k;
   ended_retention_ms alias for keep_ms;
@@ -22,7 +22,7 @@ begin
   ${SET_LOCK_TIMEOUT}
   plain := 'null';
   select * into key_row from {leases} where key = request_key for no key update;
-  now_us := ${NOW};
+  now_us := ${NOW_US_SQL};
   if not found or key_row.claim = '' or now_us >= key_row.expires_us then
     return;
   end if;

@@ -1,16 +1,16 @@
 // Locks, tests and stores the row of a key. The fragments use the variables `key_row` and `now_us` of their function.
 import { LOCKED, LOST, sql } from '../../../shared/sql/routine-text.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
-import { NOW } from '../../driver/names.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
+import { NOW_US_SQL } from '../../driver/names.js'
 
 /** `isHeld` of protocol/state.ts. */
 export const IS_HELD = "key_row.claim <> '' and now_us < key_row.expires_us"
 
 /** `isHeldExclusively` of protocol/state.ts. */
-export const IS_HELD_EXCLUSIVELY = `${IS_HELD} and key_row.claim <> '${SHARED}'`
+export const IS_HELD_EXCLUSIVELY = `${IS_HELD} and key_row.claim <> '${SHARED_CLAIM}'`
 
 /** Whether the key is held with a limit above 1. The table of holders counts only if this is true. */
-export const IS_SHARED = `key_row.claim = '${SHARED}' and now_us < key_row.expires_us`
+export const IS_SHARED = `key_row.claim = '${SHARED_CLAIM}' and now_us < key_row.expires_us`
 
 /** The time left until an instant, rounded up to whole milliseconds. */
 export const msUntil = (instantUs: string): string => `(${instantUs} - now_us + 999) / 1000`
@@ -34,7 +34,7 @@ else
     end;
   end if;
 end if;
-now_us := ${NOW};
+now_us := ${NOW_US_SQL};
 `
 
 export const ROW_FUNCTIONS = sql`

@@ -6,10 +6,10 @@ import { sql } from '../../../shared/sql/routine-text.js'
  * scan that it chose while the table was small. JIT is off because the scan of the meta table would otherwise look
  * expensive enough to be compiled in each call.
  */
-export const INDEX_LOOKUPS = 'set enable_seqscan = off set jit = off'
+export const FORCE_INDEX_LOOKUPS = 'set enable_seqscan = off set jit = off'
 
 /** The same for statements with joins, which have more ways to read a whole table. */
-export const INDEX_JOINS = sql`
+export const FORCE_INDEX_JOINS = sql`
 set enable_seqscan = off set enable_indexonlyscan = off
 set enable_hashjoin = off set enable_mergejoin = off set jit = off
 `

@@ -4,8 +4,8 @@
 // If the meta table is lost and the server's clock also goes back, pruned keys can get lower tokens. If the tables of
 // waiters and ended claims are lost, waiters lose their places, and a delayed request can block its key for one TTL.
 import { sql } from '../../../shared/sql/routine-text.js'
-import { VERSION } from '../../../shared/sql/schema-version.js'
-import { SHARED } from '../../../shared/sql/shared-rows.js'
+import { SCHEMA_VERSION } from '../../../shared/sql/schema-version.js'
+import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 
 export const TABLES = sql`
 -- One row for each key: KeyState of src/protocol/state.ts. A key is free if claim is empty or expires_us has passed.
@@ -13,7 +13,7 @@ export const TABLES = sql`
 create table if not exists {leases} (
   key text collate "C" primary key,       -- the name of the lock
   token bigint not null,                  -- the fencing token of the latest grant, normally equal to granted_us
-  claim text not null default '',         -- the id of the granted request, empty once ended, or ${SHARED} with a limit
+  claim text not null default '',         -- the id of the granted request, empty once ended, or ${SHARED_CLAIM} with a limit
   holder text not null default '',        -- the name of the latest holder, for display
   ttl_ms bigint not null default 0,       -- the TTL of the latest grant or renewal
   granted_us bigint not null default 0,   -- when the latest lease was granted
@@ -47,7 +47,7 @@ create table if not exists {waiters} (
   unique (key, place)
 ) with (fillfactor = 50, autovacuum_vacuum_scale_factor = 0.05, autovacuum_vacuum_threshold = 1000);
 
--- The leases that were granted with a limit above 1. They count only while the claim of their key is ${SHARED}.
+-- The leases that were granted with a limit above 1. They count only while the claim of their key is ${SHARED_CLAIM}.
 create table if not exists {holders} (
   key text collate "C" not null,          -- the key that the holders share
   claim text not null,                    -- the id of the granted request
@@ -76,7 +76,7 @@ create table if not exists {meta} (
   version int not null,                             -- the version of the tables and functions
   pruned_token bigint not null default 0            -- the highest token of any deleted key: new keys start above it
 );
-insert into {meta} (version) values (${VERSION}) on conflict (one) do nothing;
+insert into {meta} (version) values (${SCHEMA_VERSION}) on conflict (one) do nothing;
 `
 
 export const UPGRADE = sql`
@@ -84,7 +84,7 @@ export const UPGRADE = sql`
 -- commit. So this step comes last, and waits only briefly for the lock.
 do $do$
 begin
-  update {meta} set version = ${VERSION} where version < ${VERSION};
+  update {meta} set version = ${SCHEMA_VERSION} where version < ${SCHEMA_VERSION};
 
   -- The meta table may have been dropped and created again, so version 1 is recognized by the columns of its waiters.
   if (

@@ -1,5 +1,5 @@
 // The scripts that invalidate. `Invalidation` in cache/backend/contract.ts specifies the steps.
-import { indented } from '../../leases/lua/render.js'
+import { indentLua } from '../../leases/lua/render.js'
 import { COUNTERS, HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { ENTRY_LAYOUT, TAGS_LAYOUT, WRITES_LAYOUT } from './layout.js'
 
@@ -137,7 +137,7 @@ local number = string.format('%.0f', redis.call('INCR', messagesKey))
 local wasMissing = number == '1'
 if wasMissing then
   -- Defining functions takes time in each call, so they are defined only in this rare case.
-  ${indented(1, HELPERS + COUNTERS)}
+  ${indentLua(1, HELPERS + COUNTERS)}
 
   number = startCounter(messagesKey)
 end

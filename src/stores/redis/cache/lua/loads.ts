@@ -87,7 +87,7 @@ end
 `
 
 /** The reply of `fill` for one entry. */
-export const FILLED = { stored: 1, notStored: 0 } as const
+export const FILL_RESULT_CODE = { stored: 1, notStored: 0 } as const
 
 export const FILL: string = `
 -- Stores each entry whose ticket is still valid, and ends the ticket.
@@ -95,8 +95,8 @@ export const FILL: string = `
 -- KEYS    the text and the ticket of each entry
 -- ARGV    the ticket, the text and the expiry of each entry
 -- Answer  STORED or NOT_STORED for each entry
-local STORED = ${FILLED.stored}
-local NOT_STORED = ${FILLED.notStored}
+local STORED = ${FILL_RESULT_CODE.stored}
+local NOT_STORED = ${FILL_RESULT_CODE.notStored}
 local KEYS_PER_ENTRY = 2
 local ARGUMENTS_PER_ENTRY = 3
 ${ENTRY_LAYOUT}${HELPERS}${WITH_OTHER_SHAPES}

@@ -3,7 +3,7 @@ import { HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { WRITES_LAYOUT } from './layout.js'
 
 /** The reply of `beginWrite`. */
-export const WRITE = { begun: 1, locked: 0 } as const
+export const BEGIN_WRITE_RESULT_CODE = { begun: 1, locked: 0 } as const
 
 export const BEGIN_WRITE: string = `
 -- Sets the marker of a write, optionally locks the entry, and deletes its text and its ticket.
@@ -11,8 +11,8 @@ export const BEGIN_WRITE: string = `
 -- KEYS    the entry's text, ticket and writes
 -- ARGV    token, timeoutMs, whether to lock
 -- Answer  BEGUN or LOCKED
-local BEGUN = ${WRITE.begun}
-local LOCKED = ${WRITE.locked} -- another write has the lock, or is the next waiter
+local BEGUN = ${BEGIN_WRITE_RESULT_CODE.begun}
+local LOCKED = ${BEGIN_WRITE_RESULT_CODE.locked} -- another write has the lock, or is the next waiter
 
 local entryKey, ticketKey, writesKey = KEYS[1], KEYS[2], KEYS[3]
 local token, timeoutMs, needsLock = ARGV[1], ARGV[2], ARGV[3] == 'true'

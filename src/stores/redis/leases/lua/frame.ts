@@ -1,15 +1,15 @@
 // The two frames around an operation: a simple script, and a script that runs a batch and has a fast path.
-import { ALLOW_WRITES } from '../lua-full.js'
+import { ALLOW_WRITES } from '../lua-maxmemory.js'
 import { LAYOUT, PEEK } from './layout.js'
 import { RECORD } from './record.js'
-import { heading, indented } from './render.js'
-import { RESULT_CODES } from './replies.js'
+import { indentLua, sectionHeading } from './render.js'
+import { RESULT_CODES_LUA } from './replies.js'
 import { HOLDERS, QUEUE } from './rules.js'
 
 const START = `--
 -- Lua needs definitions before their use, so the operation is the last section. Begin there, and read upwards.
 -- A constant appears as its name in a comment, followed by its value. G1, G2, ... are in docs/guarantees.md.
-${RESULT_CODES}${LAYOUT}
+${RESULT_CODES_LUA}${LAYOUT}
 local time = redis.call('TIME') -- seconds and microseconds
 local nowUs = time[1] * 1000000 + time[2]
 `
@@ -28,8 +28,8 @@ interface Operation {
   readonly body: string
 }
 
-export function simpleScript({ name, header, body }: Operation): string {
-  return header + START + SHARED_FUNCTIONS + heading(`The operation: ${name}`, `${name}.ts`) + body
+export function renderSimpleScript({ name, header, body }: Operation): string {
+  return header + START + SHARED_FUNCTIONS + sectionHeading(`The operation: ${name}`, `${name}.ts`) + body
 }
 
 interface BatchedOperation extends Operation {
@@ -43,8 +43,15 @@ interface BatchedOperation extends Operation {
   readonly body: string
 }
 
-export function batchedScript({ name, header, sharedArguments, setUp = '', fastPath, body }: BatchedOperation): string {
-  const operation = heading(`The operation: ${name}`, `${name}.ts`) + body
+export function renderBatchedScript({
+  name,
+  header,
+  sharedArguments,
+  setUp = '',
+  fastPath,
+  body,
+}: BatchedOperation): string {
+  const operation = sectionHeading(`The operation: ${name}`, `${name}.ts`) + body
   const batch = `
 -- Each request first tries a fast path, which builds no tables. It handles only a simple record: one without waiters,
 -- ended claims, shared holders, meta, a revocation or a watcher. The general path handles every record.
@@ -61,11 +68,11 @@ for place = 1, #keys do
 
   -- If an earlier request has an unsaved change of this key, the bytes in Redis are outdated.
   if not (unsaved and unsaved[key]) then
-    ${indented(2, PEEK)}
+    ${indentLua(2, PEEK)}
     local isSimple = #bytes >= FIXED_BYTES_MIN and #bytes < PEEK_BYTES
       and string.byte(bytes) == KIND_NO_TAIL
 
-    ${indented(2, fastPath)}
+    ${indentLua(2, fastPath)}
   end
 
   if answer == nil and not generalPath then
@@ -96,10 +103,10 @@ if writeUnsaved then
 end
 return reply
 `
-  return header + FAST_PATH_NOTE + START + setUp + heading('The batch and its fast path', 'frame.ts') + batch
+  return header + FAST_PATH_NOTE + START + setUp + sectionHeading('The batch and its fast path', 'frame.ts') + batch
 }
 
-const UNSAVED = `${heading('The states of a batch', 'frame.ts')}
+const UNSAVED = `${sectionHeading('The states of a batch', 'frame.ts')}
 -- The requests of a batch on one key share its state, which is written once at the end.
 unsaved = {}
 

@@ -1,6 +1,6 @@
 // The bytes of a large record, which has indexes. Older versions must be able to read it, so it is still a valid record
 // of layout.ts: the indexes hide in places that those versions ignore, and are dropped when such a version writes.
-import { heading } from './render.js'
+import { sectionHeading } from './render.js'
 
 /** The sizes of the `struct` types: an unsigned integer and a double. */
 const BYTES = { I4: 4, d: 8 } as const
@@ -41,7 +41,7 @@ const legendOf = (fields: readonly Field[]): string =>
 export const STATE_VARIABLES: string = STATE_FIELDS.map(([name]) => `state.${name}`).join(', ')
 export const LIST_VARIABLES: string = LIST_FIELDS.map(([name]) => `list.${name}`).join(',\n')
 
-export const INDEX_LAYOUT = String.raw`${heading('The layout of an indexed record', 'index-layout.ts')}
+export const INDEX_LAYOUT = String.raw`${sectionHeading('The layout of an indexed record', 'index-layout.ts')}
 -- Sizes are in bytes. An offset counts from 0, as in Redis, and a position counts from 1, as in Lua.
 --
 --   |<------------------ front ------------------->|

@@ -1,9 +1,9 @@
 // Lua that finds and decodes single entries of an indexed record. index-layout.ts draws the bytes. A function without
 // `local` is declared in indexes.ts.
 import { LIST_VARIABLES, STATE_VARIABLES } from './index-layout.js'
-import { heading, indented } from './render.js'
+import { indentLua, sectionHeading } from './render.js'
 
-export const READ_INDEXED = `${heading('Reading an indexed record', 'index-read.ts')}
+export const READ_INDEXED = `${sectionHeading('Reading an indexed record', 'index-read.ts')}
 function readRange(key, offset, size)
   rangesRead = rangesRead + 1
   return redis.call('GETRANGE', key, offset, offset + size - 1)
@@ -118,7 +118,7 @@ function readDirectory(state, bytes, tailPosition)
   ensureLoaded(position, directorySize)
   ${STATE_VARIABLES}, position = struct.unpack(STATE_FORMAT, bytes, position)
   for _, list in ipairs(state.lists) do
-    ${indented(2, LIST_VARIABLES)},
+    ${indentLua(2, LIST_VARIABLES)},
     position = struct.unpack(LIST_FORMAT, bytes, position)
 
     list.key = state.key

@@ -1,9 +1,9 @@
 // Lua that writes an indexed record: `patch` changes it in place, and `writeIndexed` replaces it. index-layout.ts draws
 // the bytes. A function without `local` is declared in indexes.ts.
 import { LIST_VARIABLES, STATE_VARIABLES } from './index-layout.js'
-import { heading, indented } from './render.js'
+import { indentLua, sectionHeading } from './render.js'
 
-export const PATCH_INDEXED = `${heading('Changing an indexed record in place', 'index-write.ts')}
+export const PATCH_INDEXED = `${sectionHeading('Changing an indexed record in place', 'index-write.ts')}
 local function writeRange(key, offset, bytes)
   redis.call('SETRANGE', key, offset, bytes)
 end
@@ -37,7 +37,7 @@ local function encodeFront(state, fixed)
   local directory = struct.pack(STATE_FORMAT, ${STATE_VARIABLES})
   for _, list in ipairs(state.lists) do
     directory = directory .. struct.pack(LIST_FORMAT,
-      ${indented(3, LIST_VARIABLES)})
+      ${indentLua(3, LIST_VARIABLES)})
   end
   local limits = cmsgpack.pack(state.ended.countByLimit, state.queue.countByLimit, state.shared.countByLimit)
   local gapSize = math.max(state.frontSize - #beforeGap, GAP_HEADER_BYTES)
@@ -138,7 +138,7 @@ function patch(state, fixed)
 end
 `
 
-export const WRITE_INDEXED = `${heading('Replacing an indexed record', 'index-write.ts')}
+export const WRITE_INDEXED = `${sectionHeading('Replacing an indexed record', 'index-write.ts')}
 -- Places the entries from list.cellsStart on, and sets the list's directory fields. Returns the bytes of the cells, and
 -- those of the two indexes.
 local function encodeList(list, spareChanges)

@@ -11,9 +11,9 @@
 import { INDEX_LAYOUT } from './index-layout.js'
 import { READ_INDEXED } from './index-read.js'
 import { PATCH_INDEXED, WRITE_INDEXED } from './index-write.js'
-import { heading, indented } from './render.js'
+import { indentLua, sectionHeading } from './render.js'
 
-const FUNCTIONS = `${heading('Indexes', 'indexes.ts')}
+const FUNCTIONS = `${sectionHeading('Indexes', 'indexes.ts')}
 local function limitOf(list, entry)
   return entry[list.limitField] or 1
 end
@@ -27,7 +27,7 @@ local function defineIndexFunctions()
     return
   end
 
-  ${indented(1, READ_INDEXED + PATCH_INDEXED + WRITE_INDEXED)}
+  ${indentLua(1, READ_INDEXED + PATCH_INDEXED + WRITE_INDEXED)}
 end
 `
 

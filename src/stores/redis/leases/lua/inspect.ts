@@ -1,5 +1,5 @@
 // The script that implements `record` of protocol/protocol.ts, for `inspect` and `list`.
-import { simpleScript } from './frame.js'
+import { renderSimpleScript } from './frame.js'
 import { HOLDER_FIELDS, luaList, RECORD_FIELDS, WAITER_FIELDS } from './replies.js'
 
 const header = `
@@ -96,4 +96,4 @@ end
 return answers
 `
 
-export const INSPECT: string = simpleScript({ name: 'inspect', header, body })
+export const INSPECT: string = renderSimpleScript({ name: 'inspect', header, body })

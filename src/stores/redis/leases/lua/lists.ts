@@ -1,8 +1,8 @@
 // Lua for the three lists of a record: ended claims, waiters and shared holders. These functions hide whether the
 // record has indexes. They change only Lua tables, so a script that fails before `write` leaves the record unchanged.
-import { heading } from './render.js'
+import { sectionHeading } from './render.js'
 
-export const LISTS = `${heading('Lists', 'lists.ts')}
+export const LISTS = `${sectionHeading('Lists', 'lists.ts')}
 -- A list is its indexed entries, followed by list.entries. In a small record, indexedCount is 0, and list.entries has
 -- everything. In a large record, indexed entries stay in Redis until they are needed, and list.entries has the new
 -- ones.

@@ -1,8 +1,8 @@
 // Lua that chooses the token of a new grant: `nextToken` of protocol/state.ts. ../token-floor.ts explains the floor.
-import { heading } from './render.js'
+import { sectionHeading } from './render.js'
 
 /** Needs `floorKey`, `nowUs` and `retentionMs`. */
-export const NEXT_TOKEN = `${heading('Tokens', 'next-token.ts')}
+export const NEXT_TOKEN = `${sectionHeading('Tokens', 'next-token.ts')}
 -- A token is normally the server's time. The floor keeps tokens rising if a record is gone and the clock steps back
 -- (G2). It is a Redis string with one big-endian double. Acquires must work without it, so its errors are ignored.
 local FLOOR_BYTES = 8

@@ -1,5 +1,5 @@
 // The script that deletes old records, by the rule `isForgettable` of protocol/protocol.ts.
-import { simpleScript } from './frame.js'
+import { renderSimpleScript } from './frame.js'
 
 const header = `
 -- Deletes the records that were unused for olderThanMs, if isForgettable of protocol/protocol.ts allows it.
@@ -41,4 +41,4 @@ end
 return deletedCount
 `
 
-export const PRUNE: string = simpleScript({ name: 'prune', header, body })
+export const PRUNE: string = renderSimpleScript({ name: 'prune', header, body })

@@ -1,5 +1,5 @@
 // The script that implements `release` of protocol/protocol.ts.
-import { batchedScript } from './frame.js'
+import { renderBatchedScript } from './frame.js'
 import { WHY_LOST } from './rules.js'
 
 const header = `
@@ -49,4 +49,11 @@ local function release(key, claim, _place, bytes, rangeRefused)
 end
 `
 
-export const RELEASE: string = batchedScript({ name: 'release', header, sharedArguments: 0, setUp, fastPath, body })
+export const RELEASE: string = renderBatchedScript({
+  name: 'release',
+  header,
+  sharedArguments: 0,
+  setUp,
+  fastPath,
+  body,
+})

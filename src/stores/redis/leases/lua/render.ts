@@ -3,10 +3,10 @@
 const RULE = `-- ${'='.repeat(100)}`
 
 /** The heading of a section of a script. `file` is its source in this folder. */
-export const heading = (title: string, file: string): string => `\n${RULE}\n-- ${title} (lua/${file})\n${RULE}\n`
+export const sectionHeading = (title: string, file: string): string => `\n${RULE}\n-- ${title} (lua/${file})\n${RULE}\n`
 
 /** Indents a fragment for a `${…}` that stands at this depth. The first line is already in place. */
-export const indented = (depth: number, lua: string): string =>
+export const indentLua = (depth: number, lua: string): string =>
   lua.trim().replaceAll(/\n(?=.)/g, `\n${'  '.repeat(depth)}`)
 
 const DECLARATION = /^local ([A-Z][A-Z0-9_]+) = (.*?)( -- .*)?$/gm

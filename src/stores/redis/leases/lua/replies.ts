@@ -1,7 +1,7 @@
 // The replies of the lease scripts. Redis returns lists without names, so the scripts and ../reply.ts both take the
 // order of the fields from here.
-import { CODE } from '../../../shared/answer-codes.js'
-import { heading, indented } from './render.js'
+import { RESULT_CODE } from '../../../shared/result-codes.js'
+import { indentLua, sectionHeading } from './render.js'
 
 /** A grant ends after `replaced`. The fast path answers a grant with only the token, instead of a list. */
 export const ACQUIRE_FIELDS = ['code', 'token', 'replaced', 'remainingMs', 'holder'] as const
@@ -34,29 +34,29 @@ export function luaList<Field extends string>(
   expressions: Readonly<Record<NoInfer<Field>, string>>,
 ): string {
   const lines = fields.map((field) => `  ${expressions[field]}, -- ${field}`)
-  return indented(depth, ['{', ...lines, '}'].join('\n'))
+  return indentLua(depth, ['{', ...lines, '}'].join('\n'))
 }
 
-export const RESULT_CODES = `${heading('Result codes', 'replies.ts')}
-local OK = ${CODE.ok}
-local NOT_HELD = ${CODE.notHeld} -- a revocation found no holder
-local NO_TOKEN_LEFT = ${CODE.noTokenLeft} -- the next token would exceed 2^53 - 1
-local FOREIGN = ${CODE.foreign} -- the key has a value that Holdfast did not write
+export const RESULT_CODES_LUA = `${sectionHeading('Result codes', 'replies.ts')}
+local OK = ${RESULT_CODE.ok}
+local NOT_HELD = ${RESULT_CODE.notHeld} -- a revocation found no holder
+local NO_TOKEN_LEFT = ${RESULT_CODE.noTokenLeft} -- the next token would exceed 2^53 - 1
+local FOREIGN = ${RESULT_CODE.foreign} -- the key has a value that Holdfast did not write
 
 -- Why an acquire was refused:
-local REFUSED_HELD = ${CODE.refused.held}
-local REFUSED_RESERVED = ${CODE.refused.reserved}
-local REFUSED_ENDED = ${CODE.refused.ended}
-local REFUSED_REVOKED = ${CODE.refused.revoked}
+local REFUSED_HELD = ${RESULT_CODE.refused.held}
+local REFUSED_RESERVED = ${RESULT_CODE.refused.reserved}
+local REFUSED_ENDED = ${RESULT_CODE.refused.ended}
+local REFUSED_REVOKED = ${RESULT_CODE.refused.revoked}
 
 -- Whether the claim that an acquire replaces held the key:
-local REPLACED_YES = ${CODE.replaced.yes}
-local REPLACED_NO = ${CODE.replaced.no}
-local REPLACED_NOT_REQUESTED = ${CODE.replaced.notRequested}
+local REPLACED_YES = ${RESULT_CODE.replaced.yes}
+local REPLACED_NO = ${RESULT_CODE.replaced.no}
+local REPLACED_NOT_REQUESTED = ${RESULT_CODE.replaced.notRequested}
 
 -- Why a renewal or a release found no lease:
-local LOST_EXPIRED = ${CODE.lost.expired}
-local LOST_TAKEN = ${CODE.lost.taken}
-local LOST_REVOKED = ${CODE.lost.revoked}
-local LOST_RELEASED = ${CODE.lost.released}
+local LOST_EXPIRED = ${RESULT_CODE.lost.expired}
+local LOST_TAKEN = ${RESULT_CODE.lost.taken}
+local LOST_REVOKED = ${RESULT_CODE.lost.revoked}
+local LOST_RELEASED = ${RESULT_CODE.lost.released}
 `

@@ -1,5 +1,5 @@
 // The script that implements `revoke` of protocol/protocol.ts.
-import { simpleScript } from './frame.js'
+import { renderSimpleScript } from './frame.js'
 import { DESCRIBE } from './inspect.js'
 import { FORGET } from './rules.js'
 
@@ -58,4 +58,4 @@ write(state)
 return reply
 `
 
-export const REVOKE: string = simpleScript({ name: 'revoke', header, body })
+export const REVOKE: string = renderSimpleScript({ name: 'revoke', header, body })

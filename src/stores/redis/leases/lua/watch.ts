@@ -1,5 +1,5 @@
 // The script with which a client outside the queue asks for a wake-up.
-import { simpleScript } from './frame.js'
+import { renderSimpleScript } from './frame.js'
 
 const header = `
 -- Marks the key as watched. If the queue is empty, freed of protocol/protocol.ts wakes all watchers of a key. Redis
@@ -20,4 +20,4 @@ end
 return OK
 `
 
-export const WATCH: string = simpleScript({ name: 'watch', header, body })
+export const WATCH: string = renderSimpleScript({ name: 'watch', header, body })

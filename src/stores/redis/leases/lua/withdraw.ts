@@ -1,5 +1,5 @@
 // The script that implements `withdraw` of protocol/protocol.ts.
-import { simpleScript } from './frame.js'
+import { renderSimpleScript } from './frame.js'
 import { FORGET } from './rules.js'
 
 const header = `
@@ -24,4 +24,4 @@ write(state)
 return OK
 `
 
-export const WITHDRAW: string = simpleScript({ name: 'withdraw', header, body })
+export const WITHDRAW: string = renderSimpleScript({ name: 'withdraw', header, body })

@@ -1,0 +1,88 @@
+// Reads the extra keys in which the library keeps its own state. A schedule called NAME stores its last run in the key
+// NAME#last. `leases.partition(NAME)` has one key for each partition: NAME#0, NAME#1 and so on. It also stores the
+// intended owners in NAME#plan, and every process that takes part holds a lease on NAME#members.
+
+import { readTaskStateNumber } from '../../client/task-kinds.js'
+import { KEY_BYTES_MAX, maxKeyBytes } from '../../core/keys.js'
+import type { LeaseRecord, LeaseStore } from '../../index.js'
+import type { HolderRecord } from '../../protocol/contract.js'
+import { TERMS_SUFFIX } from '../../tasks/election/terms-record.js'
+import { possiblePermitKeys, type RecordLookup } from '../../tasks/health/records.js'
+import { HEALTH_SUFFIX } from '../../tasks/health/set-record.js'
+import { decodePlan, PARTITIONS_MAX, type PartitionPlan } from '../../tasks/partitions/plan.js'
+import { CONTROL_SUFFIX, rethrowUnlessDenied } from '../../tasks/schedule/control.js'
+import { PROGRESS_SUFFIX } from '../../tasks/schedule/progress.js'
+import { currentHolders } from './lease-info.js'
+
+export const keyFitsStore = (store: LeaseStore, key: string): boolean => Buffer.byteLength(key) <= maxKeyBytes(store)
+
+/** Reads the key `name`, the records that a schedule, a set or an election of this name keeps, and its set's permits. */
+export async function readTaskRecords(store: LeaseStore, name: string): Promise<RecordLookup> {
+  const read = async (key: string) => [key, keyFitsStore(store, key) ? await store.inspect(key) : null] as const
+  const optional = (key: string) => read(key).catch((error: unknown) => [key, rethrowUnlessDenied(error)] as const)
+  const records = new Map<string, LeaseRecord | null | undefined>(
+    await Promise.all([
+      read(name),
+      read(name + PROGRESS_SUFFIX),
+      optional(name + CONTROL_SUFFIX),
+      optional(name + TERMS_SUFFIX),
+      optional(name + HEALTH_SUFFIX),
+      ...possiblePermitKeys(name).map(optional),
+    ]),
+  )
+  return (key) => records.get(key)
+}
+
+/** The partitions of one process. With the `holder` null, the partitions without an owner. */
+interface Share {
+  readonly holder: string | null
+  /** The token of the process's lease on NAME#members, by which the plan names it. */
+  readonly member?: number
+  readonly partitions: number[]
+}
+
+/** `members` and `partitions` are the fields of `show --json`. */
+export interface PartitionOwners {
+  /** The processes that share the partitions, oldest first. */
+  readonly members: readonly string[]
+  /** `holder` and `token` are null while a partition has no owner. */
+  readonly partitions: readonly { partition: number; holder: string | null; token: number | null }[]
+  readonly shares: readonly Share[]
+}
+
+/**
+ * Reads the current owners of the partitions that `leases.partition(name)` has created. Returns undefined if there are
+ * no such partitions. An intended owner in NAME#plan may not have its lease yet, so the owners are read from the
+ * leases.
+ */
+export async function readPartitionOwners(store: LeaseStore, name: string): Promise<PartitionOwners | undefined> {
+  if (!store.capabilities.limit || Buffer.byteLength(`${name}#members`) > KEY_BYTES_MAX) return undefined
+  const planRecord = await store.inspect(`${name}#plan`)
+  const count = readTaskStateNumber(planRecord, 'count')
+  if (count === undefined || count > PARTITIONS_MAX) return undefined
+  const members = currentHolders(await store.inspect(`${name}#members`))
+  const byKey = new Map<string, LeaseRecord>()
+  for await (const record of store.list({ prefix: `${name}#` })) byKey.set(record.key, record)
+  const partitions = Array.from({ length: count }, (_, partition) => {
+    const [owner] = currentHolders(byKey.get(`${name}#${partition}`) ?? null)
+    return { partition, holder: owner?.holder ?? null, token: owner?.token ?? null }
+  })
+  const shares = sharesOf(members, partitions, decodePlan(planRecord?.meta ?? null))
+  return { members: members.map(({ holder }) => holder), partitions, shares }
+}
+
+/** Containers can have the same host name and pid. The plan decides between processes with the same name. */
+function sharesOf(
+  members: readonly HolderRecord[],
+  partitions: PartitionOwners['partitions'],
+  plan: PartitionPlan,
+): Share[] {
+  const shares = members.map(({ holder, token }): Share => ({ holder, member: token, partitions: [] }))
+  for (const { partition, holder } of partitions) {
+    const namesakes = shares.filter((share) => share.holder === holder)
+    const share = namesakes.find(({ member }) => member === plan[partition]) ?? namesakes[0]
+    if (share === undefined) shares.push({ holder, partitions: [partition] })
+    else share.partitions.push(partition)
+  }
+  return shares
+}

@@ -1,0 +1,399 @@
+// The handling of `Idempotency-Key` that all frameworks share. It runs the handler through `once`, which runs a
+// function once per idempotency key and records its result. The errors of `once` become problem documents (RFC 9457).
+
+import { checkFunction, checkInteger } from '../core/checks.js'
+import { type Clock, systemClock, type Timer } from '../core/clock.js'
+import { InvalidArgumentError, LeaseLostError, StoreError } from '../core/errors.js'
+import { warnUnlessBoolean } from '../core/ignored-arguments.js'
+import { checkOptions } from '../core/options.js'
+import type { Records } from '../idempotency/contract.js'
+import { InProgressError, KeyReusedError, NotRecordedError, UnknownOutcomeError } from '../idempotency/errors.js'
+import { onceResult } from '../idempotency/once.js'
+import type { RunInfo } from '../idempotency/options.js'
+import { checkRecords, type FailureDecision, type OnceOptions, resolveOnceSettings } from '../idempotency/options.js'
+import { checkHeaderName } from './fenced-fetch.js'
+import { parseIdempotencyKey } from './key-header.js'
+import { buildProblemResponse, type ProblemDetails } from './problem.js'
+import { buildRecordKey, warnIfScopeLacksId } from './record-key.js'
+import { fingerprintOfRequest, type RequestHead, type UploadedFile } from './request-fingerprint.js'
+import { type CapturedResponse, isHeaderKeptByDefault, responseCodec } from './stored-response.js'
+import { warnUnprotected } from './unprotected.js'
+
+/**
+ * What happens when a client repeats a request that got this response. With `record`, the response is replayed. With
+ * `forget`, the handler runs again. With `unknown`, the option `onUnknown` decides.
+ */
+export type ResponseDecision = FailureDecision
+
+/** Options of the `Idempotency-Key` handlers. `Incoming` is the framework's request. */
+export interface IdempotentOptions<Incoming> {
+  /**
+   * Returns the owner of the key: the authenticated user or tenant. Each scope has its own keys. A scope must not be
+   * empty, and has at most 440 bytes of UTF-8, where each `%` and `:` counts as three bytes.
+   */
+  scope(request: Incoming): string | Promise<string>
+  /**
+   * Whether a request without the header is rejected with 400. Default true. With false, such a request is handled
+   * without a record.
+   */
+  required?: boolean | undefined
+  /** The methods that are handled; all others skip the middleware. Default POST and PATCH. */
+  methods?: readonly string[] | undefined
+  /** The name of the header. Default `Idempotency-Key`. */
+  header?: string | undefined
+  /**
+   * Decides from a response's status whether the response is recorded. Default: `forget` from 400 to 499, else
+   * `record`.
+   *
+   * A handler may also end without a response to record. `decide` then receives the status 500 if the handler threw, or
+   * 504 if the handler never responded. The default for both is `unknown`.
+   */
+  decide?: ((response: { readonly status: number }) => ResponseDecision) | undefined
+  /**
+   * Decides from a header's lower-case name whether the header is replayed. Default: all but cookies. Hop-by-hop
+   * headers are never replayed.
+   */
+  keepHeader?: ((name: string) => boolean) | undefined
+  /** The longest request body that is buffered, in bytes. A longer one gets 413. Default 1 MiB. */
+  bodyBytesMax?: number | undefined
+  /**
+   * The longest response body that is recorded, in bytes. A longer response is sent but not recorded. If the client
+   * then repeats the request, the outcome of the first request counts as unknown. Default 1 MiB.
+   */
+  responseBytesMax?: number | undefined
+  /** How long the response is kept, in ms. Default 24 hours. */
+  retentionMs?: number | undefined
+  /** How long a retry waits while the first request is still running. Default 0: responds with 409 immediately. */
+  waitMs?: number | undefined
+  /** How long a running request holds its idempotency key without a renewal, in ms. See `ttlMs` of `once`. */
+  ttlMs?: number | undefined
+  /**
+   * What to do with a repeated request if the earlier request ended without recording its outcome. `stop` (default)
+   * responds with 500. `run` runs the handler again.
+   */
+  onUnknown?: 'stop' | 'run' | undefined
+  /**
+   * Receives errors that the client does not see, such as a failure to record a response or to reach the store, or an
+   * error after a timeout middleware has responded.
+   */
+  onError?: ((error: unknown) => void) | undefined
+  /** Time and timers. Default: this machine's. */
+  clock?: Clock | undefined
+}
+
+const OPTIONS = [
+  'scope',
+  'required',
+  'methods',
+  'header',
+  'decide',
+  'keepHeader',
+  'bodyBytesMax',
+  'responseBytesMax',
+  'retentionMs',
+  'waitMs',
+  'ttlMs',
+  'onUnknown',
+  'onError',
+  'clock',
+] as const
+
+/** A request in a form that is independent of the framework. */
+export interface IncomingRequest extends RequestHead {
+  header(name: string): string | undefined
+  /** Returns bytes, text or a parser's result, or `TOO_LARGE` for a body above the limit. */
+  body(bytesMax: number): Promise<unknown>
+  /** The files that an upload middleware has taken out of the body. */
+  files?(): readonly UploadedFile[]
+  scope(): string | Promise<string>
+  /** Calls `listener` when the client closes the connection, or at once if it already has. */
+  onDisconnect(listener: () => void): void
+}
+
+/** The body is longer than `bodyBytesMax`. */
+export const BODY_TOO_LARGE = Symbol('too large')
+
+/** The header that marks a replayed response. */
+const REPLAYED_HEADER = ['idempotency-replayed', 'true'] as const
+
+const MIB = 2 ** 20
+const RETRY_AFTER_SECONDS_MAX = 5
+
+/**
+ * Carries a response that must be sent but not recorded. `once` records the value that its function returns, so the
+ * function throws this error instead of returning the response.
+ */
+class UnrecordedResponse extends Error {
+  readonly response: CapturedResponse
+  readonly decision: ResponseDecision
+
+  constructor(response: CapturedResponse, decision: ResponseDecision) {
+    super('this response is not kept')
+    this.response = response
+    this.decision = decision
+  }
+}
+
+/** The handler never responded, so its outcome is unknown. */
+export class NoResponse extends Error {}
+
+/** The framework will not call the handler, so the key is freed, whatever `decide` says. */
+export class HandlerSkipped extends Error {}
+
+/** After a client disconnects, the handler has this long to respond. Then its outcome counts as unknown. */
+const AFTER_DISCONNECT_MS = 60_000
+
+/** Wraps an error of the handler, to distinguish it from the errors of `once`. */
+class HandlerFailed extends Error {
+  readonly error: unknown
+
+  constructor(error: unknown) {
+    super('the handler failed')
+    this.error = error
+  }
+}
+
+export class IdempotencyGate<Request> {
+  readonly responseBytesMax: number
+  readonly clock: Clock
+  readonly #records: Records
+  readonly #options: IdempotentOptions<Request>
+  readonly #header: string
+  readonly #methods: ReadonlySet<string>
+  /** PUT and DELETE, until each has had its warning about an ignored key. */
+  readonly #methodsToWarnOf: Set<string>
+
+  constructor(records: Records, options: IdempotentOptions<Request>) {
+    checkRecords(records)
+    checkOptions(options, OPTIONS)
+    checkFunction('scope', options.scope)
+    for (const name of ['decide', 'keepHeader', 'onError'] as const) {
+      if (options[name] !== undefined) checkFunction(name, options[name])
+    }
+    checkInteger('bodyBytesMax', options.bodyBytesMax ?? MIB)
+    this.responseBytesMax = checkInteger('responseBytesMax', options.responseBytesMax ?? MIB)
+    const { header = 'Idempotency-Key', methods = ['POST', 'PATCH'] } = options
+    checkHeaderName(header)
+    if (!Array.isArray(methods) || !methods.every((method) => /^[A-Z][A-Z-]*$/.test(method))) {
+      throw new InvalidArgumentError('methods', methods, "must be a list of methods, such as ['POST', 'PATCH']")
+    }
+    this.#records = records
+    this.#options = options
+    this.#header = header
+    this.#methods = new Set(methods)
+    this.#methodsToWarnOf = new Set(options.methods === undefined ? ['PUT', 'DELETE'] : [])
+    this.clock = options.clock ?? systemClock
+    warnUnlessBoolean(this.clock, 'required', options.required, true)
+    resolveOnceSettings(this.#onceOptions('key', 'fingerprint')) // reports bad options before the first request
+  }
+
+  /** Whether the request has an idempotency key and one of the handled methods. */
+  protects({ method, header }: Pick<IncomingRequest, 'method' | 'header'>): boolean {
+    return this.#methods.has(method) && header(this.#header.toLowerCase()) !== undefined
+  }
+
+  /**
+   * Returns the response to send, or undefined if the request needs no key. `work` must run the handler and return the
+   * handler's response. When a recorded response is replayed, `work` is not called.
+   */
+  async handle(
+    incoming: IncomingRequest,
+    work: (run: RunInfo) => Promise<CapturedResponse>,
+  ): Promise<CapturedResponse | undefined> {
+    const value = incoming.header(this.#header.toLowerCase())
+    if (!this.#methods.has(incoming.method)) {
+      if (value !== undefined) this.#warnOfIgnoredKey(incoming.method)
+      return undefined
+    }
+    if (value === undefined) {
+      if (this.#options.required === false) return undefined
+      return rejection({
+        status: 400,
+        code: 'KEY_MISSING',
+        title: `${this.#header} is missing`,
+        detail: `Send the header ${this.#header} with a unique value, such as a UUID, and reuse that value for retries.`,
+      })
+    }
+    const sent = parseIdempotencyKey(value)
+    if (sent === undefined) {
+      return rejection({
+        status: 400,
+        code: 'KEY_MALFORMED',
+        title: `${this.#header} is malformed`,
+        detail: `${this.#header} must be one string of 1 to 255 printable ASCII characters, as in "8e03978e-40d5-43dd-bc93-6894a57f9324". A key with a space, comma or semicolon must be in double quotes.`,
+      })
+    }
+    const body = await incoming.body(this.#options.bodyBytesMax ?? MIB)
+    if (body === BODY_TOO_LARGE) {
+      return rejection({
+        status: 413,
+        code: 'BODY_TOO_LARGE',
+        title: 'The body is too large',
+        detail: `Requests with ${this.#header} may have at most ${this.#options.bodyBytesMax ?? MIB} bytes: send a smaller body.`,
+      })
+    }
+    const scope = await incoming.scope()
+    const key = buildRecordKey(scope, sent)
+    warnIfScopeLacksId(this.clock, scope)
+    const fingerprint = await fingerprintOfRequest(incoming, body, incoming.files?.())
+    const options = this.#onceOptions(key, fingerprint)
+    try {
+      const { value, replayed } = await onceResult(this.#records, options, (run) =>
+        this.#run(incoming, () => work(run)),
+      )
+      return replayed ? { ...value, headers: [...value.headers, REPLAYED_HEADER] } : value
+    } catch (error) {
+      return this.#respondTo(error)
+    }
+  }
+
+  #warnOfIgnoredKey(method: string): void {
+    if (!this.#methodsToWarnOf.delete(method)) return
+    warnUnprotected(
+      this.clock,
+      `the ${this.#header} of a ${method} request was ignored, so a retry runs the handler again`,
+      `Pass methods: ['POST', 'PATCH', '${method}'], or methods: ['POST', 'PATCH'] if that is intended`,
+    )
+  }
+
+  #onceOptions(key: string, fingerprint: string): OnceOptions<CapturedResponse> {
+    const { keepHeader = isHeaderKeptByDefault, retentionMs, waitMs = 0, ttlMs, onUnknown } = this.#options
+    return {
+      key,
+      fingerprint,
+      codec: responseCodec(keepHeader, this.responseBytesMax),
+      resultBytesMax: 2 * this.responseBytesMax + MIB, // leaves room for base64, escapes and headers
+      retentionMs,
+      waitMs,
+      ttlMs,
+      onUnknown,
+      clock: this.clock,
+      onFailure: (error) => {
+        if (error instanceof UnrecordedResponse) return error.decision
+        if (!(error instanceof HandlerFailed)) return 'unknown'
+        if (error.error instanceof HandlerSkipped) return 'forget'
+        const status = error.error instanceof NoResponse ? 504 : 500
+        return this.#options.decide?.({ status }) === 'forget' ? 'forget' : 'unknown'
+      },
+    }
+  }
+
+  async #run(incoming: IncomingRequest, work: () => Promise<CapturedResponse>): Promise<CapturedResponse> {
+    let response: CapturedResponse
+    try {
+      response = await this.#awaitResponse(incoming, work)
+    } catch (error) {
+      throw new HandlerFailed(error)
+    }
+    const decision = this.#decide(response)
+    if (decision !== 'record') throw new UnrecordedResponse(response, decision)
+    return response
+  }
+
+  /** Waits for the handler's response, for at most `AFTER_DISCONNECT_MS` after the client has disconnected. */
+  async #awaitResponse(incoming: IncomingRequest, work: () => Promise<CapturedResponse>): Promise<CapturedResponse> {
+    let timer: Timer | undefined
+    let answered = false
+    const noResponse = new Promise<never>((_, reject) => {
+      incoming.onDisconnect(() => {
+        if (answered) return
+        const giveUp = () =>
+          reject(
+            new NoResponse(
+              'the client disconnected, and the handler never responded; make sure that it always sends a response',
+            ),
+          )
+        timer = this.clock.setTimer(AFTER_DISCONNECT_MS, giveUp)
+        timer.keepAlive(false)
+      })
+    })
+    try {
+      return await Promise.race([work(), noResponse])
+    } finally {
+      answered = true
+      timer?.cancel()
+    }
+  }
+
+  #decide({ status, failed = false }: CapturedResponse): ResponseDecision {
+    const { decide } = this.#options
+    if (decide !== undefined) return decide({ status })
+    // A timeout middleware's 408 looks like a handler's own, after which the retry has to run. So it is not recorded.
+    if (status === 408) {
+      warnUnprotected(
+        this.clock,
+        'a 408 freed its idempotency key, so a retry runs the handler again, even if it is still running',
+        "Let a timeout middleware respond with 503 or 504, or pass a decide that returns 'record' for 408",
+      )
+    }
+    if (status >= 400 && status < 500) return 'forget'
+    return failed ? 'unknown' : 'record'
+  }
+
+  /** Turns an error of `once` into a response. The handler's own errors are rethrown. */
+  #respondTo(error: unknown): CapturedResponse {
+    if (error instanceof HandlerFailed) throw error.error
+    if (error instanceof UnrecordedResponse) return error.response
+    if (error instanceof NotRecordedError && error.outcome.is === 'returned') {
+      this.reportError(error)
+      return error.outcome.value as CapturedResponse
+    }
+    if (error instanceof KeyReusedError) return buildProblemResponse(REUSED)
+    if (error instanceof UnknownOutcomeError) {
+      this.reportError(error)
+      return buildProblemResponse(UNKNOWN)
+    }
+    if (error instanceof InProgressError) {
+      const seconds = Math.ceil(error.remainingMs / 1000)
+      const retryAfterSeconds = Math.max(1, Math.min(RETRY_AFTER_SECONDS_MAX, seconds))
+      return buildProblemResponse({ ...IN_PROGRESS, retryAfterSeconds })
+    }
+    if (error instanceof LeaseLostError && error.outcome !== undefined) {
+      this.reportError(error)
+      return buildProblemResponse({ ...IN_PROGRESS, retryAfterSeconds: 1 }) // the process that took over records its response
+    }
+    if (error instanceof StoreError) {
+      this.reportError(error)
+      return buildProblemResponse({ ...UNAVAILABLE, retryAfterSeconds: 1 })
+    }
+    throw error
+  }
+
+  /** Passes an error that the client does not see to `onError`. */
+  reportError(error: unknown): void {
+    const notify = async (): Promise<void> => this.#options.onError?.(error)
+    // A listener that throws or rejects must neither change the response nor end the process.
+    notify().catch(() => {})
+  }
+}
+
+const rejection = (problem: ProblemDetails): CapturedResponse => ({
+  ...buildProblemResponse(problem),
+  leavesBodyUnread: true,
+})
+
+const REUSED: ProblemDetails = {
+  status: 422,
+  code: 'KEY_REUSED',
+  title: 'The idempotency key was used for another request',
+  detail: 'The key was already used with another payload or resource: use a new key for each request.',
+}
+const IN_PROGRESS: ProblemDetails = {
+  status: 409,
+  code: 'IN_PROGRESS',
+  title: 'The same request is being worked on',
+  detail: 'A request with this key is still in progress: retry later with the same key.',
+}
+const UNKNOWN: ProblemDetails = {
+  status: 500,
+  code: 'UNKNOWN_OUTCOME',
+  title: 'The outcome of this request is not known',
+  detail:
+    'An earlier attempt with this key did not record its outcome, and may have taken effect. Check whether it did before you retry with a new key.',
+}
+const UNAVAILABLE: ProblemDetails = {
+  status: 503,
+  code: 'STORE_ERROR',
+  title: 'Requests cannot be recorded at the moment',
+  detail: 'The store for idempotency keys is unavailable: retry later with the same key.',
+}

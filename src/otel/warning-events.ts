@@ -1,0 +1,39 @@
+// Says which events mean trouble. `holdfast.troubles` counts them by type.
+
+/** A fence throws an error and emits no event. Its rejected writes are counted under this type. */
+export const WRITE_REJECTED = 'write-rejected'
+
+/** The types are listed so that each counter can start at 0. A test compares them with the reference. */
+export const WARNING_EVENT_TYPES: ReadonlySet<string> = new Set([
+  'renewal-failed',
+  'release-failed',
+  'lost',
+  'withdrawal-pending',
+  'withdrawal-failed',
+  'watch-failed',
+  'store-failing',
+  'callback-failed',
+  'work-failed',
+  'work-overdue',
+  'run-skipped',
+  'run-interrupted',
+  'run-given-up',
+  'schedule-misconfigured',
+  'clock-skew',
+  'move-blocked',
+  'call-blocked',
+  'fence-blocked',
+  'transaction-ended',
+  'store-down',
+  'store-full',
+  'invalidation-delayed',
+  'invalidations-lost',
+  'load-failed',
+  'save-failed',
+  'follow-failed',
+  'changes-lost',
+  'not-cacheable',
+  'stale-entry',
+  'large-value',
+  WRITE_REJECTED,
+])

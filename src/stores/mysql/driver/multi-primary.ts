@@ -1,0 +1,31 @@
+// Finds out whether a server is one of several primaries: a node of Galera, or a member of a multi-primary group. Such
+// servers compare only what their transactions have written, at the commit. A lock protects nothing on another node.
+import { toRowValues, toText } from './client.js'
+
+export type MultiPrimaryKind = 'Galera' | 'group'
+
+/** Only some servers have these variables, and a statement that names an unknown variable fails. */
+const [WSREP_ON, SINGLE_PRIMARY] = ['wsrep_on', 'group_replication_single_primary_mode']
+
+/** Server variables by name, as SHOW VARIABLES prints them. */
+export type ServerVariables = ReadonlyMap<string, string>
+
+/** Needs no privilege, and does not fix the snapshot of an open transaction. */
+export async function readClusterVariables(
+  rowsOf: (sql: string) => Promise<readonly object[]>,
+): Promise<ServerVariables> {
+  const rows = await rowsOf(`SHOW VARIABLES WHERE Variable_name IN ('${WSREP_ON}', '${SINGLE_PRIMARY}')`)
+  return new Map(rows.map(toRowValues).map(([name, value]) => [toText(name), toText(value)]))
+}
+
+/** Returns undefined for any server that is the only primary. */
+export function detectMultiPrimary(variables: ServerVariables): MultiPrimaryKind | undefined {
+  if (variables.get(WSREP_ON) === 'ON') return 'Galera'
+  return variables.get(SINGLE_PRIMARY) === 'OFF' ? 'group' : undefined
+}
+
+/** An SQL condition: the server that had these variables is the only primary at this moment. */
+export function isOnlyPrimarySql(variables: ServerVariables): string {
+  if (variables.has(WSREP_ON)) return `@@${WSREP_ON} = 0`
+  return variables.has(SINGLE_PRIMARY) ? `@@${SINGLE_PRIMARY} = 1` : 'TRUE'
+}

@@ -1,0 +1,58 @@
+// Selects the row of an idempotency record, and decodes it. Columns are read by position, since an ORM can rename them.
+import { StoreError } from '../../../core/errors.js'
+import type { RowValues } from '../../shared/sql/driver.js'
+import { NO_RECORD, parseRecordRow, RECORD_COLUMNS, type RecordRowSnapshot } from '../../shared/sql/record-rows.js'
+import { toText } from '../driver/client.js'
+import { NOW_US_SQL } from '../driver/names.js'
+
+/** A query for one record and the server's time. */
+export interface RecordQuery {
+  readonly text: string
+  decode(cells: RowValues | undefined): RecordRowSnapshot
+}
+
+type Row = Record<string, string>
+
+const NAMES = [...RECORD_COLUMNS.split(', '), 'us']
+const BINARY = ['fingerprint', 'claim', 'holder', 'end_text']
+
+/** Numbers are selected as text, so that no client rounds or converts them. */
+const columnsSql = (binarySql: (column: string) => string): string =>
+  NAMES.map((name) => {
+    const value = BINARY.includes(name) ? binarySql(name) : `CAST(${name === 'us' ? NOW_US_SQL : name} AS CHAR)`
+    return `${value} AS ${name}`
+  }).join(', ')
+
+const rowOf = (cells: RowValues): Row => Object.fromEntries(NAMES.map((name, i) => [name, toText(cells[i])]))
+
+/** For a connection on which Holdfast sets mysql2's options. `from` is the SQL after FROM. */
+export const binaryRecordQuery = (from: string): RecordQuery => ({
+  text: `SELECT ${columnsSql((column) => column)} FROM ${from}`,
+  decode: (cells) => (cells === undefined ? NO_RECORD : recordOf(rowOf(cells))),
+})
+
+/** The letter keeps a client from taking the digits for a number. */
+const hexSql = (column: string): string => `CONCAT('x', HEX(${column}))`
+
+/**
+ * For the application's transaction. An ORM passes no options to mysql2, so the `typeCast` function of its pool could
+ * convert bytes. They are selected as hex digits instead. Digits that exceed `max_allowed_packet` become NULL, and
+ * the last column then has the outcome's bytes.
+ */
+export const hexRecordQuery = (from: string): RecordQuery => ({
+  text: `SELECT ${columnsSql(hexSql)}, IF(${hexSql('end_text')} > 'x', NULL, end_text) AS long_text FROM ${from}`,
+  decode(cells) {
+    if (cells === undefined) return NO_RECORD
+    const row = rowOf(cells)
+    for (const name of BINARY) row[name] = Buffer.from(row[name]?.slice(1) ?? '', 'hex').toString()
+    return recordOf({ ...row, end_text: row.end_text || toText(cells[NAMES.length]) })
+  },
+})
+
+function recordOf(row: Row): RecordRowSnapshot {
+  const token = Number(row.token)
+  if (!Number.isSafeInteger(token)) {
+    throw new StoreError('the token of this record is beyond 2^53 - 1: remove its row', { outcome: 'none' })
+  }
+  return parseRecordRow(row, token, toText)
+}

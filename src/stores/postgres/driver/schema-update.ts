@@ -1,0 +1,128 @@
+// Brings a feature whose tables exist up to date: its functions, its marker, and its protection from HTTP APIs. If all
+// are current, only the catalog is read. A missing privilege raises no error, which would abort a transaction.
+import type { Clock } from '../../../core/clock.js'
+import { warn } from '../../../core/warnings.js'
+import { createExecutor, type Executor } from '../../shared/sql/driver.js'
+import type { SchemaUpdateResult } from '../../shared/sql/schema.js'
+import { createBackgroundMigration, findExistingObjects, installLockSql, MIGRATION_CALL } from './catalog.js'
+import type { PostgresDriver } from './driver.js'
+import { compareFunctions, parseFunctions } from './functions.js'
+import {
+  denyApiRolesSql,
+  exposedTables,
+  findExposedTables,
+  isOwnedAndOpen,
+  migrateAndHideSql,
+  tryHideSql,
+} from './http-api.js'
+import { quoteLiteral } from './names.js'
+
+/** The objects of a feature as this version ships them. All names are quoted. */
+export interface ShippedSchema {
+  readonly schema: string
+  /** The name of the advisory lock that the feature's installation takes. */
+  readonly lock: string
+  readonly tables: readonly string[]
+  /** The installation script, if it has functions. */
+  readonly script?: string
+  readonly marker?: { readonly name: string; readonly sql: string }
+  /** The command that prints the installation script, if there is one. */
+  readonly command?: string
+}
+
+/** Implements `Schema.update`. */
+export async function updateSchemaObjects(
+  clock: Clock,
+  executor: Executor,
+  shipped: ShippedSchema,
+): Promise<SchemaUpdateResult> {
+  const { schema, lock, tables, script = '', marker } = shipped
+  const functions = parseFunctions(script)
+  const { missing, changed } = await compareFunctions(executor, schema, functions)
+  if (missing.length > 0) return 'incomplete'
+
+  if (changed.length > 0) {
+    const statements = functions.filter(({ name }) => changed.includes(name)).map(({ statement }) => statement)
+    await executor.query(ifAllowedSql(lock, statements.join(';\n')))
+    const { changed: left } = await compareFunctions(executor, schema, functions)
+    const summary = `this role may not replace the functions ${left.join(', ')}, which differ from the shipped ones, as expected after an upgrade`
+    if (left.length > 0) warnOutdated(clock, shipped, left, summary)
+  }
+
+  if (marker !== undefined) {
+    const found = await findExistingObjects(executor, { tables, functions: [marker.name] })
+    // If the tables are gone too, a restore has just dropped them, and would fail on a marker that exists again.
+    if (found.length > 0 && !found.includes(marker.name)) await executor.query(ifAllowedSql(lock, marker.sql))
+  }
+
+  if ((await findExposedTables(executor, tables)).length > 0) {
+    await hideTables(executor, tables, (table) => ifAllowedSql(lock, denyApiRolesSql([table])))
+    warnNotHidden(clock, shipped, await findExposedTables(executor, tables))
+  }
+  return 'usable'
+}
+
+/**
+ * Like `migrateOnce`, but also hides the tables from an HTTP API that was enabled after their creation. The first
+ * attempt is a single request, so that it completes even if a short script ends its pool right away. Only if that
+ * request fails is there a second attempt, followed by a warning about the tables that are still exposed.
+ */
+export function migrateAndHideOnce(
+  clock: Clock,
+  driver: PostgresDriver,
+  shipped: ShippedSchema,
+  migration?: string,
+): () => void {
+  async function retryAndWarn(): Promise<void> {
+    const executor = createExecutor(driver, MIGRATION_CALL)
+    // An attempt that fails, for example with a timeout, needs the warning too.
+    await hideTables(executor, shipped.tables, (table) => tryHideSql(table, shipped.lock)).catch(() => {})
+    warnNotHidden(clock, shipped, await exposedTables(executor, shipped.tables))
+  }
+  return createBackgroundMigration(driver, migrateAndHideSql(shipped.tables, shipped.lock, migration), retryAndWarn)
+}
+
+/**
+ * Hides the tables one at a time, and stops at the first that is locked, as `migrateAndHideSql` does. Unlike that
+ * statement, this function also works if `executor` uses a transaction.
+ */
+async function hideTables(
+  executor: Executor,
+  tables: readonly string[],
+  hideSql: (table: string) => string,
+): Promise<void> {
+  for (const table of tables) {
+    if (!(await isOwnedAndOpen(executor, table))) continue
+    await executor.query(hideSql(table))
+    if (await isOwnedAndOpen(executor, table)) return
+  }
+}
+
+function warnNotHidden(clock: Clock, shipped: ShippedSchema, tables: readonly string[]): void {
+  if (tables.length === 0) return
+  const summary = `could not close ${tables.join(', ')} to the roles of the HTTP API, because the tables are locked or belong to another role`
+  warnOutdated(clock, shipped, tables, summary)
+}
+
+/** One statement that runs all of `script` under the installation's lock, or none of it if a privilege is missing. */
+const ifAllowedSql = (lock: string, script: string): string =>
+  `do ${quoteLiteral(`begin
+  ${installLockSql(lock)}
+  execute ${quoteLiteral(script)};
+exception when insufficient_privilege then null;
+end`)}`
+
+function warnOutdated(
+  clock: Clock,
+  { schema, command }: ShippedSchema,
+  objects: readonly string[],
+  summary: string,
+): void {
+  const remedy = command === undefined ? 'start the application again' : `run the SQL that \`${command}\` prints`
+  warn(clock, {
+    code: 'HOLDFAST_SCHEMA_OUTDATED',
+    key: `${schema} ${objects.join()}`,
+    summary,
+    nextStep: `As their owner, ${remedy}`,
+  })
+}

@@ -1,0 +1,145 @@
+// What the store knows about tasks and locks, as plain data. Times are milliseconds since 1970.
+// The page's browser code uses these types too, so this file imports nothing.
+
+/** The input of `problemsOf`. */
+export interface HealthSnapshot {
+  /** When the facts were read, by the clock that schedules use. */
+  readonly nowMs: number
+  /** Why the store could not be read. `tasks` and `locks` are then empty. */
+  readonly storeError?: string | undefined
+  readonly tasks: readonly TaskStatus[]
+  /** The locks for which a caller was seen waiting. */
+  readonly locks: readonly LockStatus[]
+  /** The sets of schedules whose list has a problem. They are kept apart, because a task can have the name of a set. */
+  readonly sets?: readonly ScheduleSetStatus[]
+}
+
+export type TaskStatus = ScheduleStatus | ElectionStatus | PartitionGroupStatus
+
+/** A holder whose renewal is overdue. */
+export interface LateRenewal {
+  readonly holder: string
+  readonly unrenewedMs: number
+  readonly ttlMs: number
+}
+
+interface KeyFacts {
+  /** The key or the task's name, without the client's prefix. */
+  readonly key: string
+  readonly late?: LateRenewal | undefined
+}
+
+export interface LockStatus extends KeyFacts {
+  readonly kind: 'lease'
+  /** The newest holder, and how long it has held the key. */
+  readonly holder: string
+  readonly heldMs: number
+  /** How many callers were last seen waiting for this holder. */
+  readonly waiters: number
+}
+
+export interface ScheduleSetStatus extends KeyFacts {
+  readonly kind: 'set'
+  /** What a process has found wrong with the list. */
+  readonly problem: string
+}
+
+export interface RunStatus {
+  readonly scheduledMs: number
+  readonly startMs: number
+  /** Undefined while the run is going, and if its process died. */
+  readonly durationMs: number | undefined
+  readonly holder: string
+  readonly outcome: 'running' | 'ok' | 'failed' | 'interrupted' | 'given-up'
+  /** The class and the first line of the error, or why the run was interrupted. */
+  readonly error: string | undefined
+  /** An operator asked for this run. */
+  readonly isRequested: boolean
+  /** The run repeats the time of a run that did not succeed. Such a run is also requested. */
+  readonly isRetry: boolean
+  /** A shutdown interrupted this run. Such a run does not count as a failure. */
+  readonly isShutdown: boolean
+  /** With `retryFailed`, the number of the attempt, if an earlier start of the same series has failed. */
+  readonly attempt?: number | undefined
+}
+
+export interface ScheduleStatus extends KeyFacts {
+  readonly kind: 'schedule'
+  /** A cron pattern, or an interval such as `every 5 min`. Undefined for a custom timetable. */
+  readonly pattern: string | undefined
+  readonly timezone: string | undefined
+  /** The first scheduled time that was neither started nor skipped. */
+  readonly nextMs: number | undefined
+  /** At most ten, newest first. */
+  readonly runs: readonly RunStatus[]
+  /** When the last successful run ended. */
+  readonly lastSuccessMs: number | undefined
+  readonly failuresInARow: number
+  /** The starts since the last success that a shutdown interrupted. */
+  readonly shutdowns: number
+  readonly pausedMs: number | undefined
+  readonly resumedMs: number | undefined
+  /** When a run was requested, if that run has not started yet. */
+  readonly requestedMs: number | undefined
+  /** The scheduled time that the waiting request repeats, if it is a retry. */
+  readonly retryMs: number | undefined
+  /** The scheduled time that a retry would repeat. Undefined if there is nothing to retry. */
+  readonly retryableMs: number | undefined
+  /** When the next attempt of `retryFailed` is to start. */
+  readonly nextAttemptMs?: number | undefined
+  /** The latest run was interrupted, and is to be restarted. */
+  readonly willRestart?: boolean
+  /** The schedule is an entry of a set whose permits are in use, so a due run may be waiting for one. */
+  readonly mayWaitForPermit?: boolean
+  /** The schedule is marked for deletion, and no process has objected. */
+  readonly isRemoved?: boolean
+}
+
+/**
+ * How a leader's term ended. `stopped`: by `stop` or `close`. `lost`: the lease ended while the process lived. `died`:
+ * the process recorded no end.
+ */
+export type TermEnding = 'stopped' | 'returned' | 'failed' | 'revoked' | 'lost' | 'died'
+
+export interface TermStatus {
+  readonly holder: string
+  readonly token: number
+  readonly startMs: number
+  /** For a leader that died, the start of the next term. Undefined until then, and during the term. */
+  readonly endMs: number | undefined
+  /** Undefined during the term. */
+  readonly ending: TermEnding | undefined
+  readonly error: string | undefined
+}
+
+export interface ElectionStatus extends KeyFacts {
+  readonly kind: 'leader'
+  readonly leader: { readonly holder: string; readonly heldMs: number } | undefined
+  /** At most ten, newest first. */
+  readonly terms: readonly TermStatus[]
+  /**
+   * Set while no leader works: the key is free, or its holders fail right after their start. `sinceMs` is undefined if
+   * the last leader died.
+   */
+  readonly vacancy: { readonly sinceMs: number | undefined } | undefined
+}
+
+/** A partition that is free, or whose owners keep failing. */
+export interface UnownedPartition {
+  readonly partition: number
+  /** Known only for a partition that fails. */
+  readonly sinceMs: number | undefined
+  /** The owner that failed last, and its error. */
+  readonly holder: string | undefined
+  readonly error: string | undefined
+}
+
+export interface PartitionGroupStatus extends KeyFacts {
+  readonly kind: 'partition'
+  readonly count: number
+  /** The number of live processes. */
+  readonly members: number
+  /** When the plan last changed, or an owner last gave up a partition in an orderly way. */
+  readonly changedMs: number
+  readonly unowned: readonly UnownedPartition[]
+}

@@ -1,0 +1,191 @@
+// The events and warnings of one scheduled job.
+import type { ClientContext } from '../../client/context.js'
+import { describeDuration } from '../../core/durations.js'
+import type { EventDispatcher, InterruptReason, SkipReason } from '../../core/events.js'
+import { telemetry } from '../../core/telemetry.js'
+import type { RunEventFields } from '../task.js'
+import type { GiveUpDecision, RestartPrediction } from './decide.js'
+import type { RunRecord } from './progress.js'
+import { loggedRerunCommand } from './rerun-command.js'
+import { type NextTimeFn, timesBetween } from './times.js'
+
+const SKIP_EVENTS_MAX = 100
+
+export const REPEAT_CAUTION = 'A fence does not stop a repeat, so the work must be safe to repeat'
+
+type Explanation = readonly [why: string, nextStep: string]
+
+/** Events report `no-permit` as `too-late`. */
+export type SkipCause = SkipReason | 'no-permit'
+
+export const SKIP_REASONS: Record<SkipCause, Explanation> = {
+  'still-running': ['the previous run was still in progress', 'If that run hangs, limit it with maxHoldMs'],
+  'too-late': [
+    'no process could start it in time',
+    'Check for stopped or stalled processes. Only the latest missed run starts late, within maxLateMs',
+  ],
+  'no-permit': ['it was still waiting for a permit at the next scheduled time', 'Raise limit, or shorten the runs'],
+  'store-failed': ['the store failed', 'Check the store with `holdfast doctor`'],
+}
+
+export const INTERRUPT_REASONS: Record<InterruptReason, Explanation> = {
+  shutdown: [
+    'its process shut down',
+    'To let runs finish, use finishOnShutdown with a drainMs above their duration, and raise any timeoutMs that you pass to shutdownOnSignals. Or call markDone() at their end',
+  ],
+  'lease-ended': ['its lease ended', 'Check whether the lease was revoked, was lost or reached maxHoldMs'],
+  crash: ['its process died, or could not record the end', 'Check the log of that process'],
+}
+
+export class JobReporter {
+  readonly #events: EventDispatcher
+  readonly #prefix: string
+  readonly #key: string
+  readonly #name: string
+  readonly #entryId: string | undefined
+  /** Skipped times up to this one have been reported. */
+  #reportedUntil = Number.NEGATIVE_INFINITY
+
+  constructor({ events, prefix }: ClientContext, key: string, entryId?: string) {
+    this.#entryId = entryId
+    this.#prefix = prefix
+    this.#events = events
+    this.#key = key
+    this.#name = JSON.stringify(key)
+  }
+
+  /** The command that runs `time`, in backquotes, or where to find it. */
+  #commandFor(time: number): string {
+    return loggedRerunCommand(this.#prefix + this.#key, time, '`')
+  }
+
+  /** Advises to repeat the run for `time`, which may have had its effect. The text continues a sentence. */
+  repeatAdvice(time: number): string {
+    return `repeat the run with ${this.#commandFor(time)}. ${REPEAT_CAUTION}`
+  }
+
+  runEventFields(time: number): RunEventFields {
+    return { scheduledFor: new Date(time), ...(this.#entryId !== undefined && { id: this.#entryId }) }
+  }
+
+  /** Reports the scheduled times in (afterMs, untilMs] that have not been reported yet. */
+  reportSkippedBetween(next: NextTimeFn, afterMs: number, untilMs: number, because: SkipCause): void {
+    const times = timesBetween(next, Math.max(afterMs, this.#reportedUntil), untilMs, SKIP_EVENTS_MAX)
+    this.#reportedUntil = untilMs
+    for (const time of times) this.reportSkipped(time, because)
+  }
+
+  reportSkipped(time: number, cause: SkipCause): void {
+    const key = this.#key
+    const because = cause === 'no-permit' ? 'too-late' : cause
+    if (cause === 'no-permit') telemetry.observer?.skippedForPermit?.(key)
+    const [why, remedy] = SKIP_REASONS[cause]
+    const nextStep = `${remedy}. To start the skipped run now, use ${this.#commandFor(time)}`
+    this.#events.report(
+      { type: 'run-skipped', key, scheduledFor: new Date(time), because },
+      { code: 'HOLDFAST_RUN_SKIPPED', key, summary: `${this.#run(time)} was skipped: ${why}`, nextStep },
+    )
+  }
+
+  reportInterrupted(time: number, holder: string, because: InterruptReason, restart: RestartPrediction): void {
+    const key = this.#key
+    const [why, remedy] = INTERRUPT_REASONS[because]
+    // The process has not read the records during its run, so it cannot rule out a pause or a takeover.
+    const orRestarted = because === 'lease-ended' ? ' or another process has already restarted it' : ''
+    const outlooks: Record<RestartPrediction, string> = {
+      yes: `will start again in a process with this schedule, unless the schedule is paused${orRestarted}. ${REPEAT_CAUTION}`,
+      no: `will not start again by itself. If its work is incomplete, ${this.repeatAdvice(time)}`,
+      elsewhere: `starts again only if another process still has restartInterrupted. Otherwise, ${this.repeatAdvice(time)}`,
+    }
+    const nextStep = `${remedy}. The run ${outlooks[restart]}`
+    const summary = `${this.#run(time)} was interrupted on ${holder}: ${why}`
+    this.#events.report(
+      { type: 'run-interrupted', key, ...this.runEventFields(time), holder, because },
+      { code: 'HOLDFAST_RUN_INTERRUPTED', key, summary, nextStep },
+    )
+  }
+
+  reportGivenUp({ run: { time, starts }, because }: GiveUpDecision): void {
+    this.#givenUp(
+      time,
+      starts,
+      because === 'too-old' ? 'it is too old to restart' : `it was interrupted ${starts} times`,
+    )
+  }
+
+  /** The planned attempt of `run` will not start. The event's `starts` is then the number of attempts so far. */
+  reportAttemptDropped({ time, attempt = 1 }: RunRecord, because: 'next-time' | 'other-run'): void {
+    const why = because === 'next-time' ? 'the next scheduled time came' : 'a run for another time started'
+    this.#givenUp(time, attempt, `${why} before attempt ${attempt + 1}`)
+  }
+
+  reportRetryPolicyFailure(time: number, cause: unknown): void {
+    this.#events.report(
+      { type: 'callback-failed', callback: 'retryFailed', cause },
+      {
+        code: 'HOLDFAST_SCHEDULE_MISCONFIGURED',
+        key: this.#key,
+        summary: `${this.#run(time)} gets no further attempt, because its retryFailed policy failed`,
+        cause,
+        nextStep: 'Correct the policy',
+      },
+    )
+  }
+
+  #givenUp(time: number, starts: number, why: string): void {
+    const key = this.#key
+    this.#events.report(
+      { type: 'run-given-up', key, ...this.runEventFields(time), starts },
+      {
+        code: 'HOLDFAST_RUN_GIVEN_UP',
+        key,
+        summary: `${this.#run(time)} was abandoned: ${why}`,
+        nextStep: `If the next run does not make up for it, ${this.repeatAdvice(time)}`,
+      },
+    )
+  }
+
+  /** This machine is ahead of the store by `skewMs`. */
+  reportClockSkew(skewMs: number): void {
+    const side = `${describeDuration(Math.abs(skewMs))} ${skewMs > 0 ? 'ahead of' : 'behind'}`
+    this.#skew(skewMs, `this machine's clock is ${side} the store's, so ${this.#name} runs by the store's clock`)
+  }
+
+  reportFutureProgress(aheadMs: number): void {
+    this.#skew(-aheadMs, `the last run of ${this.#name} is recorded ${describeDuration(aheadMs)} in the future`)
+  }
+
+  /** An entry of `scheduleEach` that is not started. */
+  reportInvalidEntry(problem: string): void {
+    this.#misconfigured(problem, `the entry ${this.#name} does not run`, 'Correct it in the list')
+  }
+
+  reportMisconfigured(problem: string, nextStep = 'Correct the schedule'): void {
+    this.#misconfigured(problem, `the schedule ${this.#name} may not run as intended`, nextStep)
+  }
+
+  #misconfigured(problem: string, consequence: string, nextStep: string): void {
+    const key = this.#key
+    this.#events.report(
+      { type: 'schedule-misconfigured', key, problem },
+      {
+        code: 'HOLDFAST_SCHEDULE_MISCONFIGURED',
+        key,
+        summary: `${consequence}: ${problem}`,
+        nextStep,
+      },
+    )
+  }
+
+  #skew(skewMs: number, summary: string): void {
+    const key = this.#key
+    this.#events.report(
+      { type: 'clock-skew', key, skewMs },
+      { code: 'HOLDFAST_CLOCK_SKEW', key, summary, nextStep: 'Synchronize the clocks of all machines and the store' },
+    )
+  }
+
+  #run(time: number): string {
+    return `the run of ${this.#name} for ${new Date(time).toISOString()}`
+  }
+}

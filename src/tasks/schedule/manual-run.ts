@@ -1,0 +1,77 @@
+// The options of `runNow`, and the stored request that they lead to.
+import { checkBoolean } from '../../core/checks.js'
+import type { Clock } from '../../core/clock.js'
+import { InvalidArgumentError } from '../../core/errors.js'
+import { warnIgnoredArgument } from '../../core/ignored-arguments.js'
+import { checkOptions } from '../../core/options.js'
+import type { RunStatus } from '../health/status.js'
+import type { ControlRecord } from './control.js'
+import { findRetryableTime } from './history.js'
+
+/** Options of `runNow`. */
+export interface RunNowOptions {
+  // Inside the job, the current run has not failed yet, so `retry` would repeat an older one. It does work from a
+  // `work-failed` listener on the same client.
+  /** Repeats the latest of the last ten runs that has not succeeded, with its own `scheduledFor`. Default false. */
+  retry?: boolean | undefined
+  /** The run to backfill: a past `Date`, or an ISO 8601 string with a zone. Default: the time of the request. */
+  scheduledFor?: Date | string | undefined
+}
+
+/** The time that an operator wants to run. */
+export type RunTarget = 'now' | 'latest-failure' | number
+
+/** ISO 8601 with a zone, also as Postgres and `date` print it. */
+const TIME_WITH_ZONE = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(?:Z|([+-]\d\d)(?::?(\d\d))?)$/i
+
+const ARRAY_INDEX_MAX = 2 ** 32 - 2
+
+export function parseRunTarget(options: RunNowOptions): RunTarget {
+  checkOptions(options, ['scheduledFor', 'retry'])
+  const { retry = false, scheduledFor } = options
+  checkBoolean('retry', retry)
+  if (scheduledFor === undefined) return retry ? 'latest-failure' : 'now'
+  const time = typeof scheduledFor === 'string' ? parseTime(scheduledFor) : scheduledFor?.getTime?.()
+  if (!Number.isFinite(time)) {
+    const rule = 'must be a valid date and time with a zone, such as 2026-03-01T03:00:00Z or 2026-03-01T04:00+01:00'
+    throw new InvalidArgumentError('scheduledFor', scheduledFor, rule)
+  }
+  if (retry) throw invalidTime(time, 'cannot be combined with retry, which chooses the time itself')
+  return time
+}
+
+/** Warns of a time in place of the options. It is not rejected, because cron libraries pass a Date to their callbacks. */
+export function warnIfBareTime(clock: Clock, options: unknown): void {
+  const isTime = options instanceof Date || (typeof options === 'number' && options > ARRAY_INDEX_MAX)
+  if (!isTime) return
+  const summary = 'runNow ignores a time in place of its options, and requests a run for the present time'
+  warnIgnoredArgument(clock, 'runNow', summary, 'For a past time, call runNow(name, { scheduledFor })')
+}
+
+/** Returns NaN for any other format, which `Date.parse` might read in this machine's zone. */
+function parseTime(text: string): number {
+  const [, day, timeOfDay, zoneHours = '+00', zoneMinutes = '00'] = TIME_WITH_ZONE.exec(text) ?? []
+  // `Date` takes 30 February for a day in March.
+  if (day === undefined || !new Date(day).toJSON()?.startsWith(day)) return Number.NaN
+  return Date.parse(`${day}T${timeOfDay}${zoneHours}:${zoneMinutes}`)
+}
+
+/** The fields of the request. Returns undefined if there is nothing to retry. `runs` are newest first. */
+export function buildRequestUpdate(
+  wanted: RunTarget,
+  runs: readonly RunStatus[],
+  nowMs: number,
+): ControlRecord | undefined {
+  if (wanted === 'now') return { requestedAt: nowMs }
+  if (wanted === 'latest-failure') {
+    const failedMs = findRetryableTime(runs)
+    return failedMs === undefined ? undefined : { requestedAt: failedMs, retriedAt: nowMs }
+  }
+  if (wanted > nowMs) throw invalidTime(wanted, `must not be in the future (it is ${new Date(nowMs).toISOString()})`)
+  // Workers drop a retry of a time that has succeeded, and may drop a plain request in favour of a missed run.
+  const hasSucceeded = runs.find(({ scheduledMs }) => scheduledMs === wanted)?.outcome === 'ok'
+  return hasSucceeded ? { requestedAt: wanted, repeatedAt: nowMs } : { requestedAt: wanted, retriedAt: nowMs }
+}
+
+const invalidTime = (time: number, rule: string): InvalidArgumentError =>
+  new InvalidArgumentError('scheduledFor', new Date(time).toISOString(), rule)

@@ -1,0 +1,298 @@
+// A `Node` is one simulated process, from its start until it crashes or closes. It has a client, runs the callers that
+// use the client, and records in the history what those callers see. It is unrelated to the nodes of a quorum.
+
+import { Client } from '../../client/client.js'
+import type { Lease, LeaseSet } from '../../client/lease.js'
+import type { AcquireOptions } from '../../client/options.js'
+import { ClosedError, LeaseHeldError, LeaseLostError, StoreError } from '../../core/errors.js'
+import { mixedHash } from '../../core/hash.js'
+import type { Grant, LeaseStore } from '../../protocol/contract.js'
+import { seededRandom } from '../random.js'
+import type { Ending, Fact } from './history.js'
+import type { Moment, Task } from './plan.js'
+import type { SimulatedProcess } from './process.js'
+
+/** The parts of the simulation that a `Node` uses. */
+export interface SimulationContext {
+  readonly seed: string
+  /** The store as this process sees it. */
+  storeFor(process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore
+  /** Sends a write to the data that the lease protects: to the register with a fence, or to the one without. */
+  write(process: SimulatedProcess, register: 'plain' | 'fenced', grant: Grant): void
+  record(fact: Fact): void
+  now(): number
+  /**
+   * Reports a step of a call, such as getting the lease. The plan of the run may have a fault that waits for this step.
+   */
+  onMomentReached(node: AppInstance, moment: Moment): void
+  /** Returns another running process, which can adopt a lease. */
+  findOtherRunningInstance(node: AppInstance): AppInstance | undefined
+  /** The keys that this process passes to `hold`, in a scenario with lists of keys. */
+  keyList(node: AppInstance): readonly string[] | undefined
+}
+
+/** The error that the work throws if its task has `throws`. */
+class WorkFailed extends Error {}
+
+type HeldTask = { readonly lease: Lease; readonly task: Task; readonly call: string }
+
+export class AppInstance {
+  readonly process: SimulatedProcess
+  readonly leases: Client
+  readonly store: LeaseStore
+  /** The leases whose work runs, by claim. */
+  readonly heldLeases = new Map<string, HeldTask>()
+  /** Calls that have not ended. */
+  readonly openCalls = new Map<string, Task>()
+  closing: 'no' | 'begun' | 'done' = 'no'
+  readonly #world: SimulationContext
+  #calls = 0
+
+  constructor(process: SimulatedProcess, world: SimulationContext) {
+    this.process = process
+    this.#world = world
+    this.store = world.storeFor(process, (key, claim) => this.#onRenewal(key, claim))
+    this.leases = new Client({
+      store: this.store,
+      clock: process.clock,
+      random: seededRandom(mixedHash(`${world.seed} ${process.name}`)),
+      holder: process.name,
+      onEvent: (event) => {
+        const about = 'reason' in event ? event.reason : 'attempt' in event ? String(event.attempt) : ''
+        const atMs = world.now()
+        if (event.type === 'callback-failed')
+          world.record({ is: 'failure', atMs, process: process.name, about: `${event.callback}: ${event.cause}` })
+        else world.record({ is: 'event', atMs, process: process.name, type: event.type, about })
+      },
+    })
+  }
+
+  /** Starts the callers of a task. */
+  start(task: Task): void {
+    for (let i = 0; i < task.callers; i++) {
+      // In a `tryHold` task, only the first caller uses `tryHold`. The other callers use `hold`, and queue behind the
+      // first. If the first caller's lease expires, a queued caller may notice that before the holder does. The
+      // simulation must cover this case.
+      const program = task.program === 'tryHold' && i > 0 ? 'hold' : task.program
+      void this.#call({ ...task, program }, `${task.name}.${this.process.name}.${++this.#calls}`)
+    }
+  }
+
+  /** Reads `held` of this process's leases: those of one key, or all. */
+  checkLeases(key?: string): void {
+    for (const { lease } of [...this.heldLeases.values()])
+      if (key === undefined || lease.key === key) this.#readHeld(lease)
+  }
+
+  async close(drainMs: number): Promise<void> {
+    this.closing = 'begun'
+    const about = await this.leases.close({ drainMs }).then(
+      () => 'drained',
+      (error: Error) => error.name,
+    )
+    this.closing = 'done'
+    this.#record({ is: 'closed', atMs: this.#world.now(), process: this.process.name, about })
+  }
+
+  async #call(task: Task, call: string): Promise<void> {
+    const { program, key } = task
+    const caller = task.abortAfterMs > 0 ? new AbortController() : undefined
+    if (caller !== undefined)
+      this.process.clock.setTimer(task.abortAfterMs, () => caller.abort(new Error(`${call} was aborted`)))
+    // In an `adopt` task, this process only acquires the lease. Another process adopts the lease and renews it.
+    const options = {
+      ...optionsOf(task),
+      signal: caller?.signal,
+      ...(task.limit === undefined ? {} : { limit: task.limit }),
+      ...(program === 'adopt' ? { renew: false } : {}),
+    }
+    const { waitMs: _, ...once } = options
+    const work = (lease: Lease) => this.#work(task, call, lease)
+    this.openCalls.set(call, task)
+    const keys = program === 'hold' ? this.#world.keyList(this) : undefined
+    const waits = program !== 'tryHold' && task.waitMs > 0 && keys === undefined
+    const { clockRate } = this.process
+    this.#record({ is: 'asked', ...this.#ofCall(key, call), program, waits, waitMs: task.waitMs, clockRate })
+    this.#world.onMomentReached(this, 'asked')
+    try {
+      let outcome: string
+      if (program === 'tryHold') {
+        const run = await this.leases.tryHold(key, once, work)
+        outcome = run.held ? run.value : 'held'
+      } else if (keys !== undefined)
+        outcome = await this.leases.hold(keys, options, (set) => this.#workOnSet(task, call, set))
+      else if (program === 'hold') outcome = await this.leases.hold(key, options, work)
+      else if (program === 'coalesce') outcome = await this.leases.coalesce(key, options, work)
+      else outcome = await this.#acquire(task, call, options)
+      this.#settled(
+        key,
+        call,
+        outcome === 'held' ? 'held' : 'done',
+        outcome === 'held' || outcome === '' ? '' : `returned ${outcome}`,
+      )
+    } catch (error) {
+      this.#settled(key, call, ...this.#classify(error, caller?.signal))
+    }
+  }
+
+  async #acquire(task: Task, call: string, options: AcquireOptions): Promise<string> {
+    const lease = await this.leases.acquire(task.key, options)
+    const other = task.program === 'adopt' ? this.#world.findOtherRunningInstance(this) : undefined
+    if (other !== undefined) {
+      const grant = lease.detach()
+      this.#record({ is: 'passed', ...this.#ofLease(lease) })
+      other.adopt(task, call, grant)
+      return '' // The adopting process does the work and releases the lease.
+    }
+    try {
+      return await this.#work(task, call, lease)
+    } finally {
+      await lease.release()
+    }
+  }
+
+  /** Adopts a lease that another process has acquired. */
+  adopt(task: Task, from: string, grant: Grant): void {
+    const call = `${from}.adopted`
+    const run = async () => {
+      const lease = await this.leases.adopt(grant, optionsOf(task))
+      try {
+        return await this.#work(task, call, lease)
+      } finally {
+        await lease.release()
+      }
+    }
+    this.openCalls.set(call, task)
+    run().then(
+      (name) => this.#settled(task.key, call, 'done', `returned ${name}`),
+      (error) => this.#settled(task.key, call, ...this.#classify(error, undefined)),
+    )
+  }
+
+  /**
+   * The work under a lease. Each step checks `held`, waits for `gapMs`, and writes. If the process freezes between the
+   * check and the write, the write may come after the lease has ended.
+   */
+  async #work(task: Task, call: string, lease: Lease): Promise<string> {
+    const { process } = this
+    const { claim } = lease.grant
+    const ofLease = () => this.#ofLease(lease)
+    this.heldLeases.set(claim, { lease, task, call })
+    this.#record({
+      is: 'holds',
+      ...ofLease(),
+      call,
+      minHoldMs: task.minHoldMs,
+      marginMs: task.marginMs,
+      listens: task.listens,
+    })
+    let threw = true
+    let lost = ''
+    const onAbort = () => this.#record({ is: 'told', ...ofLease(), reason: reasonOf(lease.signal.reason) })
+    if (task.listens) lease.signal.addEventListener('abort', onAbort)
+    if (task.listens && lease.signal.aborted) onAbort() // aborted before the listener was added
+    this.#world.onMomentReached(this, 'holds')
+    try {
+      for (let step = 0; step < task.steps; step++) {
+        await process.wait(task.workMs / task.steps, task.obedient ? lease.signal : undefined)
+        if (task.renewsByHand) await lease.renew().catch(() => {})
+        if (!task.forgetful && !this.#readHeld(lease)) break
+        this.#world.onMomentReached(this, 'looked')
+        if (task.gapMs > 0) await process.wait(task.gapMs)
+        if (lease.grant.limit !== undefined) continue // a fence refuses every grant that has a `limit`
+        for (const register of ['plain', 'fenced'] as const) this.#world.write(process, register, lease.grant)
+      }
+      if (task.throws) throw new WorkFailed(call)
+      threw = false
+      return call
+    } finally {
+      if (!this.#readHeld(lease)) lost = this.#lossOf(lease)
+      this.heldLeases.delete(claim)
+      if (task.listens) lease.signal.removeEventListener('abort', onAbort)
+      this.#record({ is: 'worked', ...ofLease(), call, threw, lost })
+      this.#world.onMomentReached(this, 'worked')
+    }
+  }
+
+  /** The work under several keys: it checks `held` of the whole set, and writes under each grant. */
+  async #workOnSet(task: Task, call: string, set: LeaseSet): Promise<string> {
+    await this.process.wait(task.workMs, task.obedient ? set.signal : undefined)
+    const { held, grants } = set
+    for (const grant of grants) {
+      const ofLease = this.#ofLease({ grant })
+      this.#record({ is: 'looked', ...ofLease, held })
+      if (held) this.#world.write(this.process, 'fenced', grant)
+      this.#record({ is: 'worked', ...ofLease, call, threw: false, lost: this.#lossOf(set) })
+    }
+    return call
+  }
+
+  #readHeld(lease: Lease): boolean {
+    const held = lease.held
+    this.#record({ is: 'looked', ...this.#ofLease(lease), held })
+    return held
+  }
+
+  #lossOf(lease: Pick<Lease, 'assertHeld'>): string {
+    try {
+      lease.assertHeld()
+    } catch (error) {
+      return error instanceof LeaseLostError ? error.reason : String(error)
+    }
+    return ''
+  }
+
+  /** A renewal is about to be sent. Records a violation if its lease has ended. */
+  #onRenewal(key: string, claim: string): void {
+    this.#world.onMomentReached(this, 'renewed')
+    const lease = this.heldLeases.get(claim)?.lease
+    if (lease !== undefined && !lease.held) this.#record({ is: 'renewed-late', ...this.#ofLease(lease), key })
+  }
+
+  #classify(error: unknown, signal: AbortSignal | undefined): [Ending, string, number?] {
+    if (error instanceof LeaseLostError) {
+      const { outcome } = error
+      if (outcome?.is === 'returned') return ['lost', `returned ${outcome.value}`]
+      if (outcome?.is === 'threw')
+        return ['lost', `threw ${outcome.error instanceof Error ? outcome.error.message : ''}`]
+      return ['lost', '']
+    }
+    if (error instanceof WorkFailed) return ['threw', `threw ${error.message}`]
+    if (signal?.aborted === true && error === signal.reason) return ['aborted', '']
+    if (error instanceof LeaseHeldError) return ['held', '', error.waitedMs]
+    if (error instanceof ClosedError) return ['closed', '']
+    if (error instanceof StoreError) return ['store-error', '']
+    return ['strange', String(error)]
+  }
+
+  #settled(key: string, call: string, ending: Ending, outcome: string, waitedMs?: number): void {
+    this.openCalls.delete(call)
+    this.#record({
+      is: 'settled',
+      ...this.#ofCall(key, call),
+      ending,
+      outcome,
+      ...(waitedMs === undefined ? {} : { waitedMs }),
+    })
+  }
+
+  #ofCall(key: string, call: string) {
+    return { atMs: this.#world.now(), process: this.process.name, key, call }
+  }
+
+  #ofLease({ grant: { key, claim, token } }: Pick<Lease, 'grant'>) {
+    return { atMs: this.#world.now(), process: this.process.name, key, claim, token }
+  }
+
+  #record(fact: Fact): void {
+    this.#world.record(fact)
+  }
+}
+
+const reasonOf = (reason: unknown) => (reason instanceof LeaseLostError ? reason.reason : 'aborted')
+
+function optionsOf(task: Task): AcquireOptions {
+  const { ttlMs, marginMs, waitMs, renew, minHoldMs, maxHoldMs } = task
+  const callTimeoutMs = task.callTimeoutMs === 0 ? undefined : task.callTimeoutMs
+  return { ttlMs, marginMs, waitMs, renew, minHoldMs, maxHoldMs, callTimeoutMs }
+}
