@@ -1,4 +1,5 @@
-// Tells the cache about MikroORM's transactions, through the ORM's own events.
+// The cache defers invalidations until the caller's transaction ends, so it must know when that is. This adapter finds
+// out from MikroORM's events. Savepoints fire the same events, so each one is mapped to its outermost transaction.
 import { checkMethods } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'
@@ -21,7 +22,7 @@ interface EntityManager {
   getTransactionContext(): unknown
 }
 
-type End = Parameters<AmbientTransactions['onEnd']>[1]
+type EndCallback = Parameters<AmbientTransactions['onEnd']>[1]
 
 /**
  * The option `ambientTransactions` for MikroORM 7 on an SQL database. Call it at startup, before any transaction.
@@ -41,34 +42,35 @@ export function mikroOrmTransactions(em: EntityManager): AmbientTransactions {
   // MikroORM 6 is built on Knex. There, this adapter would miss the end of a transaction that has a savepoint.
   checkMethods('em', em, ['getKysely'], 'must belong to MikroORM 7 on an SQL database')
 
-  /** For each savepoint, the transaction around it. */
-  const outermost = new WeakMap<Transaction, Transaction>()
-  /** For an entity manager that is beginning a savepoint, the transaction or savepoint in which it does so. */
-  const parents = new WeakMap<object, Transaction | undefined>()
-  /** Several caches can share an adapter. */
-  const ends = new WeakMap<Transaction, End[]>()
-  const outermostOf = (transaction: Transaction) => outermost.get(transaction) ?? transaction
-  const endAll = (transaction: Transaction, isCommitted: boolean) =>
-    Promise.all((ends.get(transaction) ?? []).map((end) => end(isCommitted)))
+  const outermostBySavepoint = new WeakMap<Transaction, Transaction>()
+  /** Carries a savepoint's parent from `beforeTransactionStart` to `afterTransactionStart`. */
+  const parentByEntityManager = new WeakMap<object, Transaction | undefined>()
+  /** A transaction can have several callbacks, because several caches can share an adapter. */
+  const endCallbacks = new WeakMap<Transaction, EndCallback[]>()
+
+  const findOutermost = (transaction: Transaction) => outermostBySavepoint.get(transaction) ?? transaction
+  const runEndCallbacks = (transaction: Transaction, isCommitted: boolean) =>
+    Promise.all((endCallbacks.get(transaction) ?? []).map((end) => end(isCommitted)))
 
   em.getEventManager().registerSubscriber({
-    beforeTransactionStart: (event: TransactionEvent) => void parents.set(event.em, event.transaction),
+    beforeTransactionStart: (event: TransactionEvent) => void parentByEntityManager.set(event.em, event.transaction),
     afterTransactionStart(event: TransactionEvent) {
-      const parent = parents.get(event.em)
-      if (parent !== undefined) outermost.set(event.transaction, outermostOf(parent))
+      const parent = parentByEntityManager.get(event.em)
+      if (parent !== undefined) outermostBySavepoint.set(event.transaction, findOutermost(parent))
     },
-    afterTransactionCommit: (event: TransactionEvent) => endAll(event.transaction, true),
-    afterTransactionRollback: (event: TransactionEvent) => endAll(event.transaction, false),
+    afterTransactionCommit: (event: TransactionEvent) => runEndCallbacks(event.transaction, true),
+    afterTransactionRollback: (event: TransactionEvent) => runEndCallbacks(event.transaction, false),
   })
 
   return {
     current() {
       const innermost = em.getTransactionContext() as Transaction | undefined
       if (!innermost) return undefined
-      const transaction = outermostOf(innermost)
+
+      const transaction = findOutermost(innermost)
       // Private API of @mikro-orm/sql: the context is Kysely's transaction, whose flags show that it has finished.
       return transaction.isCommitted || transaction.isRolledBack ? undefined : transaction
     },
-    onEnd: (transaction: Transaction, end) => void getOrInsert(ends, transaction, () => []).push(end),
+    onEnd: (transaction: Transaction, end) => void getOrInsert(endCallbacks, transaction, () => []).push(end),
   }
 }

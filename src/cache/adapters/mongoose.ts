@@ -1,4 +1,5 @@
-// Tells the cache about the transactions that Mongoose keeps in its AsyncLocalStorage.
+// The cache defers invalidations until the caller's transaction ends, so it must know when that is. This adapter finds
+// the caller's session in Mongoose's AsyncLocalStorage, and wraps that session's commit.
 import { checkMethods } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { AmbientTransactions } from '../types.js'
@@ -13,9 +14,9 @@ interface Session {
   once(event: 'ended', listener: () => unknown): unknown
 }
 
-interface Instance {
+interface MongooseInternals {
   /** After `import * as mongoose`, the instance is the default export. */
-  readonly default?: Instance
+  readonly default?: MongooseInternals
   readonly transactionAsyncLocalStorage?: { getStore(): { readonly session?: Session } | undefined }
 }
 
@@ -35,15 +36,17 @@ interface Instance {
 export function mongooseTransactions(mongoose: Mongoose): AmbientTransactions {
   const expected = "must be Mongoose itself, from import mongoose from 'mongoose', not a connection or a model"
   checkMethods('mongoose', mongoose, ['createConnection'], expected)
-  const instance = (mongoose as Instance).default ?? (mongoose as Instance)
+  const instance = (mongoose as MongooseInternals).default ?? (mongoose as MongooseInternals)
+
   return {
     current() {
       // Private API of mongoose: mongoose.transactionAsyncLocalStorage, the only way to the caller's session.
       const storage = instance.transactionAsyncLocalStorage
       if (storage === undefined) {
-        const needed = "must track its transactions: call mongoose.set('transactionAsyncLocalStorage', true)"
-        throw new InvalidArgumentError('mongoose', mongoose, needed)
+        const advice = "must track its transactions: call mongoose.set('transactionAsyncLocalStorage', true)"
+        throw new InvalidArgumentError('mongoose', mongoose, advice)
       }
+
       const session = storage.getStore()?.session
       return session?.inTransaction() ? session : undefined
     },
@@ -56,6 +59,7 @@ export function mongooseTransactions(mongoose: Mongoose): AmbientTransactions {
         await end(true)
         return result
       }
+
       // After a rollback or a failed commit, the driver may try again. The session ends when it has stopped trying.
       session.once('ended', () => end(false))
     },

@@ -1,4 +1,5 @@
-// Tells the cache about the transactions that Sequelize 6 keeps in a CLS namespace.
+// The cache defers invalidations until the caller's transaction ends, so it must know when that is. This adapter finds
+// the transaction in Sequelize 6's continuation-local storage (CLS), and hooks into its commit and rollback.
 import { checkMethods } from '../../core/checks.js'
 import type { AmbientTransactions } from '../types.js'
 
@@ -34,6 +35,7 @@ interface Transaction {
 export function sequelizeTransactions(namespace: ClsNamespace): AmbientTransactions {
   const expected = 'must be the CLS namespace that you pass to Sequelize.useCLS'
   checkMethods('namespace', namespace, ['get', 'run', 'bind'], expected)
+
   return {
     current() {
       let transaction = namespace.get('transaction') as Transaction | null | undefined
@@ -45,15 +47,18 @@ export function sequelizeTransactions(namespace: ClsNamespace): AmbientTransacti
     onEnd(transaction: Transaction, end) {
       const { forceCleanup, rollback } = transaction
       let isCommitted = true
+
       // Private API of sequelize: transaction.forceCleanup (written), the only sign that the commit has failed.
       // Before Sequelize 6.20.1, a failed commit looks successful, so its invalidations are not repeated.
       transaction.forceCleanup = () => {
         isCommitted = false
         return forceCleanup.call(transaction)
       }
+
       // Private API of sequelize: transaction._afterCommitHooks (written), to invalidate before the application's hooks
       // run. The hooks also run after a failed commit.
       transaction._afterCommitHooks.unshift(() => end(isCommitted))
+
       // Private API of sequelize: transaction.rollback (written), because there is no hook for a rollback.
       transaction.rollback = () => rollback.call(transaction).finally(() => end(false))
     },

@@ -1,4 +1,5 @@
-// Tells the cache about TypeORM's transactions. A transaction is identified by its query runner.
+// The cache defers invalidations until the caller's transaction ends, so it must know when that is. This adapter
+// identifies a TypeORM transaction by its query runner, and patches the runner to find out how the transaction ends.
 import { hasMethods } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'
@@ -11,19 +12,19 @@ interface QueryRunner {
   release(): Promise<void>
 }
 
-/** The methods tell an entity manager from a data source, a repository and a query runner. */
+/** The two methods only serve to distinguish an entity manager from a data source, a repository or a query runner. */
 interface EntityManager {
   readonly queryRunner?: QueryRunner | undefined
   transaction(...args: never[]): unknown
   save(...args: never[]): unknown
 }
 
-type End = Parameters<AmbientTransactions['onEnd']>[1]
+type EndCallback = Parameters<AmbientTransactions['onEnd']>[1]
 
-/** The caches that wait for a runner's transaction. SQLite uses one runner for all transactions, so it is patched once. */
-const waiting = new WeakMap<QueryRunner, End[]>()
+/** A runner stays in this map so that it is patched only once: SQLite uses one runner for all transactions. */
+const endCallbacksByRunner = new WeakMap<QueryRunner, EndCallback[]>()
 
-const EXPECTED =
+const MANAGER_REQUIREMENT =
   "must be a function that returns the caller's EntityManager of TypeORM, such as () => dataSource.manager or () => txHost.tx"
 
 /**
@@ -41,41 +42,46 @@ const EXPECTED =
  * ```
  */
 export function typeormTransactions(manager: () => EntityManager): AmbientTransactions {
-  if (typeof manager !== 'function') throw new InvalidArgumentError('manager', manager, EXPECTED)
+  if (typeof manager !== 'function') throw new InvalidArgumentError('manager', manager, MANAGER_REQUIREMENT)
+
   return {
     current() {
-      const current = manager()
-      if (!hasMethods(Object(current), 'transaction', 'save'))
-        throw new InvalidArgumentError('manager', current, EXPECTED)
-      const runner = current.queryRunner
+      const entityManager = manager()
+      if (!hasMethods(Object(entityManager), 'transaction', 'save'))
+        throw new InvalidArgumentError('manager', entityManager, MANAGER_REQUIREMENT)
+
+      const runner = entityManager.queryRunner
       if (runner === undefined || runner.isReleased) return undefined
       // After the commit, reads bypass the cache until the release has sent the transaction's invalidations.
-      return runner.isTransactionActive || waiting.get(runner)?.length ? runner : undefined
+      return runner.isTransactionActive || endCallbacksByRunner.get(runner)?.length ? runner : undefined
     },
-    onEnd: (runner: QueryRunner, end) => void getOrInsert(waiting, runner, watch).push(end),
+    onEnd: (runner: QueryRunner, end) => void getOrInsert(endCallbacksByRunner, runner, patchRunner).push(end),
   }
 }
 
-/** Returns an empty list. Whenever a transaction of the runner has ended, its functions are removed and called. */
-function watch(runner: QueryRunner): End[] {
+/** Returns a list for the caller to add callbacks to. Each time a transaction ends, they are removed and called. */
+function patchRunner(runner: QueryRunner): EndCallback[] {
   // Private API of typeorm: queryRunner.rollbackTransaction and release (written), because no event follows a failed
   // rollback. TypeORM releases the runner after every transaction.
   const { rollbackTransaction, release } = runner
-  const ends: End[] = []
+  const endCallbacks: EndCallback[] = []
   let hasRolledBack = false
+
   runner.rollbackTransaction = async () => {
     hasRolledBack = true
     await rollbackTransaction.call(runner)
     const wasSavepoint = runner.isTransactionActive
     if (wasSavepoint) hasRolledBack = false
   }
+
   runner.release = () =>
     release.call(runner).finally(async () => {
       // On SQLite, other queries share the runner, and call release during the transaction without any effect.
       if (runner.isTransactionActive && !runner.isReleased) return
+
       const isCommitted = !hasRolledBack
       hasRolledBack = false
-      await Promise.all(ends.splice(0).map((end) => end(isCommitted)))
+      await Promise.all(endCallbacks.splice(0).map((end) => end(isCommitted)))
     })
-  return ends
+  return endCallbacks
 }
