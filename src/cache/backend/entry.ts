@@ -1,21 +1,25 @@
-// The stored form of an entry: a header line, then the encoded value. The header begins with the number of its format,
-// 1 or 2. Any other text is treated as a miss. The Redis script that replaces an entry reads the header too.
+// Formats and parses the stored text of a cache entry. The Redis script that replaces an entry reads it too. The first
+// character gives the format, and any other text is a miss:
 //
-// Older versions of Holdfast may use the same store, and they know neither `shape` nor `ttlMs`. These versions must not
-// read or replace an entry that has a shape. So such an entry is written in format 2, which older versions treat as a
-// miss. The ttl is appended to the list of tag versions, because older versions ignore an extra number in that list. The
-// shape's fingerprint follows the ttl, where older versions ignore it too.
+//   1 <epoch> <freshUntilMs> <numbers> <version> <tags>\n<payload>
+//   2 <shape name> <the fields of format 1>
+//   3 <expiresAtMs> <length in bytes> <entry in format 1 or 2>...
 //
-// During a deploy, two releases can use different shapes. The store then keeps one entry for each shape in a single
-// text, called a bundle, so that one invalidation from any version deletes them all. A bundle has format 3, followed by
-// `<expiry> <length in bytes> <entry>` for each entry, newest first.
+// A shape identifies the payload's encoding, as `name` or `name&fingerprint`. Older Holdfast versions on the same store
+// know neither shapes nor `ttlMs`, which explains the layout:
+// - They must not read or replace an entry with a named shape, so it gets format 2, which they treat as a miss.
+// - `<numbers>` lists the tag versions, and then an extra item that they ignore: the TTL in base 36 and the shape's
+//   fingerprint, as in `17,23,1aao&9f86d081`.
+//
+// Format 3 is a bundle, with one entry per shape, newest first. During a deploy, two releases can use different shapes.
+// Keeping their entries in one text lets an invalidation from any release delete them all.
 import { Buffer } from 'node:buffer'
 import { entryPrefixForShape, extractShapeFingerprint, SHAPES_MAX } from './contract.js'
 
 export interface CacheEntry {
   /** Identifies the `shapeVersion`, the codec and the `types` of the namespace. Empty if it has none of them. */
   readonly shape: string
-  /** The epochs of the cache and of the namespace, read before the load. `clear` changes them. */
+  /** The generations of the cache and of the namespace, read before the load. `clear` changes them. */
   readonly epoch: string
   /** The end of the ttl, on the store's clock. */
   readonly freshUntilMs: number
@@ -28,8 +32,9 @@ export interface CacheEntry {
   readonly payload: string
 }
 
-const HEADER = /^(?:1|2 (\S+)) (\S+) (\d+) (\S*) (\d*) (\S*)\n/
-const NONE: readonly string[] = []
+/** Groups: 1 shape name, 2 epoch, 3 freshUntilMs, 4 numbers, 5 version, 6 tags. */
+const HEADER_PATTERN = /^(?:1|2 (\S+)) (\S+) (\d+) (\S*) (\d*) (\S*)\n/
+const EMPTY_LIST: readonly string[] = []
 
 export function formatEntry({
   shape,
@@ -47,17 +52,21 @@ export function formatEntry({
 
 export function parseEntry(text: string | undefined): CacheEntry | undefined {
   if (text === undefined) return undefined
-  const header = HEADER.exec(text)
+  const header = HEADER_PATTERN.exec(text)
   if (header === null) return undefined
-  const tags = header[6] ? header[6].split(',') : NONE
+
+  const tags = header[6] ? header[6].split(',') : EMPTY_LIST
   const tagVersions = header[6] ? (header[4] as string).split(',') : undefined
-  const ttl = tagVersions === undefined ? header[4] : tagVersions.length > tags.length ? tagVersions.pop() : ''
+  // The item after the tag versions is missing if an older version wrote the entry.
+  const ttlAndFingerprint =
+    tagVersions === undefined ? header[4] : tagVersions.length > tags.length ? tagVersions.pop() : ''
+
   return {
-    shape: (header[1] ?? '') + (ttl?.includes('&') ? extractShapeFingerprint(ttl) : ''),
+    shape: (header[1] ?? '') + (ttlAndFingerprint?.includes('&') ? extractShapeFingerprint(ttlAndFingerprint) : ''),
     epoch: header[2] as string,
     freshUntilMs: Number(header[3]),
-    ttlMs: Number.parseInt(ttl as string, 36),
-    tagVersions: tagVersions ?? NONE,
+    ttlMs: Number.parseInt(ttlAndFingerprint as string, 36),
+    tagVersions: tagVersions ?? EMPTY_LIST,
     version: header[5] as string,
     tags,
     payload: text.slice(header[0].length),
@@ -67,9 +76,10 @@ export function parseEntry(text: string | undefined): CacheEntry | undefined {
 /** Returns the entry with this shape from a stored text, which can be a bundle. */
 export function parseEntryForShape(text: string | undefined, shape: string): CacheEntry | undefined {
   if (text?.[0] === '3')
-    return partsOf(text)
+    return parseBundle(text)
       .map(({ text }) => parseEntry(text))
       .find((entry) => entry?.shape === shape)
+
   const entry = parseEntry(text)
   return entry?.shape === shape ? entry : undefined
 }
@@ -87,28 +97,33 @@ export interface ExpiringText {
  */
 export function withOtherShapes(added: ExpiringText, stored: ExpiringText | undefined, nowMs: number): ExpiringText {
   if (stored === undefined) return added
-  const own = parseEntry(added.text)?.shape ?? ''
-  const others = (stored.text[0] === '3' ? partsOf(stored.text) : [stored]).filter(({ text, expiresAtMs }) => {
-    const shape = parseEntry(text)?.shape ?? own
-    return expiresAtMs > nowMs && shape !== own && shape + extractShapeFingerprint(own) !== own
-  })
-  if (others.length === 0) return added
-  const parts = [added, ...others].slice(0, SHAPES_MAX)
+
+  const addedShape = parseEntry(added.text)?.shape ?? ''
+  const entriesToKeep = (stored.text[0] === '3' ? parseBundle(stored.text) : [stored]).filter(
+    ({ text, expiresAtMs }) => {
+      const shape = parseEntry(text)?.shape ?? addedShape
+      return expiresAtMs > nowMs && shape !== addedShape && shape + extractShapeFingerprint(addedShape) !== addedShape
+    },
+  )
+  if (entriesToKeep.length === 0) return added
+
+  const entries = [added, ...entriesToKeep].slice(0, SHAPES_MAX)
   return {
-    text: `3 ${parts.map(({ text, expiresAtMs }) => `${expiresAtMs} ${Buffer.byteLength(text)} ${text}`).join('')}`,
-    expiresAtMs: Math.max(...parts.map(({ expiresAtMs }) => expiresAtMs)),
+    text: `3 ${entries.map(({ text, expiresAtMs }) => `${expiresAtMs} ${Buffer.byteLength(text)} ${text}`).join('')}`,
+    expiresAtMs: Math.max(...entries.map(({ expiresAtMs }) => expiresAtMs)),
   }
 }
 
-function partsOf(bundle: string): ExpiringText[] {
+function parseBundle(bundle: string): ExpiringText[] {
   const bytes = Buffer.from(bundle)
-  const parts: ExpiringText[] = []
-  for (let at = 2; ; ) {
-    const [prefix, expiry, length] = /^(\d+) (\d+) /.exec(bytes.toString('latin1', at, at + 40)) ?? []
-    const start = at + (prefix?.length ?? 0)
-    at = start + Number(length)
-    if (prefix === undefined || at > bytes.length) return parts
-    parts.push({ text: bytes.toString('utf8', start, at), expiresAtMs: Number(expiry) })
+  const entries: ExpiringText[] = []
+  // Starts after the leading '3 '.
+  for (let offset = 2; ; ) {
+    const [prefix, expiry, byteLength] = /^(\d+) (\d+) /.exec(bytes.toString('latin1', offset, offset + 40)) ?? []
+    const start = offset + (prefix?.length ?? 0)
+    offset = start + Number(byteLength)
+    if (prefix === undefined || offset > bytes.length) return entries
+    entries.push({ text: bytes.toString('utf8', start, offset), expiresAtMs: Number(expiry) })
   }
 }
 

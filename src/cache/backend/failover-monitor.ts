@@ -1,13 +1,14 @@
-// Helps the store detect invalidations that were lost in a failover. For a short time, both the old and the new primary
-// may accept writes. Invalidations that a process sends to the old primary are then lost, and the new primary does not
-// know of them.
+// During a Redis failover, both the old and the new primary may briefly accept writes. Invalidations sent to the old
+// one are lost, which leaves stale entries on the new one.
 //
-// So each process remembers the store's position (the identity of its data and its last message number), and sends that
-// position with its next status request. If the position came from another primary, the store clears the cache. This
-// works only if the process makes such a request. After an invalidation, the process therefore keeps requesting the
-// status for a while, even if the application reads nothing. A network split can last longer, so from then on the
-// process also requests the status after each broken connection, until the cache or its client is closed. If
-// the process exits before it reaches the new primary, the entries that it invalidated can stay stale until expiry.
+// To detect this, each status request carries the position that this process last saw: the identity of the store's data
+// and its last message number. If that came from another primary, the store clears the cache. The application may not
+// read anything, so this monitor makes its own status requests (checks):
+//
+// - Regularly for a while after each invalidation.
+// - From then on after each disconnect, because a network partition can last longer.
+//
+// If the process exits before it reaches the new primary, the entries that it invalidated can stay stale until expiry.
 import { isPermanent } from '../../core/errors.js'
 import { warn } from '../../core/warnings.js'
 import { BackgroundLoop } from '../background-loop.js'
@@ -15,30 +16,25 @@ import { type CacheTime, STATUS_REFRESH_MS } from '../time.js'
 import type { CacheBackend, StorePosition, StoreStatus } from './contract.js'
 import { TimeoutWatchdog } from './watchdog.js'
 
-/**
- * How many times the status is requested after an invalidation. Together, these requests span 30 seconds. Redis
- * Sentinel demotes a reachable old primary after about 10 seconds, so 30 seconds are enough.
- */
-const CHECKS = 30_000 / STATUS_REFRESH_MS
-/** `CLEARS_MAX` clears within `CLEARS_MS` are reported. */
-const CLEARS_MAX = 10
-const CLEARS_MS = 60_000
+/** These checks span 30 seconds, which is enough: Redis Sentinel demotes a reachable old primary after about 10. */
+const CHECKS_AFTER_INVALIDATION = 30_000 / STATUS_REFRESH_MS
+const CLEAR_WARNING_THRESHOLD = 10
+const CLEAR_WARNING_WINDOW_MS = 60_000
 /** After a failover, each busy namespace sends the old position and clears the cache. Clears this close count once. */
-const SAME_CLEAR_MS = 1_000
+const DUPLICATE_CLEAR_WINDOW_MS = 1_000
 
 export class FailoverMonitor {
   readonly #store: CacheBackend
   /** A failed check is simply repeated. Checks have their own watchdog, so that their timeouts fail no other call. */
   readonly #watchdog: TimeoutWatchdog
   readonly #time: CacheTime
-  #seen: StorePosition | undefined
+  #lastSeenPosition: StorePosition | undefined
   #loop: BackgroundLoop | undefined
   #checksLeft = 0
-  /** The client's count of broken connections when the last finished check began. */
-  #checkedBreaks = 0
-  #closed = false
-  #wasAnonymous = false
-  #clearedAtMs: number[] = []
+  #disconnectCountAtLastCheck = 0
+  #isClosed = false
+  #hasWarnedOfNoIdentity = false
+  #recentClearsAtMs: number[] = []
 
   constructor(store: CacheBackend, time: CacheTime, timeoutMs: number) {
     this.#store = store
@@ -47,29 +43,30 @@ export class FailoverMonitor {
   }
 
   async fetchStatus(epochNames: readonly string[]): Promise<StoreStatus> {
-    const status = await this.#store.status(epochNames, this.#seen)
-    this.#seen = status
-    if (status.isAnonymous && !this.#wasAnonymous) this.#warnOfAnonymity()
-    if (status.hasCleared) this.#countClear()
+    const status = await this.#store.status(epochNames, this.#lastSeenPosition)
+    this.#lastSeenPosition = status
+    if (status.isAnonymous && !this.#hasWarnedOfNoIdentity) this.#warnOfNoIdentity()
+    if (status.hasCleared) this.#recordClearAndWarnIfFrequent()
     return status
   }
 
   /** Starts or extends the period of status checks. Call this method before sending an invalidation. */
   startOrExtendChecks(): void {
-    this.#checksLeft = CHECKS
-    if (this.#loop !== undefined || this.#closed) return
-    this.#loop = new BackgroundLoop(this.#time, () => this.#check())
-    if (this.#seen === undefined) void this.#loop.start()
+    this.#checksLeft = CHECKS_AFTER_INVALIDATION
+    if (this.#loop !== undefined || this.#isClosed) return
+
+    this.#loop = new BackgroundLoop(this.#time, () => this.#checkIfDue())
+    if (this.#lastSeenPosition === undefined) void this.#loop.start()
     else this.#loop.startAfter(STATUS_REFRESH_MS)
   }
 
   close(): void {
-    this.#closed = true
+    this.#isClosed = true
     void this.#loop?.stop()
   }
 
-  #warnOfAnonymity(): void {
-    this.#wasAnonymous = true
+  #warnOfNoIdentity(): void {
+    this.#hasWarnedOfNoIdentity = true
     warn(this.#time.clock, {
       code: 'HOLDFAST_CACHE_NO_IDENTITY',
       summary:
@@ -78,36 +75,41 @@ export class FailoverMonitor {
     })
   }
 
-  #countClear(): void {
+  #recordClearAndWarnIfFrequent(): void {
     const nowMs = this.#time.now()
-    if (this.#clearedAtMs.some((atMs) => nowMs - atMs < SAME_CLEAR_MS)) return
-    this.#clearedAtMs = [...this.#clearedAtMs.filter((atMs) => nowMs - atMs < CLEARS_MS), nowMs]
-    if (this.#clearedAtMs.length < CLEARS_MAX) return
-    this.#clearedAtMs = []
+    if (this.#recentClearsAtMs.some((atMs) => nowMs - atMs < DUPLICATE_CLEAR_WINDOW_MS)) return
+    this.#recentClearsAtMs = [...this.#recentClearsAtMs.filter((atMs) => nowMs - atMs < CLEAR_WARNING_WINDOW_MS), nowMs]
+    if (this.#recentClearsAtMs.length < CLEAR_WARNING_THRESHOLD) return
+
+    this.#recentClearsAtMs = []
     warn(this.#time.clock, {
       code: 'HOLDFAST_CACHE_CLEARED_OFTEN',
-      summary: `the cache was cleared ${CLEARS_MAX} times within a minute, because Redis seemed to restart or fail over`,
+      summary: `the cache was cleared ${CLEAR_WARNING_THRESHOLD} times within a minute, because Redis seemed to restart or fail over`,
       nextStep: 'Check that all processes reach the same primaries, and that their connections are stable',
     })
   }
 
-  async #check(): Promise<number> {
+  /** Returns the delay until the next check. */
+  async #checkIfDue(): Promise<number> {
     if (this.#store.isClientClosed) {
-      // The timer would keep a cache in memory that the application has dropped. The next invalidation starts a new loop.
+      // The timer would keep a dropped cache from being garbage collected. The next invalidation starts a new loop.
       void this.#loop?.stop()
       this.#loop = undefined
       return STATUS_REFRESH_MS
     }
-    const { breaks } = this.#store.link
-    if (this.#checksLeft === 0 && breaks === this.#checkedBreaks) return STATUS_REFRESH_MS
+
+    const { breaks: disconnectCount } = this.#store.link
+    if (this.#checksLeft === 0 && disconnectCount === this.#disconnectCountAtLastCheck) return STATUS_REFRESH_MS
+
     try {
       await this.#watchdog.watch(this.fetchStatus([]))
       this.#checksLeft = Math.max(0, this.#checksLeft - 1)
     } catch (error) {
+      // After a transient error, the counters stay unchanged, so that the check is repeated.
       if (!isPermanent(error)) return STATUS_REFRESH_MS
       this.#checksLeft = 0
     }
-    this.#checkedBreaks = breaks
+    this.#disconnectCountAtLastCheck = disconnectCount
     return STATUS_REFRESH_MS
   }
 }

@@ -1,4 +1,5 @@
-// The store of a cache that lives in one process. It follows the same rules as the Redis scripts.
+// The default store, which keeps a cache in the memory of one process. It follows the same rules as the Redis scripts,
+// and contract.ts specifies each method. The protected members let simulations imitate a store that loses data.
 import type { Clock, Timer } from '../../core/clock.js'
 import { Timeline } from '../../core/timeline.js'
 import { type BudgetItem, estimateItemBytes, type MemoryBudget } from '../local/memory-budget.js'
@@ -23,6 +24,7 @@ import {
 } from './contract.js'
 import { type ExpiringText, formatEntry, parseEntry, withOtherShapes } from './entry.js'
 
+/** Shows that a write with the consistency 'strong' is running, which keeps its entry from being cached. */
 interface Marker {
   lock: boolean
   readonly expiry: Timer
@@ -33,16 +35,21 @@ export class MemoryCacheStore implements CacheBackend {
   readonly link: ClientConnectionState = { breaks: 0, error: undefined }
   /** Identifies the store's data. In Redis a restart or a failover changes it. Here only a simulation changes it. */
   protected history = 'memory'
+  /** The value of `history` when the cache's current epoch began. */
   protected historyOfEpoch = this.history
   /** The texts of entries and tags. When memory runs short, only items of this map are evicted. */
   protected readonly texts = new Map<string, ExpiringText & BudgetItem>()
+  /** A ticket is one load's permission to store its value. Invalidating the entry revokes it. */
   protected readonly tickets = new Map<string, ExpiringText>()
-  /** The markers of running writes with the consistency 'strong', by entry name and then by the write's token. */
+  /** By entry name, and then by the write's token. */
   protected readonly markers = new Map<string, Map<string, Marker>>()
+  /** The current generation of the cache and of each namespace. Deleting one turns its entries into misses. */
   protected readonly epochs = new Map<string, string>()
   protected lastEpoch = 0
+  /** The number of the last invalidation message. */
   protected sequence = 0
   protected tagCounter = 0
+  /** A ring buffer of tag invalidations. `number` is the value that each one gave `tagCounter`. */
   readonly #recentTags: { readonly number: number; readonly name: string }[] = []
   readonly #checkpoints = new Map<string, string>()
   readonly #listeners = new Set<MessageListener>()
@@ -57,27 +64,31 @@ export class MemoryCacheStore implements CacheBackend {
   }
 
   async read(names: readonly string[]): Promise<(string | undefined)[]> {
-    return names.map((name) => this.#get(name)?.text ?? this.#checkpoints.get(name))
+    return names.map((name) => this.#getLiveText(name)?.text ?? this.#checkpoints.get(name))
   }
 
-  async status(epochNames: readonly string[], seen?: StorePosition): Promise<StoreStatus> {
+  async status(epochNames: readonly string[], lastSeen?: StorePosition): Promise<StoreStatus> {
     const { history, sequence } = this
-    const hasMoved = seen !== undefined && seen.history !== history
-    const hasGoneBack = seen !== undefined && seen.sequence > sequence && isSameCounter(seen.sequence, sequence)
-    if (this.historyOfEpoch !== history || hasMoved || hasGoneBack) this.epochs.delete(CACHE_EPOCH)
+    const hasHistoryChanged = lastSeen !== undefined && lastSeen.history !== history
+    const hasSequenceGoneBack =
+      lastSeen !== undefined && lastSeen.sequence > sequence && isSameCounter(lastSeen.sequence, sequence)
+    if (this.historyOfEpoch !== history || hasHistoryChanged || hasSequenceGoneBack) this.epochs.delete(CACHE_EPOCH)
     this.historyOfEpoch = history
+
     for (const name of epochNames) if (!this.epochs.has(name)) this.epochs.set(name, `${++this.lastEpoch}.`)
     const epochs = epochNames.map((name) => this.epochs.get(name) as string)
     return { epochs, history, sequence, nowMs: this.#now() }
   }
 
-  async claim(claims: readonly TicketRequest[], token: string, timeoutMs: number): Promise<TicketResponse[]> {
+  async claim(requests: readonly TicketRequest[], token: string, timeoutMs: number): Promise<TicketResponse[]> {
     const atMs = this.#now()
-    return claims.map(({ name, unusable }) => {
-      const text = this.#get(name)?.text
-      if (text !== undefined && (unusable === '' || !text.startsWith(unusable))) return { is: 'cached', text }
+    return requests.map(({ name, unusable: unusablePrefix }) => {
+      const text = this.#getLiveText(name)?.text
+      if (text !== undefined && (unusablePrefix === '' || !text.startsWith(unusablePrefix)))
+        return { is: 'cached', text }
       if (this.markers.has(name)) return { is: 'writing' }
-      const ticket = this.#ticket(name)
+
+      const ticket = this.#getLiveTicket(name)
       if (ticket !== undefined && !ticket.startsWith(`${token} `)) return { is: 'loading', ticket }
       this.tickets.set(name, { text: formatTicket(token, atMs), expiresAtMs: atMs + timeoutMs })
       return { is: 'granted', atMs }
@@ -86,25 +97,30 @@ export class MemoryCacheStore implements CacheBackend {
 
   async fill(fills: readonly FillRequest[]): Promise<boolean[]> {
     return fills.map(({ name, ticket, text, expiresAtMs }) => {
-      if (this.#ticket(name) !== ticket) return false
+      if (this.#getLiveTicket(name) !== ticket) return false
       this.tickets.delete(name)
+
       const [added, nowMs] = [{ text, expiresAtMs }, this.#now()]
-      const all = expiresAtMs > nowMs ? withOtherShapes(added, this.#get(name), nowMs) : added
-      this.#set(name, all.text, all.expiresAtMs)
+      const merged = expiresAtMs > nowMs ? withOtherShapes(added, this.#getLiveText(name), nowMs) : added
+      this.#setText(name, merged.text, merged.expiresAtMs)
       return expiresAtMs > nowMs
     })
   }
 
   async abandon(names: readonly string[], token: string): Promise<void> {
-    for (const name of names) if (this.#ticket(name)?.startsWith(`${token} `)) this.tickets.delete(name)
+    for (const name of names) if (this.#getLiveTicket(name)?.startsWith(`${token} `)) this.tickets.delete(name)
   }
 
-  async tagVersions(names: readonly string[], keepMs: number, since = this.tagCounter): Promise<TagVersions> {
-    const later = this.#tagsInvalidatedAfter(since)
+  async tagVersions(
+    names: readonly string[],
+    keepMs: number,
+    counterBeforeLoad = this.tagCounter,
+  ): Promise<TagVersions> {
+    const invalidatedDuringLoad = this.#tagsInvalidatedAfter(counterBeforeLoad)
     const versions = names.map((name) => {
-      const first = later?.has(name) === false ? since : this.tagCounter
-      const { text = String(first), expiresAtMs = 0 } = this.#get(name) ?? {}
-      this.#set(name, text, Math.max(expiresAtMs, this.#now() + keepMs))
+      const versionIfMissing = invalidatedDuringLoad?.has(name) === false ? counterBeforeLoad : this.tagCounter
+      const { text = String(versionIfMissing), expiresAtMs = 0 } = this.#getLiveText(name) ?? {}
+      this.#setText(name, text, Math.max(expiresAtMs, this.#now() + keepMs))
       return Number(text)
     })
     return { counter: this.tagCounter, versions }
@@ -112,23 +128,26 @@ export class MemoryCacheStore implements CacheBackend {
 
   async beginWrite({ name, token, timeoutMs, lock }: StrongWrite): Promise<boolean> {
     const markers = this.markers.get(name) ?? new Map<string, Marker>()
-    if (lock && [...markers].some(([other, marker]) => marker.lock && other !== token)) return false
+    if (lock && [...markers].some(([markerToken, marker]) => marker.lock && markerToken !== token)) return false
+
     markers.get(token)?.expiry.cancel()
     const expiry = this.#clock.setTimer(timeoutMs, () => this.#endWrite(name, token, false))
     expiry.keepAlive(false)
     this.markers.set(name, markers.set(token, { lock, expiry }))
-    this.#drop(name)
+    this.#deleteTextAndTicket(name)
     return true
   }
 
   async invalidate(invalidations: readonly Invalidation[]): Promise<void> {
-    for (const one of invalidations) {
-      if (one.kind === 'epoch') this.epochs.delete(one.name)
-      else if (one.kind === 'tag') this.#invalidateTag(one.name)
-      else if (one.kind === 'replace') this.#replace(one)
-      else this.#drop(one.name)
-      if (one.kind === 'end-write') this.#endWrite(one.name, one.token, one.keepMarker)
+    for (const invalidation of invalidations) {
+      if (invalidation.kind === 'epoch') this.epochs.delete(invalidation.name)
+      else if (invalidation.kind === 'tag') this.#invalidateTag(invalidation.name)
+      else if (invalidation.kind === 'replace') this.#replaceEntry(invalidation)
+      else this.#deleteTextAndTicket(invalidation.name)
+      if (invalidation.kind === 'end-write')
+        this.#endWrite(invalidation.name, invalidation.token, invalidation.keepMarker)
     }
+
     this.sequence++
     const names = invalidations.map(({ name }) => name)
     for (const listener of this.#listeners) listener(this.sequence, names)
@@ -153,17 +172,16 @@ export class MemoryCacheStore implements CacheBackend {
   #invalidateTag(name: string): void {
     const number = ++this.tagCounter
     this.#recentTags[number % RECENT_TAGS_MAX] = { number, name }
-    this.#set(name, String(number), this.#get(name)?.expiresAtMs ?? 0)
+    // An expiry of 0 leaves a missing tag missing.
+    this.#setText(name, String(number), this.#getLiveText(name)?.expiresAtMs ?? 0)
   }
 
-  /**
-   * Returns the tags that were invalidated after the tag counter had the value `since`. Returns undefined if
-   * `#recentTags` does not reach back that far.
-   */
-  #tagsInvalidatedAfter(since: number): Set<string> | undefined {
-    if (since > this.tagCounter) return undefined
+  /** Returns undefined if `#recentTags` does not reach back that far. */
+  #tagsInvalidatedAfter(counterValue: number): Set<string> | undefined {
+    if (counterValue > this.tagCounter) return undefined
+
     const names = new Set<string>()
-    for (let number = since + 1; number <= this.tagCounter; number++) {
+    for (let number = counterValue + 1; number <= this.tagCounter; number++) {
       const recent = this.#recentTags[number % RECENT_TAGS_MAX]
       if (recent?.number !== number) return undefined
       names.add(recent.name)
@@ -172,14 +190,21 @@ export class MemoryCacheStore implements CacheBackend {
   }
 
   /** Keeps a newer entry, overwrites an older one with the same tags, and otherwise leaves a miss. */
-  #replace({ name, shape, version, tags, ttlMs, payload }: Replacement): void {
-    const stored = this.#get(name)
-    const old = parseEntry(stored?.text)
-    this.#drop(name)
-    if (stored === undefined || old?.shape !== shape || old.version === '' || old.version === version) return
-    if (BigInt(old.version) > BigInt(version)) this.#set(name, stored.text, stored.expiresAtMs)
-    else if (old.tags.join() === tags.join() && old.freshUntilMs <= this.#now() + ttlMs) {
-      this.#set(name, formatEntry({ ...old, version, payload }), stored.expiresAtMs)
+  #replaceEntry({ name, shape, version, tags, ttlMs, payload }: Replacement): void {
+    const stored = this.#getLiveText(name)
+    const storedEntry = parseEntry(stored?.text)
+    this.#deleteTextAndTicket(name)
+
+    if (
+      stored === undefined ||
+      storedEntry?.shape !== shape ||
+      storedEntry.version === '' ||
+      storedEntry.version === version
+    )
+      return
+    if (BigInt(storedEntry.version) > BigInt(version)) this.#setText(name, stored.text, stored.expiresAtMs)
+    else if (storedEntry.tags.join() === tags.join() && storedEntry.freshUntilMs <= this.#now() + ttlMs) {
+      this.#setText(name, formatEntry({ ...storedEntry, version, payload }), stored.expiresAtMs)
     }
   }
 
@@ -187,6 +212,7 @@ export class MemoryCacheStore implements CacheBackend {
     const markers = this.markers.get(name)
     const marker = markers?.get(token)
     if (markers === undefined || marker === undefined) return
+
     marker.lock = false
     if (keepMarker) return
     marker.expiry.cancel()
@@ -194,26 +220,27 @@ export class MemoryCacheStore implements CacheBackend {
     if (markers.size === 0) this.markers.delete(name)
   }
 
-  #drop(name: string): void {
+  #deleteTextAndTicket(name: string): void {
     this.#budget.remove(this.texts.get(name))
     this.tickets.delete(name)
   }
 
-  #ticket(name: string): string | undefined {
+  #getLiveTicket(name: string): string | undefined {
     if ((this.tickets.get(name)?.expiresAtMs ?? 0) <= this.#now()) this.tickets.delete(name)
     return this.tickets.get(name)?.text
   }
 
-  #get(name: string): ExpiringText | undefined {
+  #getLiveText(name: string): ExpiringText | undefined {
     const item = this.texts.get(name)
     if (item === undefined) return undefined
+
     item.wasRead = true
     if (item.expiresAtMs > this.#now()) return item
     this.#budget.remove(item)
     return undefined
   }
 
-  #set(name: string, text: string, expiresAtMs: number): void {
+  #setText(name: string, text: string, expiresAtMs: number): void {
     this.#budget.remove(this.texts.get(name))
     const onRemoved = () => this.texts.delete(name)
     const item = { text, expiresAtMs, bytes: estimateItemBytes(name, text), wasRead: false, onRemoved }

@@ -1,4 +1,7 @@
-// The invalidations that wait for the end of an outage of the store. batches.ts explains why some are sent twice.
+// Holds the invalidations that could not be sent while the cache's store was down, and delivers them afterwards.
+//
+// They can arrive out of order. If a cached list is deleted before the product in it, a reader can rebuild the list
+// from the stale product (see batches.ts). So those that may have overtaken another one are sent again at the end.
 import type { Clock } from '../../core/clock.js'
 import { splitIntoChunks } from '../../core/lists.js'
 import { sleep } from '../../core/sleep.js'
@@ -9,16 +12,17 @@ import { CACHE_EPOCH, type CacheBackend, type Invalidation } from './contract.js
 /** If the queue reaches this size, its contents are replaced by one invalidation that clears the whole cache. */
 const QUEUED_MAX = 100_000
 
-type ById = Map<string, Invalidation>
-type Snapshot = readonly (readonly [id: string, invalidation: Invalidation])[]
+/** The id is the invalidated name. An 'end-write' releases one write's lock, so its id includes that write's token. */
+type InvalidationsById = Map<string, Invalidation>
+type QueueChunk = readonly (readonly [id: string, invalidation: Invalidation])[]
 type Send = (invalidations: readonly Invalidation[]) => Promise<void>
 
 export class OutageQueue {
   readonly #store: CacheBackend
   readonly #clock: Clock
-  readonly #undelivered: ById = new Map()
-  /** These may have overtaken an undelivered invalidation. They are sent again when none is left. */
-  readonly #repeats: ById = new Map()
+  readonly #undelivered: InvalidationsById = new Map()
+  /** These are sent a second time, once `#undelivered` is empty. */
+  readonly #repeats: InvalidationsById = new Map()
 
   constructor(store: CacheBackend, clock: Clock) {
     this.#store = store
@@ -35,50 +39,56 @@ export class OutageQueue {
 
   add(invalidation: Invalidation): void {
     const { kind, name } = invalidation
-    this.#makeRoom()
+    this.#collapseIfFull()
     if (kind === 'end-write') this.#undelivered.set(`${name} ${invalidation.token}`, invalidation)
     else {
-      this.#undelivered.set(name, this.#merged(invalidation))
+      this.#undelivered.set(name, this.#mergeWithQueued(invalidation))
       this.#repeats.delete(name)
     }
   }
 
-  /** Call this before sending invalidations past the queue. */
+  /** Call this before sending invalidations directly, ahead of those in the queue. */
   repeatIfOvertaking(invalidations: readonly Invalidation[]): void {
     if (this.#undelivered.size === 0) return
-    this.#makeRoom()
-    this.#repeat(invalidations)
+    this.#collapseIfFull()
+    this.#queueRepeats(invalidations)
   }
 
-  /** Sends the present contents of the queue. After a failure, the next call continues with the part that failed. */
+  /** Sends the present contents of the queue. After a failure, the next call continues with the chunk that failed. */
   async deliver(send: Send): Promise<void> {
-    const parts = splitIntoChunks([...this.#undelivered], NAMES_PER_CALL_MAX)
-    for (const part of parts) {
-      const batch = invalidationsOf(part)
+    const chunks = splitIntoChunks([...this.#undelivered], NAMES_PER_CALL_MAX)
+    for (const chunk of chunks) {
+      const batch = toInvalidations(chunk)
       await send(batch)
+
+      // Other processes take a while to notice that a namespace was cleared, and the repeat has to come after that.
       const takesEffectLate = this.size > 1 && batch.some(clearsNamespace)
       if (takesEffectLate) await sleep(this.#clock, CLEAR_PROPAGATION_MS)
-      if (takesEffectLate || parts.length > 1 || !isAppliedAtomically(this.#store, batch)) this.#repeat(batch)
-      removeSent(this.#undelivered, part)
+      if (takesEffectLate || chunks.length > 1 || !isAppliedAtomically(this.#store, batch)) this.#queueRepeats(batch)
+      removeSent(this.#undelivered, chunk)
     }
+
     if (this.#undelivered.size > 0) return
-    for (const part of splitIntoChunks([...this.#repeats], NAMES_PER_CALL_MAX)) {
-      await send(invalidationsOf(part))
-      removeSent(this.#repeats, part)
+    for (const chunk of splitIntoChunks([...this.#repeats], NAMES_PER_CALL_MAX)) {
+      await send(toInvalidations(chunk))
+      removeSent(this.#repeats, chunk)
     }
   }
 
-  #repeat(invalidations: readonly Invalidation[]): void {
-    for (const one of invalidations) if (one.kind !== 'end-write') this.#repeats.set(one.name, this.#merged(one))
+  #queueRepeats(invalidations: readonly Invalidation[]): void {
+    for (const invalidation of invalidations)
+      if (invalidation.kind !== 'end-write') this.#repeats.set(invalidation.name, this.#mergeWithQueued(invalidation))
   }
 
-  /** A precaution does not take the place of an invalidation that a write depends on. */
-  #merged(invalidation: Invalidation): Invalidation {
+  /** Prefers the queued invalidation of the same name, so that a precaution never replaces a required one. */
+  #mergeWithQueued(invalidation: Invalidation): Invalidation {
     const queued = [this.#undelivered.get(invalidation.name), this.#repeats.get(invalidation.name)]
-    return toPlainInvalidation(queued.find((one) => one !== undefined && !isPrecaution(one)) ?? invalidation)
+    return toPlainInvalidation(
+      queued.find((candidate) => candidate !== undefined && !isPrecaution(candidate)) ?? invalidation,
+    )
   }
 
-  #makeRoom(): void {
+  #collapseIfFull(): void {
     if (this.size < QUEUED_MAX) return
     this.#repeats.clear()
     this.#undelivered.clear()
@@ -87,10 +97,12 @@ export class OutageQueue {
 }
 
 /** If the application invalidated the same name again during the call, the newer invalidation stays queued. */
-function removeSent(queued: ById, part: Snapshot): void {
-  for (const [id, sent] of part) if (queued.get(id) === sent) queued.delete(id)
+function removeSent(queued: InvalidationsById, chunk: QueueChunk): void {
+  for (const [id, sent] of chunk) if (queued.get(id) === sent) queued.delete(id)
 }
 
-const invalidationsOf = (part: Snapshot): Invalidation[] => part.map(([, invalidation]) => invalidation)
+const toInvalidations = (chunk: QueueChunk): Invalidation[] => chunk.map(([, invalidation]) => invalidation)
 
-const isPrecaution = (one: Invalidation): boolean => one.kind === 'entry' && one.isPrecaution === true
+/** A precaution is an invalidation that no write of the application depends on. */
+const isPrecaution = (invalidation: Invalidation): boolean =>
+  invalidation.kind === 'entry' && invalidation.isPrecaution === true

@@ -1,6 +1,6 @@
-// Fails calls that the store does not answer in time. One repeating timer serves all calls. A call's waiting time is
-// measured by counting the timer's ticks, not by reading a clock. However long the event loop is blocked, only one tick
-// passes. So a blocked event loop is not mistaken for an outage of the store.
+// Times out calls to the cache's store, without mistaking a blocked event loop for an outage. One repeating timer
+// serves all calls, and time is measured in its ticks: however long the event loop is blocked, only one tick passes.
+// When the oldest pending call times out, all pending calls fail with it.
 import type { Clock, Timer } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import { Fifo, type FifoNode } from '../../core/fifo.js'
@@ -8,11 +8,11 @@ import { Fifo, type FifoNode } from '../../core/fifo.js'
 const TICKS_PER_TIMEOUT = 5
 /**
  * In a burst, a call waits behind earlier calls. As long as the store keeps answering those calls, the timeout is
- * extended, up to `TIMEOUTS_IN_BURST * timeoutMs`.
+ * extended, up to this multiple of `timeoutMs`.
  */
-const TIMEOUTS_IN_BURST = 4
+const BURST_TIMEOUT_FACTOR = 4
 
-interface Call {
+interface PendingCall {
   readonly sentAtTick: number
   reject(error: unknown): void
 }
@@ -22,55 +22,58 @@ export class TimeoutWatchdog {
   timeoutsInARow = 0
   readonly #clock: Clock
   readonly #timeoutMs: number
-  readonly #message: string
-  readonly #calls = new Fifo<Call>()
+  readonly #timeoutMessage: string
+  readonly #pendingCalls = new Fifo<PendingCall>()
   #timer: Timer | undefined
-  #ticks = 0
-  #oldest: Call | undefined
+  #currentTick = 0
+  #oldestCall: PendingCall | undefined
+  /** The tick at which `#oldestCall` was first seen at the front of the queue. */
   #oldestSinceTick = 0
 
-  /** The error message ends with `advice`, and refers to the timeout by the name `limit`. */
-  constructor(clock: Clock, timeoutMs: number, advice: string | undefined, limit = 'storeTimeoutMs') {
-    this.#message = `the cache's store did not respond within ${timeoutMs} ms (${limit})${advice ? `: ${advice}` : ''}`
+  /** `advice` and `timeoutName` appear in the error message. */
+  constructor(clock: Clock, timeoutMs: number, advice: string | undefined, timeoutName = 'storeTimeoutMs') {
+    this.#timeoutMessage = `the cache's store did not respond within ${timeoutMs} ms (${timeoutName})${advice ? `: ${advice}` : ''}`
     this.#clock = clock
     this.#timeoutMs = timeoutMs
   }
 
-  watch<Answer>(answer: Promise<Answer>): Promise<Answer> {
-    return new Promise((resolve, reject) => this.watchWithCallbacks(answer, resolve, reject))
+  watch<Reply>(reply: Promise<Reply>): Promise<Reply> {
+    return new Promise((resolve, reject) => this.watchWithCallbacks(reply, resolve, reject))
   }
 
   /** Calls either `resolve` or `reject`, exactly once. */
-  watchWithCallbacks<Answer>(
-    answer: Promise<Answer>,
-    resolve: (answer: Answer) => void,
+  watchWithCallbacks<Reply>(
+    reply: Promise<Reply>,
+    resolve: (reply: Reply) => void,
     reject: (error: unknown) => void,
   ): void {
-    const place = this.#calls.push({ sentAtTick: this.#ticks, reject })
-    answer.then(
-      (value) => this.#end(place) && resolve(value),
-      (error) => this.#end(place) && reject(error),
+    const node = this.#pendingCalls.push({ sentAtTick: this.#currentTick, reject })
+    reply.then(
+      (value) => this.#markAnswered(node) && resolve(value),
+      (error) => this.#markAnswered(node) && reject(error),
     )
     if (this.#timer === undefined) this.#tick()
   }
 
   /** Returns false if the call has already timed out. */
-  #end(place: FifoNode<Call>): boolean {
-    if (!place.isQueued) return false
+  #markAnswered(node: FifoNode<PendingCall>): boolean {
+    if (!node.isQueued) return false
     this.timeoutsInARow = 0
-    this.#calls.remove(place)
+    this.#pendingCalls.remove(node)
     return true
   }
 
   #tick(): void {
     this.#timer = undefined
-    this.#ticks++
-    const [oldest] = this.#calls
-    if (oldest !== this.#oldest) this.#oldestSinceTick = this.#ticks
-    this.#oldest = oldest
+    this.#currentTick++
+
+    const [oldest] = this.#pendingCalls
+    if (oldest !== this.#oldestCall) this.#oldestSinceTick = this.#currentTick
+    this.#oldestCall = oldest
     if (oldest === undefined) return
-    const isStuck = this.#ticks - this.#oldestSinceTick >= TICKS_PER_TIMEOUT
-    if (isStuck || this.#ticks - oldest.sentAtTick > TICKS_PER_TIMEOUT * TIMEOUTS_IN_BURST) this.#failAll()
+
+    const isStuck = this.#currentTick - this.#oldestSinceTick >= TICKS_PER_TIMEOUT
+    if (isStuck || this.#currentTick - oldest.sentAtTick > TICKS_PER_TIMEOUT * BURST_TIMEOUT_FACTOR) this.#failAll()
     else {
       this.#timer = this.#clock.setTimer(this.#timeoutMs / TICKS_PER_TIMEOUT, () => this.#tick())
       this.#timer.keepAlive(false) // the connection keeps the process alive while it waits for an answer
@@ -79,7 +82,7 @@ export class TimeoutWatchdog {
 
   #failAll(): void {
     this.timeoutsInARow++
-    const error = new StoreError(this.#message, { outcome: 'unknown' })
-    while (this.#calls.size > 0) this.#calls.shift()?.reject(error)
+    const error = new StoreError(this.#timeoutMessage, { outcome: 'unknown' })
+    while (this.#pendingCalls.size > 0) this.#pendingCalls.shift()?.reject(error)
   }
 }
