@@ -1,14 +1,21 @@
-// The option `columns` of `postgresChanges` and `mysqlChanges`.
+// Validates the `columns` option of `postgresChanges` and `mysqlChanges`, which limits the columns that are copied into
+// the change log, as in `{ users: ['id', 'email'] }`.
 import { InvalidArgumentError } from '../../core/errors.js'
 import { isPlainObject } from '../../core/options.js'
 
 export type ColumnsOption = Readonly<Record<string, readonly string[]>>
 
 export function checkColumns(columns: ColumnsOption): void {
-  const isList = (list: unknown): boolean =>
+  const isColumnList = (list: unknown): boolean =>
     Array.isArray(list) && list.length > 0 && list.every((name) => typeof name === 'string')
-  if (typeof columns === 'object' && columns !== null && isPlainObject(columns) && Object.values(columns).every(isList))
+  if (
+    typeof columns === 'object' &&
+    columns !== null &&
+    isPlainObject(columns) &&
+    Object.values(columns).every(isColumnList)
+  )
     return
+
   throw new InvalidArgumentError(
     'columns',
     columns,
@@ -19,20 +26,25 @@ export function checkColumns(columns: ColumnsOption): void {
 /** Returns the sorted column names for each table that `columns` lists. */
 export function columnsByTable(
   columns: ColumnsOption,
-  tables: readonly string[],
+  handledTables: readonly string[],
 ): ReadonlyMap<string, readonly string[]> {
-  const other = Object.keys(columns).find((table) => !tables.includes(table))
-  if (other !== undefined)
+  const unhandledTable = Object.keys(columns).find((table) => !handledTables.includes(table))
+  if (unhandledTable !== undefined)
     throw new InvalidArgumentError(
       'columns',
       columns,
-      `lists the table ${other}, which has no handler: add a handler, or remove the table`,
+      `lists the table ${unhandledTable}, which has no handler: add a handler, or remove the table`,
     )
+
   return new Map(Object.entries(columns).map(([table, list]) => [table, [...new Set(list)].sort()]))
 }
 
 export function checkColumnsExist(table: string, wanted: readonly string[] = [], existing: readonly string[]): void {
-  const unknown = wanted.find((column) => !existing.includes(column))
-  if (unknown === undefined) return
-  throw new InvalidArgumentError('columns', unknown, `must be columns of the table ${table}: ${existing.join(', ')}`)
+  const missingColumn = wanted.find((column) => !existing.includes(column))
+  if (missingColumn === undefined) return
+  throw new InvalidArgumentError(
+    'columns',
+    missingColumn,
+    `must be columns of the table ${table}: ${existing.join(', ')}`,
+  )
 }

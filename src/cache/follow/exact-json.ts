@@ -2,7 +2,10 @@
 
 /** Like JSON.parse, but large integers become strings. */
 export function parseJsonExactly(json: string): unknown {
+  // An unsafe integer has at least 16 digits.
   if (!/\d{16}/.test(json)) return JSON.parse(json)
+
+  // A token is an escape sequence (so that `\"` does not end a string), a quote, or a number.
   let isInString = false
   const quoted = json.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
     if (token === '"') isInString = !isInString

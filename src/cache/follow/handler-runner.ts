@@ -1,4 +1,6 @@
-// Turns changed rows into invalidations by calling the application's handlers.
+// For `cache.follow`, the application gives each table a handler, such as `(row) => users.invalidate(row.id)`.
+// `HandlerRunner` calls the handlers for changed rows, and collects their invalidations for the follower (the reader of
+// the changes) to send. When it cannot tell which keys are affected, it clears whole namespaces, or the whole cache.
 import { checkFunction } from '../../core/checks.js'
 import type { Timer } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
@@ -12,11 +14,8 @@ import type { ChangedRow, ChangeHandlers, FollowOptions, RowChange } from './typ
 import { withUnknownColumnWarnings } from './unknown-columns.js'
 import { reportChangesLost, SetupError } from './warnings.js'
 
-/**
- * A timer checks the handlers at this interval. If the same handler call is running at two checks in a row, the handler
- * is treated as hung.
- */
-const HUNG_MS = 10_000
+/** A handler counts as hung if the same call is running at two checks in a row. */
+const HANG_CHECK_INTERVAL_MS = 10_000
 
 export const CLEAR_WHOLE_CACHE: InvalidationRequest = {
   invalidation: { kind: 'epoch', name: CACHE_EPOCH },
@@ -34,15 +33,15 @@ export class HandlerRunner {
    */
   readonly appVersionHash: string
   readonly #context: CacheContext
-  readonly #byTable: ReadonlyMap<string, ChangeHandlers[string]>
-  readonly #newRowOnly: readonly string[]
+  readonly #handlersByTable: ReadonlyMap<string, ChangeHandlers[string]>
+  readonly #newRowOnlyTables: readonly string[]
   /**
-   * For each table, the namespaces in which its handler has invalidated so far. The empty name stands for a tag.
-   * Undefined if the source always has the old rows.
+   * The namespaces in which each table's handler has invalidated so far, for `#clearTouchedNamespaces`. The empty name
+   * stands for a tag. Undefined if the source always has the old rows.
    */
-  readonly #touched: Map<string, Set<string>> | undefined
+  readonly #touchedNamespaces: Map<string, Set<string>> | undefined
   /** For each table, the columns that Debezium is known to send in old rows. */
-  readonly #sentColumns = new Map<string, Set<string>>()
+  readonly #oldRowColumns = new Map<string, Set<string>>()
 
   constructor(
     context: CacheContext,
@@ -50,144 +49,178 @@ export class HandlerRunner {
     options: FollowOptions & { readonly mayLackOldRows: boolean },
   ) {
     this.#context = context
-    const given = Object.entries(handlers ?? {})
-    this.#byTable = new Map(
-      given.map(([table, handler]) => [table, withUnknownColumnWarnings(context.time.clock, table, handler)]),
+    const handlerEntries = Object.entries(handlers ?? {})
+    this.#handlersByTable = new Map(
+      handlerEntries.map(([table, handler]) => [table, withUnknownColumnWarnings(context.time.clock, table, handler)]),
     )
-    this.tables = [...this.#byTable.keys()].sort()
+    this.tables = [...this.#handlersByTable.keys()].sort()
+
     if (this.tables.length === 0) {
       throw new InvalidArgumentError('handlers', handlers, 'must be an object with a function for each table')
     }
-    for (const [table, handler] of given) checkFunction(`handlers.${table}`, handler)
+    for (const [table, handler] of handlerEntries) checkFunction(`handlers.${table}`, handler)
+
     const { newRowOnly = [] } = options
-    if (!Array.isArray(newRowOnly) || newRowOnly.some((table) => !this.#byTable.has(table))) {
+    if (!Array.isArray(newRowOnly) || newRowOnly.some((table) => !this.#handlersByTable.has(table))) {
       throw new InvalidArgumentError(
         'newRowOnly',
         newRowOnly,
         `must be an array of tables that have a handler: ${this.tables.join(', ')}`,
       )
     }
-    this.#newRowOnly = newRowOnly
-    this.#touched = options.mayLackOldRows ? new Map() : undefined
+
+    this.#newRowOnlyTables = newRowOnly
+    this.#touchedNamespaces = options.mayLackOldRows ? new Map() : undefined
     this.appVersionHash = digest([this.tables.map((table) => String(handlers[table])), [...context.namespaces].sort()])
   }
 
   /**
-   * Calls the handlers, and returns the invalidations that they request. If a handler throws or hangs, returns an
-   * invalidation of the whole cache. Skipping the row would leave a stale value. Retrying the row could stall the
-   * follower forever. `onProgress` runs before each call of a handler.
+   * If a handler throws or hangs, this returns an invalidation of the whole cache: skipping the row would leave a stale
+   * value, and retrying it could stall the follower forever. `onProgress` runs before each call of a handler.
    */
   async collectInvalidations(
-    rows: () => readonly RowChange[],
+    getRowChanges: () => readonly RowChange[],
     onProgress?: () => void,
   ): Promise<InvalidationRequest[]> {
     const { transactions, events, time } = this.#context
     const progress = { calls: 0, table: '', isGivenUp: false }
-    const callAll = async (): Promise<void> => {
-      const withoutOldRows = new Map<string, string>()
-      for (const { table, row, lost, withoutOldRow, oldRowOf, omitted } of rows()) {
-        if (!this.#byTable.has(table) || progress.isGivenUp) continue
-        if (lost !== undefined) throw lost
+
+    const callAllHandlers = async (): Promise<void> => {
+      const adviceByTableToClear = new Map<string, string>()
+      for (const {
+        table,
+        row,
+        lost: lossCause,
+        withoutOldRow: missingOldRowAdvice,
+        oldRowOf,
+        omitted,
+      } of getRowChanges()) {
+        if (!this.#handlersByTable.has(table) || progress.isGivenUp) continue
+        if (lossCause !== undefined) throw lossCause
         progress.calls++
         progress.table = table
         onProgress?.()
-        const onGuess = (column: string) =>
-          withoutOldRows.set(table, `${column} is empty in a delete, so check that the table has REPLICA IDENTITY FULL`)
-        if (row !== null) await this.#call(table, this.#watched(table, row, oldRowOf, onGuess), omitted)
-        else if (withoutOldRow === undefined) await transactions.sendOrDefer([CLEAR_WHOLE_CACHE])
-        if (withoutOldRow === undefined) continue
-        if (row === null) withoutOldRows.set(table, withoutOldRow)
-        else if (!this.#newRowOnly.includes(table)) {
-          withoutOldRows.set(table, `${withoutOldRow}, or list the table in newRowOnly`)
+
+        const onPlaceholderRead = (column: string) =>
+          adviceByTableToClear.set(
+            table,
+            `${column} is empty in a delete, so check that the table has REPLICA IDENTITY FULL`,
+          )
+        // A null row is a delete without its old row, or else a change to the whole table, such as TRUNCATE.
+        if (row !== null)
+          await this.#callHandler(table, this.#trapPlaceholderReads(table, row, oldRowOf, onPlaceholderRead), omitted)
+        else if (missingOldRowAdvice === undefined) await transactions.sendOrDefer([CLEAR_WHOLE_CACHE])
+
+        if (missingOldRowAdvice === undefined) continue
+        if (row === null) adviceByTableToClear.set(table, missingOldRowAdvice)
+        else if (!this.#newRowOnlyTables.includes(table)) {
+          adviceByTableToClear.set(table, `${missingOldRowAdvice}, or list the table in newRowOnly`)
         }
       }
-      for (const [table, advice] of withoutOldRows) await this.#clearTouched(table, advice)
+
+      for (const [table, advice] of adviceByTableToClear) await this.#clearTouchedNamespaces(table, advice)
     }
-    let timer: Timer | undefined
+
+    let hangTimer: Timer | undefined
     const callUnlessHung = (): Promise<void> =>
       new Promise((resolve, reject) => {
-        const watch = (calls: number): void => {
-          timer = time.clock.setTimer(HUNG_MS, () => {
-            if (progress.calls > calls) return watch(progress.calls)
+        const scheduleHangCheck = (callsAtLastCheck: number): void => {
+          hangTimer = time.clock.setTimer(HANG_CHECK_INTERVAL_MS, () => {
+            if (progress.calls > callsAtLastCheck) return scheduleHangCheck(progress.calls)
             progress.isGivenUp = true
             reject(
               new Error(
-                `the handler for ${progress.table} did not return within ${HUNG_MS} ms: find out where it hangs`,
+                `the handler for ${progress.table} did not return within ${HANG_CHECK_INTERVAL_MS} ms: find out where it hangs`,
               ),
             )
           })
         }
-        callAll().then(resolve, reject)
-        if (progress.calls > 0) watch(progress.calls)
+        callAllHandlers().then(resolve, reject)
+        if (progress.calls > 0) scheduleHangCheck(progress.calls)
       })
+
     try {
       return await transactions.collect(callUnlessHung)
     } catch (cause) {
       reportChangesLost(events, this.tables, cause)
       return [CLEAR_WHOLE_CACHE]
     } finally {
-      timer?.cancel()
+      hangTimer?.cancel()
     }
   }
 
   /**
    * With the default replica identity, Postgres sends only the primary key of a deleted row, and Debezium fills the
-   * other columns with placeholders. The returned row calls `onGuess` when the handler reads a possible placeholder.
-   * A column's default, such as `status: 'new'`, is not recognized, so the handler can then invalidate the wrong key.
+   * other columns with placeholders. The returned row reports each read of a possible placeholder. A column's default,
+   * such as `status: 'new'`, is not recognized, so the handler can then invalidate the wrong key.
    */
-  #watched(table: string, row: ChangedRow, of: RowChange['oldRowOf'], onGuess: (column: string) => void): ChangedRow {
-    if (of === undefined) return row
-    const sent = getOrInsert(this.#sentColumns, table, () => new Set())
-    for (const column in row) if (of === 'update' || !mayBePlaceholder(row[column])) sent.add(column)
-    if (of === 'update') return row
+  #trapPlaceholderReads(
+    table: string,
+    row: ChangedRow,
+    operation: RowChange['oldRowOf'],
+    onPlaceholderRead: (column: string) => void,
+  ): ChangedRow {
+    if (operation === undefined) return row
+
+    const realColumns = getOrInsert(this.#oldRowColumns, table, () => new Set())
+    for (const column in row) if (operation === 'update' || !mayBePlaceholder(row[column])) realColumns.add(column)
+    if (operation === 'update') return row
+
     return new Proxy(row, {
       get(_, column) {
         const value: unknown = Reflect.get(row, column)
-        if (typeof column === 'string' && !sent.has(column) && mayBePlaceholder(value)) onGuess(column)
+        if (typeof column === 'string' && !realColumns.has(column) && mayBePlaceholder(value)) onPlaceholderRead(column)
         return value
       },
     })
   }
 
-  /** Throws if the handler reads a column that was not copied, because it has then invalidated the wrong key. */
-  async #call(table: string, row: ChangedRow, omitted: readonly string[] = []): Promise<void> {
+  /** Throws if the handler reads a column that the change log omits, because it has then invalidated the wrong key. */
+  async #callHandler(table: string, row: ChangedRow, omittedColumns: readonly string[] = []): Promise<void> {
     const { transactions } = this.#context
-    const handler = this.#byTable.get(table) as ChangeHandlers[string]
-    let missing: string | undefined
-    for (const column of omitted) {
+    const handler = this.#handlersByTable.get(table) as ChangeHandlers[string]
+
+    let omittedColumnRead: string | undefined
+    for (const column of omittedColumns) {
       const get = (): void => {
-        missing ??= column
+        omittedColumnRead ??= column
       }
       const set = (value: unknown) => Object.defineProperty(row, column, { value, writable: true, enumerable: true })
       Object.defineProperty(row, column, { get, set, configurable: true })
     }
-    const call = async (): Promise<void> => {
+
+    const callAndCheckColumns = async (): Promise<void> => {
       try {
         await handler(row)
       } catch (error) {
-        if (missing === undefined) throw error
+        if (omittedColumnRead === undefined) throw error
       }
-      if (missing === undefined) return
+      if (omittedColumnRead === undefined) return
       const advice = 'add it to the columns option, or use another column if the source cannot copy its type'
-      throw new SetupError(`the handler for ${table} reads the column ${missing}, which was not copied: ${advice}`)
+      throw new SetupError(
+        `the handler for ${table} reads the column ${omittedColumnRead}, which was not copied: ${advice}`,
+      )
     }
-    if (this.#touched === undefined) return call()
-    const changes = await transactions.collect(call)
-    for (const { namespace } of changes) getOrInsert(this.#touched, table, () => new Set()).add(namespace)
-    await transactions.sendOrDefer(changes)
+
+    if (this.#touchedNamespaces === undefined) return callAndCheckColumns()
+    const requests = await transactions.collect(callAndCheckColumns)
+    for (const { namespace } of requests) getOrInsert(this.#touchedNamespaces, table, () => new Set()).add(namespace)
+    await transactions.sendOrDefer(requests)
   }
 
   /**
-   * Handles a message that lacks the old row. A cache key may depend on a column's old value, such as the previous
-   * email address. That key is unknown, so the namespaces that the handler has touched are cleared. A tag can be in any
-   * namespace. After a tag, or if nothing was touched, this method throws, which clears the whole cache.
+   * Handles a message that lacks the old row. A key that depends on an old value, such as the previous email address,
+   * is then unknown, so this clears the namespaces that the handler has touched. If there are none, or the handler has
+   * used a tag (which can be in any namespace), it throws, which clears the whole cache.
+   *
    * A namespace behind a condition that no row has met yet, as in `if (row.email) byEmail.invalidate(…)`, stays stale.
    */
-  async #clearTouched(table: string, advice: string): Promise<void> {
+  async #clearTouchedNamespaces(table: string, advice: string): Promise<void> {
     const { transactions, events } = this.#context
     const cause = new SetupError(`a message for ${table} is missing the old row: ${advice}`)
-    const namespaces = [...(this.#touched?.get(table) ?? [])]
+    const namespaces = [...(this.#touchedNamespaces?.get(table) ?? [])]
     if (namespaces.length === 0 || namespaces.includes('')) throw cause
+
     await transactions.sendOrDefer(
       namespaces.map((namespace) => ({ invalidation: { kind: 'epoch', name: epochName(namespace) }, namespace })),
     )

@@ -1,5 +1,5 @@
-// Makes reads bypass the cache while a follower (a reader of database changes) is too far behind. This applies only to
-// a cache without a shared store. Such a cache depends on its followers to learn what other processes have written.
+// A cache without a shared store learns of other processes' writes only from its followers (readers of database
+// changes). While one of them lags too far behind, entries may be stale, so this guard makes reads bypass the cache.
 //
 // Each read checks the lag against the clock. A timer would not be enough: when a frozen process resumes, reads could
 // run before the timer fires.
@@ -8,17 +8,15 @@ import type { CacheTime } from '../time.js'
 import type { CacheEvent } from '../types.js'
 import { reportFollowFailure } from './warnings.js'
 
-const BEHIND_MAX_MS = 5_000
+const LAG_MAX_MS = 5_000
 
 export class FollowerLagGuard {
   readonly #context: { readonly time: CacheTime; readonly events: EventDispatcher<CacheEvent> }
-  /**
-   * A time for each follower. The follower has applied all changes that were committed before that time. The map's key
-   * is the follower's list of tables.
-   */
-  readonly #completeAtMs = new Map<readonly string[], number>()
-  #servesUntilMs: number | undefined
-  #hasReported = false
+  /** Each follower, identified by its array of tables, has applied all changes committed before this time. */
+  readonly #caughtUpToMs = new Map<readonly string[], number>()
+  /** Undefined if there is no follower. */
+  #trustedUntilMs: number | undefined
+  #hasReportedLag = false
 
   constructor(context: { readonly time: CacheTime; readonly events: EventDispatcher<CacheEvent> }) {
     this.#context = context
@@ -26,29 +24,31 @@ export class FollowerLagGuard {
 
   /** Whether reads have to bypass the cache. The first such read reports the lag. */
   isBehind(): boolean {
-    if (this.#servesUntilMs === undefined || this.#context.time.roughNow() < this.#servesUntilMs) return false
-    if (!this.#hasReported) {
-      this.#hasReported = true
-      const [tables = []] = [...this.#completeAtMs].sort(([, a], [, b]) => a - b)[0] ?? []
-      const cause = new Error(`the follower is over ${BEHIND_MAX_MS} ms behind the database, so reads bypass the cache`)
-      reportFollowFailure(this.#context.events, tables, cause, 'Check for a slow database, pool or handler')
+    if (this.#trustedUntilMs === undefined || this.#context.time.roughNow() < this.#trustedUntilMs) return false
+
+    if (!this.#hasReportedLag) {
+      this.#hasReportedLag = true
+      const [slowestTables = []] = [...this.#caughtUpToMs].sort(([, a], [, b]) => a - b)[0] ?? []
+      const cause = new Error(`the follower is over ${LAG_MAX_MS} ms behind the database, so reads bypass the cache`)
+      reportFollowFailure(this.#context.events, slowestTables, cause, 'Check for a slow database, pool or handler')
     }
     return true
   }
 
-  advance(tables: readonly string[], completeAtMs: number): void {
-    this.#completeAtMs.set(tables, Math.max(completeAtMs, this.#completeAtMs.get(tables) ?? completeAtMs))
-    this.#update()
+  advance(tables: readonly string[], caughtUpToMs: number): void {
+    this.#caughtUpToMs.set(tables, Math.max(caughtUpToMs, this.#caughtUpToMs.get(tables) ?? caughtUpToMs))
+    this.#updateTrustedUntil()
   }
 
   remove(tables: readonly string[]): void {
-    this.#completeAtMs.delete(tables)
-    this.#update()
+    this.#caughtUpToMs.delete(tables)
+    this.#updateTrustedUntil()
   }
 
-  #update(): void {
-    const times = [...this.#completeAtMs.values()]
-    this.#servesUntilMs = times.length === 0 ? undefined : Math.min(...times) + BEHIND_MAX_MS
-    if (this.#servesUntilMs === undefined || this.#context.time.now() < this.#servesUntilMs) this.#hasReported = false
+  #updateTrustedUntil(): void {
+    const times = [...this.#caughtUpToMs.values()]
+    this.#trustedUntilMs = times.length === 0 ? undefined : Math.min(...times) + LAG_MAX_MS
+    if (this.#trustedUntilMs === undefined || this.#context.time.now() < this.#trustedUntilMs)
+      this.#hasReportedLag = false
   }
 }

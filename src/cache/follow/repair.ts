@@ -1,15 +1,15 @@
-// Helpers for repairing triggers in Postgres and MySQL: retries on a locked table, and a warning about outdated
-// triggers.
+// In Postgres and MySQL, triggers record row changes for the cache. Replacing a trigger needs a lock on a table that
+// may be busy, so these helpers retry the repair, and warn if the outdated triggers have to stay.
 import type { Clock } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
 import { warn } from '../../core/warnings.js'
 
-const PATIENCE_MS = 10_000
+const RETRY_TIMEOUT_MS = 10_000
 /**
  * While an attempt waits for the table's lock, the application's statements queue behind it. This pause between
  * attempts lets those statements run.
  */
-const PAUSE_MS = 500
+const RETRY_DELAY_MS = 500
 
 /**
  * Retries `change` while it fails because the table is locked. `change` must wait only briefly for the lock, because
@@ -17,14 +17,14 @@ const PAUSE_MS = 500
  */
 export async function retryWhileLocked<T>(
   clock: Clock,
-  isLocked: (error: unknown) => boolean,
+  isLockError: (error: unknown) => boolean,
   change: () => Promise<T>,
 ): Promise<T> {
-  for (const endMs = clock.monoMs() + PATIENCE_MS; ; await sleep(clock, PAUSE_MS)) {
+  for (const deadlineMonoMs = clock.monoMs() + RETRY_TIMEOUT_MS; ; await sleep(clock, RETRY_DELAY_MS)) {
     try {
       return await change()
     } catch (error) {
-      if (!isLocked(error) || clock.monoMs() >= endMs) throw error
+      if (!isLockError(error) || clock.monoMs() >= deadlineMonoMs) throw error
     }
   }
 }

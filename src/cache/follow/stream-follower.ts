@@ -1,6 +1,6 @@
-// Follows an async iterable of change messages. The follower requests the next message only after the store has applied
-// the invalidations of the current message. So when a generator resumes after a `yield`, it can safely acknowledge the
-// message that it yielded.
+// Invalidates cache entries from an async iterable of database change messages. The follower requests the next message
+// only after the store has applied the current one's invalidations. So when a generator resumes after a `yield`, it can
+// safely acknowledge the message that it yielded.
 //
 // An iterable cannot replay old messages, so invalidations that the store loses cannot be sent again. To detect a loss,
 // the follower keeps a counter in the store and increments it with each batch of invalidations. If the stored counter
@@ -15,109 +15,116 @@ import { parseChangeMessage } from './change-messages.js'
 import { CLEAR_WHOLE_CACHE, checkpointName, type HandlerRunner } from './handler-runner.js'
 import { reportChangesLost } from './warnings.js'
 
-const RETRY_MS = 200
+const RETRY_DELAY_MS = 200
 /**
  * A database writes a commit to its log before queries can see the commit. A change message can therefore arrive so
  * early that a load after the invalidation still reads and caches the old row. To remove that row, the follower sends
  * each invalidation a second time, after at least this delay. That is also the repeat which a `clear` needs (see
- * backend/batches.ts), so the delay must be at least `CLEAR_MS`.
+ * backend/batches.ts), so the delay must be at least `CLEAR_PROPAGATION_MS`.
  */
-const REPEAT_MS = 1_000
+const REPEAT_DELAY_MS = 1_000
 
 export class StreamFollower {
   readonly #context: CacheContext
   readonly #messages: AsyncIterator<unknown>
   readonly #handlers: HandlerRunner
-  readonly #name: string
-  readonly #loop: BackgroundLoop
-  #count = ''
-  #recent: InvalidationRequest[][] = []
-  #toRepeat: InvalidationRequest[][] = []
-  #queue: Promise<unknown> = Promise.resolve()
-  #waitingSinceMs: number | undefined
+  readonly #counterName: string
+  readonly #repeatLoop: BackgroundLoop
+  /** Empty before the first write, which is how the store represents a missing counter. */
+  #lastWrittenCounter = ''
+  /** Each tick of `#repeatLoop` moves these to `#dueAtNextTick`, so they wait a full delay before their repeat. */
+  #sentSinceLastTick: InvalidationRequest[][] = []
+  #dueAtNextTick: InvalidationRequest[][] = []
+  #queueTail: Promise<unknown> = Promise.resolve()
+  /** When the current message arrived or the iterable threw. Undefined while waiting for a message. */
+  #laggingSinceMs: number | undefined
 
   constructor(context: CacheContext, messages: AsyncIterable<unknown>, handlers: HandlerRunner) {
     this.#context = context
     this.#messages = messages[Symbol.asyncIterator]()
     this.#handlers = handlers
-    this.#name = checkpointName([context.random.claim()])
-    this.#loop = new BackgroundLoop(context.time, () =>
-      this.#enqueue(() => this.#checkAndRepeat()).then(() => REPEAT_MS),
+    this.#counterName = checkpointName([context.random.claim()])
+    this.#repeatLoop = new BackgroundLoop(context.time, () =>
+      this.#trySerially(() => this.#checkForLossAndRepeat()).then(() => REPEAT_DELAY_MS),
     )
   }
 
   get lagMs(): number {
-    return this.#waitingSinceMs === undefined ? 0 : this.#context.time.now() - this.#waitingSinceMs
+    return this.#laggingSinceMs === undefined ? 0 : this.#context.time.now() - this.#laggingSinceMs
   }
 
   run(): Promise<void> {
-    return this.#read().catch((cause: unknown) => {
+    return this.#consumeMessages().catch((cause: unknown) => {
       // After `close`, the application closes its client, which fails the read that is still waiting.
-      if (this.#loop.isStopped) return
-      this.#waitingSinceMs ??= this.#context.time.now()
+      if (this.#repeatLoop.isStopped) return
+      this.#laggingSinceMs ??= this.#context.time.now()
       throw cause
     })
   }
 
-  async #read(): Promise<void> {
+  async #consumeMessages(): Promise<void> {
     const { time } = this.#context
-    this.#loop.startAfter(REPEAT_MS)
-    for (let count = 1; !this.#loop.isStopped; count++) {
+    this.#repeatLoop.startAfter(REPEAT_DELAY_MS)
+    for (let messageCount = 1; !this.#repeatLoop.isStopped; messageCount++) {
       // If the iterable always has a message ready, this loop could block the event loop. Pause to let timers run.
-      if (count % NAMES_PER_CALL_MAX === 0) await sleep(time.clock, 0)
-      if (this.#loop.isStopped) return
+      if (messageCount % NAMES_PER_CALL_MAX === 0) await sleep(time.clock, 0)
+      if (this.#repeatLoop.isStopped) return
+
       const { done, value } = await this.#messages.next()
-      if (done || this.#loop.isStopped) return
-      this.#waitingSinceMs = time.now()
-      const changes = await this.#handlers.collectInvalidations(() => parseChangeMessage(value))
-      while (!this.#loop.isStopped && !(await this.#enqueue(() => this.#send(changes))))
-        await sleep(time.clock, RETRY_MS)
-      if (changes.length > 0) this.#recent.push(changes)
-      this.#waitingSinceMs = undefined
+      if (done || this.#repeatLoop.isStopped) return
+
+      this.#laggingSinceMs = time.now()
+      const invalidations = await this.#handlers.collectInvalidations(() => parseChangeMessage(value))
+      while (!this.#repeatLoop.isStopped && !(await this.#trySerially(() => this.#sendAndReload(invalidations))))
+        await sleep(time.clock, RETRY_DELAY_MS)
+      if (invalidations.length > 0) this.#sentSinceLastTick.push(invalidations)
+      this.#laggingSinceMs = undefined
     }
   }
 
   async close(): Promise<void> {
-    await this.#loop.stop()
-    await this.#enqueue(() => this.#send([...this.#toRepeat, ...this.#recent].flat()))
+    await this.#repeatLoop.stop()
+    await this.#trySerially(() => this.#sendAndReload([...this.#dueAtNextTick, ...this.#sentSinceLastTick].flat()))
     // Not awaited: a generator that is waiting for a message returns only when the message arrives.
     Promise.resolve(this.#messages.return?.()).catch(() => {})
   }
 
-  async #checkAndRepeat(): Promise<void> {
+  async #checkForLossAndRepeat(): Promise<void> {
     const { connection, events } = this.#context
-    const stored = (await connection.read([this.#name])).get(this.#name) ?? ''
-    const hasLostData = Number(stored) < Number(this.#count)
-    await this.#advance(hasLostData ? [CLEAR_WHOLE_CACHE] : [], stored)
+    const storedCounter = (await connection.read([this.#counterName])).get(this.#counterName) ?? ''
+    const hasLostData = Number(storedCounter) < Number(this.#lastWrittenCounter)
+    await this.#sendAndIncrementCounter(hasLostData ? [CLEAR_WHOLE_CACHE] : [], storedCounter)
     if (hasLostData)
       reportChangesLost(
         events,
         this.#handlers.tables,
         new Error('the store has lost recent writes, probably in a restart or a failover'),
       )
-    await this.#send(this.#toRepeat.flat())
-    this.#toRepeat = this.#recent
-    this.#recent = []
+
+    await this.#sendAndReload(this.#dueAtNextTick.flat())
+    this.#dueAtNextTick = this.#sentSinceLastTick
+    this.#sentSinceLastTick = []
   }
 
-  async #send(changes: readonly InvalidationRequest[]): Promise<void> {
-    for (const part of this.#context.invalidator.splitIntoStoreCalls(changes)) await this.#advance(part, this.#count)
-    if (!this.#loop.isStopped) this.#context.invalidator.reloadInBackground(changes)
+  async #sendAndReload(invalidations: readonly InvalidationRequest[]): Promise<void> {
+    for (const chunk of this.#context.invalidator.splitIntoStoreCalls(invalidations))
+      await this.#sendAndIncrementCounter(chunk, this.#lastWrittenCounter)
+    if (!this.#repeatLoop.isStopped) this.#context.invalidator.reloadInBackground(invalidations)
   }
 
-  async #advance(changes: readonly InvalidationRequest[], from: string): Promise<void> {
-    const to = String(Number(this.#count) + 1)
-    await this.#context.invalidator.sendWithCheckpoint(changes, { name: this.#name, from, to })
-    this.#count = to
+  async #sendAndIncrementCounter(invalidations: readonly InvalidationRequest[], from: string): Promise<void> {
+    const to = String(Number(this.#lastWrittenCounter) + 1)
+    await this.#context.invalidator.sendWithCheckpoint(invalidations, { name: this.#counterName, from, to })
+    this.#lastWrittenCounter = to
   }
 
   /** Runs `work` after all earlier work. Returns false if the store failed, which the event `store-down` reports. */
-  #enqueue(work: () => Promise<void>): Promise<boolean> {
-    const turn = this.#queue.then(work).then(
+  #trySerially(work: () => Promise<void>): Promise<boolean> {
+    const succeeded = this.#queueTail.then(work).then(
       () => true,
       () => false,
     )
-    this.#queue = turn
-    return turn
+    this.#queueTail = succeeded
+    return succeeded
   }
 }

@@ -1,4 +1,5 @@
-// The public types of `cache.follow`, and the operations that it needs from the change log of a database.
+// `cache.follow` starts a follower, which reads a database's row changes and invalidates their cache entries. This file
+// has its public types, and then the internal contract that a database's change log implements.
 
 /** The changes of a database, from `postgresChanges` or `mysqlChanges`. Its operations are not public. */
 export interface ChangeSource {
@@ -41,6 +42,7 @@ export interface Follower {
   [Symbol.asyncDispose](): Promise<void>
 }
 
+/** One changed row, in the form that all change logs and message formats are converted to. */
 export interface RowChange {
   /** The table's name, in the form under which a handler is looked up. */
   readonly table: string
@@ -48,7 +50,7 @@ export interface RowChange {
   readonly row: ChangedRow | null
   /** Why the changed rows are unknown. Set only if the cause is a problem that should be reported. */
   readonly lost?: unknown
-  /** Set if the message lacks the old row, and says how to get it. `row` is then the new row, or null for a delete. */
+  /** Set if the message lacks the old row, to advice on getting it. `row` is then the new row, or null for a delete. */
   readonly withoutOldRow?: string
   /** Set for an old row from Debezium on Postgres. In a delete, only the primary key may have real values. */
   readonly oldRowOf?: 'update' | 'delete'
@@ -60,6 +62,7 @@ export interface ChangeSourceBackend extends ChangeSource {
   open(tables: readonly string[]): Promise<ChangeLog>
 }
 
+/** An ordered log of committed row changes. A position is an opaque cursor into it. */
 export interface ChangeLog {
   /** Identifies the log. All processes that read this log have the same id. */
   readonly id: string
@@ -75,7 +78,7 @@ export interface ChangeLog {
   /** Deletes old batches, and repairs the tables and triggers of the log. */
   maintain(): Promise<void>
   inspect(): Promise<TableInspection>
-  /** Says that the reader is still working. Without that, the log may free the resources of a reader that is slow. */
+  /** A heartbeat from a busy reader. Without it, the log may free the resources of a reader that is slow. */
   keepOpen?(): void
   /** Frees the resources needed for reading, so that another process can read. A later `read` acquires them again. */
   release(): Promise<void>

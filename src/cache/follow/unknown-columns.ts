@@ -1,6 +1,6 @@
-// Warns when a handler reads a column that its row does not have, such as an ORM's name for the column. The handler
-// gets undefined, so it invalidates the wrong key or none. This is only a warning, because a handler may try two names
-// during a migration.
+// A `cache.follow` handler may read a column that its row does not have, such as the ORM's `userId` for `user_id`. It
+// gets undefined, and invalidates the wrong key or none. This file detects such reads. It only warns, because a handler
+// may try two names during a migration.
 import { isProxy } from 'node:util/types'
 import type { Clock } from '../../core/clock.js'
 import { INSPECT_SYMBOL } from '../../core/inspect-symbol.js'
@@ -19,32 +19,34 @@ const PROBED_BY_JAVASCRIPT: readonly string[] = ['then', 'toJSON']
  * prototype, which is a proxy while the handler runs. `structuredClone` would reject a proxy of the row itself.
  */
 export function withUnknownColumnWarnings(clock: Clock, table: string, handler: Handler): Handler {
-  const ignored = new Set(PROBED_BY_JAVASCRIPT)
+  const ignoredOrReported = new Set(PROBED_BY_JAVASCRIPT)
   return async (row) => {
     const prototype: object | null = Object.getPrototypeOf(row)
-    // With a proxy, another follower is handling the same object, and will restore its prototype.
+    // If the prototype is already a proxy, another follower is handling the same row, and will restore it.
     if (!isPlainObject(row) || isProxy(prototype)) return handler(row)
-    let isRunning = true
+
+    let isHandlerRunning = true
     const get = (inherited: object, name: string | symbol, receiver: ChangedRow): unknown => {
       if (name === INSPECT_SYMBOL) return () => ({ ...receiver })
-      if (isRunning && typeof name === 'string' && !(name in row) && !ignored.has(name)) {
-        ignored.add(name)
-        warnOfColumn(clock, table, name, Object.keys(row))
+      if (isHandlerRunning && typeof name === 'string' && !(name in row) && !ignoredOrReported.has(name)) {
+        ignoredOrReported.add(name)
+        warnOfUnknownColumn(clock, table, name, Object.keys(row))
       }
       return Reflect.get(inherited, name, receiver)
     }
+
     // `Reflect` leaves a frozen row as it is, without an error.
     Reflect.setPrototypeOf(row, new Proxy(prototype ?? Object.create(null), { get }))
     try {
       return await handler(row)
     } finally {
-      isRunning = false
+      isHandlerRunning = false
       Reflect.setPrototypeOf(row, prototype)
     }
   }
 }
 
-function warnOfColumn(clock: Clock, table: string, name: string, columns: readonly string[]): void {
+function warnOfUnknownColumn(clock: Clock, table: string, name: string, columns: readonly string[]): void {
   const summary = `the follow handler for ${table} reads ${name}, which is not a column of the row, so entries may stay stale`
   const nextStep = `Use the database's column names (${columns.join(', ')}), or test for an optional column with the in operator`
   warn(clock, buildMistakeWarning(`${table}.${name}`, summary, nextStep))
