@@ -7,7 +7,7 @@ export class BackgroundLoop {
   readonly #time: CacheTime
   readonly #step: () => Promise<number>
   #timer: Timer | undefined
-  #running: Promise<void> | undefined
+  #currentStep: Promise<void> | undefined
 
   /** `step` returns the pause before the next step in ms. It must not reject. */
   constructor(time: CacheTime, step: () => Promise<number>) {
@@ -17,8 +17,8 @@ export class BackgroundLoop {
 
   /** Resolves after the first step. */
   start(): Promise<void> {
-    this.#running = this.#step().then((pauseMs) => this.startAfter(pauseMs))
-    return this.#running
+    this.#currentStep = this.#step().then((pauseMs) => this.startAfter(pauseMs))
+    return this.#currentStep
   }
 
   startAfter(pauseMs: number): void {
@@ -29,6 +29,6 @@ export class BackgroundLoop {
   async stop(): Promise<void> {
     this.isStopped = true
     this.#timer?.cancel()
-    await this.#running
+    await this.#currentStep
   }
 }

@@ -1,4 +1,5 @@
-// Identifies the encoding of a converter: a namespace's `codec`, or an entry of `types`.
+// A cached value must be decoded the way it was encoded, even if another release wrote it. So each converter (a
+// namespace's `codec`, or an entry of `types`) has an identity: its `version`, or else its source code.
 import type { CacheCodec, CacheType } from './types.js'
 
 export type Converter = CacheCodec | CacheType

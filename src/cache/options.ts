@@ -1,4 +1,5 @@
-// Checks the options of a cache and of a namespace.
+// Validates the options of `createCache` and `cache.namespace`. An unknown option, an invalid value or an incompatible
+// combination throws an `InvalidArgumentError` that says what to change.
 import {
   checkBoolean,
   checkDuration,
@@ -18,7 +19,7 @@ import { buildMistakeWarning } from './warnings.js'
 /** Every entry must expire, because if an invalidation is lost, only the TTL removes the stale value. */
 export const DURATION_RANGE: NumberRange = { max: 3_650 * 86_400_000, maxText: 'ten years' }
 const TIMEOUT_RANGE: NumberRange = { ...DURATION_RANGE, min: 1 }
-const LEVELS: readonly unknown[] = [undefined, 'eventual', 'read-after-write', 'strong']
+const CONSISTENCY_LEVELS: readonly unknown[] = [undefined, 'eventual', 'read-after-write', 'strong']
 
 export function checkCacheOptions(options: CacheOptions): void {
   checkOptions(options, [
@@ -34,6 +35,7 @@ export function checkCacheOptions(options: CacheOptions): void {
     'clock',
     'random',
   ])
+
   const { store, onEvent, storeTimeoutMs } = options
   if (store !== undefined && store?.kind !== 'cache-store') {
     throw new InvalidArgumentError('store', store, "must be created by redisCacheStore(client) from 'holdfast/redis'")
@@ -44,6 +46,7 @@ export function checkCacheOptions(options: CacheOptions): void {
     checkFunction('ambientTransactions.current', options.ambientTransactions?.current)
     checkFunction('ambientTransactions.onEnd', options.ambientTransactions.onEnd)
   }
+
   if (onEvent !== undefined) checkFunction('onEvent', onEvent)
   if (storeTimeoutMs !== undefined) checkDuration('storeTimeoutMs', storeTimeoutMs, TIMEOUT_RANGE)
   for (const name of ['maxFallbackLoads', 'maxMemoryBytes'] as const) {
@@ -75,13 +78,13 @@ function checkTypes(types: CacheTypes): void {
 }
 
 export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key, Value>): void {
-  const functions = ['load', 'loadMany', 'tags', 'save', 'version'] as const
-  const staleTimes = ['staleWhileRevalidateMs', 'staleIfErrorMs'] as const
-  const timeouts = ['loadTimeoutMs', 'writeTimeoutMs'] as const
+  const functionOptions = ['load', 'loadMany', 'tags', 'save', 'version'] as const
+  const staleOptions = ['staleWhileRevalidateMs', 'staleIfErrorMs'] as const
+  const timeoutOptions = ['loadTimeoutMs', 'writeTimeoutMs'] as const
   checkOptions(options, [
-    ...functions,
-    ...staleTimes,
-    ...timeouts,
+    ...functionOptions,
+    ...staleOptions,
+    ...timeoutOptions,
     'ttlMs',
     'consistency',
     'codec',
@@ -91,7 +94,8 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
     'writeBehind',
     'owners',
   ])
-  checkWriters(options)
+
+  checkWriteBehindAndOwners(options)
   checkVerifyRate(options.verifyRate)
   if (options.verifyRate && options.load === undefined && options.loadMany === undefined) {
     throw new InvalidArgumentError(
@@ -100,25 +104,36 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
       'requires load or loadMany in the options of the namespace',
     )
   }
+
   const { ttlMs, consistency, codec, writeTimeoutMs } = options
   const isGiven = (name: keyof typeof options) => options[name] !== undefined
 
-  for (const name of functions.filter(isGiven)) checkFunction(name, options[name])
-  for (const name of timeouts.filter(isGiven)) checkDuration(name, options[name], TIMEOUT_RANGE)
+  for (const name of functionOptions.filter(isGiven)) checkFunction(name, options[name])
+  for (const name of timeoutOptions.filter(isGiven)) checkDuration(name, options[name], TIMEOUT_RANGE)
   if (ttlMs !== undefined && typeof ttlMs !== 'function') checkDuration('ttlMs', ttlMs, DURATION_RANGE)
   if (codec !== undefined) {
     checkFunction('codec.encode', codec?.encode)
     checkFunction('codec.decode', codec.decode)
   }
   if (isGiven('hitsInTransactions')) checkBoolean('hitsInTransactions', options.hitsInTransactions)
-  const { shapeVersion: shape } = options
-  if (shape !== undefined && !Number.isFinite(shape) && !(typeof shape === 'string' && /^.{1,40}$/s.test(shape))) {
-    throw new InvalidArgumentError('shapeVersion', shape, 'must be a number, or a string of 1 to 40 UTF-16 code units')
+
+  const { shapeVersion } = options
+  if (
+    shapeVersion !== undefined &&
+    !Number.isFinite(shapeVersion) &&
+    !(typeof shapeVersion === 'string' && /^.{1,40}$/s.test(shapeVersion))
+  ) {
+    throw new InvalidArgumentError(
+      'shapeVersion',
+      shapeVersion,
+      'must be a number, or a string of 1 to 40 UTF-16 code units',
+    )
   }
-  if (!LEVELS.includes(consistency)) {
+
+  if (!CONSISTENCY_LEVELS.includes(consistency)) {
     throw new InvalidArgumentError('consistency', consistency, "must be 'eventual', 'read-after-write' or 'strong'")
   }
-  for (const name of staleTimes.filter(isGiven)) {
+  for (const name of staleOptions.filter(isGiven)) {
     if (checkDuration(name, options[name], DURATION_RANGE) === 0 || consistency !== 'strong') continue
     throw new InvalidArgumentError(
       name,
@@ -135,13 +150,14 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
   }
 }
 
-function checkWriters<Key, Value>(options: NamespaceOptions<Key, Value>): void {
+function checkWriteBehindAndOwners<Key, Value>(options: NamespaceOptions<Key, Value>): void {
   const { writeBehind, owners } = options
-  const refuse = (names: readonly (keyof typeof options)[], reason: string): void => {
-    const name = names.find((one) => options[one])
+  const checkNotCombined = (names: readonly (keyof typeof options)[], reason: string): void => {
+    const name = names.find((candidate) => options[candidate])
     if (name !== undefined)
       throw new InvalidArgumentError(name, options[name], `cannot be used with ${reason}: remove one of the two`)
   }
+
   if (writeBehind !== undefined) {
     if (writeBehind?.kind !== 'journal') {
       throw new InvalidArgumentError(
@@ -150,18 +166,22 @@ function checkWriters<Key, Value>(options: NamespaceOptions<Key, Value>): void {
         "must be created by postgresJournal from 'holdfast/postgres'",
       )
     }
-    refuse(['save', 'version', 'owners'], 'writeBehind, which saves values through its journal')
+    checkNotCombined(['save', 'version', 'owners'], 'writeBehind, which saves values through its journal')
   }
+
   if (owners !== undefined) {
     if (typeof owners?.leaseOf !== 'function') {
       throw new InvalidArgumentError('owners', owners, 'must be the result of leases.partition')
     }
-    refuse(['consistency', 'staleWhileRevalidateMs', 'staleIfErrorMs'], 'owners, whose reads are always up to date')
+    checkNotCombined(
+      ['consistency', 'staleWhileRevalidateMs', 'staleIfErrorMs'],
+      'owners, whose reads are always up to date',
+    )
   }
 }
 
-/** `option` is the name of the `version` in the warning. */
-export function warnIfVersionIgnored(clock: Clock, option: string, converter: Converter | undefined): void {
+/** Warns if a codec or type has an unusable `version`. `optionName` is its path, such as `types.Money.version`. */
+export function warnIfVersionIgnored(clock: Clock, optionName: string, converter: Converter | undefined): void {
   if (converter?.version === undefined || converterVersion(converter) !== undefined) return
-  warn(clock, buildMistakeWarning(option, `${option} is ignored`, 'Use a number or a non-empty string'))
+  warn(clock, buildMistakeWarning(optionName, `${optionName} is ignored`, 'Use a number or a non-empty string'))
 }

@@ -1,11 +1,11 @@
-// The time and the timers of one cache.
+// The clock and timers of one cache, and the intervals that bound how long a `clear` can go unnoticed.
 import type { Clock, Timer } from '../core/clock.js'
 import { Timeline } from '../core/timeline.js'
 
 /**
- * A process asks the store for the current epochs and for the number of the last invalidation message. The process
- * relies on the answer until `TRUST_MS` after it sent the request. Counting from the arrival of the answer would be
- * unsafe: a process that was paused in between would treat an old answer as new.
+ * How long a process relies on the store's status: the current epochs (generations of entries, which `clear` replaces)
+ * and the number of the last invalidation message. This counts from the request rather than the reply, because a
+ * process that was paused in between would otherwise treat an old reply as new.
  */
 export const STATUS_TRUST_MS = 800
 export const STATUS_REFRESH_MS = STATUS_TRUST_MS / 2
@@ -15,18 +15,18 @@ export const CLEAR_PROPAGATION_MS = 1_000
 export class CacheTime {
   readonly clock: Clock
   readonly #timeline: Timeline
-  #lastMs: number
+  #lastNowMs: number
 
   constructor(clock: Clock) {
     this.clock = clock
     this.#timeline = new Timeline(clock)
-    this.#lastMs = this.#timeline.now()
+    this.#lastNowMs = this.#timeline.now()
   }
 
   /** Never goes back, and counts the time that the machine was suspended. */
   now(): number {
-    this.#lastMs = this.#timeline.now()
-    return this.#lastMs
+    this.#lastNowMs = this.#timeline.now()
+    return this.#lastNowMs
   }
 
   /**
@@ -34,7 +34,7 @@ export class CacheTime {
    * result can be up to 1 ms later than the result of `now`.
    */
   roughNow(): number {
-    return (this.clock.wallMs() === this.#timeline.wallMs ? this.#lastMs : this.now()) + 1
+    return (this.clock.wallMs() === this.#timeline.wallMs ? this.#lastNowMs : this.now()) + 1
   }
 
   /** Sets a timer that does not keep the process alive. */

@@ -41,7 +41,7 @@ const setups: { name: string; connect?: () => Promise<Connected> }[] = [
   ]),
 ]
 
-it('a Cluster counts as down for as long as any primary is silent, so that reads wait for it only once', async () => {
+it('a Cluster counts as down for as long as any primary is unresponsive, so that reads wait for it only once', async () => {
   const { client, close } = await clientKind('ioredis 6').cluster(cluster)
   onTestFinished(close)
   const cache = openCache({ store: redisCacheStore(client, { prefix: 'silent:' }), storeTimeoutMs: 300 })
