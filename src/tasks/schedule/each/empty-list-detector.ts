@@ -1,4 +1,5 @@
-// Warns when the list of a set becomes empty, because the set then deletes the records of all its entries.
+// `scheduleEach` keeps a set of schedules, one for each row of the application's list, and deletes the stored records
+// of rows that disappear. A list that is empty by mistake would delete them all, so this class warns when it empties.
 import { listRecords } from '../../../client/inspect.js'
 import { describeDuration } from '../../../core/durations.js'
 import type { CallTimeouts } from '../../../core/hedged-call.js'
@@ -10,39 +11,39 @@ import { PROGRESS_SUFFIX } from '../progress.js'
 
 export class EmptyListDetector {
   readonly #host: TaskHost
-  readonly #task: BackgroundTask
-  readonly #times: CallTimeouts
+  readonly #setTask: BackgroundTask
+  readonly #timeouts: CallTimeouts
   #rowCount: number | undefined
 
-  /** `task` is the set's. */
-  constructor(host: TaskHost, task: BackgroundTask, times: CallTimeouts) {
+  constructor(host: TaskHost, setTask: BackgroundTask, timeouts: CallTimeouts) {
     this.#host = host
-    this.#task = task
-    this.#times = times
+    this.#setTask = setTask
+    this.#timeouts = timeouts
   }
 
   /** Call it after each successful read of the list. It does not wait for the store. */
   onListRead(rowCount: number): void {
-    const before = this.#rowCount
+    const previousRowCount = this.#rowCount
     this.#rowCount = rowCount
-    if (rowCount > 0 || before === 0) return
-    // The client reports a store that keeps failing, and the sweeper a listing that is denied.
-    if (before === undefined) this.#reportIfRecordsExist().catch(() => {})
-    else this.#report()
+    if (rowCount > 0 || previousRowCount === 0) return
+
+    // Errors are reported elsewhere: a failing store by the client, and a denied listing by sweeper.ts.
+    if (previousRowCount === undefined) this.#warnIfRecordsExist().catch(() => {})
+    else this.#printWarning()
   }
 
-  /** A list that is empty from the start is normal in a new application, and a mistake in the deploy of a wrong query. */
-  async #reportIfRecordsExist(): Promise<void> {
-    const records = listRecords(this.#host.context, { prefix: `${this.#task.key}:` }, this.#times.callTimeoutMs)
+  /** An initially empty list is normal in a new application. If records exist, a wrong query may have been deployed. */
+  async #warnIfRecordsExist(): Promise<void> {
+    const records = listRecords(this.#host.context, { prefix: `${this.#setTask.key}:` }, this.#timeouts.callTimeoutMs)
     for await (const record of records) {
-      if (this.#rowCount !== 0 || this.#task.stopped) return
-      if (record.key.endsWith(PROGRESS_SUFFIX) && isTaskRegister(record.key, record)) return this.#report()
+      if (this.#rowCount !== 0 || this.#setTask.stopped) return
+      if (record.key.endsWith(PROGRESS_SUFFIX) && isTaskRegister(record.key, record)) return this.#printWarning()
     }
   }
 
-  /** There is no event for it, because an empty list can be intended. So it is printed even if there is a listener. */
-  #report(): void {
-    const { key } = this.#task
+  /** An empty list can be intended, so it has no event. The warning is printed even if there is a listener. */
+  #printWarning(): void {
+    const { key } = this.#setTask
     warn(this.#host.context.clock, {
       code: 'HOLDFAST_LIST_EMPTY',
       key,

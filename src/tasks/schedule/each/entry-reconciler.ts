@@ -1,4 +1,8 @@
-// The schedules of one set in one process. Starts, edits and removes them to match the rows of the list.
+// `scheduleEach` runs one schedule, called an entry, for each row of a list. After each read of that list,
+// `EntryReconciler` compares the rows with the previous ones, and starts, edits or removes this process's entries.
+//
+// An edit or removal must not interrupt a run. So it only updates the entry's `state` and wakes its scheduler, which
+// applies the change between runs.
 import { messageOf } from '../../../core/causes.js'
 import { sleep } from '../../../core/sleep.js'
 import type { BackgroundTask, TaskHost } from '../../task.js'
@@ -14,10 +18,9 @@ import { type PermitPool, PermitWaiter } from './permits.js'
 import { isSameRow, type ParsedRow } from './rows.js'
 import type { EntryId, EntryRun } from './types.js'
 
-/** Parsing a pattern takes about a millisecond. After this many changes, other timers get a turn, such as renewals. */
-const CHANGES_PER_TURN = 10
+/** Parsing a pattern takes about a millisecond, so yield to the event loop regularly to let lease renewals run. */
+const CHANGES_PER_YIELD = 10
 
-/** What the entries of a set have in common. */
 export interface EntryReconcilerDeps {
   readonly host: TaskHost
   readonly schedules: ScheduleRegistry
@@ -35,57 +38,66 @@ interface Entry {
 }
 
 export class EntryReconciler {
-  /** A removed entry and its task stay until its run has ended. */
+  /** The background task of each entry. That of a removed entry stays until its run has ended. */
   readonly tasks = new Set<BackgroundTask>()
-  /** For each listed row that does not run, the reason, in the order in which they became invalid. */
+  /** Maps the name of each invalid row to its problem, in the order in which the rows became invalid. */
   readonly invalidRows = new Map<string, string>()
-  readonly #shared: EntryReconcilerDeps
+  readonly #deps: EntryReconcilerDeps
   readonly #entries = new Map<string, Entry>()
-  /** The rows that were applied last. An unchanged row is neither parsed nor reported again. */
-  #rows: ReadonlyMap<string, ParsedRow> = new Map()
+  /** Kept so that an unchanged row is neither parsed nor reported again. */
+  #previousRows: ReadonlyMap<string, ParsedRow> = new Map()
 
-  constructor(shared: EntryReconcilerDeps) {
-    this.#shared = shared
+  constructor(deps: EntryReconcilerDeps) {
+    this.#deps = deps
   }
 
-  /** Returns the names of the schedules that have left the list. `readMs` is when the read of `rows` began. */
-  async reconcile(rows: ReadonlyMap<string, ParsedRow>, readMs: number): Promise<string[]> {
-    const { host, task, list } = this.#shared
-    const removed = [...this.#rows.keys()].filter((name) => !rows.has(name))
-    const stopped = removed.filter((name) => this.#entries.has(name))
-    const changed = [...rows].filter(([name, row]) => !isSameRow(this.#rows.get(name), row)).map(([name]) => name)
-    for (const [index, name] of [...removed, ...changed].entries()) {
-      if (index > 0 && index % CHANGES_PER_TURN === 0) await sleep(host.context.alarms, 0)
+  /** `rows` is keyed by schedule name. Returns the names of the schedules that have left the list. */
+  async reconcile(rows: ReadonlyMap<string, ParsedRow>, readStartedAtMs: number): Promise<string[]> {
+    const { host, task, list } = this.#deps
+    const removedNames = [...this.#previousRows.keys()].filter((name) => !rows.has(name))
+    const stoppedNames = removedNames.filter((name) => this.#entries.has(name))
+    const changedNames = [...rows]
+      .filter(([name, row]) => !isSameRow(this.#previousRows.get(name), row))
+      .map(([name]) => name)
+
+    for (const [index, name] of [...removedNames, ...changedNames].entries()) {
+      if (index > 0 && index % CHANGES_PER_YIELD === 0) await sleep(host.context.alarms, 0)
       if (task.stopped) break
-      // The removals are done. A new entry must not wait for the end of a long list.
-      if (index === removed.length) list.lastReadAtMs = readMs
+
+      // Once the removals are done, mark the list as fresh. A new entry needs a fresh list for its first write, and
+      // must not wait for the rest of a long list.
+      if (index === removedNames.length) list.lastReadAtMs = readStartedAtMs
+
       const row = rows.get(name)
       this.invalidRows.delete(name)
-      if (row === undefined) this.#remove(name)
-      else if ('problem' in row) this.#reject(name, row.problem)
-      else this.#apply(name, row.id, row.when)
+      if (row === undefined) this.#removeEntry(name)
+      else if ('problem' in row) this.#rejectRow(name, row.problem)
+      else this.#startOrEditEntry(name, row.id, row.when)
     }
-    this.#rows = rows
-    list.lastReadAtMs = readMs
-    return stopped
+
+    this.#previousRows = rows
+    list.lastReadAtMs = readStartedAtMs
+    return stoppedNames
   }
 
-  #apply(name: string, id: EntryId, when: TimingColumns): void {
-    const { host } = this.#shared
-    const [cron, nowMs] = [cronFromColumns(when), host.scheduleClock.now()]
+  #startOrEditEntry(name: string, id: EntryId, columns: TimingColumns): void {
+    const { host } = this.#deps
+    const [cron, nowMs] = [cronFromColumns(columns), host.scheduleClock.now()]
     let timing: ScheduleTiming
     try {
       checkScheduleName(host, name)
-      timing = parseTimingColumns(when)
+      timing = parseTimingColumns(columns)
       if (cron !== undefined) checkHasNextRun(cron, nowMs)
     } catch (error) {
-      this.#reject(name, messageOf(error))
+      this.#rejectRow(name, messageOf(error))
       return
     }
+
     for (const { problem } of cron === undefined ? [] : lintSchedule(cron, nowMs))
       new JobReporter(host.context, name).reportMisconfigured(problem)
+
     const entry = this.#entries.get(name)
-    if (entry === undefined || entry.scheduler.hasEnded) this.#start(name, id, timing)
+    if (entry === undefined || entry.scheduler.hasEnded) this.#startEntry(name, id, timing)
     else {
       entry.id = id
       entry.state.isRemoved = false
@@ -94,12 +106,13 @@ export class EntryReconciler {
     }
   }
 
-  #start(name: string, id: EntryId, timing: ScheduleTiming): void {
-    const { schedules, settings, permits, list, work } = this.#shared
-    const turn = permits && new PermitWaiter(permits, () => scheduler.wake())
-    const state = { id: String(id), list, permitWaiter: turn, pendingEdit: undefined, isRemoved: false }
-    const run = (current: CurrentRun): unknown => work(Object.assign(current, { id: entry.id }))
-    const { task, scheduler } = schedules.start(name, timing, settings, run, state)
+  #startEntry(name: string, id: EntryId, timing: ScheduleTiming): void {
+    const { schedules, settings, permits, list, work } = this.#deps
+    const permitWaiter = permits && new PermitWaiter(permits, () => scheduler.wake())
+    const state = { id: String(id), list, permitWaiter, pendingEdit: undefined, isRemoved: false }
+    const workWithId = (currentRun: CurrentRun): unknown => work(Object.assign(currentRun, { id: entry.id }))
+    const { task, scheduler } = schedules.start(name, timing, settings, workWithId, state)
+
     const entry: Entry = { id, state, scheduler }
     this.#entries.set(name, entry)
     this.tasks.add(task)
@@ -109,16 +122,17 @@ export class EntryReconciler {
     })
   }
 
-  /** An invalid entry stops like a removed one, but its records stay. */
-  #reject(name: string, problem: string): void {
-    this.#remove(name)
+  /** An invalid entry stops like a removed one, but its stored records are not deleted. */
+  #rejectRow(name: string, problem: string): void {
+    this.#removeEntry(name)
     this.invalidRows.set(name, problem)
-    new JobReporter(this.#shared.host.context, name).reportInvalidEntry(problem)
+    new JobReporter(this.#deps.host.context, name).reportInvalidEntry(problem)
   }
 
-  #remove(name: string): void {
+  #removeEntry(name: string): void {
     const entry = this.#entries.get(name)
     if (entry === undefined) return
+
     entry.state.isRemoved = true
     entry.state.permitWaiter?.leaveQueue()
     entry.scheduler.wake()

@@ -1,4 +1,5 @@
-// Words the problem of a set's list, for the store and for the log.
+// Summarizes the invalid rows in the list of a `scheduleEach` set, briefly enough to be logged and stored. For example:
+// `3 entries do not run: "7", "8" and 1 more. The reason for "7": …`
 import { hideSecrets } from '../../../core/secrets.js'
 import { formatCount } from '../../health/format.js'
 import { truncateForStorage } from '../../health/stored-text.js'
@@ -6,30 +7,34 @@ import { truncateForStorage } from '../../health/stored-text.js'
 const REASONS_MAX = 3
 const ID_BYTES_MAX = 100
 const REASON_BYTES_MAX = 300
-/** A reason ends with the invalid value. */
+/** Truncation keeps the end of a reason, because that is where it quotes the invalid value. */
 const REASON_END_BYTES = 100
 
-/** For each row that does not run, the name of its schedule and the reason. Rows without an id have the set's name. */
+/** Maps a row's schedule name (`<setName>:<id>`) to why it is invalid. Rows without an id use the set's name. */
 export type InvalidRows = ReadonlyMap<string, string>
 
-/** Gives the count, the first `idsMax` ids, and the first reasons. `invalid` must not be empty. */
-export function describeInvalidRows(set: string, invalid: InvalidRows, idsMax: number): string {
-  const idOf = (name: string): string => JSON.stringify(truncateForStorage(name.slice(set.length + 1), ID_BYTES_MAX))
-  const names = [...invalid.keys()].filter((name) => name !== set)
-  const ids = names.slice(0, idsMax).map(idOf).join(', ')
-  const more = names.length > idsMax ? ` and ${names.length - idsMax} more` : ''
+/** Gives the count, the first `idsMax` ids, and the first distinct reasons. `invalidRows` must not be empty. */
+export function describeInvalidRows(setName: string, invalidRows: InvalidRows, idsMax: number): string {
+  const quoteId = (name: string): string =>
+    JSON.stringify(truncateForStorage(name.slice(setName.length + 1), ID_BYTES_MAX))
+  const names = [...invalidRows.keys()].filter((name) => name !== setName)
+  const ids = names.slice(0, idsMax).map(quoteId).join(', ')
+  const moreSuffix = names.length > idsMax ? ` and ${names.length - idsMax} more` : ''
   const sentences =
-    names.length === 0 ? [] : [`${formatCount(names.length, 'entry does', 'entries do')} not run: ${ids}${more}`]
-  const reasons = new Set<string>()
-  for (const [name, reason] of invalid) {
-    if (name === set) sentences.push(`Rows without an id do not run: ${reasonText(reason)}`)
-    else if (reasons.size < REASONS_MAX && !reasons.has(reason)) {
-      reasons.add(reason)
-      sentences.push(`${names.length > 1 ? `The reason for ${idOf(name)}` : 'The reason'}: ${reasonText(reason)}`)
+    names.length === 0 ? [] : [`${formatCount(names.length, 'entry does', 'entries do')} not run: ${ids}${moreSuffix}`]
+
+  const shownReasons = new Set<string>()
+  for (const [name, reason] of invalidRows) {
+    if (name === setName) sentences.push(`Rows without an id do not run: ${sanitizeReason(reason)}`)
+    else if (shownReasons.size < REASONS_MAX && !shownReasons.has(reason)) {
+      shownReasons.add(reason)
+      sentences.push(
+        `${names.length > 1 ? `The reason for ${quoteId(name)}` : 'The reason'}: ${sanitizeReason(reason)}`,
+      )
     }
   }
   return sentences.join('. ')
 }
 
-const reasonText = (reason: string): string =>
+const sanitizeReason = (reason: string): string =>
   truncateForStorage(hideSecrets(reason), REASON_BYTES_MAX, REASON_END_BYTES)

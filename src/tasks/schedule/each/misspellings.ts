@@ -1,19 +1,22 @@
-// Finds the columns of a list that are ignored only because of their names. A name counts as misspelled if it is that of
-// a known column without regard to case and `_`. Postgres, for example, turns an unquoted alias into lower case.
+// `scheduleEach` ignores unknown columns in the rows that it is given, so `time_zone` instead of `timezone` would
+// silently run a job at the wrong time. This file finds such columns by comparing names without regard to case and `_`.
+// They are easy to get: Postgres, for example, turns the unquoted alias `everyMs` into `everyms`.
 import { TIMING_COLUMNS } from '../columns.js'
 
 type Column = 'id' | (typeof TIMING_COLUMNS)[number]
-type Entry = Record<string, unknown>
+type Row = Record<string, unknown>
 
 export interface Misspelling {
   readonly wrong: string
   readonly right: Column
 }
 
-const simplified = (name: string): string => name.replaceAll('_', '').toLowerCase()
+const normalizeName = (name: string): string => name.replaceAll('_', '').toLowerCase()
 
-const SPELLINGS = new Map((['id', ...TIMING_COLUMNS] as const).map((column) => [simplified(column), column]))
-/** The names that other schedulers use. Beside the right column, even a null one, they probably mean something else. */
+const COLUMNS_BY_NORMALIZED_NAME = new Map(
+  (['id', ...TIMING_COLUMNS] as const).map((column) => [normalizeName(column), column]),
+)
+/** Names from other schedulers. If a row also has the right column, even as null, they probably mean something else. */
 const SYNONYMS = new Map<string, Column>([
   ['tz', 'timezone'],
   ['startat', 'startsAt'],
@@ -21,14 +24,15 @@ const SYNONYMS = new Map<string, Column>([
 ])
 
 /** Returns each misspelled column that has a value in a row which would use it. */
-export function findMisspelledColumns(listed: readonly unknown[]): Misspelling[] {
-  const entries: Entry[] = listed.map(Object)
-  return [...namesIn(entries)].flatMap((wrong) => {
-    const synonymOf = SYNONYMS.get(simplified(wrong))
-    const right = synonymOf ?? SPELLINGS.get(simplified(wrong))
+export function findMisspelledColumns(list: readonly unknown[]): Misspelling[] {
+  const rows: Row[] = list.map(Object)
+  return [...collectPropertyNames(rows)].flatMap((wrong) => {
+    const synonymTarget = SYNONYMS.get(normalizeName(wrong))
+    const right = synonymTarget ?? COLUMNS_BY_NORMALIZED_NAME.get(normalizeName(wrong))
     if (right === undefined || right === wrong) return []
-    const hasRight = (entry: Entry): boolean => (synonymOf ? entry[right] !== undefined : isSet(entry, right))
-    const isIgnored = entries.some((entry) => uses(entry, right) && !hasRight(entry) && isSet(entry, wrong))
+
+    const hasRightColumn = (row: Row): boolean => (synonymTarget ? row[right] !== undefined : hasValue(row, right))
+    const isIgnored = rows.some((row) => usesColumn(row, right) && !hasRightColumn(row) && hasValue(row, wrong))
     return isIgnored ? [{ wrong, right }] : []
   })
 }
@@ -36,15 +40,17 @@ export function findMisspelledColumns(listed: readonly unknown[]): Misspelling[]
 export const describeMisspelling = ({ wrong, right }: Misspelling): string =>
   `its list has the column ${wrong}, which is ignored because the name must be ${right}`
 
-function uses(entry: Entry, column: Column): boolean {
+/** A row with a cron pattern uses `timezone`. A row without one uses `everyMs` and `startsAt`. */
+function usesColumn(row: Row, column: Column): boolean {
   if (column === 'id' || column === 'cron') return true
-  return isSet(entry, 'cron') === (column === 'timezone')
+  return hasValue(row, 'cron') === (column === 'timezone')
 }
 
 /** Includes inherited names, because the columns of an ORM's model can be getters of its class. */
-function namesIn(entries: readonly Entry[]): Set<string> {
+function collectPropertyNames(rows: readonly Row[]): Set<string> {
   const names = new Set<string>()
-  const owners = new Set<object>(entries)
+  const owners = new Set<object>(rows)
+  // Iterating a Set also visits the items added meanwhile, so this walks up each prototype chain.
   for (const owner of owners) {
     for (const name of Object.getOwnPropertyNames(owner)) names.add(name)
     owners.add(Object.getPrototypeOf(owner) ?? owner)
@@ -52,9 +58,9 @@ function namesIn(entries: readonly Entry[]): Set<string> {
   return names
 }
 
-function isSet(entry: Entry, name: string): boolean {
+function hasValue(row: Row, name: string): boolean {
   try {
-    return (entry[name] ?? null) !== null
+    return (row[name] ?? null) !== null
   } catch {
     return false // a getter that the schedule does not need must not fail the list
   }

@@ -1,5 +1,6 @@
-// Finds rows whose `startsAt` moves at each read of the list, as with `coalesce(starts_at, now())` in the query. Such a
-// row is never due, or is due at different times in different processes.
+// `scheduleEach` reads its rows periodically, and counts a row's interval from its `startsAt`. With a query such
+// as `coalesce(starts_at, now())`, that start moves at each read, so the row is never due, or is due at different times
+// in different processes. This class detects such rows by comparing successive reads.
 import { validDateToMs } from '../columns.js'
 import type { ParsedRow } from './rows.js'
 
@@ -9,10 +10,10 @@ const MOVING_MS_MIN = 60_000
 /** Two reads in quick succession can get the same `now()`. A start has stopped moving once it has stayed this long. */
 const SETTLED_MS = 5_000
 
-const PROBLEM =
+const MOVING_START_PROBLEM =
   'startsAt changes at each read of the list, so its times keep moving. Return a stored time or null instead of now()'
 
-interface Start {
+interface StartHistory {
   readonly startMs: number
   readonly changedAtMs: number
   /** How often the start has changed since it was last settled. */
@@ -21,26 +22,32 @@ interface Start {
 }
 
 export class MovingStartDetector {
-  #starts = new Map<string, Start>()
+  #historyByName = new Map<string, StartHistory>()
 
   /** Call it with the rows of each read. Replaces each row whose start keeps moving with a problem. */
   markMovingRowsInvalid(rows: Map<string, ParsedRow>, nowMs: number): void {
-    const starts = new Map<string, Start>()
+    const historyByName = new Map<string, StartHistory>()
     for (const [name, row] of rows) {
       const startMs = 'problem' in row ? undefined : validDateToMs(row.when.startsAt)
       if (startMs === undefined) continue
-      const start = afterRead(this.#starts.get(name), startMs, nowMs)
-      starts.set(name, start)
-      const isMoving = start.moves >= MOVES_MIN && start.changedAtMs - start.firstMoveAtMs >= MOVING_MS_MIN
-      if (isMoving) rows.set(name, { problem: PROBLEM })
+
+      const history = updateHistory(this.#historyByName.get(name), startMs, nowMs)
+      historyByName.set(name, history)
+
+      const isMoving = history.moves >= MOVES_MIN && history.changedAtMs - history.firstMoveAtMs >= MOVING_MS_MIN
+      if (isMoving) rows.set(name, { problem: MOVING_START_PROBLEM })
     }
-    this.#starts = starts
+    this.#historyByName = historyByName
   }
 }
 
-function afterRead(before: Start | undefined, startMs: number, nowMs: number): Start {
-  const settled = { startMs, changedAtMs: nowMs, moves: 0, firstMoveAtMs: nowMs }
-  if (before === undefined) return settled
-  if (before.startMs === startMs) return nowMs - before.changedAtMs < SETTLED_MS ? before : settled
-  return { ...settled, moves: before.moves + 1, firstMoveAtMs: before.moves === 0 ? nowMs : before.firstMoveAtMs }
+function updateHistory(previous: StartHistory | undefined, startMs: number, nowMs: number): StartHistory {
+  const freshHistory = { startMs, changedAtMs: nowMs, moves: 0, firstMoveAtMs: nowMs }
+  if (previous === undefined) return freshHistory
+  if (previous.startMs === startMs) return nowMs - previous.changedAtMs < SETTLED_MS ? previous : freshHistory
+  return {
+    ...freshHistory,
+    moves: previous.moves + 1,
+    firstMoveAtMs: previous.moves === 0 ? nowMs : previous.firstMoveAtMs,
+  }
 }

@@ -1,4 +1,6 @@
-// Checks what the `list` of `scheduleEach` has returned, and gives each row the name of its schedule.
+// `scheduleEach` keeps a set of schedules, one for each row that the application's `list` function returns. This file
+// checks the rows' ids, and detects changes between reads. A bad row becomes a `problem` rather than an exception, so
+// that the other rows still run. The timing columns are validated later, and only for rows that have changed.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { cronFromColumns, TIMING_COLUMNS, type TimingColumns, validDateToMs } from '../columns.js'
 import { describeMisspelling, findMisspelledColumns } from './misspellings.js'
@@ -9,55 +11,63 @@ export const ROWS_MAX = 20_000
 
 export type ParsedRow = { readonly id: EntryId; readonly when: TimingColumns } | { readonly problem: string }
 
-/** Returns the rows by the names of their schedules. Rows without an id are listed under the set's own name. */
-export function parseListRows(set: string, listed: unknown): Map<string, ParsedRow> {
-  if (!Array.isArray(listed))
-    throw new InvalidArgumentError('list', listed, 'must return an array of { id, cron }, such as the rows of a query')
-  if (listed.length > ROWS_MAX)
-    throw new InvalidArgumentError('list', listed.length, `must return at most ${ROWS_MAX} entries`)
+/** Keys each row by its schedule's name, `<setName>:<id>`. Rows without an id share the key `setName`. */
+export function parseListRows(setName: string, listResult: unknown): Map<string, ParsedRow> {
+  if (!Array.isArray(listResult))
+    throw new InvalidArgumentError(
+      'list',
+      listResult,
+      'must return an array of { id, cron }, such as the rows of a query',
+    )
+  if (listResult.length > ROWS_MAX)
+    throw new InvalidArgumentError('list', listResult.length, `must return at most ${ROWS_MAX} entries`)
+
   const rows = new Map<string, ParsedRow>()
-  for (const entry of listed) {
-    const { id } = Object(entry) as IntervalEntry
-    const name = ['string', 'number', 'bigint'].includes(typeof id) ? `${set}:${id}` : set
-    // The order of the list can differ between processes, so none of the duplicates is preferred.
+  for (const rawRow of listResult) {
+    const { id } = Object(rawRow) as IntervalEntry
+    const name = ['string', 'number', 'bigint'].includes(typeof id) ? `${setName}:${id}` : setName
+    // All rows with a duplicate id are rejected, because processes may see them in different orders.
     const problem =
-      problemOfId(id) ?? (rows.has(name) ? 'the list has its id more than once' : problemOfMisspelledTimes(entry))
-    rows.set(name, problem === undefined ? { id, when: usedColumnsOf(entry) } : { problem })
+      findIdProblem(id) ?? (rows.has(name) ? 'the list has its id more than once' : findMisspelledTimingProblem(rawRow))
+    rows.set(name, problem === undefined ? { id, when: copyTimingColumns(rawRow) } : { problem })
   }
   return rows
 }
 
-/** Copies the start, because the application may edit its `Date` in place. */
-function usedColumnsOf(entry: TimingColumns): TimingColumns {
-  const pattern = cronFromColumns(entry)
-  if (pattern !== undefined) return pattern
-  const { cron, everyMs, startsAt } = entry
+/** Clones `startsAt`, because the application may mutate its `Date`. */
+function copyTimingColumns(rawRow: TimingColumns): TimingColumns {
+  const cronSchedule = cronFromColumns(rawRow)
+  if (cronSchedule !== undefined) return cronSchedule
+
+  const { cron, everyMs, startsAt } = rawRow
   const startMs = validDateToMs(startsAt)
   return { cron, everyMs, startsAt: startMs === undefined ? startsAt : new Date(startMs) }
 }
 
 /** Whether a row is unchanged since the previous read. */
-export function isSameRow(before: ParsedRow | undefined, row: ParsedRow): boolean {
-  if (before === undefined) return false
-  if ('problem' in before || 'problem' in row) return 'problem' in before && 'problem' in row
-  return before.id === row.id && TIMING_COLUMNS.every((name) => isEqual(before.when[name], row.when[name]))
+export function isSameRow(previous: ParsedRow | undefined, row: ParsedRow): boolean {
+  if (previous === undefined) return false
+  if ('problem' in previous || 'problem' in row) return 'problem' in previous && 'problem' in row
+  return (
+    previous.id === row.id && TIMING_COLUMNS.every((name) => isSameColumnValue(previous.when[name], row.when[name]))
+  )
 }
 
-function isEqual(a: unknown, b: unknown): boolean {
-  // Treat any two objects as equal, so that an invalid row is reported only once. Valid dates are compared by their time.
+function isSameColumnValue(a: unknown, b: unknown): boolean {
+  // Valid dates are compared by their time. Other objects count as equal, so that an invalid row is reported only once.
   if (Object(a) === a && Object(b) === b) return validDateToMs(a) === validDateToMs(b)
   return Object.is(a ?? null, b ?? null)
 }
 
 /** Without this, the error for a row with `every_ms` would say that `cron` is missing. */
-function problemOfMisspelledTimes(entry: TimingColumns): string | undefined {
-  if ((entry.cron ?? entry.everyMs ?? null) !== null) return undefined
-  const found = findMisspelledColumns([entry]).find(({ right }) => right === 'cron' || right === 'everyMs')
-  return found && describeMisspelling(found)
+function findMisspelledTimingProblem(rawRow: TimingColumns): string | undefined {
+  if ((rawRow.cron ?? rawRow.everyMs ?? null) !== null) return undefined
+  const misspelling = findMisspelledColumns([rawRow]).find(({ right }) => right === 'cron' || right === 'everyMs')
+  return misspelling && describeMisspelling(misspelling)
 }
 
-/** A `#` would let an id name the records of another schedule. */
-function problemOfId(id: unknown): string | undefined {
+/** With a `#`, an id such as `42#last` would collide with the key of another schedule's stored record. */
+function findIdProblem(id: unknown): string | undefined {
   if (typeof id === 'string' ? /^[^#]+$/.test(id) : typeof id === 'bigint' || Number.isSafeInteger(id)) return undefined
   return new InvalidArgumentError('id', id, 'must be an integer, or a non-empty string without #').message
 }

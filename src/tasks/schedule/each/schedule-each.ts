@@ -1,4 +1,5 @@
-// `scheduleEach`. It is a function and no method of the client's type, so that test doubles of the client need not have it.
+// The public entry point for per-tenant schedules, which schedule-set.ts implements. `scheduleEach` is a function
+// rather than a method of `Leases`, so that applications' test doubles of the client do not have to implement it.
 import type { Leases } from '../../../client/client.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { EntryId, EntryRun, IntervalEntry, ScheduleEachOptions, ScheduleEntry, ScheduleSet } from './types.js'

@@ -1,4 +1,10 @@
-// The loop of one `scheduleEach` call: it reads the list, makes the schedules match it, and waits for the next read.
+// Implements `scheduleEach`, which keeps a *set* of schedules: one *entry* for each row that the application's `list`
+// function returns, such as one per tenant. The rows can change at any time, so every process runs this loop:
+//
+// 1. Call `list` and parse its rows. If that fails, the current entries keep running.
+// 2. Start, edit and stop entries to match the rows (`EntryReconciler`).
+// 3. Report problems with the list, and delete the stored records of removed entries (`RecordSweeper`).
+// 4. Sleep until the next read is due, or `refresh` is called.
 import { checkLimit } from '../../../client/options.js'
 import { defaultRetry } from '../../../client/retry.js'
 import { checkFunction, checkWorkIsLast } from '../../../core/checks.js'
@@ -21,10 +27,10 @@ import { SetHealthReporter } from './set-health.js'
 import { RecordSweeper } from './sweeper.js'
 import type { EntryRun, ScheduleEachOptions, ScheduleSet } from './types.js'
 
-const READ_EVERY_MS = 10_000
-const READ_MS_MAX = 30_000
+const READ_INTERVAL_MS = 10_000
+const READ_TIMEOUT_MS = 30_000
 
-interface Refresh {
+interface PendingRefresh {
   resolve(): void
   reject(error: unknown): void
 }
@@ -33,16 +39,17 @@ export class LocalScheduleSet implements ScheduleSet {
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #list: () => unknown
-  readonly #entries: EntryReconciler
+  readonly #reconciler: EntryReconciler
   readonly #sweeper: RecordSweeper
-  readonly #health: SetHealthReporter
-  readonly #emptyList: EmptyListDetector
-  readonly #movingStarts = new MovingStartDetector()
+  readonly #healthReporter: SetHealthReporter
+  readonly #emptyListDetector: EmptyListDetector
+  readonly #movingStartDetector = new MovingStartDetector()
   readonly #reportedMisspellings = new Set<string>()
   /** The calls of `refresh` that wait for the next read. A read in progress may have missed their edits. */
-  readonly #refreshes: Refresh[] = []
-  #woken = new AbortController()
-  #hasRead = false
+  readonly #pendingRefreshes: PendingRefresh[] = []
+  /** Aborting it ends the sleep between reads. */
+  #wakeUp = new AbortController()
+  #isShownInMetrics = false
 
   constructor(
     host: TaskHost,
@@ -60,20 +67,21 @@ export class LocalScheduleSet implements ScheduleSet {
     checkFunction('list', list)
     checkFunction('work', work)
     const settings = resolveScheduleSettings(host, scheduleOptions)
-    const permitOptions = limit === undefined ? undefined : permitOptionsOf(host, settings, limit)
+    const permitOptions = limit === undefined ? undefined : buildPermitOptions(host, settings, limit)
     schedules.checkSetName(name)
 
-    const task = new BackgroundTask(host, name, () => this.#run())
+    const task = new BackgroundTask(host, name, () => this.#runLoop())
     const permits = permitOptions && new PermitPool(host, task, name + PERMITS_SUFFIX, permitOptions)
     this.#host = host
     this.#task = task
     this.#list = () => list.call(options)
-    const reads = { lastReadAtMs: Number.NEGATIVE_INFINITY, refresh: this.refresh }
-    this.#entries = new EntryReconciler({ host, schedules, task, settings, permits, list: reads, work })
+    const listFreshness = { lastReadAtMs: Number.NEGATIVE_INFINITY, refresh: this.refresh }
+    this.#reconciler = new EntryReconciler({ host, schedules, task, settings, permits, list: listFreshness, work })
     this.#sweeper = new RecordSweeper(host, task, settings.callTimes)
-    this.#health = new SetHealthReporter(host, task, settings.callTimes)
-    this.#emptyList = new EmptyListDetector(host, task, settings.callTimes)
-    task.signal.addEventListener('abort', () => this.#woken.abort(null))
+    this.#healthReporter = new SetHealthReporter(host, task, settings.callTimes)
+    this.#emptyListDetector = new EmptyListDetector(host, task, settings.callTimes)
+
+    task.signal.addEventListener('abort', () => this.#wakeUp.abort(null))
     schedules.reserveSetName(name, task.signal)
   }
 
@@ -83,51 +91,55 @@ export class LocalScheduleSet implements ScheduleSet {
   readonly refresh = (): Promise<void> =>
     new Promise((resolve, reject) => {
       this.#task.signal.throwIfAborted()
-      this.#refreshes.push({ resolve, reject })
-      this.#woken.abort(null)
+      this.#pendingRefreshes.push({ resolve, reject })
+      this.#wakeUp.abort(null)
     })
 
   readonly stop = async (): Promise<void> => {
-    await Promise.all([this.#task, ...this.#entries.tasks].map((task) => task.stop()))
+    await Promise.all([this.#task, ...this.#reconciler.tasks].map((task) => task.stop()))
   };
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop()
   }
 
-  async #run(): Promise<void> {
+  async #runLoop(): Promise<void> {
     const { signal } = this.#task
     while (!signal.aborted) {
-      this.#woken = new AbortController()
-      const refreshes = this.#refreshes.splice(0)
-      const startMs = this.#host.context.timeline.now()
+      this.#wakeUp = new AbortController()
+      const refreshes = this.#pendingRefreshes.splice(0)
+      const startedAtMs = this.#host.context.timeline.now()
+
       try {
-        const readMs = this.#host.context.timeline.now()
-        await this.#follow(await this.#read(), readMs)
+        const readStartedAtMs = this.#host.context.timeline.now()
+        await this.#applyRows(await this.#readList(), readStartedAtMs)
         for (const { resolve } of refreshes) resolve()
       } catch (cause) {
-        if (!signal.aborted) this.#reportFailedRead(cause, startMs)
+        if (!signal.aborted) this.#reportFailedRead(cause, startedAtMs)
         for (const { reject } of refreshes) reject(cause)
       }
-      await sleep(this.#host.context.alarms, READ_EVERY_MS, { signal: this.#woken.signal })
+
+      await sleep(this.#host.context.alarms, READ_INTERVAL_MS, { signal: this.#wakeUp.signal })
     }
-    for (const { reject } of this.#refreshes) reject(signal.reason)
+
+    for (const { reject } of this.#pendingRefreshes) reject(signal.reason)
   }
 
-  async #read(): Promise<Map<string, ParsedRow>> {
+  async #readList(): Promise<Map<string, ParsedRow>> {
     const { key, signal } = this.#task
-    const timedOut = () => new Error(`list has not returned within ${describeDuration(READ_MS_MAX)}`)
-    const limit = { ms: READ_MS_MAX, timedOut, signal }
+    const timedOut = () => new Error(`list has not returned within ${describeDuration(READ_TIMEOUT_MS)}`)
+    const timeLimit = { ms: READ_TIMEOUT_MS, timedOut, signal }
     const { alarms, timeline } = this.#host.context
-    const listed = await withTimeLimit(alarms, limit, async () => this.#list())
-    const rows = parseListRows(key, listed)
-    this.#movingStarts.markMovingRowsInvalid(rows, timeline.now())
-    this.#reportMisspellings(listed as unknown[])
+    const listResult = await withTimeLimit(alarms, timeLimit, async () => this.#list())
+
+    const rows = parseListRows(key, listResult)
+    this.#movingStartDetector.markMovingRowsInvalid(rows, timeline.now())
+    this.#reportMisspellings(listResult as unknown[])
     return rows
   }
 
-  #reportMisspellings(listed: readonly unknown[]): void {
-    for (const problem of findMisspelledColumns(listed).map(describeMisspelling)) {
+  #reportMisspellings(listResult: readonly unknown[]): void {
+    for (const problem of findMisspelledColumns(listResult).map(describeMisspelling)) {
       if (this.#reportedMisspellings.has(problem)) continue
       this.#reportedMisspellings.add(problem)
       const nextStep = 'Rename the column in the query, with the alias in quotes. This moves the times of those entries'
@@ -135,30 +147,32 @@ export class LocalScheduleSet implements ScheduleSet {
     }
   }
 
-  async #follow(rows: ReadonlyMap<string, ParsedRow>, readMs: number): Promise<void> {
+  async #applyRows(rows: ReadonlyMap<string, ParsedRow>, readStartedAtMs: number): Promise<void> {
     const { key, signal } = this.#task
-    if (!this.#hasRead) this.#showInMetrics()
-    const removed = await this.#entries.reconcile(rows, readMs)
+    if (!this.#isShownInMetrics) this.#showInMetrics()
+    const removedNames = await this.#reconciler.reconcile(rows, readStartedAtMs)
     signal.throwIfAborted()
-    this.#health.onRead(this.#entries.invalidRows)
-    this.#emptyList.onListRead(rows.size)
-    // If no row has an id, the query has probably misnamed that column. The records must survive such a mistake.
-    if (rows.size !== 1 || !rows.has(key)) this.#sweeper.sweep(rows, removed)
+
+    this.#healthReporter.onRead(this.#reconciler.invalidRows)
+    this.#emptyListDetector.onListRead(rows.size)
+    // Rows without an id are filed under the set's `key`. If there are no others, the query has probably misnamed that
+    // column, and the stored records must survive such a mistake.
+    if (rows.size !== 1 || !rows.has(key)) this.#sweeper.sweep(rows, removedNames)
   }
 
-  /** A process that has never read the list is no worker of the set, and must not silence the alert "No worker". */
+  /** A process that has never read the list runs no entries, so it must not silence the alert "No worker". */
   #showInMetrics(): void {
     const { key, done } = this.#task
-    const entriesDone = done.then(() => Promise.all(Array.from(this.#entries.tasks, (task) => task.done)))
+    const entriesDone = done.then(() => Promise.all(Array.from(this.#reconciler.tasks, (task) => task.done)))
     this.#host.context.taskKinds.addSet(key, entriesDone)
-    this.#hasRead = true
+    this.#isShownInMetrics = true
   }
 
-  #reportFailedRead(cause: unknown, startMs: number): void {
+  #reportFailedRead(cause: unknown, startedAtMs: number): void {
     const { key } = this.#task
-    this.#health.onFailedRead(cause, startMs)
+    this.#healthReporter.onFailedRead(cause, startedAtMs)
     this.#host.context.events.report(
-      { type: 'work-failed', key, cause, retryInMs: READ_EVERY_MS },
+      { type: 'work-failed', key, cause, retryInMs: READ_INTERVAL_MS },
       {
         code: 'HOLDFAST_WORK_FAILED',
         key,
@@ -170,8 +184,8 @@ export class LocalScheduleSet implements ScheduleSet {
   }
 }
 
-/** A permit lasts for as long as its run works, whatever the client's or the schedule's options say. */
-function permitOptionsOf(host: TaskHost, { leaseOptions }: ScheduleSettings, limit: number): PermitOptions {
+/** Options for a slot in the `limit` semaphore. It is held for the whole run, whatever the other lease options say. */
+function buildPermitOptions(host: TaskHost, { leaseOptions }: ScheduleSettings, limit: number): PermitOptions {
   const options = {
     ...leaseOptions,
     limit: checkLimit('limit', limit, host.context.store),
