@@ -1,4 +1,5 @@
-// The columns that say when a row of `scheduleEach` runs: a cron pattern, or else an interval. `nextTimes` takes them too.
+// `scheduleEach` creates a schedule for each row of a list, typically a query result. This file parses the columns that
+// say when a row runs: `cron` and `timezone`, or else the interval `everyMs` and `startsAt`. `nextTimes` uses it too.
 import { checkInteger } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { describeInterval } from './description.js'
@@ -13,7 +14,7 @@ export const TIMING_COLUMNS = ['cron', 'timezone', 'everyMs', 'startsAt'] as con
 /** A smaller number probably means seconds or minutes. */
 const EVERY_MS_MIN = 1_000
 const DATE_MS_MAX = 8.64e15
-/** Bounds the time for parsing a tenant's pattern. One that lists every value of every field has under 1,000 characters. */
+/** Limits the time spent parsing a pattern. Listing every value of every field takes under 1,000 characters. */
 const CRON_LENGTH_MAX = 10_000
 
 /** Returns the row's pattern and zone, or undefined if it has no pattern. */
@@ -21,7 +22,7 @@ export function cronFromColumns({ cron, timezone }: TimingColumns): CronSchedule
   return cron === null || cron === undefined ? undefined : { cron, timezone: timezone ?? undefined }
 }
 
-/** Returns undefined unless `value` is a valid `Date`, from this realm or another. */
+/** Returns undefined unless `value` is a valid `Date`. Avoids `instanceof`, which fails across realms. */
 export function validDateToMs(value: unknown): number | undefined {
   const time: unknown = typeof Object(value).getTime === 'function' ? Object(value).getTime() : undefined
   return Number.isFinite(time) ? Number(time) : undefined
@@ -29,14 +30,17 @@ export function validDateToMs(value: unknown): number | undefined {
 
 /** Throws `InvalidArgumentError` for the first invalid column that the row uses. */
 export function parseTimingColumns(columns: TimingColumns): ScheduleTiming {
-  const cron = cronFromColumns(columns)
-  if (typeof cron?.cron === 'string' && cron.cron.length > CRON_LENGTH_MAX)
-    throw new InvalidArgumentError('cron', cron.cron, `is too long: the limit is ${CRON_LENGTH_MAX} characters`)
-  if (cron !== undefined) return parseTiming(cron)
-  const everyMs = everyMsOf(columns)
+  const schedule = cronFromColumns(columns)
+  if (typeof schedule?.cron === 'string' && schedule.cron.length > CRON_LENGTH_MAX)
+    throw new InvalidArgumentError('cron', schedule.cron, `is too long: the limit is ${CRON_LENGTH_MAX} characters`)
+  if (schedule !== undefined) return parseTiming(schedule)
+
+  const everyMs = parseEveryMs(columns)
   const startMs = validDateToMs(columns.startsAt ?? new Date(0))
   if (startMs === undefined)
     throw new InvalidArgumentError('startsAt', columns.startsAt, 'must be a valid Date, or null')
+
+  // The runs are at `startMs + n * everyMs`, for n = 0, 1, 2 and so on.
   const next = (afterMs: number): number => {
     const time = startMs + Math.max(0, Math.floor((afterMs - startMs) / everyMs) + 1) * everyMs
     return time <= DATE_MS_MAX ? time : Number.POSITIVE_INFINITY
@@ -45,9 +49,9 @@ export function parseTimingColumns(columns: TimingColumns): ScheduleTiming {
 }
 
 /** Database clients return a `bigint` or `numeric` column as a bigint, or as a string such as `60000.000`. */
-function everyMsOf({ cron, everyMs }: TimingColumns): number {
+function parseEveryMs({ cron, everyMs }: TimingColumns): number {
   if (everyMs === null || everyMs === undefined)
     throw new InvalidArgumentError('cron', cron, 'must be a string, unless everyMs is set')
-  const isWhole = typeof everyMs === 'bigint' || (typeof everyMs === 'string' && /^\d+(\.0+)?$/.test(everyMs))
-  return checkInteger('everyMs', isWhole ? Number(everyMs) : everyMs, { min: EVERY_MS_MIN })
+  const needsConversion = typeof everyMs === 'bigint' || (typeof everyMs === 'string' && /^\d+(\.0+)?$/.test(everyMs))
+  return checkInteger('everyMs', needsConversion ? Number(everyMs) : everyMs, { min: EVERY_MS_MIN })
 }

@@ -1,11 +1,13 @@
-// The control record of a job, kept under the key `<name>#ctrl`. It holds what an operator asks for: a pause, a run or a
-// deletion. It is separate from the progress record, because a write to that one would keep a running job from
-// recording its end, and because older versions overwrite it.
+// An operator can pause a scheduled job, request a manual run, or delete the job's records. These instructions reach
+// the job's processes through its control record, which they poll under the key `<name>#ctrl`.
+//
+// It is separate from the progress record (`<name>#last`), where an operator's write would make a running job's
+// compare-and-swap fail when it saves its outcome. Older versions would also overwrite the instructions there.
 import { isPermanent } from '../../core/errors.js'
 import type { Json } from '../../protocol/contract.js'
 import { timestampOrUndefined } from '../health/stored-text.js'
 
-/** No longer than `#last`, so that it fits every name of a schedule. */
+/** No longer than `#last`, the suffix for which schedule names must leave room. */
 export const CONTROL_SUFFIX = '#ctrl'
 /** How often each process reads the record between scheduled times. */
 export const CONTROL_POLL_MS = 25_000
@@ -18,17 +20,20 @@ export type ControlRecord = {
   /** The end of the last pause. Scheduled times up to this one are not due. */
   readonly resumedAt?: number | undefined
   /**
-   * An operator's request for a run. The value is that run's `scheduledFor`: the time of the request, or the past time
-   * that it names. The process that starts the run removes the request.
+   * Requests a manual run. The value is that run's `scheduledFor`: the time of the request, or a past time for a
+   * backfill. The process that starts the run removes the request.
    */
   readonly requestedAt?: number | undefined
-  /** When the request was made, if it names a time that has not succeeded. Holdfast 0.4.0 erases this field, and still runs the right time. */
+  /**
+   * When the request was made, if it is for a past run that has not succeeded. Holdfast 0.4.0 erases this field, but
+   * still starts the right run.
+   */
   readonly retriedAt?: number | undefined
-  /** When the request was made, if it repeats a time that has succeeded. Holdfast 1.0.0 sees a plain request. */
+  /** When the request was made, if it repeats a successful run. Holdfast 1.0.0 sees a plain request. */
   readonly repeatedAt?: number | undefined
   /**
-   * `forget`, or a set that does not list the schedule, asks whether it is in use before deleting its records. A process
-   * that has the schedule replaces this mark with `usedBy`.
+   * Before `forget` or `scheduleEach` deletes a schedule's records, it sets `askedAt` to ask whether they are in use. A
+   * process that still has the schedule answers by replacing that field with its own name in `usedBy`.
    */
   readonly askedAt?: number | undefined
   readonly usedBy?: string | undefined
@@ -49,14 +54,14 @@ export function parseControl(value: Json): ControlRecord {
 
 /** Whether a pause has ended without a `resume`. */
 export const wasPauseLost = (
-  before: ControlRecord,
-  { pausedAt, resumedAt = before.resumedAt }: ControlRecord,
-): boolean => before.pausedAt !== undefined && pausedAt === undefined && resumedAt === before.resumedAt
+  previous: ControlRecord,
+  { pausedAt, resumedAt = previous.resumedAt }: ControlRecord,
+): boolean => previous.pausedAt !== undefined && pausedAt === undefined && resumedAt === previous.resumedAt
 
-/** The field `control` tells the record from an application's lock of the same key. */
+/** The field `control` distinguishes the record from an application's lock on the same key. */
 export const encodeControl = (control: ControlRecord): Json => JSON.parse(JSON.stringify({ control: 1, ...control }))
 
-/** Handles a failed read of the record. A login may be limited to the job's other keys, and the job must still run. */
+/** Handles a failed read of the record. The job must still run if its database user may only access its other keys. */
 export function rethrowUnlessDenied(error: unknown): undefined {
   if (!isPermanent(error)) throw error
 }

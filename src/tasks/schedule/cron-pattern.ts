@@ -1,21 +1,25 @@
-// Finds mistakes in the text of a cron pattern. Each function returns the problem in words, or undefined.
+// Explains what is wrong with a cron pattern, in words for the user. The croner package does the actual parsing.
+// There are three kinds of problem:
+//
+// - A syntax problem, such as the hour 25. `schedule()` rejects it.
+// - An ambiguity: the pattern is valid, but AWS, Quartz or crontab would run it at other times. Also rejected.
+// - A likely mistake, such as a stray space. `schedule()` only warns, because existing applications may contain one.
 import { Cron, CronPattern } from 'croner'
 
 const NICKNAMES = /^@(yearly|annually|monthly|weekly|daily|midnight|hourly)$/i
 
-interface Field {
+interface FieldSpec {
   readonly name: string
   readonly min: number
   readonly max: number
   readonly longestStep: number
-  /** Two ranges that take the place of one that would wrap around. */
+  /** For error messages: how to split a range that would wrap around, such as the hours `22-2`. */
   readonly split: string
   readonly exampleName?: string
   readonly otherForms?: string
 }
 
-/** What each of the six fields accepts. */
-const FIELDS: readonly Field[] = [
+const FIELDS: readonly FieldSpec[] = [
   { name: 'second', min: 0, max: 59, longestStep: 60, split: '50-59,0-10' },
   { name: 'minute', min: 0, max: 59, longestStep: 60, split: '50-59,0-10' },
   { name: 'hour', min: 0, max: 23, longestStep: 24, split: '22-23,0-2' },
@@ -33,15 +37,16 @@ const FIELDS: readonly Field[] = [
 ]
 
 /** These years contain every date on every weekday. Without a limit, croner would search 400 years. */
-const ALL_CALENDARS = '2001-2028'
+const SEARCH_YEARS = '2001-2028'
 
-const AWS =
+const AWS_ADVICE =
   'AWS reads its six fields as minute to year, but in Holdfast the first of six fields is seconds. Remove the year, and replace ? with *. ' +
   'AWS counts weekdays from Sunday as 1, but in Holdfast Monday is 1. Write names such as MON'
-const BOTH_DAYS = 'both the day and the weekday to match, but Holdfast requires only one. Put + before the weekday'
+const DAY_AND_WEEKDAY_ADVICE =
+  'both the day and the weekday to match, but Holdfast requires only one. Put + before the weekday'
 
 /** Returns six fields, with the seconds first, or undefined if the pattern has neither five nor six. */
-function fieldsOf(pattern: string): string[] | undefined {
+function splitIntoSixFields(pattern: string): string[] | undefined {
   const fields = pattern.trim().toLowerCase().split(/\s+/)
   if (fields.length === 5) return ['0', ...fields]
   return fields.length === 6 ? fields : undefined
@@ -61,14 +66,16 @@ function isFromAws(pattern: string): boolean {
 /** Describes a syntax error. The result is the second half of an error message: "must have…" or "is invalid…". */
 export function findSyntaxProblem(pattern: string): string | undefined {
   if (NICKNAMES.test(pattern)) return undefined
-  const invisible = findInvisibleCharProblem(pattern)
-  if (invisible !== undefined) return invisible
-  const fields = fieldsOf(pattern)
+  const invisibleCharProblem = findInvisibleCharProblem(pattern)
+  if (invisibleCharProblem !== undefined) return invisibleCharProblem
+
+  const fields = splitIntoSixFields(pattern)
   if (fields === undefined) return 'must have five or six fields, as in "0 3 * * *", or be a name such as @daily'
-  const cron = cronOf([...fields, ALL_CALENDARS])
+  const cron = tryParseCron([...fields, SEARCH_YEARS])
   if (cron !== undefined) return cron.nextRun(new Date(0)) === null ? 'is invalid: no date matches it' : undefined
-  if (isFromAws(pattern)) return `is invalid: ${AWS}`
-  const problems = FIELDS.map((field, index) => fieldProblem(field, fields[index] ?? ''))
+
+  if (isFromAws(pattern)) return `is invalid: ${AWS_ADVICE}`
+  const problems = FIELDS.map((field, index) => findFieldProblem(field, fields[index] ?? ''))
   const problem = problems.find((each) => each !== undefined) ?? 'its fields contradict each other'
   // A stray space makes a sixth field, and the problem then seems to be in the wrong one.
   return `is invalid: ${problem}${hasSeconds(pattern) ? '. It has six fields, so the first is seconds' : ''}`
@@ -76,27 +83,34 @@ export function findSyntaxProblem(pattern: string): string | undefined {
 
 /** Names a character such as a zero-width space, which the rest of an error message cannot show. */
 export function findInvisibleCharProblem(text: unknown): string | undefined {
-  const code = typeof text === 'string' ? /(?!\s)\p{Cf}/u.exec(text)?.[0].codePointAt(0) : undefined
-  if (code === undefined) return undefined
-  return `is invalid: it contains the invisible character U+${code.toString(16).toUpperCase().padStart(4, '0')}`
+  const codePoint = typeof text === 'string' ? /(?!\s)\p{Cf}/u.exec(text)?.[0].codePointAt(0) : undefined
+  if (codePoint === undefined) return undefined
+  return `is invalid: it contains the invisible character U+${codePoint.toString(16).toUpperCase().padStart(4, '0')}`
 }
 
-function fieldProblem(field: Field, text: string): string | undefined {
-  const isValid = (tried: string) => cronOf(FIELDS.map((each) => (each === field ? tried : '*'))) !== undefined
+/** Diagnoses a field by trying repairs on it. The first repair that makes it valid shows what was wrong. */
+function findFieldProblem(field: FieldSpec, text: string): string | undefined {
+  const isValid = (candidate: string) =>
+    tryParseCron(FIELDS.map((each) => (each === field ? candidate : '*'))) !== undefined
   if (isValid(text)) return undefined
+
   const { name, min, max, longestStep, split, exampleName, otherForms } = field
+  // Shorten names: `monday` becomes `mon`.
   if (exampleName !== undefined && isValid(text.replace(/([a-z]{3})[a-z]+/g, '$1')))
     return `the name of a ${name} has three letters, as in ${exampleName}`
+  // Reduce steps: `*/90` becomes `*/1`.
   if (isValid(text.replace(/\/\d+/g, '/1'))) return `a step of the ${name} must be from 1 to ${longestStep}`
+  // Turn ranges into lists: `22-2` becomes `22,2`. Forms such as `L` and `15W` get the general message below.
   if (isValid(text.replace(/\b-\b/g, ',')) && !/\b(l|lw|\d+[lw])\b/.test(text))
     return `a range of the ${name} cannot wrap around. Split it, as in ${split}`
-  const names = exampleName === undefined ? '' : `, a name such as ${exampleName}`
-  const others = otherForms === undefined ? '' : `, or a form such as ${otherForms}`
-  return `the ${name} must be from ${min} to ${max}${names}, or a list, range or step of those${others}`
+
+  const nameHint = exampleName === undefined ? '' : `, a name such as ${exampleName}`
+  const otherFormsHint = otherForms === undefined ? '' : `, or a form such as ${otherForms}`
+  return `the ${name} must be from ${min} to ${max}${nameHint}, or a list, range or step of those${otherFormsHint}`
 }
 
 /** Returns undefined if croner rejects the fields, or if it would take them for a date because of a colon. */
-function cronOf(fields: readonly string[]): Cron | undefined {
+function tryParseCron(fields: readonly string[]): Cron | undefined {
   const pattern = fields.join(' ')
   try {
     return pattern.includes(':') ? undefined : new Cron(pattern, { utcOffset: 0, sloppyRanges: true })
@@ -105,29 +119,29 @@ function cronOf(fields: readonly string[]): Cron | undefined {
   }
 }
 
-/** Detects a valid pattern that was probably copied from another dialect, and would run at different times here. */
 export const findAmbiguityOrMistake = (pattern: string): string | undefined =>
   findDialectAmbiguity(pattern) ?? findLikelyMistakes(pattern)[0]
 
-/** Lists the likely mistakes in a valid pattern. `schedule` only warns of these, because running programs may have them. */
+/** `pattern` must be valid. */
 export const findLikelyMistakes = (pattern: string): string[] =>
-  [spaceProblem(pattern), springProblem(pattern)].filter((problem) => problem !== undefined)
+  [findSpaceInStep(pattern), findDayAndWeekdayMistake(pattern)].filter((problem) => problem !== undefined)
 
-/** Detects a space inside a step, which is how block comments have to spell it. */
-function spaceProblem(pattern: string): string | undefined {
+/** Detects a space inside a step, as in `* /5`, which is how block comments have to spell it. */
+function findSpaceInStep(pattern: string): string | undefined {
   const [, step] = (hasSeconds(pattern) && /\*\s+(\/\S*)/.exec(pattern)) || []
   if (step === undefined) return undefined
   return `the space in "* ${step}" makes six fields, of which the first is seconds. Remove the space, or write "* *${step}" if you mean six fields`
 }
 
-/** Detects a valid pattern from AWS, Quartz or crontab. `schedule` rejects these. */
+/** Detects a valid pattern that would run at different times in AWS, Quartz or crontab. */
 export function findDialectAmbiguity(pattern: string): string | undefined {
-  if (isFromAws(pattern)) return AWS
-  const [, , , day = '*', , weekday = '*'] = fieldsOf(pattern) ?? []
+  if (isFromAws(pattern)) return AWS_ADVICE
+
+  const [, , , day = '*', , weekday = '*'] = splitIntoSixFields(pattern) ?? []
   if (hasSeconds(pattern) && day === '?' && /(^|[,-])\d/.test(weekday))
     return 'Quartz counts weekdays from Sunday as 1, but in Holdfast Monday is 1. Write names such as MON'
-  if (matchesEither(day, weekday) && [day, weekday].some((field) => field.startsWith('*')))
-    return `crontab requires ${BOTH_DAYS}`
+  if (matchesDayOrWeekday(day, weekday) && [day, weekday].some((field) => field.startsWith('*')))
+    return `crontab requires ${DAY_AND_WEEKDAY_ADVICE}`
   return undefined
 }
 
@@ -135,16 +149,20 @@ export function findDialectAmbiguity(pattern: string): string | undefined {
  * Detects a pattern that makes sense only if both the day and the weekday must match: one of the two lists all its
  * values, or the days are whole weeks, as in `1-7 * MON` for the first Monday.
  */
-function springProblem(pattern: string): string | undefined {
-  const [, , , day = '*', , weekday = '*'] = fieldsOf(pattern) ?? []
-  if (!matchesEither(day, weekday)) return undefined
+function findDayAndWeekdayMistake(pattern: string): string | undefined {
+  const [, , , day = '*', , weekday = '*'] = splitIntoSixFields(pattern) ?? []
+  if (!matchesDayOrWeekday(day, weekday)) return undefined
+
   const parsed = new CronPattern(`0 0 ${day} * ${weekday}`, undefined, { sloppyRanges: true })
   const isEveryDay = parsed.day.every(Boolean)
   const isEveryWeekday = parsed.dayOfWeek.every(Boolean)
+  // `parsed.day` has a 0 or 1 for each day of the month. Every block of ones must be a multiple of seven long.
   const isWholeWeeks = /^0*((1{7})+(0+|$))+$/.test(parsed.day.join(''))
-  return isEveryDay !== isEveryWeekday || isWholeWeeks ? `Spring and node-cron require ${BOTH_DAYS}` : undefined
+  return isEveryDay !== isEveryWeekday || isWholeWeeks
+    ? `Spring and node-cron require ${DAY_AND_WEEKDAY_ADVICE}`
+    : undefined
 }
 
 /** Whether a date matches if either its day or its weekday does. */
-const matchesEither = (day: string, weekday: string): boolean =>
+const matchesDayOrWeekday = (day: string, weekday: string): boolean =>
   [day, weekday].every((field) => !/^[*?]$/.test(field)) && !weekday.startsWith('+')

@@ -1,16 +1,16 @@
-// Finds the next time of a cron pattern in a time zone. Croner finds the matching local times, and this file converts
-// them. With its own option `timezone`, croner gives the same times, but tries each second of an hour that daylight
-// saving skips, for 400 years: `* * 2 * 3 0L` in Europe/Berlin then blocks for 44 s.
+// Finds the next time at which a cron pattern matches in a time zone, across daylight saving changes.
+//
+// The croner package gives the same results with its `timezone` option, but it tries each second of an hour that
+// daylight saving skips, for 400 years: `* * 2 * 3 0L` in Europe/Berlin blocks for 44 s. So croner only finds the
+// matching local times, and this file converts them to UTC (local time = UTC + offset).
 import { Cron, CronPattern } from 'croner'
 import { findOffsetChange, type OffsetChange } from './zones.js'
 
 const DAY_MS = 86_400_000
 /** The rarest dates, such as a Monday on 29 February, are at most 40 years apart. */
-const HORIZON_MS = 41 * 365 * DAY_MS
-/** The earliest valid `Date`. */
-const START_MS = -8.64e15
-/** Croner has no later times. */
-const END_MS = Date.UTC(10_000, 0, 2)
+const SEARCH_HORIZON_MS = 41 * 365 * DAY_MS
+const DATE_MS_MIN = -8.64e15
+const CRONER_TIME_MS_MAX = Date.UTC(10_000, 0, 2)
 
 /** A pattern without a zone. Its local times are numbers, as if they were in UTC. */
 interface LocalPattern {
@@ -23,48 +23,58 @@ interface LocalPattern {
 /**
  * Returns the first time after `afterMs`, or Infinity if there is none. The pattern must match some date in UTC.
  *
- * A `Cron` occupies 80 kB, so each search makes its own.
+ * A `Cron` occupies 80 kB, so it is created for each search rather than kept.
  */
 export function nextCronTime(pattern: string, timezone: string, afterMs: number): number {
   const cron = new Cron(pattern, { utcOffset: 0, sloppyRanges: true })
-  const local: LocalPattern = {
+  const localPattern: LocalPattern = {
     next: (localMs) => cron.nextRun(new Date(localMs))?.getTime() ?? Number.POSITIVE_INFINITY,
     isFixedTime: () =>
       new CronPattern(pattern, undefined, { sloppyRanges: true, fixedTimeRule: 'no-wildcard' }).isFixedTime,
   }
-  for (let fromMs = afterMs; fromMs < Math.min(afterMs + HORIZON_MS, END_MS); ) {
-    // A change of the previous day counts too, because `fromMs` can lie in the hour that it repeats.
+
+  // Search a few days at a time, so that each window contains at most one change of the zone's offset.
+  for (let fromMs = afterMs; fromMs < Math.min(afterMs + SEARCH_HORIZON_MS, CRONER_TIME_MS_MAX); ) {
+    // The window includes the previous day, because `fromMs` can lie in an hour that a recent change repeats.
     const untilMs = fromMs + 3 * DAY_MS
-    const time = nextAround(findOffsetChange(timezone, Math.max(fromMs - DAY_MS, START_MS), untilMs), local, fromMs)
-    if (time <= untilMs) return time
-    // By then the zone may have another offset, so search again from shortly before that time.
-    fromMs = Math.max(untilMs, time - 2 * DAY_MS)
+    const matchAtMs = nextMatchAroundChange(
+      findOffsetChange(timezone, Math.max(fromMs - DAY_MS, DATE_MS_MIN), untilMs),
+      localPattern,
+      fromMs,
+    )
+    if (matchAtMs <= untilMs) return matchAtMs
+
+    // The match is beyond the window, where the zone may have another offset. Search again from shortly before it.
+    fromMs = Math.max(untilMs, matchAtMs - 2 * DAY_MS)
   }
   return Number.POSITIVE_INFINITY
 }
 
 /**
- * The first time after `afterMs`, if `change` is the zone's only one. As in crontab, a fixed time such as 02:30 runs
- * once even on a day that skips or repeats it. Any other pattern follows the local clock.
+ * The first match after `afterMs`, assuming that the given offset change is the zone's only one. As in crontab, a fixed
+ * time such as 02:30 runs once even on a day that skips or repeats it. Any other pattern follows the local clock.
  */
-function nextAround(
-  { atMs, oldOffsetMs: oldMs, newOffsetMs: newMs }: OffsetChange,
-  local: LocalPattern,
+function nextMatchAroundChange(
+  { atMs: changeAtMs, oldOffsetMs, newOffsetMs }: OffsetChange,
+  localPattern: LocalPattern,
   afterMs: number,
 ): number {
-  if (afterMs < atMs) {
-    const time = local.next(afterMs + oldMs) - oldMs
-    if (time < atMs) return time
+  if (afterMs < changeAtMs) {
+    const matchAtMs = localPattern.next(afterMs + oldOffsetMs) - oldOffsetMs
+    if (matchAtMs < changeAtMs) return matchAtMs
   }
-  // The local clock jumps from the first of these times to the second.
-  const [leftMs, reachedMs] = [atMs + oldMs, atMs + newMs]
-  const isFixedTime = oldMs !== newMs && local.isFixedTime()
-  if (isFixedTime && afterMs < atMs) {
+
+  // The local clock jumps, for example from 02:00 to 03:00 in spring, or from 03:00 to 02:00 in autumn.
+  const [jumpFromLocalMs, jumpToLocalMs] = [changeAtMs + oldOffsetMs, changeAtMs + newOffsetMs]
+  const isFixedTime = oldOffsetMs !== newOffsetMs && localPattern.isFixedTime()
+  if (isFixedTime && afterMs < changeAtMs) {
     // A skipped time runs at the jump, unless that would move it to the next day. So where the skipped hour is the last
     // of the day, as in America/Nuuk, its jobs do not run.
-    const skippedFromMs = Math.max(leftMs, Math.floor(reachedMs / DAY_MS) * DAY_MS)
-    if (local.next(skippedFromMs - 1) < reachedMs) return atMs
+    const skippedFromLocalMs = Math.max(jumpFromLocalMs, Math.floor(jumpToLocalMs / DAY_MS) * DAY_MS)
+    if (localPattern.next(skippedFromLocalMs - 1) < jumpToLocalMs) return changeAtMs
   }
-  const resumesMs = isFixedTime ? Math.max(leftMs, reachedMs) : reachedMs
-  return local.next(Math.max(afterMs + newMs, resumesMs - 1)) - newMs
+
+  // After a backward jump, a fixed time must not match again in the repeated hour. The `- 1` makes the bound inclusive.
+  const resumeAtLocalMs = isFixedTime ? Math.max(jumpFromLocalMs, jumpToLocalMs) : jumpToLocalMs
+  return localPattern.next(Math.max(afterMs + newOffsetMs, resumeAtLocalMs - 1)) - newOffsetMs
 }

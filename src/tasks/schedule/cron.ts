@@ -1,4 +1,6 @@
-// Checks a cron pattern and its time zone, and gives equal patterns one timetable.
+// Validates a cron pattern and its time zone, and compiles them into a function that returns the next run time.
+// Both validating and searching are slow, and the tenants of an application tend to choose the same patterns. So equal
+// patterns share one compiled result, which also memoizes its latest searches.
 import { BoundedMap } from '../../core/bounded-map.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'
@@ -14,9 +16,9 @@ import { type CronSchedule, createNextTimeFn, type NextTimeFn, type Schedule, ty
 import { isTimezone } from './zones.js'
 
 const ZONE_RULE = 'must be a name such as Europe/Berlin or UTC'
-const SHARED_MAX = 1_000
-/** Schedules ask for the times after their last run and after the present. Their last runs can differ. */
-const GAPS_MAX = 8
+const CACHED_PATTERNS_MAX = 1_000
+/** Schedules that share a pattern search from different times: the present, and each one's last run. */
+const CACHED_SPANS_MAX = 8
 
 /** A checked pattern without its `CRON_TZ=` prefix. */
 export interface ParsedCron {
@@ -34,14 +36,14 @@ export interface CompiledCron extends ParsedCron {
   readonly likelyMistakes: readonly string[]
 }
 
-const shared = new BoundedMap<CompiledCron>(SHARED_MAX)
+const compiledCronCache = new BoundedMap<CompiledCron>(CACHED_PATTERNS_MAX)
 
-/** Like `parseCron`. Tenants tend to choose the same patterns, so equal ones share their checks and computed times. */
+/** Throws as `parseCron` does. */
 export function compileCron(when: string | CronSchedule): CompiledCron {
   const { pattern, timezone } = splitCron(when)
-  // A valid zone has no space, so the key is unambiguous.
+  // Checked before the lookup: a valid zone has no space, which makes the cache key unambiguous.
   checkTimezone(timezone)
-  return getOrInsert(shared, `${timezone} ${pattern}`, () => ({
+  return getOrInsert(compiledCronCache, `${timezone} ${pattern}`, () => ({
     pattern,
     timezone,
     next: createNextTimeFn(createCronTimetable(parseCron(when))),
@@ -69,28 +71,38 @@ export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
 
 /** Separates the pattern from the time zone, without the slow checks of either. */
 export function splitCron(when: string | CronSchedule): ParsedCron {
-  const given: CronSchedule = typeof when === 'string' ? { cron: when } : when
-  checkOptions(given, ['cron', 'timezone'])
-  if (typeof given.cron !== 'string') throw new InvalidArgumentError('cron', given.cron, 'must be a string')
-  const [, prefixed, pattern = ''] = /^(?:(?:CRON_)?TZ=(\S+)\s)?(.*)$/s.exec(given.cron.trim()) ?? []
+  const schedule: CronSchedule = typeof when === 'string' ? { cron: when } : when
+  checkOptions(schedule, ['cron', 'timezone'])
+  if (typeof schedule.cron !== 'string') throw new InvalidArgumentError('cron', schedule.cron, 'must be a string')
+
+  // The pattern may begin with its zone, as in `CRON_TZ=Europe/Berlin 0 3 * * *`.
+  const [, prefixZone, pattern = ''] = /^(?:(?:CRON_)?TZ=(\S+)\s)?(.*)$/s.exec(schedule.cron.trim()) ?? []
   // A database row without a time zone has null here.
-  const zone = given.timezone ?? prefixed ?? 'UTC'
-  const timezone = typeof zone === 'string' ? zone.trim() : zone
-  if (timezone === '') throw new InvalidArgumentError('timezone', zone, `${ZONE_RULE}. For no time zone, use null`)
-  if (prefixed !== undefined && prefixed !== timezone)
-    throw new InvalidArgumentError('timezone', timezone, `must match the pattern's CRON_TZ=${prefixed}`)
+  const untrimmedZone = schedule.timezone ?? prefixZone ?? 'UTC'
+  const timezone = typeof untrimmedZone === 'string' ? untrimmedZone.trim() : untrimmedZone
+  if (timezone === '')
+    throw new InvalidArgumentError('timezone', untrimmedZone, `${ZONE_RULE}. For no time zone, use null`)
+  if (prefixZone !== undefined && prefixZone !== timezone)
+    throw new InvalidArgumentError('timezone', timezone, `must match the pattern's CRON_TZ=${prefixZone}`)
+
   return { pattern: pattern.trim(), timezone }
 }
 
-/** Builds the timetable of a checked pattern. It keeps its latest results, each with the span in which it holds. */
+/**
+ * Builds a memoized `nextRun` for a valid pattern. If a search from 1:00 found 3:00, then 3:00 is also the result for
+ * every time in between, so each result is cached with that span.
+ */
 export function createCronTimetable({ pattern, timezone }: ParsedCron): Timetable & ParsedCron {
-  let gaps: { readonly fromMs: number; readonly nextMs: number }[] = []
+  let cachedSpans: { readonly fromMs: number; readonly nextMs: number }[] = []
   const nextRun = (after: Date): Date | null => {
     const afterMs = after.getTime()
-    const known = gaps.find(({ fromMs, nextMs }) => fromMs <= afterMs && afterMs < nextMs)
-    const nextMs = known?.nextMs ?? nextCronTime(pattern, timezone, afterMs)
-    if (known === undefined)
-      gaps = [{ fromMs: afterMs, nextMs }, ...gaps.filter((gap) => gap.nextMs !== nextMs)].slice(0, GAPS_MAX)
+    const cachedSpan = cachedSpans.find(({ fromMs, nextMs }) => fromMs <= afterMs && afterMs < nextMs)
+    const nextMs = cachedSpan?.nextMs ?? nextCronTime(pattern, timezone, afterMs)
+    if (cachedSpan === undefined)
+      cachedSpans = [{ fromMs: afterMs, nextMs }, ...cachedSpans.filter((span) => span.nextMs !== nextMs)].slice(
+        0,
+        CACHED_SPANS_MAX,
+      )
     return nextMs === Number.POSITIVE_INFINITY ? null : new Date(nextMs)
   }
   return { pattern, timezone, nextRun }

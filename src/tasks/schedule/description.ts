@@ -1,4 +1,5 @@
-// Describes a schedule for its stored record, so that the page and the command can show it.
+// Describes a schedule as text, such as `0 3 * * *` or `every 5 min`. The text is stored with the job's progress, so
+// that the web UI and the CLI can show it.
 import { truncateForStorage } from '../health/stored-text.js'
 import { type CronerInstance, isCron, type ParsedCron, splitCron } from './cron.js'
 import type { ProgressRecord } from './progress.js'
@@ -7,11 +8,12 @@ import type { Schedule } from './times.js'
 export type ScheduleDescription = Pick<ProgressRecord, 'pattern' | 'timezone'>
 
 const TEXT_BYTES_MAX = 120
-const UNITS = { d: 86_400_000, h: 3_600_000, min: 60_000, s: 1_000, ms: 1 }
+const MS_PER_UNIT = { d: 86_400_000, h: 3_600_000, min: 60_000, s: 1_000, ms: 1 }
 
-/** `when` must be valid. The result is empty for an application's own timetable. */
+/** `when` must be valid. The result is empty for a custom object that only has `nextRun`. */
 export function describeSchedule(when: Schedule): ScheduleDescription {
   if (typeof when === 'number') return describeInterval(when, 0)
+
   const cron: CronerInstance & Partial<ParsedCron> = isCron(when) ? splitCron(when) : when
   const { pattern = cron.getPattern?.(), timezone = cron.options?.timezone } = cron
   return {
@@ -20,8 +22,9 @@ export function describeSchedule(when: Schedule): ScheduleDescription {
   }
 }
 
+/** Uses the largest unit that divides the interval evenly: 90,000 ms is `every 90 s`. */
 export function describeInterval(everyMs: number, startMs: number): ScheduleDescription {
-  const [unit, ms] = Object.entries(UNITS).find(([, unitMs]) => everyMs % unitMs === 0) ?? ['ms', 1]
-  const from = startMs === 0 ? '' : ` from ${new Date(startMs).toISOString()}`
-  return { pattern: `every ${everyMs / ms} ${unit}${from}` }
+  const [unit, msPerUnit] = Object.entries(MS_PER_UNIT).find(([, unitMs]) => everyMs % unitMs === 0) ?? ['ms', 1]
+  const startSuffix = startMs === 0 ? '' : ` from ${new Date(startMs).toISOString()}`
+  return { pattern: `every ${everyMs / msPerUnit} ${unit}${startSuffix}` }
 }

@@ -1,4 +1,8 @@
-// The past runs of a job, which `<name>#last` keeps beside the latest run, as pure functions.
+// Pure functions for the run history of a scheduled job: adding a run, trimming the history to fit the job's stored
+// progress record, and converting it for status reports.
+//
+// Lists of runs are newest first. A run's `time` is its scheduled time, so retries and restarts appear as several
+// entries with the same `time`. `requested` marks a manual run, which may backfill an earlier time.
 import { findUnresolvedRuns } from '../health/attempts.js'
 import type { RunStatus } from '../health/status.js'
 import {
@@ -13,53 +17,65 @@ import type { ControlRecord } from './control.js'
 import type { ScheduleDescription } from './description.js'
 import type { PastRun, ProgressRecord, RunHistory } from './progress.js'
 
-/** The past, including the latest run. */
+/** Adds the latest run, which is stored separately, to the history and its counters. */
 export function historyWithLatestRun({
   past = { runs: [], failures: 0 },
   run,
 }: Pick<ProgressRecord, 'past' | 'run'>): RunHistory {
   if (run === undefined) return past
-  const { token: _, kept: __, nextAttemptAt: ___, ...entry } = run
-  const runs = [{ ...entry, holder: truncateForStorage(String(run.holder), HOLDER_BYTES_MAX) }, ...past.runs]
+
+  const { token: _, kept: __, nextAttemptAt: ___, ...pastRun } = run
+  const runs = [{ ...pastRun, holder: truncateForStorage(String(run.holder), HOLDER_BYTES_MAX) }, ...past.runs]
+
   if (run.outcome === 'ok') {
-    const failures = run.requested ? Math.min(past.failures, failuresAfter(run.time, runs)) : 0
+    // A success resets the failure count, except that a manual rerun of an old time does not clear newer failures.
+    const failures = run.requested ? Math.min(past.failures, countFailuresAfter(run.time, runs)) : 0
     return { runs, okAt: run.startedAt + (run.durationMs ?? 0), failures }
   }
   if (isShutdown(run)) return { ...past, runs, shutdowns: (past.shutdowns ?? 0) + 1 }
+
+  // All attempts at one run count as a single failure.
   const isNewFailure = run.outcome !== undefined && (run.attempt === undefined || past.failures === 0)
   return { ...past, runs, failures: past.failures + Number(isNewFailure) }
 }
 
 const isShutdown = ({ outcome, shutdown }: PastRun): boolean => outcome === 'interrupted' && shutdown === true
 
-/** How many scheduled times after `time` are still failed. */
-const failuresAfter = (time: number, runs: readonly PastRun[]): number =>
+/** Counts the runs scheduled after `time` that failed and have not succeeded since. */
+const countFailuresAfter = (time: number, runs: readonly PastRun[]): number =>
   findUnresolvedRuns(runs.map(toRunStatus)).filter(({ scheduledMs }) => scheduledMs > time).length
 
 /** The value to store: `progress` with this process's description, and with as many past runs as fit. */
 export function encodeProgress(progress: ProgressRecord, description: ScheduleDescription): ProgressRecord {
   const { past, pattern: _, timezone: __, ...rest } = progress
   if (past === undefined) return { ...rest, ...description }
-  return buildRecordThatFits(byImportance(past.runs, progress.run).slice(0, HISTORY_ENTRIES_MAX - 1), (kept) => {
-    const runs = past.runs.filter((run) => kept.includes(run))
-    return { ...rest, ...description, past: { ...past, runs } }
-  })
+
+  return buildRecordThatFits(
+    sortByImportance(past.runs, progress.run).slice(0, HISTORY_ENTRIES_MAX - 1),
+    (keptRuns) => {
+      const runs = past.runs.filter((run) => keptRuns.includes(run))
+      return { ...rest, ...description, past: { ...past, runs } }
+    },
+  )
 }
 
 /**
- * Orders past runs for a full history, which drops the last ones: first the earlier attempts of a repeated time, then
- * the oldest runs. Requested runs never push out the latest scheduled time, whose failure must stay visible. A run
- * that makes up for an earlier time is dropped before the failures of later times.
+ * Sorts past runs by rank, and newest first within each rank. A full history drops runs from the end.
+ *
+ * 0. The latest scheduled time, if `currentRun` is manual. Manual runs must not push its failure out of view.
+ * 1. Failures that were followed by a backfill of an earlier time, so that the backfill is dropped before them.
+ * 2. All other runs.
+ * 3. Runs that were superseded by a later start for the same time.
  */
-function byImportance(runs: readonly PastRun[], current: PastRun | undefined): PastRun[] {
+function sortByImportance(runs: readonly PastRun[], currentRun: PastRun | undefined): PastRun[] {
   const latestTime = Math.max(...runs.map(({ time }) => time))
-  const all = current === undefined ? runs : [current, ...runs]
+  const allRuns = currentRun === undefined ? runs : [currentRun, ...runs]
   const rankOf = (run: PastRun): number => {
-    const startedLater = all.slice(0, all.indexOf(run))
+    const startedLater = allRuns.slice(0, allRuns.indexOf(run))
     if (startedLater.some(({ time }) => time === run.time)) return 3
-    if (current?.requested && run.time === latestTime) return 0
-    const precedesCatchUp = startedLater.some(({ time }) => time < run.time)
-    return run.outcome !== 'ok' && precedesCatchUp ? 1 : 2
+    if (currentRun?.requested && run.time === latestTime) return 0
+    const precedesBackfill = startedLater.some(({ time }) => time < run.time)
+    return run.outcome !== 'ok' && precedesBackfill ? 1 : 2
   }
   return [...runs].sort((a, b) => rankOf(a) - rankOf(b))
 }
@@ -79,11 +95,12 @@ export const toRunStatus = (run: PastRun): RunStatus & { readonly isRetry: boole
 
 /** The time of the latest run that ended without success, and that no later run has completed or is repeating. */
 export function findRetryableTime(runs: readonly RunStatus[]): number | undefined {
-  const newestFor = (time: number) => runs.find(({ scheduledMs }) => scheduledMs === time)?.outcome
-  const run = runs.find(({ outcome, scheduledMs }) => outcome !== 'running' && newestFor(scheduledMs) !== 'ok')
-  return run && newestFor(run.scheduledMs) !== 'running' ? run.scheduledMs : undefined
+  const latestOutcomeFor = (time: number) => runs.find(({ scheduledMs }) => scheduledMs === time)?.outcome
+  const run = runs.find(({ outcome, scheduledMs }) => outcome !== 'running' && latestOutcomeFor(scheduledMs) !== 'ok')
+  return run && latestOutcomeFor(run.scheduledMs) !== 'running' ? run.scheduledMs : undefined
 }
 
+/** Returns three timestamps: when the pending request was made, the run it retries, and the run a retry would pick. */
 export const buildManualRunStatus = (
   { requestedAt, retriedAt, repeatedAt }: ControlRecord,
   runs: readonly RunStatus[],

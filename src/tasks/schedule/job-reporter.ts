@@ -1,4 +1,6 @@
-// The events and warnings of one scheduled job.
+// A scheduled job runs in the background, so it has no caller to throw to when a run is skipped, interrupted or
+// abandoned. `JobReporter` builds two forms of each such problem: an event for the application's listener, and a
+// warning with advice, which is printed if there is no listener. `time` is always a run's scheduled time.
 import type { ClientContext } from '../../client/context.js'
 import { describeDuration } from '../../core/durations.js'
 import type { EventDispatcher, InterruptReason, SkipReason } from '../../core/events.js'
@@ -15,7 +17,7 @@ export const REPEAT_CAUTION = 'A fence does not stop a repeat, so the work must 
 
 type Explanation = readonly [why: string, nextStep: string]
 
-/** Events report `no-permit` as `too-late`. */
+/** `no-permit` means that the run waited too long for a concurrency slot. Events report it as `too-late`. */
 export type SkipCause = SkipReason | 'no-permit'
 
 export const SKIP_REASONS: Record<SkipCause, Explanation> = {
@@ -41,27 +43,27 @@ export class JobReporter {
   readonly #events: EventDispatcher
   readonly #prefix: string
   readonly #key: string
-  readonly #name: string
+  readonly #quotedName: string
+  /** The id of the job's row, if `scheduleEach` created the job. */
   readonly #entryId: string | undefined
-  /** Skipped times up to this one have been reported. */
-  #reportedUntil = Number.NEGATIVE_INFINITY
+  #skipsReportedUntilMs = Number.NEGATIVE_INFINITY
 
   constructor({ events, prefix }: ClientContext, key: string, entryId?: string) {
     this.#entryId = entryId
     this.#prefix = prefix
     this.#events = events
     this.#key = key
-    this.#name = JSON.stringify(key)
+    this.#quotedName = JSON.stringify(key)
   }
 
-  /** The command that runs `time`, in backquotes, or where to find it. */
-  #commandFor(time: number): string {
+  /** The CLI command that starts the run for `time`, in backquotes, or a hint on where to find that command. */
+  #rerunCommand(time: number): string {
     return loggedRerunCommand(this.#prefix + this.#key, time, '`')
   }
 
-  /** Advises to repeat the run for `time`, which may have had its effect. The text continues a sentence. */
+  /** Advice to repeat a run that may already have had its effect. The text continues the caller's sentence. */
   repeatAdvice(time: number): string {
-    return `repeat the run with ${this.#commandFor(time)}. ${REPEAT_CAUTION}`
+    return `repeat the run with ${this.#rerunCommand(time)}. ${REPEAT_CAUTION}`
   }
 
   runEventFields(time: number): RunEventFields {
@@ -70,8 +72,8 @@ export class JobReporter {
 
   /** Reports the scheduled times in (afterMs, untilMs] that have not been reported yet. */
   reportSkippedBetween(next: NextTimeFn, afterMs: number, untilMs: number, because: SkipCause): void {
-    const times = timesBetween(next, Math.max(afterMs, this.#reportedUntil), untilMs, SKIP_EVENTS_MAX)
-    this.#reportedUntil = untilMs
+    const times = timesBetween(next, Math.max(afterMs, this.#skipsReportedUntilMs), untilMs, SKIP_EVENTS_MAX)
+    this.#skipsReportedUntilMs = untilMs
     for (const time of times) this.reportSkipped(time, because)
   }
 
@@ -79,26 +81,29 @@ export class JobReporter {
     const key = this.#key
     const because = cause === 'no-permit' ? 'too-late' : cause
     if (cause === 'no-permit') telemetry.observer?.skippedForPermit?.(key)
+
     const [why, remedy] = SKIP_REASONS[cause]
-    const nextStep = `${remedy}. To start the skipped run now, use ${this.#commandFor(time)}`
+    const nextStep = `${remedy}. To start the skipped run now, use ${this.#rerunCommand(time)}`
     this.#events.report(
       { type: 'run-skipped', key, scheduledFor: new Date(time), because },
-      { code: 'HOLDFAST_RUN_SKIPPED', key, summary: `${this.#run(time)} was skipped: ${why}`, nextStep },
+      { code: 'HOLDFAST_RUN_SKIPPED', key, summary: `${this.#describeRun(time)} was skipped: ${why}`, nextStep },
     )
   }
 
   reportInterrupted(time: number, holder: string, because: InterruptReason, restart: RestartPrediction): void {
     const key = this.#key
     const [why, remedy] = INTERRUPT_REASONS[because]
+
     // The process has not read the records during its run, so it cannot rule out a pause or a takeover.
     const orRestarted = because === 'lease-ended' ? ' or another process has already restarted it' : ''
-    const outlooks: Record<RestartPrediction, string> = {
+    const restartAdvice: Record<RestartPrediction, string> = {
       yes: `will start again in a process with this schedule, unless the schedule is paused${orRestarted}. ${REPEAT_CAUTION}`,
       no: `will not start again by itself. If its work is incomplete, ${this.repeatAdvice(time)}`,
       elsewhere: `starts again only if another process still has restartInterrupted. Otherwise, ${this.repeatAdvice(time)}`,
     }
-    const nextStep = `${remedy}. The run ${outlooks[restart]}`
-    const summary = `${this.#run(time)} was interrupted on ${holder}: ${why}`
+
+    const nextStep = `${remedy}. The run ${restartAdvice[restart]}`
+    const summary = `${this.#describeRun(time)} was interrupted on ${holder}: ${why}`
     this.#events.report(
       { type: 'run-interrupted', key, ...this.runEventFields(time), holder, because },
       { code: 'HOLDFAST_RUN_INTERRUPTED', key, summary, nextStep },
@@ -106,7 +111,7 @@ export class JobReporter {
   }
 
   reportGivenUp({ run: { time, starts }, because }: GiveUpDecision): void {
-    this.#givenUp(
+    this.#emitGivenUp(
       time,
       starts,
       because === 'too-old' ? 'it is too old to restart' : `it was interrupted ${starts} times`,
@@ -116,7 +121,7 @@ export class JobReporter {
   /** The planned attempt of `run` will not start. The event's `starts` is then the number of attempts so far. */
   reportAttemptDropped({ time, attempt = 1 }: RunRecord, because: 'next-time' | 'other-run'): void {
     const why = because === 'next-time' ? 'the next scheduled time came' : 'a run for another time started'
-    this.#givenUp(time, attempt, `${why} before attempt ${attempt + 1}`)
+    this.#emitGivenUp(time, attempt, `${why} before attempt ${attempt + 1}`)
   }
 
   reportRetryPolicyFailure(time: number, cause: unknown): void {
@@ -125,21 +130,21 @@ export class JobReporter {
       {
         code: 'HOLDFAST_SCHEDULE_MISCONFIGURED',
         key: this.#key,
-        summary: `${this.#run(time)} gets no further attempt, because its retryFailed policy failed`,
+        summary: `${this.#describeRun(time)} gets no further attempt, because its retryFailed policy failed`,
         cause,
         nextStep: 'Correct the policy',
       },
     )
   }
 
-  #givenUp(time: number, starts: number, why: string): void {
+  #emitGivenUp(time: number, starts: number, why: string): void {
     const key = this.#key
     this.#events.report(
       { type: 'run-given-up', key, ...this.runEventFields(time), starts },
       {
         code: 'HOLDFAST_RUN_GIVEN_UP',
         key,
-        summary: `${this.#run(time)} was abandoned: ${why}`,
+        summary: `${this.#describeRun(time)} was abandoned: ${why}`,
         nextStep: `If the next run does not make up for it, ${this.repeatAdvice(time)}`,
       },
     )
@@ -147,24 +152,30 @@ export class JobReporter {
 
   /** This machine is ahead of the store by `skewMs`. */
   reportClockSkew(skewMs: number): void {
-    const side = `${describeDuration(Math.abs(skewMs))} ${skewMs > 0 ? 'ahead of' : 'behind'}`
-    this.#skew(skewMs, `this machine's clock is ${side} the store's, so ${this.#name} runs by the store's clock`)
+    const skewText = `${describeDuration(Math.abs(skewMs))} ${skewMs > 0 ? 'ahead of' : 'behind'}`
+    this.#emitClockSkew(
+      skewMs,
+      `this machine's clock is ${skewText} the store's, so ${this.#quotedName} runs by the store's clock`,
+    )
   }
 
   reportFutureProgress(aheadMs: number): void {
-    this.#skew(-aheadMs, `the last run of ${this.#name} is recorded ${describeDuration(aheadMs)} in the future`)
+    this.#emitClockSkew(
+      -aheadMs,
+      `the last run of ${this.#quotedName} is recorded ${describeDuration(aheadMs)} in the future`,
+    )
   }
 
-  /** An entry of `scheduleEach` that is not started. */
+  /** A row in the list of `scheduleEach` is invalid, so it gets no schedule. */
   reportInvalidEntry(problem: string): void {
-    this.#misconfigured(problem, `the entry ${this.#name} does not run`, 'Correct it in the list')
+    this.#emitMisconfigured(problem, `the entry ${this.#quotedName} does not run`, 'Correct it in the list')
   }
 
   reportMisconfigured(problem: string, nextStep = 'Correct the schedule'): void {
-    this.#misconfigured(problem, `the schedule ${this.#name} may not run as intended`, nextStep)
+    this.#emitMisconfigured(problem, `the schedule ${this.#quotedName} may not run as intended`, nextStep)
   }
 
-  #misconfigured(problem: string, consequence: string, nextStep: string): void {
+  #emitMisconfigured(problem: string, consequence: string, nextStep: string): void {
     const key = this.#key
     this.#events.report(
       { type: 'schedule-misconfigured', key, problem },
@@ -177,7 +188,7 @@ export class JobReporter {
     )
   }
 
-  #skew(skewMs: number, summary: string): void {
+  #emitClockSkew(skewMs: number, summary: string): void {
     const key = this.#key
     this.#events.report(
       { type: 'clock-skew', key, skewMs },
@@ -185,7 +196,7 @@ export class JobReporter {
     )
   }
 
-  #run(time: number): string {
-    return `the run of ${this.#name} for ${new Date(time).toISOString()}`
+  #describeRun(time: number): string {
+    return `the run of ${this.#quotedName} for ${new Date(time).toISOString()}`
   }
 }

@@ -1,4 +1,10 @@
-// The runs of one job in one process: each records its start, calls the job's function, and records its end.
+// Executes the runs of one scheduled job in this process. The caller has chosen the run and holds the job's lease.
+//
+// 1. Write the start to the job's progress record. This compare-and-swap keeps two processes from starting one run.
+// 2. Call the job's function. Scheduled times that pass meanwhile are normally skipped.
+// 3. Write the outcome and any planned retry. If that fails, the outcome is kept for `flushUnrecordedRun`.
+//
+// `run.time` is the scheduled time, and `run.requested` marks a manual run, which an operator has asked for.
 import type { LeaseHandle } from '../../client/lease-handle.js'
 import { LeaseLostError, StoreError } from '../../core/errors.js'
 import { summarizeError } from '../health/stored-text.js'
@@ -23,12 +29,11 @@ import {
 } from './run-progress.js'
 import { latestTimeBetween } from './times.js'
 
-/** What a call of the job's function has led to. */
 interface WorkResult extends Pick<RunEnding, 'durationMs' | 'passed'>, ClassifiedOutcome {
   readonly failure: WorkFailure | undefined
 }
 
-/** The leases under which a run starts. `permit` is set for an entry of a set with a limit. */
+/** The job's lease and, for `scheduleEach` with a `limit`, a slot in its semaphore. */
 export interface RunLeases {
   readonly lease: LeaseHandle
   readonly permit?: Permit | undefined
@@ -39,14 +44,14 @@ export class JobRunner {
   startedCount = 0
   /** The failures of this process's own runs. A series of attempts counts once. */
   failuresInARow = 0
-  /** When the job's function last ended, on the client's timeline. */
+  /** When the job's function last ended, by the client's monotonic clock. */
   lastEndedAtMs = Number.NEGATIVE_INFINITY
   readonly #host: TaskHost
   readonly #task: BackgroundTask
   readonly #job: Job
   readonly #records: JobRecords
   /** The progress after the latest run, until it is stored. */
-  #unrecorded: ProgressRecord | undefined
+  #unrecordedProgress: ProgressRecord | undefined
 
   constructor(host: TaskHost, task: BackgroundTask, job: Job, records: JobRecords) {
     this.#host = host
@@ -56,126 +61,152 @@ export class JobRunner {
   }
 
   get hasUnrecordedRun(): boolean {
-    return this.#unrecorded !== undefined
+    return this.#unrecordedProgress !== undefined
   }
 
   /** Stores the end of a run after an outage, unless a later run has started. Returns false after a competing write. */
   async flushUnrecordedRun(rules: SchedulingRules): Promise<boolean> {
-    const ended = this.#unrecorded
-    if (ended === undefined) return true
-    const stored = await this.#records.read(rules)
-    if (mayRecordLateOutcome(stored.progress, ended) && !(await this.#records.write(undefined, ended, stored)))
+    const endProgress = this.#unrecordedProgress
+    if (endProgress === undefined) return true
+
+    const snapshot = await this.#records.read(rules)
+    if (
+      mayRecordLateOutcome(snapshot.progress, endProgress) &&
+      !(await this.#records.write(undefined, endProgress, snapshot))
+    )
       return false
-    this.#unrecorded = undefined
+
+    this.#unrecordedProgress = undefined
     return true
   }
 
-  /** Records the start, runs the job, and records the end. The result is that of the check. */
+  /** Returns `check-again` if the run did not start, or if more work may be due immediately. */
   async executeRun(
-    holding: RunLeases,
-    { is, run }: RunDecision,
-    before: JobSnapshot,
+    leases: RunLeases,
+    { is: decisionKind, run }: RunDecision,
+    snapshot: JobSnapshot,
     rules: SchedulingRules,
-    missedBecause: SkipCause,
+    skipCause: SkipCause,
   ): Promise<'settled' | 'check-again'> {
-    const { lease, permit } = holding
-    const { restartInterrupted, finishOnShutdown, reporter: reports, scheduleClock: calendar } = this.#job
+    const { lease, permit } = leases
+    const { restartInterrupted, finishOnShutdown, reporter, scheduleClock } = this.#job
     const { holder } = this.#host.context
     const start: RunStart = {
       run,
-      previousProgress: before.progress,
-      startedAt: calendar.now(),
+      previousProgress: snapshot.progress,
+      startedAt: scheduleClock.now(),
       holder,
       token: lease.token,
     }
-    const isFirstStart = is === 'start'
+    const isFirstStart = decisionKind === 'start'
     this.#task.finishOnShutdownLease = finishOnShutdown && !this.#task.stopped ? lease : undefined
 
-    const started = await this.#recordStart(lease, start, before, rules)
-    if (started === undefined) return 'check-again'
+    const startSnapshot = await this.#recordStart(lease, start, snapshot, rules)
+    if (startSnapshot === undefined) return 'check-again'
+
     if (run.requested && isFirstStart) {
       // The request is removed after the start is recorded, so that a crash cannot lose it unnoticed.
       if (!(await this.#records.removeRunRequest(lease, run.time))) return 'check-again'
     } else if (await this.#records.isPaused()) {
-      // The pause came after the decision to run, so the start is taken back.
-      await this.#records.write(lease, before.progress, started)
+      // The job was paused after the decision to run, so roll back the recorded start.
+      await this.#records.write(lease, snapshot.progress, startSnapshot)
       return 'check-again'
     }
     if (!lease.held || permit?.isLost) {
-      this.#reportLost(start, rules)
+      this.#reportLostStart(start, rules)
       return 'check-again'
     }
-    if (!run.requested && isFirstStart)
-      reports.reportSkippedBetween(rules.next, handledUntilMs(before.progress, rules), run.time - 1, missedBecause)
-    const previous = before.progress.run
-    if (previous?.nextAttemptAt !== undefined && previous.time !== run.time)
-      reports.reportAttemptDropped(previous, run.requested ? 'other-run' : 'next-time')
 
-    const { outcome } = await this.#runToEnd(holding, start, started, withFallback(rules, started.progress))
+    // Report what this run supersedes: earlier runs that were missed, and a planned retry of another run.
+    if (!run.requested && isFirstStart)
+      reporter.reportSkippedBetween(rules.next, handledUntilMs(snapshot.progress, rules), run.time - 1, skipCause)
+    const previousRun = snapshot.progress.run
+    if (previousRun?.nextAttemptAt !== undefined && previousRun.time !== run.time)
+      reporter.reportAttemptDropped(previousRun, run.requested ? 'other-run' : 'next-time')
+
+    const { outcome } = await this.#runToEnd(
+      leases,
+      start,
+      startSnapshot,
+      withNextTimeFallback(rules, startSnapshot.progress),
+    )
     const needsRestart = restartInterrupted && outcome === 'interrupted'
     // Another run may be due after a restart or a further attempt, and if an operator has requested a run.
-    const mayHaveMore = needsRestart || !isFirstStart || before.control.requestedAt !== undefined
-    return mayHaveMore || this.hasUnrecordedRun || lease.signal.aborted ? 'check-again' : 'settled'
+    const mayHaveMoreWork = needsRestart || !isFirstStart || snapshot.control.requestedAt !== undefined
+    return mayHaveMoreWork || this.hasUnrecordedRun || lease.signal.aborted ? 'check-again' : 'settled'
   }
 
-  /** Returns undefined if another process has written since `before`. */
+  /** Returns undefined if another process has written since `snapshot`. */
   async #recordStart(
     lease: LeaseHandle,
     start: RunStart,
-    before: JobSnapshot,
+    snapshot: JobSnapshot,
     rules: SchedulingRules,
   ): Promise<JobSnapshot | undefined> {
     try {
-      return await this.#records.write(lease, progressAtStart(start, rules), before)
+      return await this.#records.write(lease, progressAtStart(start, rules), snapshot)
     } catch (error) {
-      if (error instanceof StoreError && error.outcome === 'unknown') this.#reportLost(start, rules)
+      if (error instanceof StoreError && error.outcome === 'unknown') this.#reportLostStart(start, rules)
       throw error
     }
   }
 
   /** Reports a scheduled time whose start may be recorded, although the job's function is never called for it. */
-  #reportLost({ run, previousProgress: before }: RunStart, rules: SchedulingRules): void {
+  #reportLostStart({ run, previousProgress }: RunStart, rules: SchedulingRules): void {
     if (rules.restartInterrupted || run.requested) return
-    this.#job.reporter.reportSkippedBetween(rules.next, handledUntilMs(before, rules), run.time, 'store-failed')
+    this.#job.reporter.reportSkippedBetween(
+      rules.next,
+      handledUntilMs(previousProgress, rules),
+      run.time,
+      'store-failed',
+    )
   }
 
-  /** Runs the job, and records its mark and its end. */
+  /** Calls the job's function, then records and reports the outcome. `markDone()` records a success in advance. */
   async #runToEnd(
     { lease, permit }: RunLeases,
     start: RunStart,
-    started: JobSnapshot,
+    startSnapshot: JobSnapshot,
     rules: SchedulingRules,
   ): Promise<RunEnding> {
-    const { run, previousProgress: before } = start
-    let marked: Promise<JobSnapshot | undefined> | undefined
-    const storeMark = (durationMs: number): void => {
-      marked ??= this.#records
-        .write(lease, progressAtMarkDone(start, durationMs, rules), started)
+    const { run, previousProgress } = start
+    let markDoneWrite: Promise<JobSnapshot | undefined> | undefined
+    const recordMarkDone = (durationMs: number): void => {
+      markDoneWrite ??= this.#records
+        .write(lease, progressAtMarkDone(start, durationMs, rules), startSnapshot)
         .catch(() => undefined)
     }
-    const result = await this.#work(
+    const result = await this.#callJobFunction(
       lease,
       run,
-      Math.max(started.progress.last, handledUntilMs(before, rules)),
-      storeMark,
+      Math.max(startSnapshot.progress.last, handledUntilMs(previousProgress, rules)),
+      recordMarkDone,
     )
-    // The limit counts working runs, so the next run need not wait for this run's record.
+    // The concurrency limit covers only the job's function, so the permit need not wait for the outcome to be written.
     permit?.passOn()
+
     const isShutdown = result.outcome === 'interrupted' && this.#task.stopped && lease.held
-    const ending: RunEnding = { ...result, isShutdown, error: this.#errorOf(lease, result, isShutdown) }
-    const ended = progressAtEnd(start, ending, rules)
-    // A requested run can start during a pause. `ended.next` can then be a past time, which the pause skips.
-    const nextMs = started.control.pausedAt === undefined ? ended.next : rules.next(start.startedAt)
-    const plan = result.mayBeRetried
-      ? planNextAttempt(this.#host, this.#job, start, result.failure?.cause, nextMs)
+    const ending: RunEnding = { ...result, isShutdown, error: this.#describeFailure(lease, result, isShutdown) }
+    const endProgress = progressAtEnd(start, ending, rules)
+    // A manual run can start during a pause. `endProgress.next` can then be a past time, which the pause skips.
+    const nextRunAtMs = startSnapshot.control.pausedAt === undefined ? endProgress.next : rules.next(start.startedAt)
+    const nextAttempt = result.mayBeRetried
+      ? planNextAttempt(this.#host, this.#job, start, result.failure?.cause, nextRunAtMs)
       : undefined
-    const writing = this.#recordEnd(lease, withNextAttempt(ended, plan?.atMs), started, marked)
-    // The report does not wait for the store, which may be down. A listener that requests a retry does.
+
+    const outcomeWrite = this.#recordEnd(
+      lease,
+      withNextAttempt(endProgress, nextAttempt?.atMs),
+      startSnapshot,
+      markDoneWrite,
+    )
+    // Report without waiting for the store, which may be down. If an event listener requests a retry, that request
+    // waits for the write through `outcomeWrites`.
     const { outcomeWrites } = this.#host
-    outcomeWrites.set(this.#job.name, writing)
-    if (result.failure !== undefined) this.#reportFailure(run, ending, result.failure, plan)
-    if (ending.outcome === 'interrupted') this.#reportInterrupted(start, ending, ended, rules)
-    await writing.finally(() => outcomeWrites.delete(this.#job.name))
+    outcomeWrites.set(this.#job.name, outcomeWrite)
+    if (result.failure !== undefined) this.#reportFailure(run, ending, result.failure, nextAttempt)
+    if (ending.outcome === 'interrupted') this.#reportInterrupted(start, ending, endProgress, rules)
+    await outcomeWrite.finally(() => outcomeWrites.delete(this.#job.name))
     return ending
   }
 
@@ -183,17 +214,18 @@ export class JobRunner {
     run: PendingRun,
     { outcome }: RunEnding,
     { cause }: WorkFailure,
-    plan: PlannedAttempt | undefined,
+    nextAttempt: PlannedAttempt | undefined,
   ): void {
-    const { reporter: reports } = this.#job
+    const { reporter } = this.#job
     const report = (retryInMs: number | undefined, nextStep?: string): void =>
-      this.#task.reportWorkFailure(cause, retryInMs, nextStep, reports.runEventFields(run.time))
-    if (plan !== undefined) {
+      this.#task.reportWorkFailure(cause, retryInMs, nextStep, reporter.runEventFields(run.time))
+
+    if (nextAttempt !== undefined) {
       // A repeated warning is printed up to a minute later, so it gives a time and no delay.
-      const planned = `Attempt ${(run.attempt ?? 1) + 1} is planned for ${new Date(plan.atMs).toJSON()}`
-      report(plan.delayMs, `${planned}. Fix the cause if it lasts`)
+      const attemptText = `Attempt ${(run.attempt ?? 1) + 1} is planned for ${new Date(nextAttempt.atMs).toJSON()}`
+      report(nextAttempt.delayMs, `${attemptText}. Fix the cause if it lasts`)
     } else if (outcome === 'interrupted') report(0)
-    else report(undefined, `You can ${reports.repeatAdvice(run.time)}. Fix the cause first`)
+    else report(undefined, `You can ${reporter.repeatAdvice(run.time)}. Fix the cause first`)
   }
 
   #reportInterrupted(
@@ -202,81 +234,91 @@ export class JobRunner {
     progress: ProgressRecord,
     rules: SchedulingRules,
   ): void {
-    const { reporter: reports, scheduleClock: calendar, entry } = this.#job
-    const restart = entry?.isRemoved ? 'no' : predictRestart(run.time, { progress, rules, nowMs: calendar.now() })
-    reports.reportInterrupted(run.time, holder, isShutdown ? 'shutdown' : 'lease-ended', restart)
+    const { reporter, scheduleClock, entry } = this.#job
+    const restart = entry?.isRemoved ? 'no' : predictRestart(run.time, { progress, rules, nowMs: scheduleClock.now() })
+    reporter.reportInterrupted(run.time, holder, isShutdown ? 'shutdown' : 'lease-ended', restart)
   }
 
   /** This write is safe even if the lease is lost, because it fails if another process has written in the meantime. */
   async #recordEnd(
     lease: LeaseHandle,
-    ended: ProgressRecord,
-    started: JobSnapshot,
-    marked: Promise<JobSnapshot | undefined> | undefined,
+    endProgress: ProgressRecord,
+    startSnapshot: JobSnapshot,
+    markDoneWrite: Promise<JobSnapshot | undefined> | undefined,
   ): Promise<void> {
-    this.#unrecorded = ended
-    const written = await this.#records.write(lease, ended, (await marked) ?? started)
-    if (written !== undefined) this.#unrecorded = undefined
+    this.#unrecordedProgress = endProgress
+    const written = await this.#records.write(lease, endProgress, (await markDoneWrite) ?? startSnapshot)
+    if (written !== undefined) this.#unrecordedProgress = undefined
   }
 
-  /** Calls the job's function. Scheduled times that pass while it runs are skipped, unless they wait for it. */
-  async #work(
+  /** While the function runs, reports each scheduled time that passes as skipped, unless the run defers those times. */
+  async #callJobFunction(
     lease: LeaseHandle,
     run: PendingRun,
     afterMs: number,
-    storeMark: (durationMs: number) => void,
+    recordMarkDone: (durationMs: number) => void,
   ): Promise<WorkResult> {
-    const { next, reporter: reports, restartInterrupted, scheduleClock: calendar, work, entry } = this.#job
+    const { next, reporter, restartInterrupted, scheduleClock, work, entry } = this.#job
     const { timeline } = this.#host.context
-    const fromMs = Math.max(afterMs, calendar.now())
-    const startedMs = timeline.now()
-    let passed: number | undefined
-    // After an edit or a removal, the times of `next` are not scheduled any more.
-    const skipsTimes = (): boolean =>
+    const fromMs = Math.max(afterMs, scheduleClock.now())
+    const startedAtMs = timeline.now()
+
+    let lastSkippedTime: number | undefined
+    // Once a `scheduleEach` entry has been edited or removed, the times of `next` are no longer scheduled.
+    const shouldSkipTimes = (): boolean =>
       lease.held && !defersScheduledRuns(run) && !entry?.pendingEdit && !entry?.isRemoved
     const skipPassedTimes = (): void => {
-      if (!skipsTimes()) return
-      passed = latestTimeBetween(next, passed ?? fromMs, calendar.now()) ?? passed
-      if (passed !== undefined) reports.reportSkippedBetween(next, afterMs, passed, 'still-running')
+      if (!shouldSkipTimes()) return
+      lastSkippedTime = latestTimeBetween(next, lastSkippedTime ?? fromMs, scheduleClock.now()) ?? lastSkippedTime
+      if (lastSkippedTime !== undefined) reporter.reportSkippedBetween(next, afterMs, lastSkippedTime, 'still-running')
     }
-    const ended = new AbortController()
-    const watchTimes = async (): Promise<void> => {
-      while (!ended.signal.aborted && skipsTimes()) {
-        await sleepUntil(this.#host.context, this.#job, next(passed ?? fromMs), ended.signal)
-        if (!ended.signal.aborted) skipPassedTimes()
+
+    const workEnded = new AbortController()
+    const skipTimesUntilWorkEnds = async (): Promise<void> => {
+      while (!workEnded.signal.aborted && shouldSkipTimes()) {
+        await sleepUntil(this.#host.context, this.#job, next(lastSkippedTime ?? fromMs), workEnded.signal)
+        if (!workEnded.signal.aborted) skipPassedTimes()
       }
     }
     // If the schedule's `nextRun` throws here, the error can be ignored: `nextRun` is called again after the run, and
     // its error is reported then.
-    watchTimes().catch(() => {})
+    skipTimesUntilWorkEnds().catch(() => {})
 
     this.startedCount++
     let isDone = false
     const markDone = (): void => {
       isDone = true
-      if (!ended.signal.aborted) storeMark(Math.round(timeline.now() - startedMs))
+      if (!workEnded.signal.aborted) recordMarkDone(Math.round(timeline.now() - startedAtMs))
     }
-    const current = Object.assign(lease, { scheduledFor: new Date(run.time), attempt: run.attempt ?? 1, markDone })
-    const failure = await this.#task.runWork(lease, () => work(current))
-    ended.abort()
+    const currentRun = Object.assign(lease, { scheduledFor: new Date(run.time), attempt: run.attempt ?? 1, markDone })
+    const failure = await this.#task.runWork(lease, () => work(currentRun))
+    workEnded.abort()
     try {
       skipPassedTimes()
     } catch {
       // `nextRun` has thrown, as above.
     }
+
     const { aborted, reason } = lease.signal
     const hasReleased = reason instanceof LeaseLostError && reason.reason === 'released'
     const hasThrown = failure !== undefined
     const { outcome, mayBeRetried } = classifyOutcome({ hasThrown, isDone, aborted, hasReleased }, restartInterrupted)
+
     const hasFailed = hasThrown || (outcome === 'interrupted' && !lease.held)
-    const isCounted = run.attempt !== undefined && this.failuresInARow > 0
-    this.failuresInARow = hasFailed ? this.failuresInARow + Number(!isCounted) : 0
+    const isSeriesAlreadyCounted = run.attempt !== undefined && this.failuresInARow > 0
+    this.failuresInARow = hasFailed ? this.failuresInARow + Number(!isSeriesAlreadyCounted) : 0
     this.lastEndedAtMs = timeline.now()
-    return { outcome, failure, mayBeRetried, durationMs: Math.round(this.lastEndedAtMs - startedMs), passed }
+    return {
+      outcome,
+      failure,
+      mayBeRetried,
+      durationMs: Math.round(this.lastEndedAtMs - startedAtMs),
+      passed: lastSkippedTime,
+    }
   }
 
   /** The stored reason why a run did not succeed. */
-  #errorOf(lease: LeaseHandle, { outcome, failure }: WorkResult, isShutdown: boolean): string | undefined {
+  #describeFailure(lease: LeaseHandle, { outcome, failure }: WorkResult, isShutdown: boolean): string | undefined {
     if (outcome === 'ok') return undefined
     if (isShutdown) return INTERRUPT_REASONS.shutdown[0]
     if (failure === undefined) return summarizeError(lease.signal.reason)
@@ -284,8 +326,11 @@ export class JobRunner {
   }
 }
 
-/** The end of a run is recorded even if the schedule's `nextRun` throws. The next time of the run's start then stays. */
-function withFallback(rules: SchedulingRules, { next = Number.POSITIVE_INFINITY }: ProgressRecord): SchedulingRules {
+/** A run's end must be recorded even if the schedule's `nextRun` throws, so fall back to the stored next time. */
+function withNextTimeFallback(
+  rules: SchedulingRules,
+  { next = Number.POSITIVE_INFINITY }: ProgressRecord,
+): SchedulingRules {
   const nextOrFallback = (afterMs: number): number => {
     try {
       return rules.next(afterMs)

@@ -1,4 +1,6 @@
-// The options of `runNow`, and the stored request that they lead to.
+// `runNow` lets an operator start a scheduled job by hand: for the present time, to retry the latest failure, or to
+// backfill a past time. It only stores a request in the job's control record, and a worker then starts the run. This
+// file validates the options and builds that request.
 import { checkBoolean } from '../../core/checks.js'
 import type { Clock } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
@@ -18,12 +20,13 @@ export interface RunNowOptions {
   scheduledFor?: Date | string | undefined
 }
 
-/** The time that an operator wants to run. */
+/** Which run the operator wants. A number is a past scheduled time, in milliseconds since 1970. */
 export type RunTarget = 'now' | 'latest-failure' | number
 
-/** ISO 8601 with a zone, also as Postgres and `date` print it. */
+/** ISO 8601 with a zone, also as Postgres and `date` print it: `2026-03-01T03:00Z` or `2026-03-01 04:00:00+01`. */
 const TIME_WITH_ZONE = /^(\d{4}-\d\d-\d\d)[T ](\d\d:\d\d(?::\d\d(?:\.\d+)?)?) ?(?:Z|([+-]\d\d)(?::?(\d\d))?)$/i
 
+/** A number up to this one may be the index that an array method passes to its callback, rather than a timestamp. */
 const ARRAY_INDEX_MAX = 2 ** 32 - 2
 
 export function parseRunTarget(options: RunNowOptions): RunTarget {
@@ -31,47 +34,56 @@ export function parseRunTarget(options: RunNowOptions): RunTarget {
   const { retry = false, scheduledFor } = options
   checkBoolean('retry', retry)
   if (scheduledFor === undefined) return retry ? 'latest-failure' : 'now'
-  const time = typeof scheduledFor === 'string' ? parseTime(scheduledFor) : scheduledFor?.getTime?.()
+
+  const time = typeof scheduledFor === 'string' ? parseTimeWithZone(scheduledFor) : scheduledFor?.getTime?.()
   if (!Number.isFinite(time)) {
     const rule = 'must be a valid date and time with a zone, such as 2026-03-01T03:00:00Z or 2026-03-01T04:00+01:00'
     throw new InvalidArgumentError('scheduledFor', scheduledFor, rule)
   }
-  if (retry) throw invalidTime(time, 'cannot be combined with retry, which chooses the time itself')
+  if (retry) throw invalidTimeError(time, 'cannot be combined with retry, which chooses the time itself')
   return time
 }
 
-/** Warns of a time in place of the options. It is not rejected, because cron libraries pass a Date to their callbacks. */
+/** Warns about `runNow(name, date)`. It is not rejected, because cron libraries pass a Date to their callbacks. */
 export function warnIfBareTime(clock: Clock, options: unknown): void {
   const isTime = options instanceof Date || (typeof options === 'number' && options > ARRAY_INDEX_MAX)
   if (!isTime) return
+
   const summary = 'runNow ignores a time in place of its options, and requests a run for the present time'
   warnIgnoredArgument(clock, 'runNow', summary, 'For a past time, call runNow(name, { scheduledFor })')
 }
 
 /** Returns NaN for any other format, which `Date.parse` might read in this machine's zone. */
-function parseTime(text: string): number {
+function parseTimeWithZone(text: string): number {
   const [, day, timeOfDay, zoneHours = '+00', zoneMinutes = '00'] = TIME_WITH_ZONE.exec(text) ?? []
   // `Date` takes 30 February for a day in March.
   if (day === undefined || !new Date(day).toJSON()?.startsWith(day)) return Number.NaN
   return Date.parse(`${day}T${timeOfDay}${zoneHours}:${zoneMinutes}`)
 }
 
-/** The fields of the request. Returns undefined if there is nothing to retry. `runs` are newest first. */
+/**
+ * Returns the fields to store, or undefined if there is nothing to retry. `requestedAt` is the run's scheduled time.
+ * For a past run, `retriedAt` or `repeatedAt` says when the request was made. `runs` are newest first.
+ */
 export function buildRequestUpdate(
-  wanted: RunTarget,
+  target: RunTarget,
   runs: readonly RunStatus[],
   nowMs: number,
 ): ControlRecord | undefined {
-  if (wanted === 'now') return { requestedAt: nowMs }
-  if (wanted === 'latest-failure') {
-    const failedMs = findRetryableTime(runs)
-    return failedMs === undefined ? undefined : { requestedAt: failedMs, retriedAt: nowMs }
+  if (target === 'now') return { requestedAt: nowMs }
+
+  if (target === 'latest-failure') {
+    const failedRunTime = findRetryableTime(runs)
+    return failedRunTime === undefined ? undefined : { requestedAt: failedRunTime, retriedAt: nowMs }
   }
-  if (wanted > nowMs) throw invalidTime(wanted, `must not be in the future (it is ${new Date(nowMs).toISOString()})`)
-  // Workers drop a retry of a time that has succeeded, and may drop a plain request in favour of a missed run.
-  const hasSucceeded = runs.find(({ scheduledMs }) => scheduledMs === wanted)?.outcome === 'ok'
-  return hasSucceeded ? { requestedAt: wanted, repeatedAt: nowMs } : { requestedAt: wanted, retriedAt: nowMs }
+
+  if (target > nowMs)
+    throw invalidTimeError(target, `must not be in the future (it is ${new Date(nowMs).toISOString()})`)
+  // Repeating a successful run needs its own field. Workers would drop it as a retry, and might drop a plain request in
+  // favour of a missed run.
+  const hasSucceeded = runs.find(({ scheduledMs }) => scheduledMs === target)?.outcome === 'ok'
+  return hasSucceeded ? { requestedAt: target, repeatedAt: nowMs } : { requestedAt: target, retriedAt: nowMs }
 }
 
-const invalidTime = (time: number, rule: string): InvalidArgumentError =>
+const invalidTimeError = (time: number, rule: string): InvalidArgumentError =>
   new InvalidArgumentError('scheduledFor', new Date(time).toISOString(), rule)

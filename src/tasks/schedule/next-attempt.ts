@@ -1,4 +1,5 @@
-// Asks the policy of `retryFailed` when a failed run is to start again.
+// When a scheduled run throws, the job's `retryFailed` policy decides whether and when it is attempted again. This file
+// calls that policy, and checks that the attempt fits in before the next scheduled run.
 import { callRetryPolicy } from '../../client/retry.js'
 import type { TaskHost } from '../task.js'
 import type { Job } from './job.js'
@@ -9,16 +10,17 @@ export interface PlannedAttempt {
   readonly delayMs: number
 }
 
-/** Returns undefined if the policy gives up, or if the attempt would not start before `nextMs`, the next scheduled time. */
+/** Returns undefined if the policy gives up or throws, or if the attempt would not start before `nextRunAtMs`. */
 export function planNextAttempt(
   { context }: TaskHost,
-  { retryFailed, minHoldMs, scheduleClock: calendar, reporter: reports, entry }: Job,
+  { retryFailed, minHoldMs, scheduleClock, reporter, entry }: Job,
   { run, startedAt }: RunStart,
   cause: unknown,
-  nextMs = Number.POSITIVE_INFINITY,
+  nextRunAtMs = Number.POSITIVE_INFINITY,
 ): PlannedAttempt | undefined {
   if (retryFailed === undefined || entry?.isRemoved) return undefined
-  const nowMs = calendar.now()
+
+  const nowMs = scheduleClock.now()
   try {
     const delayMs = callRetryPolicy('retryFailed', retryFailed, {
       attempt: run.attempt ?? 1,
@@ -30,11 +32,12 @@ export function planNextAttempt(
       error: undefined,
     })
     if (delayMs === null) return undefined
-    // `minHoldMs` keeps the lease, so the attempt cannot start earlier.
+
+    // The failed run's lease stays held for `minHoldMs`, so the attempt cannot start earlier.
     const atMs = Math.ceil(Math.max(nowMs + delayMs, startedAt + minHoldMs))
-    return atMs < nextMs ? { atMs, delayMs: atMs - nowMs } : undefined
+    return atMs < nextRunAtMs ? { atMs, delayMs: atMs - nowMs } : undefined
   } catch (error) {
-    reports.reportRetryPolicyFailure(run.time, error)
+    reporter.reportRetryPolicyFailure(run.time, error)
     return undefined
   }
 }

@@ -10,21 +10,21 @@ import { waitAtMost } from '../../core/time-limit.js'
  * Up to this difference between the two clocks, schedules use the machine's clock. A run then starts at the time that
  * the application sees in `Date.now()`.
  */
-const TOLERANCE_MS = 10_000
+const SKEW_TOLERANCE_MS = 10_000
 /** A reading of the store's clock is reused by all schedules for this long. */
-const MEASURED_FOR_MS = 10_000
+const READING_REUSE_MS = 10_000
 /** While the clocks differ, a run waits this long for a new reading, which shows whether one of them was corrected. */
 const CORRECTION_WAIT_MS = 1_000
 
 export class ScheduleClock {
   readonly #context: ClientContext
-  /** The store's clock showed `storeMs` when the client's `timeline.now()` was `atMs`, give or take `errorMs`. */
-  #measured: { readonly storeMs: number; readonly atMs: number; readonly errorMs: number } | undefined
-  #measuring: Promise<void> | undefined
-  /** When the store last answered a request for its time. An answer that contains no time counts too. */
-  #answeredMs = Number.NEGATIVE_INFINITY
-  /** `timeline.skippedMs` at that response. After a forward jump of the machine's clock, the reading is useless. */
-  #skippedMs: number | undefined
+  /** The store's clock showed `storeMs` when the monotonic `timeline.now()` was `atMs`, give or take `errorMs`. */
+  #lastReading: { readonly storeMs: number; readonly atMs: number; readonly errorMs: number } | undefined
+  #pendingRead: Promise<void> | undefined
+  /** When the store last responded to a request for its time, even if the response contained no time. */
+  #respondedAtMs = Number.NEGATIVE_INFINITY
+  /** `timeline.skippedMs` at that response. It grows when this machine's clock jumps ahead, which voids the reading. */
+  #skippedMsAtResponse: number | undefined
 
   constructor(context: ClientContext) {
     this.#context = context
@@ -35,40 +35,47 @@ export class ScheduleClock {
     return Math.floor(this.#context.timeline.wallMs - skewMs)
   }
 
-  /** How far this machine is ahead of the store. It is 0 within the tolerance, and if the store tells no time. */
+  /** How far this machine is ahead of the store. It is 0 within the tolerance, and if the store's time is unknown. */
   skewMs(): number {
     const { timeline } = this.#context
     const nowMs = timeline.now()
-    if (this.#measured === undefined) return 0
-    const { storeMs, atMs, errorMs } = this.#measured
+    if (this.#lastReading === undefined) return 0
+
+    const { storeMs, atMs, errorMs } = this.#lastReading
     const skewMs = timeline.wallMs - (storeMs + nowMs - atMs)
-    return Math.abs(skewMs) > TOLERANCE_MS + errorMs ? skewMs : 0
+    return Math.abs(skewMs) > SKEW_TOLERANCE_MS + errorMs ? skewMs : 0
   }
 
   /**
    * Reads the store's clock, unless that was done a moment ago. `key` is the full key of the job that asks. Waits for
    * the response only if there is no usable reading. Never rejects: after a failure, the previous reading still counts.
    */
-  async measureSkew(key: string, times: CallTimeouts): Promise<void> {
+  async measureSkew(key: string, timeouts: CallTimeouts): Promise<void> {
     const { store, timeline, alarms } = this.#context
-    const isRecent = timeline.now() - this.#answeredMs < MEASURED_FOR_MS
+    const isRecent = timeline.now() - this.#respondedAtMs < READING_REUSE_MS
     if (store.timeMs === undefined || isRecent) return
-    this.#measuring ??= this.#read(key, times)
+
+    this.#pendingRead ??= this.#readStoreClock(key, timeouts)
       .catch(() => {})
       .finally(() => {
-        this.#measuring = undefined
+        this.#pendingRead = undefined
       })
-    if (this.#skippedMs === undefined || timeline.skippedMs - this.#skippedMs > TOLERANCE_MS) await this.#measuring
-    else if (this.skewMs() !== 0) await waitAtMost(alarms, CORRECTION_WAIT_MS, this.#measuring)
+
+    if (this.#skippedMsAtResponse === undefined || timeline.skippedMs - this.#skippedMsAtResponse > SKEW_TOLERANCE_MS)
+      await this.#pendingRead
+    else if (this.skewMs() !== 0) await waitAtMost(alarms, CORRECTION_WAIT_MS, this.#pendingRead)
   }
 
-  async #read(key: string, times: CallTimeouts): Promise<void> {
+  async #readStoreClock(key: string, timeouts: CallTimeouts): Promise<void> {
     const { store, timeline } = this.#context
-    const repeats = new HedgedCall<number | undefined>(this.#context, 'a request for its time', times)
-    const { answer: storeMs, sentMs } = await sendWithOneRetry(repeats, async (call) => store.timeMs?.(key, call))
-    this.#answeredMs = timeline.now()
-    this.#skippedMs = timeline.skippedMs
-    const errorMs = (this.#answeredMs - sentMs) / 2
-    if (storeMs !== undefined && Number.isFinite(storeMs)) this.#measured = { storeMs, atMs: sentMs + errorMs, errorMs }
+    const hedgedCall = new HedgedCall<number | undefined>(this.#context, 'a request for its time', timeouts)
+    const { answer: storeMs, sentMs } = await sendWithOneRetry(hedgedCall, async (call) => store.timeMs?.(key, call))
+    this.#respondedAtMs = timeline.now()
+    this.#skippedMsAtResponse = timeline.skippedMs
+
+    // Assume that the store read its clock halfway through the round trip.
+    const errorMs = (this.#respondedAtMs - sentMs) / 2
+    if (storeMs !== undefined && Number.isFinite(storeMs))
+      this.#lastReading = { storeMs, atMs: sentMs + errorMs, errorMs }
   }
 }

@@ -1,4 +1,7 @@
-// The schedules of one client, and the names that its sets own.
+// Starts and tracks the schedules of one client, and keeps their names from colliding.
+//
+// `scheduleEach('report')` creates a *set* of schedules, named `report:1`, `report:2` and so on. The set owns that
+// prefix and deletes the records of any name under it that it does not list, so no other schedule or set may use it.
 import { checkFunction } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { checkOptions } from '../../core/options.js'
@@ -21,44 +24,44 @@ import type { Schedule } from './times.js'
 import type { ScheduleOptions } from './types.js'
 import { WakeUpThrottle } from './wake-up-throttle.js'
 
-const SAME_NAME =
+const DUPLICATE_NAME_PROBLEM =
   'this client has another schedule with the same name, so only one of the two runs at each scheduled time'
 
 export class ScheduleRegistry {
   readonly #host: TaskHost
   /** For each schedule name, the loop that was added last, until it is stopped or ends. */
   readonly activeSchedulers = new Map<string, Scheduler>()
-  /** The names of the sets that have not been stopped. */
-  readonly #sets = new Set<string>()
-  readonly #wakes: WakeUpThrottle
+  readonly #activeSetNames = new Set<string>()
+  readonly #wakeUpThrottle: WakeUpThrottle
   #hasWarnedOfQuorum = false
 
   constructor(host: TaskHost) {
     this.#host = host
-    this.#wakes = new WakeUpThrottle(host.context.alarms)
+    this.#wakeUpThrottle = new WakeUpThrottle(host.context.alarms)
   }
 
-  /** `leases.schedule`. */
+  /** Implements `leases.schedule`. */
   add(name: string, when: Schedule, options: ScheduleOptions, work: Job['work']): Task {
     const host = this.#host
     checkScheduleName(host, name)
     const timing = parseTiming(when)
-    // A faulty `nextRun` throws to the caller here, not later in the background.
+    // Call it once, so that a faulty `nextRun` throws to the caller rather than later in the background.
     timing.next(host.scheduleClock.now())
     rejectTimezoneOption(options, 'pass { cron, timezone } as the second argument')
     checkOptions(options, SCHEDULE_OPTIONS)
     checkFunction('work', work)
-    this.#checkOutsideSets(name, name)
+    this.#checkNotOwnedBySet(name, name)
+
     const problems = [
       ...lintSchedule(when, host.scheduleClock.now()).map(({ problem }) => problem),
-      ...(this.activeSchedulers.has(name) ? [SAME_NAME] : []),
+      ...(this.activeSchedulers.has(name) ? [DUPLICATE_NAME_PROBLEM] : []),
     ]
     const { task } = this.start(name, timing, resolveScheduleSettings(host, options), work)
     for (const problem of problems) new JobReporter(host.context, name).reportMisconfigured(problem)
     return task
   }
 
-  /** Starts a schedule whose arguments have been checked. */
+  /** Starts a schedule whose arguments have been checked. `entry` is given if it belongs to a set. */
   start(
     name: string,
     timing: ScheduleTiming,
@@ -67,46 +70,52 @@ export class ScheduleRegistry {
     entry?: EntryState,
   ): { readonly task: BackgroundTask; readonly scheduler: Scheduler } {
     const host = this.#host
-    this.#warnOfQuorum()
+    this.#warnIfQuorumStore()
+
     const job: Job = {
       ...settings,
       ...timing,
       name,
       addedAtMs: host.context.timeline.now(),
       scheduleClock: host.scheduleClock,
-      wakeUpThrottle: this.#wakes,
+      wakeUpThrottle: this.#wakeUpThrottle,
       reporter: new JobReporter(host.context, name, entry?.id),
       entry,
       work,
     }
     const task = new BackgroundTask(host, name, () => scheduler.run())
     const scheduler: Scheduler = new Scheduler(host, task, job)
+
     this.activeSchedulers.set(name, scheduler)
     host.context.taskKinds.add(name, 'schedule', task.done)
-    const remove = () => this.activeSchedulers.get(name) === scheduler && this.activeSchedulers.delete(name)
-    task.signal.addEventListener('abort', remove)
-    void task.done.then(remove)
+    const unregister = () => this.activeSchedulers.get(name) === scheduler && this.activeSchedulers.delete(name)
+    task.signal.addEventListener('abort', unregister)
+    void task.done.then(unregister)
     return { task, scheduler }
   }
 
   /** Throws if a set of this name would delete the records of another schedule or set, or the other way round. */
   checkSetName(name: string): void {
-    this.#checkOutsideSets(name, `${name}:`)
-    const inside = [...this.#sets, ...this.activeSchedulers.keys()].find((other) => other.startsWith(`${name}:`))
-    if (inside === undefined) return
-    const rule = `cannot be used for a set, because the set would own this client's ${JSON.stringify(inside)} and delete its records`
+    this.#checkNotOwnedBySet(name, `${name}:`)
+    const conflictingName = [...this.#activeSetNames, ...this.activeSchedulers.keys()].find((other) =>
+      other.startsWith(`${name}:`),
+    )
+    if (conflictingName === undefined) return
+
+    const rule = `cannot be used for a set, because the set would own this client's ${JSON.stringify(conflictingName)} and delete its records`
     throw new InvalidArgumentError('name', name, rule)
   }
 
-  reserveSetName(name: string, stopped: AbortSignal): void {
-    this.#sets.add(name)
-    stopped.addEventListener('abort', () => this.#sets.delete(name))
+  reserveSetName(name: string, stopSignal: AbortSignal): void {
+    this.#activeSetNames.add(name)
+    stopSignal.addEventListener('abort', () => this.#activeSetNames.delete(name))
   }
 
-  /** A trial does not reveal this risk, so the warning is printed even if the client has a listener. */
-  #warnOfQuorum(): void {
+  /** Users would not notice this risk while testing, so the warning is printed even if there is an event listener. */
+  #warnIfQuorumStore(): void {
     const { clock, store } = this.#host.context
     if (this.#hasWarnedOfQuorum || store.name !== 'quorum') return
+
     this.#hasWarnedOfQuorum = true
     warn(clock, {
       code: 'HOLDFAST_SCHEDULE_MISCONFIGURED',
@@ -116,10 +125,11 @@ export class ScheduleRegistry {
   }
 
   /** Throws if a set owns `keyPrefix`. */
-  #checkOutsideSets(name: string, keyPrefix: string): void {
-    const set = [...this.#sets].find((each) => keyPrefix.startsWith(`${each}:`))
-    if (set === undefined) return
-    const rule = `must lie outside this client's set ${JSON.stringify(set)}, which owns the names that begin with ${JSON.stringify(`${set}:`)}`
+  #checkNotOwnedBySet(name: string, keyPrefix: string): void {
+    const owningSet = [...this.#activeSetNames].find((setName) => keyPrefix.startsWith(`${setName}:`))
+    if (owningSet === undefined) return
+
+    const rule = `must lie outside this client's set ${JSON.stringify(owningSet)}, which owns the names that begin with ${JSON.stringify(`${owningSet}:`)}`
     throw new InvalidArgumentError('name', name, rule)
   }
 }

@@ -1,4 +1,4 @@
-// The checks and defaults of the arguments that `schedule`, `scheduleEach` and `nextTimes` share.
+// Validates the arguments that `schedule`, `scheduleEach` and `nextTimes` have in common, and fills in their defaults.
 import { TASK_OPTION_NAMES } from '../../client/options.js'
 import { checkBoolean, checkDuration } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
@@ -19,6 +19,7 @@ export const SCHEDULE_OPTIONS = [
   ...TASK_OPTION_NAMES,
 ] as const
 
+/** The fields of a `Job` that come from its options. All schedules of one `scheduleEach` call share them. */
 export type ScheduleSettings = Omit<
   Job,
   keyof JobTiming | 'name' | 'scheduleClock' | 'wakeUpThrottle' | 'reporter' | 'entry' | 'work'
@@ -26,7 +27,7 @@ export type ScheduleSettings = Omit<
 
 export type ScheduleTiming = Omit<JobTiming, 'addedAtMs'>
 
-/** The name must leave room for the suffixes of the schedule's records. */
+/** A schedule's state is stored under keys such as `<name>#last`, so the name must leave room for that suffix. */
 export function checkScheduleName(
   { context: { prefix, store }, checkKey: checkWholeKey }: TaskHost,
   name: string,
@@ -35,7 +36,7 @@ export function checkScheduleName(
   checkKey('key', prefix + name, maxKeyBytes(store) - PROGRESS_SUFFIX.length)
 }
 
-/** Rejects a time zone among the options, with `advice` on where it belongs. `checkOptions` would only list the options. */
+/** Rejects a time zone among the options, with `advice` on where it belongs, which `checkOptions` would not give. */
 export function rejectTimezoneOption(options: unknown, advice: string): void {
   for (const [name, value] of Object.entries(options ?? {})) {
     if (/^(timezone|tz)$/i.test(name)) throw new InvalidArgumentError(name, value, `is not an option here: ${advice}`)
@@ -51,16 +52,18 @@ export function resolveScheduleSettings(host: TaskHost, options: ScheduleOptions
   const {
     maxLateMs = 3_600_000,
     retryFailed,
-    // Work that may be retried is safe to repeat.
+    // A job that may be retried must be idempotent, so it is also safe to restart.
     restartInterrupted = retryFailed !== undefined,
     finishOnShutdown = false,
     ...leaseOptions
   } = options
+
   const { callTimeoutMs, lateMs, minHoldMs, ttlMs } = host.settings(leaseOptions)
   if (retryFailed !== undefined && typeof retryFailed !== 'function') {
     const rule = 'must be a retry policy, such as exponential({ minMs, maxMs, maxAttempts })'
     throw new InvalidArgumentError('retryFailed', retryFailed, rule)
   }
+
   return {
     maxLateMs: checkDuration('maxLateMs', maxLateMs, { allowsInfinity: true }),
     retryFailed,

@@ -1,4 +1,5 @@
-// The times of a schedule, as pure functions. All times are milliseconds since 1970.
+// The scheduler reduces every kind of schedule to one function, a `NextTimeFn`. This file builds it for intervals and
+// objects with `nextRun` (cron.ts handles patterns), and searches ranges with it. Times are milliseconds since 1970.
 import { InvalidArgumentError } from '../../core/errors.js'
 
 /** A cron pattern and its time zone. */
@@ -23,24 +24,26 @@ export type NextTimeFn = (afterMs: number) => number
 
 /**
  * When daylight saving ends, an hour repeats, and a cron library's `nextRun(T)` can return a time before T. In that
- * case `nextTimeOf` adds these offsets to T, one at a time, until `nextRun` returns a time after T.
+ * case `createNextTimeFn` adds these offsets (up to two hours) to T in turn, until `nextRun` returns a time after T.
  */
-const ASK_LATER_BY_MS = [0, 1, 1_000, ...Array.from({ length: 120 }, (_, minute) => (minute + 1) * 60_000)]
+const PROBE_OFFSETS_MS = [0, 1, 1_000, ...Array.from({ length: 120 }, (_, minute) => (minute + 1) * 60_000)]
 
 export function createNextTimeFn(when: number | Timetable): NextTimeFn {
   if (typeof when === 'number' && Number.isSafeInteger(when) && when > 0) {
     return (afterMs) => (Math.floor(afterMs / when) + 1) * when
   }
+
   if (typeof when === 'number' || typeof when?.nextRun !== 'function') {
     const expected =
       'must be a cron pattern, { cron, timezone }, a whole number of ms above 0, or an object with nextRun'
     throw new InvalidArgumentError('when', when, expected)
   }
+
   return (afterMs) => {
     let next: Date | null | undefined
-    for (const laterMs of ASK_LATER_BY_MS) {
-      next = when.nextRun(new Date(afterMs + laterMs))
-      // In JavaScript, `dates.find(…)` ends a timetable with undefined.
+    for (const offsetMs of PROBE_OFFSETS_MS) {
+      next = when.nextRun(new Date(afterMs + offsetMs))
+      // A JavaScript caller's `nextRun` may end with undefined rather than null, for example from `dates.find(…)`.
       if (next === null || next === undefined) return Number.POSITIVE_INFINITY
       if (typeof next.getTime !== 'function') break
       if (next.getTime() > afterMs) return next.getTime()
@@ -56,18 +59,19 @@ export function createNextTimeFn(when: number | Timetable): NextTimeFn {
 export function latestTimeBetween(next: NextTimeFn, afterMs: number, untilMs: number): number | undefined {
   let latest: number | undefined
   let upperMs = untilMs
+  // The result lies in [time, upperMs]. Continue in the upper half if it has a scheduled time, or else in the lower.
   for (let time = next(afterMs); time <= untilMs; time = next(latest)) {
     const middleMs = Math.max(time, Math.floor((time + upperMs) / 2))
-    const later = next(middleMs)
-    if (later > untilMs) upperMs = middleMs
-    latest = later > untilMs ? time : later
+    const timeAfterMiddle = next(middleMs)
+    if (timeAfterMiddle > untilMs) upperMs = middleMs
+    latest = timeAfterMiddle > untilMs ? time : timeAfterMiddle
   }
   return latest
 }
 
-/** The first `most` scheduled times in (afterMs, untilMs]. */
-export function timesBetween(next: NextTimeFn, afterMs: number, untilMs: number, most: number): number[] {
+/** The first `maxCount` scheduled times in (afterMs, untilMs]. */
+export function timesBetween(next: NextTimeFn, afterMs: number, untilMs: number, maxCount: number): number[] {
   const times: number[] = []
-  for (let time = next(afterMs); time <= untilMs && times.length < most; time = next(time)) times.push(time)
+  for (let time = next(afterMs); time <= untilMs && times.length < maxCount; time = next(time)) times.push(time)
   return times
 }

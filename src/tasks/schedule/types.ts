@@ -5,7 +5,7 @@ import type { RetryPolicy } from '../../client/retry.js'
 
 /** Options of `schedule`. */
 export interface ScheduleOptions extends LeaseOptions {
-  // In two cases a run may start later than a small `maxLateMs` allows. See `ON_TIME_MS` in rules.ts, and
+  // In two cases a run may start later than a small `maxLateMs` allows. See `ON_TIME_TOLERANCE_MS` in rules.ts, and
   // `RESTART_LATE_MS_MIN` in decide.ts.
   /**
    * How late a run may start. With 0, a run is skipped if all processes were down at its scheduled time. Default

@@ -1,5 +1,5 @@
-// Each Node release bundles its own time zone data. After a country changes its rules, 3:00 can therefore be 10:00 UTC in
-// one process and 11:00 UTC in another, and both would start the nightly run. To prevent that, a run stores the UTC
+// Each Node release bundles its own time zone data. After a country changes its rules, 3:00 can therefore be 10:00 UTC
+// in one process and 11:00 UTC in another, and both would start the nightly run. To prevent that, a run stores the UTC
 // offset that its process used. Other processes compare it with their own offset to recognize the same local time.
 import { timestampOrUndefined } from '../health/stored-text.js'
 import type { SchedulingRules } from './rules.js'
@@ -34,9 +34,9 @@ export function toLocalTime(time: number, timezone: string | undefined): LocalTi
  */
 export function zoneDataShiftMs(stored: LocalTime | undefined, rules: SchedulingRules): number {
   if (stored === undefined || stored.timezone !== rules.timezone) return 0
-  const own = toLocalTime(stored.time, rules.timezone)
-  if (own === undefined || own.offsetMs === stored.offsetMs) return 0
-  const shiftMs = stored.offsetMs - own.offsetMs
+  const ownLocalTime = toLocalTime(stored.time, rules.timezone)
+  if (ownLocalTime === undefined || ownLocalTime.offsetMs === stored.offsetMs) return 0
+  const shiftMs = stored.offsetMs - ownLocalTime.offsetMs
 
   // If the shift spans several scheduled times, as with `0 1-6 * * *`, only one of them is known to have run. Applying
   // the shift could then lose a run.
