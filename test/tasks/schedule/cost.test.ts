@@ -93,7 +93,7 @@ it('a known request starts within seconds after the run, although minHoldMs keep
   expect(await world.until(() => runners.length === 2)).toBeLessThan(11 * SECOND)
 })
 
-it('a time that came due during a requested run starts within five seconds after the shutdown of that run', async () => {
+it('a time that came due during a manual run starts within five seconds after the shutdown of that run', async () => {
   for (let count = 0; count < 2; count++) worker({ ttlMs: HOUR })
   await world.advanceTo(55 * MINUTE)
   await world.act('runNow')

@@ -132,7 +132,7 @@ describe.each<[string, Fault]>([
   it.each(Object.entries(CASES))('%s', (_, each) => loseEachReply(fault, each))
 })
 
-it('runNow writes a lost request again, although its time has had a requested run before', async () => {
+it('runNow writes a lost request again, although its time has had a manual run before', async () => {
   const scene = new Scene()
   await scene.runPast()
   const { leases, network } = scene.start()

@@ -270,7 +270,7 @@ describe('a pause', () => {
     expect(minutes()).toEqual([60, 62, 60])
   })
 
-  it('that outlasts the limit for a restart leaves the outcome of a requested run alone', async () => {
+  it('that outlasts the limit for a restart leaves the outcome of a manual run alone', async () => {
     worker(30 * HOUR, MINUTE, { restartInterrupted: true })
     await world.advanceTo(SECOND)
     await world.act('runNow')
@@ -322,7 +322,7 @@ describe('a pause', () => {
     expect([(await shown())?.pattern, world.events('run-skipped')]).toEqual(['every 1 h', []])
   })
 
-  it('survives a deploy, is no problem, allows a requested run, and is not made up for', async () => {
+  it('survives a deploy, is no problem, allows a manual run, and is not made up for', async () => {
     const first = worker(5 * MINUTE)
     await world.advanceTo(10 * MINUTE - 100)
     expect([await world.act('pause'), await world.act('pause')]).toEqual([true, false])

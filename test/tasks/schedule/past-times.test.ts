@@ -174,7 +174,7 @@ it('a warning gives no command for a run that restarts by itself, until that run
   expect(printed.find((line) => line.includes('abandoned'))).toContain(commandFor('shop/job', 2))
 })
 
-it('a time that waits for a requested run gets no command, because it starts by itself', async () => {
+it('a time that waits for a manual run gets no command, because it starts by itself', async () => {
   const node = world.start()
   node.leases.schedule('job', 2 * HOUR, async ({ scheduledFor }) => {
     starts.push(sinceMidnight(scheduledFor) / HOUR)
