@@ -1,33 +1,33 @@
-// Adds only one listener to a user's signal, however many calls use it. Otherwise a program with one shutdown signal
-// and a thousand waiters would get Node's warning about a listener leak (G9).
+// Node warns about a listener leak if many listeners share a signal, as when a thousand waiting calls use one shutdown
+// signal. `AbortHub` adds a single listener to each signal, and fans the abort out to any number of callbacks.
 
 import { getOrInsert } from './maps.js'
 
 export class AbortHub {
-  readonly #listening = new WeakMap<AbortSignal, Set<() => void>>()
+  readonly #callbacksBySignal = new WeakMap<AbortSignal, Set<() => void>>()
 
-  /** Calls `fn` when the signal aborts. Returns a function that unregisters `fn`. */
-  on(signal: AbortSignal, fn: () => void): () => void {
-    const fns = getOrInsert(this.#listening, signal, () => new Set())
-    if (fns.size === 0) signal.addEventListener('abort', this.#onAbort, { once: true })
-    fns.add(fn)
-    return () => this.#off(signal, fns, fn)
+  /** Calls `callback` when the signal aborts. Returns a function that unregisters it. */
+  on(signal: AbortSignal, callback: () => void): () => void {
+    const callbacks = getOrInsert(this.#callbacksBySignal, signal, () => new Set())
+    if (callbacks.size === 0) signal.addEventListener('abort', this.#onAbort, { once: true })
+    callbacks.add(callback)
+    return () => this.#unregister(signal, callbacks, callback)
   }
 
   /**
-   * Unregisters `fn`. After an abort, `#listening` has no entry for the signal, but a function that is still waiting to
-   * be called can be unregistered. That is why the set `fns` is passed in.
+   * `callbacks` is passed in because an abort removes the set from the map, and a callback that has not run yet can
+   * still be unregistered after that.
    */
-  #off(signal: AbortSignal, fns: Set<() => void>, fn: () => void): void {
-    if (!fns.delete(fn) || fns.size > 0 || this.#listening.get(signal) !== fns) return
-    this.#listening.delete(signal)
+  #unregister(signal: AbortSignal, callbacks: Set<() => void>, callback: () => void): void {
+    if (!callbacks.delete(callback) || callbacks.size > 0 || this.#callbacksBySignal.get(signal) !== callbacks) return
+    this.#callbacksBySignal.delete(signal)
     signal.removeEventListener('abort', this.#onAbort)
   }
 
   readonly #onAbort = (event: Event): void => {
     const signal = event.target as AbortSignal
-    const fns = this.#listening.get(signal)
-    this.#listening.delete(signal)
-    for (const fn of fns ?? []) fn()
+    const callbacks = this.#callbacksBySignal.get(signal)
+    this.#callbacksBySignal.delete(signal)
+    for (const callback of callbacks ?? []) callback()
   }
 }

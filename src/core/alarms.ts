@@ -1,10 +1,13 @@
-// Keeps all timers of a client as alarms in one binary heap, so that even ten thousand leases need only one real timer.
-// A real timer fires too late if the machine sleeps or the wall clock jumps forward. So while a lease is held, the real
-// timer also fires at short intervals, to check the clocks and run overdue alarms (G5).
+// A client can hold ten thousand leases, each with its own renewal time and deadline. `Alarms` is a timer queue that
+// serves them all with one real timer: it keeps the alarms in a binary min-heap, and sets the timer for the earliest.
+//
+// A real timer fires too late if the machine sleeps or the wall clock jumps forward, so a holder could miss its
+// deadline. While a lease is held, the timer therefore also fires at short intervals (clock checks) to run any overdue
+// alarms.
 import type { Clock, Timer } from './clock.js'
 import type { Timeline } from './timeline.js'
 
-/** Something to do at an instant of the client's timeline. */
+/** A callback that is due when `Timeline.now()` reaches `atMs`. */
 export interface Alarm {
   atMs: number
   fire(): void
@@ -13,9 +16,8 @@ export interface Alarm {
   heapIndex: number
 }
 
-/** The longest and the shortest interval between two checks of the clocks while a lease is held. */
-const CHECK_EVERY_MS = 250
-const CHECK_EVERY_MS_MIN = 10
+const CLOCK_CHECK_INTERVAL_MS_MAX = 250
+const CLOCK_CHECK_INTERVAL_MS_MIN = 10
 
 interface AsyncScope {
   runInAsyncScope<T>(fn: () => T): T
@@ -31,7 +33,9 @@ const asyncHooks = (
  * The real timer serves all callers, so it is set outside their async contexts. Otherwise a tracer would attribute
  * every later renewal and poll to the request that happened to set the timer.
  */
-const background: AsyncScope = asyncHooks ? new asyncHooks.AsyncResource('holdfast') : { runInAsyncScope: (fn) => fn() }
+const backgroundScope: AsyncScope = asyncHooks
+  ? new asyncHooks.AsyncResource('holdfast')
+  : { runInAsyncScope: (fn) => fn() }
 
 export class Alarms {
   readonly #clock: Clock
@@ -40,11 +44,11 @@ export class Alarms {
   readonly #heap: Alarm[] = []
   #timer: Timer | undefined
   #timerAtMs = Number.POSITIVE_INFINITY
-  /** `timeline.skippedMs` at the time when the timer was set. */
-  #timerSkippedMs = 0
-  #keepAlive = 0
-  #clockCheckers = 0
-  #checkEveryMs = CHECK_EVERY_MS
+  /** `timeline.skippedMs` grows when the machine sleeps. This was its value when the timer was set. */
+  #skippedMsWhenTimerSet = 0
+  #keepAliveAlarmCount = 0
+  #clockCheckUserCount = 0
+  #checkIntervalMs = CLOCK_CHECK_INTERVAL_MS_MAX
 
   constructor(clock: Clock, timeline: Timeline, onError: (error: unknown) => void) {
     this.#clock = clock
@@ -69,19 +73,21 @@ export class Alarms {
 
   /** Sets an alarm, or moves it if it is already set. */
   reset(alarm: Alarm, atMs: number): void {
-    const before = alarm.atMs
+    const previousAtMs = alarm.atMs
     alarm.atMs = atMs
+
     if (alarm.heapIndex < 0) {
       alarm.heapIndex = this.#heap.push(alarm) - 1
-      if (alarm.keepAlive) this.#count(1)
+      if (alarm.keepAlive) this.#adjustKeepAliveCount(1)
       this.#siftUp(alarm)
-    } else if (atMs < before) this.#siftUp(alarm)
+    } else if (atMs < previousAtMs) this.#siftUp(alarm)
     else this.#siftDown(alarm)
-    this.#arm(atMs)
+
+    this.#ensureTimerFiresBy(atMs)
   }
 
   cancel(alarm: Alarm | undefined): void {
-    if (alarm !== undefined && alarm.heapIndex >= 0) this.#remove(alarm)
+    if (alarm !== undefined && alarm.heapIndex >= 0) this.#removeFromHeap(alarm)
   }
 
   /** Sets an alarm, with the signature of `Clock.setTimer`, so that `sleep` works with alarms. */
@@ -99,31 +105,34 @@ export class Alarms {
 
   /** Checks the clocks at least every `everyMs`, until the matching call of `stopClockChecks`. */
   startClockChecks(everyMs: number, nowMs = this.#timeline.now()): void {
-    this.#clockCheckers++
-    this.#checkEveryMs = Math.min(this.#checkEveryMs, Math.max(CHECK_EVERY_MS_MIN, everyMs))
-    this.#arm(nowMs + this.#checkEveryMs)
+    this.#clockCheckUserCount++
+    this.#checkIntervalMs = Math.min(this.#checkIntervalMs, Math.max(CLOCK_CHECK_INTERVAL_MS_MIN, everyMs))
+    this.#ensureTimerFiresBy(nowMs + this.#checkIntervalMs)
   }
 
   stopClockChecks(): void {
-    this.#clockCheckers--
-    if (this.#clockCheckers === 0) this.#checkEveryMs = CHECK_EVERY_MS
+    this.#clockCheckUserCount--
+    if (this.#clockCheckUserCount === 0) this.#checkIntervalMs = CLOCK_CHECK_INTERVAL_MS_MAX
   }
 
-  #tick(): void {
+  #fireDueAlarms(): void {
     this.#timer = undefined
     this.#timerAtMs = Number.POSITIVE_INFINITY
+
     const nowMs = this.#timeline.now()
     for (let top = this.#heap[0]; top !== undefined && top.atMs <= nowMs; top = this.#heap[0]) {
-      this.#remove(top)
+      this.#removeFromHeap(top)
       try {
         top.fire()
       } catch (error) {
         this.#onError(error)
       }
     }
-    const next = this.#heap[0]?.atMs ?? Number.POSITIVE_INFINITY
-    const check = this.#clockCheckers > 0 ? nowMs + this.#checkEveryMs : Number.POSITIVE_INFINITY
-    if (Math.min(next, check) < Number.POSITIVE_INFINITY) this.#arm(Math.min(next, check))
+
+    const nextAlarmAtMs = this.#heap[0]?.atMs ?? Number.POSITIVE_INFINITY
+    const nextCheckAtMs = this.#clockCheckUserCount > 0 ? nowMs + this.#checkIntervalMs : Number.POSITIVE_INFINITY
+    if (Math.min(nextAlarmAtMs, nextCheckAtMs) < Number.POSITIVE_INFINITY)
+      this.#ensureTimerFiresBy(Math.min(nextAlarmAtMs, nextCheckAtMs))
   }
 
   /**
@@ -131,23 +140,25 @@ export class Alarms {
    * for an earlier time is normally kept. The exception is a timer that was set before the machine slept. Such a timer
    * would fire late by the length of the sleep, so it is replaced.
    */
-  #arm(atMs: number): void {
+  #ensureTimerFiresBy(atMs: number): void {
     const { skippedMs } = this.#timeline
-    if (this.#timerAtMs <= atMs && (this.#timer === undefined || this.#timerSkippedMs === skippedMs)) return
+    if (this.#timerAtMs <= atMs && (this.#timer === undefined || this.#skippedMsWhenTimerSet === skippedMs)) return
+
     this.#timer?.cancel()
     this.#timerAtMs = Math.min(this.#timerAtMs, atMs)
-    this.#timerSkippedMs = skippedMs
+    this.#skippedMsWhenTimerSet = skippedMs
     const delayMs = Math.max(0, this.#timerAtMs - this.#timeline.now())
-    this.#timer = background.runInAsyncScope(() => this.#clock.setTimer(delayMs, () => this.#tick()))
-    if (this.#keepAlive === 0) this.#timer.keepAlive(false)
+    this.#timer = backgroundScope.runInAsyncScope(() => this.#clock.setTimer(delayMs, () => this.#fireDueAlarms()))
+    if (this.#keepAliveAlarmCount === 0) this.#timer.keepAlive(false)
   }
 
-  #count(change: 1 | -1): void {
-    this.#keepAlive += change
-    if (this.#keepAlive === (change === 1 ? 1 : 0)) this.#timer?.keepAlive(change === 1)
+  #adjustKeepAliveCount(change: 1 | -1): void {
+    this.#keepAliveAlarmCount += change
+    // Only the first such alarm to be added and the last one to be removed change the real timer.
+    if (this.#keepAliveAlarmCount === (change === 1 ? 1 : 0)) this.#timer?.keepAlive(change === 1)
   }
 
-  #remove(alarm: Alarm): void {
+  #removeFromHeap(alarm: Alarm): void {
     const last = this.#heap.pop()
     if (last !== undefined && last !== alarm) {
       last.heapIndex = alarm.heapIndex
@@ -155,39 +166,41 @@ export class Alarms {
       this.#siftUp(last)
       this.#siftDown(last)
     }
+
     alarm.heapIndex = -1
-    if (alarm.keepAlive) this.#count(-1)
+    if (alarm.keepAlive) this.#adjustKeepAliveCount(-1)
   }
 
   #siftUp(alarm: Alarm): void {
     const heap = this.#heap
-    let place = alarm.heapIndex
-    while (place > 0) {
-      const up = (place - 1) >> 1
-      const parent = heap[up] as Alarm
+    let index = alarm.heapIndex
+    while (index > 0) {
+      const parentIndex = (index - 1) >> 1
+      const parent = heap[parentIndex] as Alarm
       if (parent.atMs <= alarm.atMs) break
-      heap[place] = parent
-      parent.heapIndex = place
-      place = up
+      heap[index] = parent
+      parent.heapIndex = index
+      index = parentIndex
     }
-    heap[place] = alarm
-    alarm.heapIndex = place
+    heap[index] = alarm
+    alarm.heapIndex = index
   }
 
   #siftDown(alarm: Alarm): void {
     const heap = this.#heap
-    let place = alarm.heapIndex
+    let index = alarm.heapIndex
     for (;;) {
-      let down = 2 * place + 1
-      if (down >= heap.length) break
-      if (down + 1 < heap.length && (heap[down + 1] as Alarm).atMs < (heap[down] as Alarm).atMs) down++
-      const child = heap[down] as Alarm
+      let childIndex = 2 * index + 1
+      if (childIndex >= heap.length) break
+      if (childIndex + 1 < heap.length && (heap[childIndex + 1] as Alarm).atMs < (heap[childIndex] as Alarm).atMs)
+        childIndex++
+      const child = heap[childIndex] as Alarm
       if (child.atMs >= alarm.atMs) break
-      heap[place] = child
-      child.heapIndex = place
-      place = down
+      heap[index] = child
+      child.heapIndex = index
+      index = childIndex
     }
-    heap[place] = alarm
-    alarm.heapIndex = place
+    heap[index] = alarm
+    alarm.heapIndex = index
   }
 }

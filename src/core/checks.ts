@@ -1,4 +1,5 @@
-// Checks the value of one option or argument. Each check throws InvalidArgumentError with the rule that was broken.
+// Runtime validation of single options and arguments. Each `check…` function takes the option's name and value, and
+// throws an InvalidArgumentError that states the broken rule.
 import { InvalidArgumentError } from './errors.js'
 
 /** The allowed values, including both ends. */
@@ -16,11 +17,11 @@ export interface NumberRange {
 /** Returns `value` if it is a number of ms in the range. */
 export function checkDuration(option: string, value: unknown, range?: NumberRange): number {
   if (typeof value === 'number' && isInRange(value, Number.isFinite(value), range)) return value
-  const finite = range?.allowsInfinity === true || range?.max !== undefined ? '' : 'finite '
+  const finitePrefix = range?.allowsInfinity === true || range?.max !== undefined ? '' : 'finite '
   throw new InvalidArgumentError(
     option,
     value,
-    `must be a ${finite}number of ms${describeRange(range)}${notAStringHint(value)}`,
+    `must be a ${finitePrefix}number of ms${describeRange(range)}${notAStringHint(value)}`,
   )
 }
 
@@ -46,7 +47,7 @@ export function checkFunction(option: string, value: unknown): void {
   if (typeof value !== 'function') throw new InvalidArgumentError(option, value, 'must be a function')
 }
 
-/** Throws if the caller has swapped the work and the options before it. */
+/** Catches `hold(key, work, options)`, written in place of `hold(key, options, work)`. */
 export function checkWorkIsLast(options: unknown, work: unknown): void {
   if (typeof options !== 'function' || typeof work === 'function') return
   throw new InvalidArgumentError('work', work, 'must be a function and the last argument: put the options before it')
@@ -69,7 +70,7 @@ export function checkMethods(option: string, value: unknown, methods: readonly s
 export const hasMethods = (object: object, ...methods: readonly string[]): boolean =>
   methods.every((name) => typeof (object as Record<string, unknown>)[name] === 'function')
 
-/** Ends the rule for a number, since '5000' from an environment variable looks like one. */
+/** Ends the message for a numeric option, since '5000' from an environment variable looks like a number. */
 export const notAStringHint = (value: unknown): string => (typeof value === 'string' ? ', not a string' : '')
 
 function isInRange(value: number, isWellFormed: boolean, range: NumberRange | undefined): boolean {
@@ -77,11 +78,11 @@ function isInRange(value: number, isWellFormed: boolean, range: NumberRange | un
   return isWellFormed && value >= (range?.min ?? 0) && value <= (range?.max ?? value)
 }
 
-function describeRange({ min = 0, max, maxText, allowsInfinity: endless = false }: NumberRange = {}): string {
-  return `${max === undefined ? `, ${min} or more` : ` from ${min} to ${maxText ?? max}`}${endless ? ' (Infinity is allowed)' : ''}`
+function describeRange({ min = 0, max, maxText, allowsInfinity = false }: NumberRange = {}): string {
+  return `${max === undefined ? `, ${min} or more` : ` from ${min} to ${maxText ?? max}`}${allowsInfinity ? ' (Infinity is allowed)' : ''}`
 }
 
-/** A lease has a key and a token too, so it is easily passed in place of its grant. Returns advice for that mistake. */
+/** Advice for passing a lease in place of `lease.grant`, an easy mistake because both have a key and a token. */
 export function leaseAsGrantHint(value: object): string {
   return 'grant' in value ? ': pass lease.grant, not the lease itself' : ''
 }

@@ -22,7 +22,7 @@ export interface Clock {
   soon?(fn: () => void): void
 }
 
-/** The longest delay that the platform's timers take; a longer one would fire after 1 ms. */
+/** `setTimeout` fires after 1 ms if its delay is longer than this, so a longer delay is split into chunks. */
 const LONGEST_DELAY_MS = 2 ** 31 - 1
 
 /** The clocks and timers of this machine. */
@@ -31,22 +31,24 @@ export const systemClock: Clock = {
   monoMs: () => performance.now(),
   wallMs: () => Date.now(),
   setTimer(delayMs, fn) {
-    let left = delayMs
-    let alive = true
+    let remainingMs = delayMs
+    let keepsAlive = true
     let handle: ReturnType<typeof setTimeout>
-    const arm = () => {
-      const part = Math.min(Math.max(left, 0), LONGEST_DELAY_MS)
-      left -= part
-      handle = setTimeout(left > 0 ? arm : fn, part)
-      if (!alive) unref(handle)
+    const startNextChunk = () => {
+      const chunkMs = Math.min(Math.max(remainingMs, 0), LONGEST_DELAY_MS)
+      remainingMs -= chunkMs
+      handle = setTimeout(remainingMs > 0 ? startNextChunk : fn, chunkMs)
+      if (!keepsAlive) unref(handle)
     }
-    // Polls and retries set their next timer from the previous one, and would stay in their first caller's trace.
-    runUntraced(arm)
+
+    // Polls and retries set each timer from the previous one, and would otherwise stay in their first caller's trace.
+    runUntraced(startNextChunk)
+
     return {
       cancel: () => clearTimeout(handle),
       keepAlive(on) {
-        if (on === alive) return
-        alive = on
+        if (on === keepsAlive) return
+        keepsAlive = on
         if (on) ref(handle)
         else unref(handle)
       },
@@ -56,6 +58,6 @@ export const systemClock: Clock = {
 }
 
 // In browsers a timer is a number, which keeps nothing alive.
-type MaybeRef = { ref?(): void; unref?(): void } | number
-const ref = (handle: MaybeRef) => typeof handle === 'object' && handle.ref?.()
-const unref = (handle: MaybeRef) => typeof handle === 'object' && handle.unref?.()
+type TimeoutHandle = { ref?(): void; unref?(): void } | number
+const ref = (handle: TimeoutHandle) => typeof handle === 'object' && handle.ref?.()
+const unref = (handle: TimeoutHandle) => typeof handle === 'object' && handle.unref?.()

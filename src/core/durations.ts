@@ -1,4 +1,4 @@
-// Writes a duration for a message.
+// Formats a duration for a message.
 
 /** Rounds to a fitting unit: `40 ms`, `1.5 s`, `30 min`, `2 h`. */
 export function describeDuration(ms: number): string {

@@ -1,5 +1,6 @@
-// The events of a client. They go to `onEvent` and to the `node:diagnostics_channel` channel `holdfast:<type>`.
-// Types and fields are stable. An error in a listener never affects a lease.
+// Much of a client's work happens in the background, where no caller can receive a result or an error. It is reported
+// as events, which go to the `onEvent` option and to the `node:diagnostics_channel` channel `holdfast:<type>`. The
+// events' types and fields are public API. An error in a listener never affects a lease.
 import { checkBoolean } from './checks.js'
 import { type Clock, systemClock } from './clock.js'
 import type { LostReason } from './errors.js'
@@ -100,26 +101,29 @@ export type SkipReason = 'still-running' | 'too-late' | 'store-failed'
 /** Receives events. Errors that it throws are caught. */
 export type EventListener = (event: LeaseEvent) => void
 
-interface Channel {
+interface DiagnosticsChannel {
   readonly hasSubscribers: boolean
   publish(message: unknown): void
 }
 
 /** Loaded without an import, so that this file also runs on platforms that lack `node:diagnostics_channel`. */
 const diagnostics = (
-  globalThis as { process?: { getBuiltinModule?(id: string): { channel(name: string): Channel } | undefined } }
+  globalThis as {
+    process?: { getBuiltinModule?(id: string): { channel(name: string): DiagnosticsChannel } | undefined }
+  }
 ).process?.getBuiltinModule?.('node:diagnostics_channel')
-const channels = new Map<string, Channel | undefined>()
+const channelsByType = new Map<string, DiagnosticsChannel | undefined>()
 
-function channelOf(type: string): Channel | undefined {
-  if (!channels.has(type)) channels.set(type, diagnostics?.channel(`holdfast:${type}`))
-  return channels.get(type)
+function getChannel(type: string): DiagnosticsChannel | undefined {
+  if (!channelsByType.has(type)) channelsByType.set(type, diagnostics?.channel(`holdfast:${type}`))
+  return channelsByType.get(type)
 }
 
 /** Delivers events to a listener and to the diagnostics channels. */
 export class EventDispatcher<Event extends { readonly type: string } = LeaseEvent> {
   readonly #onEvent: ((event: Event) => void) | undefined
   readonly #clock: Clock
+  /** Whether to print warnings even for events that have a listener. */
   readonly #keepWarnings: boolean
 
   constructor(onEvent: ((event: Event) => void) | undefined, clock: Clock = systemClock, keepWarnings = false) {
@@ -130,22 +134,23 @@ export class EventDispatcher<Event extends { readonly type: string } = LeaseEven
 
   /** Whether events of this type have a listener. */
   wanted(type: Event['type']): boolean {
-    return this.#onEvent !== undefined || channelOf(type)?.hasSubscribers === true
+    return this.#onEvent !== undefined || getChannel(type)?.hasSubscribers === true
   }
 
-  /** Emits an event that means trouble. Without a listener it prints a warning, so that trouble is never silent. */
-  report(event: Event, trouble: Warning): void {
+  /** Emits the event for a problem. If it has no listener, prints `warning`, so that the problem is still noticed. */
+  report(event: Event, warning: Warning): void {
     telemetry.observer?.trouble(event)
-    const isWanted = this.wanted(event.type)
-    if (!isWanted || this.#keepWarnings) warn(this.#clock, trouble)
-    if (isWanted) this.#deliver(event)
+    const hasListener = this.wanted(event.type)
+    if (!hasListener || this.#keepWarnings) warn(this.#clock, warning)
+    if (hasListener) this.#deliver(event)
   }
 
-  /** Prints a warning that sums up events of this type, if those events are printed too. */
-  sumUp(type: Event['type'], trouble: Warning): void {
-    if (!this.wanted(type) || this.#keepWarnings) warn(this.#clock, trouble)
+  /** Prints a warning that summarizes several events of this type, but only if `report` would print theirs too. */
+  sumUp(type: Event['type'], warning: Warning): void {
+    if (!this.wanted(type) || this.#keepWarnings) warn(this.#clock, warning)
   }
 
+  /** Emits an event that has no warning. */
   emit(event: Event): void {
     telemetry.observer?.event?.(event)
     this.#deliver(event)
@@ -153,24 +158,25 @@ export class EventDispatcher<Event extends { readonly type: string } = LeaseEven
 
   #deliver(event: Event): void {
     if ('cause' in event) hidePasswordsInError(event.cause)
-    publish(event)
+    publishToChannel(event)
     if (this.#onEvent === undefined) return
-    const failed = (cause: unknown) => {
+
+    const reportListenerFailure = (cause: unknown) => {
       const failure = { type: 'callback-failed', callback: 'onEvent', cause }
       telemetry.observer?.event?.(failure)
-      publish(failure)
+      publishToChannel(failure)
     }
     try {
-      const returned: unknown = this.#onEvent(event)
-      if (returned instanceof Promise) returned.catch(failed)
+      const listenerResult: unknown = this.#onEvent(event)
+      if (listenerResult instanceof Promise) listenerResult.catch(reportListenerFailure)
     } catch (cause) {
-      failed(cause)
+      reportListenerFailure(cause)
     }
   }
 }
 
-function publish<Event extends { readonly type: string }>(event: Event): void {
-  const channel = channelOf(event.type)
+function publishToChannel<Event extends { readonly type: string }>(event: Event): void {
+  const channel = getChannel(event.type)
   if (channel?.hasSubscribers !== true) return
   try {
     channel.publish(event)

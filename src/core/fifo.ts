@@ -1,6 +1,6 @@
 // A queue from which any entry can be removed in constant time, for waiters that give up. It is a doubly linked list.
 
-/** An entry of the queue. */
+/** The handle that `push` returns and `remove` takes. */
 export interface FifoNode<T> {
   readonly value: T
   previous: FifoNode<T> | undefined
@@ -22,32 +22,32 @@ export class Fifo<T> {
   }
 
   push(value: T): FifoNode<T> {
-    const place: FifoNode<T> = { value, previous: this.#last, next: undefined, isQueued: true }
-    if (this.#last === undefined) this.#first = place
-    else this.#last.next = place
-    this.#last = place
+    const node: FifoNode<T> = { value, previous: this.#last, next: undefined, isQueued: true }
+    if (this.#last === undefined) this.#first = node
+    else this.#last.next = node
+    this.#last = node
     this.#size++
-    return place
+    return node
   }
 
   shift(): T | undefined {
-    const place = this.#first
-    if (place === undefined) return undefined
-    this.remove(place)
-    return place.value
+    const node = this.#first
+    if (node === undefined) return undefined
+    this.remove(node)
+    return node.value
   }
 
-  remove(place: FifoNode<T>): void {
-    if (!place.isQueued) return
-    place.isQueued = false
-    if (place.previous === undefined) this.#first = place.next
-    else place.previous.next = place.next
-    if (place.next === undefined) this.#last = place.previous
-    else place.next.previous = place.previous
+  remove(node: FifoNode<T>): void {
+    if (!node.isQueued) return
+    node.isQueued = false
+    if (node.previous === undefined) this.#first = node.next
+    else node.previous.next = node.next
+    if (node.next === undefined) this.#last = node.previous
+    else node.next.previous = node.previous
     this.#size--
   }
 
   *[Symbol.iterator](): IterableIterator<T> {
-    for (let place = this.#first; place !== undefined; place = place.next) yield place.value
+    for (let node = this.#first; node !== undefined; node = node.next) yield node.value
   }
 }

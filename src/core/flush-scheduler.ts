@@ -1,23 +1,25 @@
-// Decides when collected calls are sent as a batch. In a web server, each request starts in its own callback of the
-// event loop, so a batch that is sent in a microtask holds the calls of one request only. While a command is in flight,
-// calls are therefore collected until the end of the turn. The benchmark `server` measures this case.
+// Concurrent calls are buffered, and then sent to the database as one command. `FlushScheduler` decides when:
+//
+// - If no command is in flight, the buffer is flushed in a microtask.
+// - Otherwise it is flushed at the end of this turn of the event loop. A web server starts each request in a separate
+//   callback, so a microtask would batch the calls of one request only. The `server` benchmark measures this case.
 import type { Clock } from './clock.js'
 
 export class FlushScheduler {
   readonly #clock: Clock
-  readonly #sendCollected: () => void
+  readonly #sendBatch: () => void
   #commandsInFlight = 0
-  #hasCollected = false
+  #hasBufferedCalls = false
 
-  constructor(clock: Clock, sendCollected: () => void) {
+  constructor(clock: Clock, sendBatch: () => void) {
     this.#clock = clock
-    this.#sendCollected = sendCollected
+    this.#sendBatch = sendBatch
   }
 
-  /** Notes that a call was collected. It is sent within this turn of the event loop. */
+  /** Call this after buffering a call. The buffer is then flushed within this turn of the event loop. */
   scheduleFlush(): void {
-    if (this.#hasCollected) return
-    this.#hasCollected = true
+    if (this.#hasBufferedCalls) return
+    this.#hasBufferedCalls = true
     if (this.#commandsInFlight > 0 && this.#clock.soon !== undefined) this.#clock.soon(this.flush)
     else void Promise.resolve().then(this.flush)
   }
@@ -32,10 +34,9 @@ export class FlushScheduler {
     this.flush()
   }
 
-  /** Sends the collected calls immediately, if there are any. */
   readonly flush = (): void => {
-    if (!this.#hasCollected) return
-    this.#hasCollected = false
-    this.#sendCollected()
+    if (!this.#hasBufferedCalls) return
+    this.#hasBufferedCalls = false
+    this.#sendBatch()
   }
 }

@@ -1,5 +1,10 @@
-// Tracks the requests of one operation, such as an acquire. When a request times out, the caller sends it again. The
-// first request may only be slow, so its answer can still arrive. The caller uses whichever answer arrives first.
+// A request that has timed out may only be slow, so its answer can still arrive after the caller has sent it again.
+// `HedgedCall` tracks all requests of one operation, such as an acquire, and uses whichever answer arrives first
+// (request hedging). `sendWithOneRetry`, at the end of this file, shows the whole sequence:
+//
+// 1. Call `send` once for each attempt.
+// 2. If the last attempt fails too, call `waitForLateAnswer`.
+// 3. Call `end`.
 
 import type { HoldfastError } from './errors.js'
 import type { CallContext, CallOptions, StoreCaller, StoreCallerOptions } from './store-call.js'
@@ -10,7 +15,6 @@ export interface TimedAnswer<T> {
   readonly sentMs: number
 }
 
-/** The two time limits of a call. */
 export interface CallTimeouts {
   readonly callTimeoutMs: number
   /** How long after `callTimeoutMs` a late answer is still accepted. */
@@ -21,14 +25,14 @@ export interface CallTimeouts {
  * The upper bound of `callTimeoutMs` plus `lateMs`. If the store hangs, even a caller that makes a single attempt is
  * blocked for that sum. The bound keeps this wait short when the ttl is long.
  */
-const ANSWER_MS_MAX = 15_000
+const TOTAL_TIMEOUT_MS_MAX = 15_000
 
 /**
  * Returns the `lateMs` that goes with the default `callTimeoutMs`. An application that sets its own `callTimeoutMs`
  * expects a hard limit, so in that case the client uses a `lateMs` of 0 instead of this function.
  */
 export const defaultLateMs = (ttlMs: number, callTimeoutMs: number): number =>
-  Math.min(ANSWER_MS_MAX, ttlMs / 2) - callTimeoutMs
+  Math.min(TOTAL_TIMEOUT_MS_MAX, ttlMs / 2) - callTimeoutMs
 
 /**
  * The `lateMs` for a call whose failure does little harm, such as a release. The caller waits for a late answer only if
@@ -38,35 +42,36 @@ export const lateMsIfSlow = (caller: StoreCaller, { lateMs }: CallTimeouts): num
 
 export interface HedgedCallOptions<T> extends Pick<StoreCallerOptions<T>, 'key' | 'keepAlive' | 'limit' | 'onSettled'> {
   /**
-   * An answer can arrive between two attempts, while neither `ask` nor `late` is waiting. This function decides whether
-   * to keep that answer. The next `ask` or `late` returns a kept answer at once, without sending a request. Default:
-   * every answer is kept.
+   * Whether to keep an answer that arrives between two attempts. The next `send` or `waitForLateAnswer` returns a kept
+   * answer immediately, without sending a request. Default: every answer is kept.
    */
   shouldKeepLateAnswer?(answer: T): boolean
 }
 
 export class HedgedCall<T> {
   readonly #context: CallContext
-  readonly #what: string
-  readonly #times: CallTimeouts
-  /** The requests that the store has neither answered nor failed. */
-  #running = 0
-  #lastSentMs = 0
+  readonly #requestName: string
+  readonly #timeouts: CallTimeouts
+  /** Includes requests that have timed out, until the store answers or fails them. */
+  #requestsInFlight = 0
+  #lastSentAtMs = 0
   #isEnded = false
-  #kept: TimedAnswer<T> | undefined
-  #resolve: ((answered: TimedAnswer<T>) => void) | undefined
-  #endLate: ((error?: HoldfastError) => void) | undefined
+  #keptAnswer: TimedAnswer<T> | undefined
+  /** Set while `send` or `waitForLateAnswer` is waiting. */
+  #resolveCaller: ((answer: TimedAnswer<T>) => void) | undefined
+  /** Set while `waitForLateAnswer` is waiting. */
+  #rejectLateWait: ((error?: HoldfastError) => void) | undefined
 
-  /** `what` names the request in error messages. */
-  constructor(context: CallContext, what: string, times: CallTimeouts) {
+  /** `requestName` appears in error messages. */
+  constructor(context: CallContext, requestName: string, timeouts: CallTimeouts) {
     this.#context = context
-    this.#what = what
-    this.#times = times
+    this.#requestName = requestName
+    this.#timeouts = timeouts
   }
 
   /** Whether a request that has timed out may still be answered. */
   get isLateAnswerPossible(): boolean {
-    return this.#running > 0 && this.#times.lateMs > 0
+    return this.#requestsInFlight > 0 && this.#timeouts.lateMs > 0
   }
 
   /**
@@ -74,100 +79,100 @@ export class HedgedCall<T> {
    * Rejects if the new request fails or times out first.
    */
   send(
-    send: (call: CallOptions, nowMs: number) => Promise<T>,
+    sendRequest: (call: CallOptions, nowMs: number) => Promise<T>,
     options: HedgedCallOptions<T> = {},
   ): Promise<TimedAnswer<T>> {
     return new Promise((resolve, reject) => {
-      if (!this.#waitForAnswer(resolve)) return
+      if (!this.#subscribeUnlessAnswered(resolve)) return
+
       let sentMs = 0
-      const counted = (call: CallOptions, nowMs: number) => {
+      const sendAndTrack = (call: CallOptions, nowMs: number) => {
         sentMs = nowMs
-        this.#lastSentMs = nowMs
-        this.#running++
-        return send(call, nowMs)
+        this.#lastSentAtMs = nowMs
+        this.#requestsInFlight++
+        return sendRequest(call, nowMs)
       }
-      const receive = (answer: T) => {
-        const waiting = this.#resolve
-        this.#running--
-        this.#resolve = undefined
-        if (waiting !== undefined) waiting({ answer, sentMs })
-        else if (options.shouldKeepLateAnswer?.(answer) ?? true) this.#kept = { answer, sentMs }
+      const onAnswer = (answer: T) => {
+        const resolveCaller = this.#resolveCaller
+        this.#requestsInFlight--
+        this.#resolveCaller = undefined
+        if (resolveCaller !== undefined) resolveCaller({ answer, sentMs })
+        else if (options.shouldKeepLateAnswer?.(answer) ?? true) this.#keptAnswer = { answer, sentMs }
       }
-      const fail = (error: unknown) => {
-        if (this.#resolve === resolve) this.#resolve = undefined
+      const onAttemptFailed = (error: unknown) => {
+        if (this.#resolveCaller === resolve) this.#resolveCaller = undefined
         reject(error)
       }
+
       this.#context.caller
-        .run(this.#what, this.#times.callTimeoutMs, counted, {
+        .run(this.#requestName, this.#timeouts.callTimeoutMs, sendAndTrack, {
           key: options.key,
           keepAlive: options.keepAlive,
           limit: options.limit,
           onSettled: options.onSettled,
-          lateMs: this.#times.lateMs,
+          lateMs: this.#timeouts.lateMs,
           isWanted: () => !this.#isEnded,
-          onLate: receive,
-          onFailure: (error) => --this.#running === 0 && this.#endLate?.(error),
+          onLate: onAnswer,
+          onFailure: (error) => --this.#requestsInFlight === 0 && this.#rejectLateWait?.(error),
         })
-        .then(receive, fail)
+        .then(onAnswer, onAttemptFailed)
     })
   }
 
   /**
    * Waits for a late answer to the requests that have timed out. Without an answer, rejects with the store's last
-   * error, or else with `timeout`.
+   * error, or else with `timeoutError`.
    */
-  waitForLateAnswer(timeout: unknown): Promise<TimedAnswer<T>> {
+  waitForLateAnswer(timeoutError: unknown): Promise<TimedAnswer<T>> {
     const { alarms } = this.#context
-    const { callTimeoutMs, lateMs } = this.#times
-    if (this.#kept === undefined && (this.#running === 0 || lateMs === 0 || this.#isEnded))
-      return Promise.reject(timeout)
-    const alarm = alarms.set(this.#lastSentMs + callTimeoutMs + lateMs, () => this.#endLate?.())
+    const { callTimeoutMs, lateMs } = this.#timeouts
+    if (this.#keptAnswer === undefined && (this.#requestsInFlight === 0 || lateMs === 0 || this.#isEnded))
+      return Promise.reject(timeoutError)
+
+    const giveUpAlarm = alarms.set(this.#lastSentAtMs + callTimeoutMs + lateMs, () => this.#rejectLateWait?.())
     return new Promise<TimedAnswer<T>>((resolve, reject) => {
-      this.#endLate = (error) => {
-        this.#resolve = undefined
-        reject(error ?? timeout)
+      this.#rejectLateWait = (error) => {
+        this.#resolveCaller = undefined
+        reject(error ?? timeoutError)
       }
-      this.#waitForAnswer(resolve)
+      this.#subscribeUnlessAnswered(resolve)
     }).finally(() => {
-      this.#endLate = undefined
-      alarms.cancel(alarm)
+      this.#rejectLateWait = undefined
+      alarms.cancel(giveUpAlarm)
     })
   }
 
   /**
-   * Rejects a pending `late` call and drops the requests that are not sent yet. A request that was already sent is not
-   * aborted at once: its signal aborts the next time the store reads the `signal` property.
+   * Rejects a pending `waitForLateAnswer`, and drops the requests that are not sent yet. A request that was already
+   * sent is not aborted immediately: its signal aborts the next time the store reads the `signal` property.
    */
   end(): void {
     this.#isEnded = true
-    this.#endLate?.()
+    this.#rejectLateWait?.()
   }
 
-  /** Passes the next answer to `resolve`. If an earlier answer was kept, passes that one at once and returns false. */
-  #waitForAnswer(resolve: (answered: TimedAnswer<T>) => void): boolean {
-    const kept = this.#kept
-    this.#kept = undefined
-    if (kept === undefined) this.#resolve = resolve
-    else resolve(kept)
-    return kept === undefined
+  /** Registers `resolve` for the next answer. If an answer was kept, resolves with that instead and returns false. */
+  #subscribeUnlessAnswered(resolve: (answer: TimedAnswer<T>) => void): boolean {
+    const keptAnswer = this.#keptAnswer
+    this.#keptAnswer = undefined
+    if (keptAnswer === undefined) this.#resolveCaller = resolve
+    else resolve(keptAnswer)
+    return keptAnswer === undefined
   }
 }
 
-/**
- * Makes a call that is safe to repeat. After a timeout the request is sent once more. Returns the first answer to
- * either request.
- */
+/** Sends an idempotent request, and sends it once more after a timeout. Returns the first answer to either request. */
 export async function sendWithOneRetry<T>(
-  repeats: HedgedCall<T>,
-  send: (call: CallOptions) => Promise<T>,
+  hedgedCall: HedgedCall<T>,
+  sendRequest: (call: CallOptions) => Promise<T>,
   options?: HedgedCallOptions<T>,
 ): Promise<TimedAnswer<T>> {
   try {
-    return await repeats.send(send, options)
+    return await hedgedCall.send(sendRequest, options)
   } catch (error) {
-    if (!repeats.isLateAnswerPossible) throw error
-    return await repeats.send(send, options).catch(() => repeats.waitForLateAnswer(error))
+    if (!hedgedCall.isLateAnswerPossible) throw error
+    return await hedgedCall.send(sendRequest, options).catch(() => hedgedCall.waitForLateAnswer(error))
   } finally {
-    repeats.end()
+    hedgedCall.end()
   }
 }

@@ -1,5 +1,5 @@
-// Warns of arguments that do not have the effect that their caller expects. Released programs pass them, so they cannot
-// be rejected.
+// Warns about arguments that do not have the effect that their caller expects. Throwing instead would break existing
+// applications that pass them.
 import type { Clock } from './clock.js'
 import { warn } from './warnings.js'
 
@@ -7,7 +7,7 @@ export function warnIgnoredArgument(clock: Clock, name: string, summary: string,
   warn(clock, { code: 'HOLDFAST_ARGUMENT_IGNORED', key: name, summary, nextStep })
 }
 
-/** An environment variable gives the string 'false', which is truthy. */
+/** Catches values such as the string 'false' from an environment variable, which is truthy. */
 export function warnUnlessBoolean(clock: Clock, name: string, value: unknown, countsAs = Boolean(value)): void {
   if (typeof value === 'boolean' || value === undefined) return
   warnIgnoredArgument(clock, name, `${name} is not a boolean, and counts as ${countsAs}`, 'Pass true or false')

@@ -2,22 +2,22 @@
 import { Fifo } from './fifo.js'
 
 export class JobQueue {
-  readonly #waiting = new Fifo<() => Promise<void>>()
-  #free: number
+  readonly #queue = new Fifo<() => Promise<void>>()
+  #freeSlots: number
 
   constructor(concurrency: number) {
-    this.#free = concurrency
+    this.#freeSlots = concurrency
   }
 
-  /** Starts the job at once, or when enough earlier ones have ended. The job must not reject. */
+  /** Starts the job as soon as a slot is free. The job must not reject. */
   add(job: () => Promise<void>): void {
-    this.#waiting.push(job)
-    if (this.#free > 0) void this.#work()
+    this.#queue.push(job)
+    if (this.#freeSlots > 0) void this.#runWorker()
   }
 
-  async #work(): Promise<void> {
-    this.#free--
-    for (let job = this.#waiting.shift(); job !== undefined; job = this.#waiting.shift()) await job()
-    this.#free++
+  async #runWorker(): Promise<void> {
+    this.#freeSlots--
+    for (let job = this.#queue.shift(); job !== undefined; job = this.#queue.shift()) await job()
+    this.#freeSlots++
   }
 }

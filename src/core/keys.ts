@@ -1,5 +1,5 @@
-// The rules for keys and holder names. They are the same for every store, so that a name that works on a laptop also
-// works in production (G11).
+// Validates lock keys and holder names, and measures and compares strings as UTF-8. The rules are the same for every
+// store, so that a name that works on a laptop also works in production.
 import { InvalidArgumentError } from './errors.js'
 
 /** The longest key, prefix included, in bytes of UTF-8. */
@@ -9,7 +9,10 @@ export const KEY_BYTES_MAX = 512
 export const maxKeyBytes = (store: { readonly capabilities: { readonly keyBytesMax: number } }): number =>
   Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
 
-/** The permits of a set of schedules have the key `NAME#permits`. The names of its entries have a colon in that place. */
+/**
+ * `scheduleEach(NAME)` limits its concurrent runs with a semaphore under the key `NAME#permits`. Its schedules cannot
+ * clash with that key, because they are named `NAME:ID`.
+ */
 export const PERMITS_SUFFIX = '#permits'
 
 /** The longest holder label, in characters. */
@@ -62,11 +65,12 @@ export const isWellFormed: (text: string) => boolean =
 export function compareUtf8(a: string, b: string): number {
   const length = Math.min(a.length, b.length)
   for (let i = 0; i < length; i++) {
-    const [left, right] = [a.charCodeAt(i), b.charCodeAt(i)]
-    if (left === right) continue
+    const [unitA, unitB] = [a.charCodeAt(i), b.charCodeAt(i)]
+    if (unitA === unitB) continue
+
     // A surrogate is part of a code point above U+FFFF, so it sorts after every unit that is not a surrogate.
-    const pairs = Number(left >= 0xd800 && left < 0xe000) - Number(right >= 0xd800 && right < 0xe000)
-    return pairs === 0 ? left - right : pairs
+    const surrogateOrder = Number(unitA >= 0xd800 && unitA < 0xe000) - Number(unitB >= 0xd800 && unitB < 0xe000)
+    return surrogateOrder === 0 ? unitA - unitB : surrogateOrder
   }
   return a.length - b.length
 }

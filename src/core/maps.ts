@@ -11,11 +11,11 @@ export function getOrInsert<Key, Value extends object | string>(
   key: Key,
   make: (key: Key) => NoInfer<Value>,
 ): Value {
-  const known = map.get(key)
-  if (known !== undefined) return known
-  const made = make(key)
-  map.set(key, made)
-  return made
+  const existingValue = map.get(key)
+  if (existingValue !== undefined) return existingValue
+  const newValue = make(key)
+  map.set(key, newValue)
+  return newValue
 }
 
 /** Calls `make` once for each key, unless it throws. Pass a WeakMap to forget a result together with its key. */

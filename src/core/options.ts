@@ -1,9 +1,10 @@
-// Refuses unknown options. In plain JavaScript, `{ ttl: 5_000 }` would otherwise silently run with the default ttl.
+// Rejects unknown options, and suggests the name that was probably meant. In plain JavaScript, `{ ttl: 5_000 }` in
+// place of `{ ttlMs: 5_000 }` would otherwise silently run with the default TTL.
 
 import { InvalidArgumentError } from './errors.js'
 
 /** Causes a compile error if a key of `Options` is missing from `Names`. */
-type Complete<Options, Names extends readonly string[]> = [Exclude<keyof Options, Names[number]>] extends [never]
+type ExhaustiveNames<Options, Names extends readonly string[]> = [Exclude<keyof Options, Names[number]>] extends [never]
   ? Names
   : { readonly missing: Exclude<keyof Options, Names[number]> }
 
@@ -13,16 +14,17 @@ type Complete<Options, Names extends readonly string[]> = [Exclude<keyof Options
  */
 export function checkOptions<Options extends object, const Names extends readonly string[]>(
   options: Options,
-  names: Names & Complete<Options, Names>,
+  names: Names & ExhaustiveNames<Options, Names>,
 ): void {
   if (typeof options !== 'object' || options === null) {
     throw new InvalidArgumentError('options', options, `must be an object with options such as ${names[0]}`)
   }
   if (!isPlainObject(options)) return
+
   for (const name of Object.keys(options)) {
     if (names.includes(name)) continue
-    const similar = findSimilarName(name, names)
-    const advice = similar === undefined ? `use one of ${names.join(', ')}` : `use ${similar}`
+    const similarName = findSimilarName(name, names)
+    const advice = similarName === undefined ? `use one of ${names.join(', ')}` : `use ${similarName}`
     throw new InvalidArgumentError(name, options[name as keyof Options], `is not an option here: ${advice}`)
   }
 }
@@ -37,25 +39,25 @@ export function isPlainObject(value: object): boolean {
  * The known name that was probably meant, or undefined if none is close. Letter case and a unit suffix such as `Ms` are
  * ignored.
  */
-export function findSimilarName(name: string, known: readonly string[]): string | undefined {
-  const wordOf = (text: string) => text.toLowerCase().replace(/(ms|millis|milliseconds|secs?|seconds)$/, '')
-  const word = wordOf(name)
-  const [best] = known
-    .map((other) => ({ other, distance: editDistance(word, wordOf(other)) }))
+export function findSimilarName(name: string, knownNames: readonly string[]): string | undefined {
+  const toStem = (text: string) => text.toLowerCase().replace(/(ms|millis|milliseconds|secs?|seconds)$/, '')
+  const stem = toStem(name)
+  const [closest] = knownNames
+    .map((other) => ({ other, distance: editDistance(stem, toStem(other)) }))
     .sort((a, b) => a.distance - b.distance)
-  return best !== undefined && best.distance <= Math.max(1, word.length / 3) ? best.other : undefined
+  return closest !== undefined && closest.distance <= Math.max(1, stem.length / 3) ? closest.other : undefined
 }
 
-/** How many letters must be inserted, removed or replaced to turn `from` into `to`. */
+/** The Levenshtein distance: how many letters must be inserted, removed or replaced to turn `from` into `to`. */
 function editDistance(from: string, to: string): number {
-  let distances = Array.from({ length: to.length + 1 }, (_, i) => i)
+  let previousRow = Array.from({ length: to.length + 1 }, (_, i) => i)
   for (const [i, letter] of [...from].entries()) {
-    const next = [i + 1]
+    const row = [i + 1]
     for (let j = 1; j <= to.length; j++) {
-      const replaced = (distances[j - 1] ?? 0) + (letter === to[j - 1] ? 0 : 1)
-      next.push(Math.min(replaced, (distances[j] ?? 0) + 1, (next[j - 1] ?? 0) + 1))
+      const replaceCost = (previousRow[j - 1] ?? 0) + (letter === to[j - 1] ? 0 : 1)
+      row.push(Math.min(replaceCost, (previousRow[j] ?? 0) + 1, (row[j - 1] ?? 0) + 1))
     }
-    distances = next
+    previousRow = row
   }
-  return distances[to.length] ?? 0
+  return previousRow[to.length] ?? 0
 }

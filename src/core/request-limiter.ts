@@ -1,19 +1,23 @@
-// Limits the number of requests in flight, and queues the rest. If thousands were sent together, most of them would
-// time out while the store works through the others.
+// If thousands of requests were sent together, most would time out while the store works through the others.
+// `RequestLimiter` limits the number in flight, and queues the rest. The sender reports how each request ends:
 //
-// A store that batches needs more requests in flight to fill its batches. Its limit is the number of requests that it
-// has answered within the last short period, so the requests in flight take about one period, far less than their
-// timeout. If the store slows down, for whatever reason, the limit falls back.
+//   start ─┬─ answered
+//          ├─ failed
+//          └─ overdue (timed out, but still running) ── answeredLate or failedLate
+//
+// A store that batches needs more requests in flight to fill its batches, so its limit is adaptive: it is the number
+// of requests answered within the last sampling period. If the store answers 300 requests in 100 ms, 300 may be in
+// flight, and they take about 100 ms, far less than their timeout. If the store slows down, the limit falls again.
 
 import { StoreError } from './errors.js'
 import { Fifo } from './fifo.js'
 import type { Timeline } from './timeline.js'
 
 /** High enough to keep any kind of store busy, and low enough for each request to be answered in time. */
-const IN_FLIGHT = 64
+const BASE_LIMIT = 64
 /** The highest limit for a store that batches. With 512 callers, it doubles the throughput of Postgres 1 ms away. */
-const IN_FLIGHT_BATCHED = 512
-/** The period is a twentieth of the request's timeout. The maximum protects renewals, whose timeouts may be shorter. */
+const BATCHING_LIMIT_MAX = 512
+/** A sampling period is 1/20 of the request's timeout. The cap protects renewals, whose timeouts may be shorter. */
 const PERIODS_PER_TIMEOUT = 20
 const PERIOD_MS_MAX = 100
 
@@ -30,68 +34,62 @@ export interface LimitedRequest {
 
 export class RequestLimiter {
   readonly #timeline: Timeline
-  readonly #batches: boolean
-  readonly #waiting = new Fifo<LimitedRequest>()
+  readonly #isBatchingStore: boolean
+  readonly #queue = new Fifo<LimitedRequest>()
   #inFlight = 0
-  #isSending = false
-  /**
-   * The time of the store's last answer, from which the store's silence is measured. It is also reset when a request
-   * enters the empty queue, so that an idle period does not count as silence.
-   */
-  #answeredMs = 0
-  #periodStartMs = Number.NEGATIVE_INFINITY
-  #countedFromMs = Number.NEGATIVE_INFINITY
-  /**
-   * The answers of the current period. Requests sent before `#countedFromMs` are left out, because a large batch that
-   * took long delivers all its answers at the same moment, and would look like a fast store.
-   */
-  #answers = 0
-  /** The store's throughput in the previous period. */
-  #answersPerMs = 0
+  #isDrainingQueue = false
+  /** Also reset when a request enters the empty queue, so that an idle store does not look unresponsive. */
+  #lastAnswerAtMs = 0
 
-  /** `batches` is the store's capability of that name. */
-  constructor(timeline: Timeline, batches = false) {
+  #periodStartedAtMs = Number.NEGATIVE_INFINITY
+  /**
+   * Requests sent before this time do not count toward the throughput, because a large, slow batch delivers all its
+   * answers at the same moment, and would look like a fast store.
+   */
+  #sampleCutoffAtMs = Number.NEGATIVE_INFINITY
+  #answersThisPeriod = 0
+  #lastPeriodAnswersPerMs = 0
+
+  constructor(timeline: Timeline, isBatchingStore = false) {
     this.#timeline = timeline
-    this.#batches = batches
+    this.#isBatchingStore = isBatchingStore
   }
 
   /** Sends a request, now or when others have ended. */
   start(request: LimitedRequest, nowMs: number): void {
-    if (this.#inFlight < this.#limitFor(request, nowMs)) {
+    if (this.#inFlight < this.#currentLimit(request, nowMs)) {
       this.#inFlight++
       request.send(nowMs)
       return
     }
-    if (this.#waiting.size === 0) this.#answeredMs = nowMs
-    this.#waiting.push(request)
+
+    if (this.#queue.size === 0) this.#lastAnswerAtMs = nowMs
+    this.#queue.push(request)
   }
 
-  /** The store has answered a request that was sent at `sentMs`. */
-  answered(sentMs: number): void {
+  answered(sentAtMs: number): void {
     this.#inFlight--
-    if (sentMs >= this.#countedFromMs) this.#answers++
+    if (sentAtMs >= this.#sampleCutoffAtMs) this.#answersThisPeriod++
     this.answeredLate()
   }
 
-  /** The store has answered a request that had timed out. */
   answeredLate(): void {
-    if (this.#waiting.size === 0) return
-    this.#answeredMs = this.#timeline.now()
-    this.#sendNext(this.#answeredMs)
+    if (this.#queue.size === 0) return
+    this.#lastAnswerAtMs = this.#timeline.now()
+    this.#drainQueue(this.#lastAnswerAtMs)
   }
 
   /**
-   * A request has timed out, but a late answer would still be accepted. Normally a queued request is sent in its place.
-   * If the store has been silent for a whole timeout, nothing is sent yet: `answeredLate` or `failedLate` deals with
-   * the queue later.
+   * Frees the slot of a request that has timed out, but whose late answer would still be accepted. If the store has
+   * answered nothing for a whole timeout, the queue stays paused until `answeredLate` or `failedLate`.
    */
   overdue({ timeoutMs }: LimitedRequest): void {
     this.#inFlight--
     const nowMs = this.#timeline.now()
-    if (nowMs - this.#answeredMs < timeoutMs) this.#sendNext(nowMs)
+    if (nowMs - this.#lastAnswerAtMs < timeoutMs) this.#drainQueue(nowMs)
   }
 
-  /** A request has failed or timed out. If the store was silent for a whole timeout, the queued requests fail too. */
+  /** If the store has answered nothing for a whole timeout, this also rejects all queued requests. */
   failed(request: LimitedRequest): void {
     this.#inFlight--
     this.failedLate(request)
@@ -99,47 +97,55 @@ export class RequestLimiter {
 
   /** A request that was reported to `overdue` has failed, or the wait for its late answer has ended. */
   failedLate({ timeoutMs }: LimitedRequest): void {
-    if (this.#waiting.size === 0) return
+    if (this.#queue.size === 0) return
+
     const nowMs = this.#timeline.now()
-    const silentMs = nowMs - this.#answeredMs
-    if (silentMs >= timeoutMs) {
-      const waiting = [...this.#waiting]
-      while (this.#waiting.size > 0) this.#waiting.shift()
-      const message = `the request was not sent: the store has not responded for ${Math.round(silentMs)} ms; check that it is reachable`
-      for (const request of waiting) request.reject(new StoreError(message, { outcome: 'none' }))
+    const unresponsiveForMs = nowMs - this.#lastAnswerAtMs
+    if (unresponsiveForMs >= timeoutMs) {
+      const queuedRequests = [...this.#queue]
+      while (this.#queue.size > 0) this.#queue.shift()
+      const message = `the request was not sent: the store has not responded for ${Math.round(unresponsiveForMs)} ms; check that it is reachable`
+      for (const request of queuedRequests) request.reject(new StoreError(message, { outcome: 'none' }))
     }
-    this.#sendNext(nowMs)
+
+    this.#drainQueue(nowMs)
   }
 
   /**
-   * A request that fails at once calls `failed` from inside `send`, and `failed` calls this method again. `#isSending`
-   * stops that recursion, which could otherwise go as deep as the queue is long.
+   * A request that fails synchronously calls `failed` from inside `send`, which calls this method again.
+   * `#isDrainingQueue` stops that recursion, which could otherwise go as deep as the queue is long.
    */
-  #sendNext(nowMs: number): void {
-    if (this.#isSending) return
-    this.#isSending = true
-    for (let next = this.#waiting.first; next !== undefined; next = this.#waiting.first) {
-      if (this.#inFlight >= this.#limitFor(next, nowMs)) break
-      this.#waiting.shift()
+  #drainQueue(nowMs: number): void {
+    if (this.#isDrainingQueue) return
+
+    this.#isDrainingQueue = true
+    for (let next = this.#queue.first; next !== undefined; next = this.#queue.first) {
+      if (this.#inFlight >= this.#currentLimit(next, nowMs)) break
+      this.#queue.shift()
       if (next.isWanted) {
         this.#inFlight++
         next.send(nowMs)
       } else next.reject(new StoreError('the request was not sent: its caller cancelled it', { outcome: 'none' }))
     }
-    this.#isSending = false
+    this.#isDrainingQueue = false
   }
 
-  /** Returns the current limit. Starts a new period if the current one has ended. */
-  #limitFor({ timeoutMs }: LimitedRequest, nowMs: number): number {
-    if (!this.#batches) return IN_FLIGHT
+  /** Also starts a new sampling period if the current one has ended. */
+  #currentLimit({ timeoutMs }: LimitedRequest, nowMs: number): number {
+    if (!this.#isBatchingStore) return BASE_LIMIT
+
     const periodMs = Math.min(timeoutMs / PERIODS_PER_TIMEOUT, PERIOD_MS_MAX)
-    const elapsedMs = nowMs - this.#periodStartMs
+    const elapsedMs = nowMs - this.#periodStartedAtMs
     if (elapsedMs >= periodMs) {
-      this.#answersPerMs = this.#answers / elapsedMs
-      this.#answers = 0
-      this.#periodStartMs = nowMs
-      this.#countedFromMs = nowMs - periodMs
+      this.#lastPeriodAnswersPerMs = this.#answersThisPeriod / elapsedMs
+      this.#answersThisPeriod = 0
+      this.#periodStartedAtMs = nowMs
+      this.#sampleCutoffAtMs = nowMs - periodMs
     }
-    return Math.min(Math.max(IN_FLIGHT, this.#answers, this.#answersPerMs * periodMs), IN_FLIGHT_BATCHED)
+
+    return Math.min(
+      Math.max(BASE_LIMIT, this.#answersThisPeriod, this.#lastPeriodAnswersPerMs * periodMs),
+      BATCHING_LIMIT_MAX,
+    )
   }
 }

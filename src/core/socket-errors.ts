@@ -1,16 +1,17 @@
-// Recognizes the socket, DNS and TLS errors after which a request cannot have reached its server.
+// After a network error, the caller needs to know whether its request may have been applied. This file recognizes the
+// socket, DNS and TLS errors after which the request cannot have reached its server.
 import { causeChain } from './causes.js'
 
 /**
  * Codes of a failed attempt to connect. An open connection can fail with these codes too, so `wasNeverSent` also checks
  * which system call failed.
  */
-const NO_CONNECTION =
+const CONNECT_FAILURE_CODE =
   /^(ECONNREFUSED|ENOTFOUND|EAI_AGAIN|EHOSTUNREACH|ENETUNREACH|EADDRNOTAVAIL|ENOENT|UND_ERR_CONNECT_TIMEOUT)$/
-const CONNECTING_CALLS: readonly unknown[] = [undefined, 'connect', 'getaddrinfo']
+const CONNECT_SYSCALLS: readonly unknown[] = [undefined, 'connect', 'getaddrinfo']
 
 /** The server's certificate was rejected, which happens before any request is sent. */
-const BAD_CERTIFICATE = /^(ERR_TLS_CERT_|CERT_|DEPTH_ZERO_|SELF_SIGNED_|UNABLE_TO_)/
+const BAD_CERTIFICATE_CODE = /^(ERR_TLS_CERT_|CERT_|DEPTH_ZERO_|SELF_SIGNED_|UNABLE_TO_)/
 
 /**
  * Whether `error`, or one of its causes, shows that no connection was made. After any other failure, the server may
@@ -22,6 +23,6 @@ export function wasNeverSent(error: unknown): boolean {
     // Node tries each address of a host, and reports all their errors.
     if (Array.isArray(errors) && errors.length > 0) return errors.every(wasNeverSent)
     if (typeof code !== 'string') return false
-    return BAD_CERTIFICATE.test(code) || (NO_CONNECTION.test(code) && CONNECTING_CALLS.includes(syscall))
+    return BAD_CERTIFICATE_CODE.test(code) || (CONNECT_FAILURE_CODE.test(code) && CONNECT_SYSCALLS.includes(syscall))
   })
 }

@@ -1,6 +1,10 @@
-// The hooks through which `holdfast/otel` observes all clients and caches of a process. Holdfast prints a failure as a
-// warning only if the failure's event has no listener. If telemetry listened to events, it would switch those warnings
-// off, so it uses these hooks instead. Without an observer, a hook costs only one property read.
+// The hooks through which `holdfast/otel` observes all clients and caches of a process. It gets data in two ways:
+//
+// - Push: library code calls `telemetry.observer`. Without an observer, a hook costs only one property read.
+// - Pull: each client and cache registers as a `MetricSource`, which is read whenever metrics are collected.
+//
+// Telemetry cannot simply listen to events, because a failure is printed as a warning only if its event has no
+// listener.
 
 /** What a key is used for. */
 export type LeaseKind = 'lease' | 'leader' | 'schedule' | 'partition'
@@ -32,13 +36,13 @@ export interface ObservedWait {
 }
 
 /**
- * A process can load two versions of Holdfast, and the first `holdfast/otel` observes both. The optional members are
- * missing from the observer of 0.3.
+ * A process can load two versions of Holdfast, and the first `holdfast/otel` observes both, so members must keep their
+ * names. The optional ones are missing from the observer of version 0.3.
  */
 export interface TelemetryObserver {
   /** Called in the caller's async context. */
   waitBegan(key: string, kind: LeaseKind): ObservedWait
-  /** `remainingShare`: how much of the ttl was left when the renewal succeeded or failed. */
+  /** `remainingShare` is the fraction of the TTL that was left when the renewal succeeded or failed. */
   renewal(lease: ObservedLease, remainingShare: number, hasFailed: boolean): void
   /** Calls `work` inside the span of the lease that has this grant. */
   runWork?<T>(grant: object | undefined, work: () => T): T
@@ -47,8 +51,9 @@ export interface TelemetryObserver {
   untraced?<T>(fn: () => T): T
   workFailed(grants: readonly object[], error: unknown): void
   holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void
+  /** A fence has rejected a write with a stale token. */
   writeRefused(resource: string): void
-  /** An entry of a set has skipped a time while it waited for a permit. Its event says only `too-late`. */
+  /** `scheduleEach` has skipped a run that was waiting for a concurrency slot. Its event says only `too-late`. */
   skippedForPermit?(key: string): void
   /** Receives the events that have a warning. */
   trouble(event: { readonly type: string }): void
@@ -98,7 +103,6 @@ export type CacheCounter =
   | 'failedLoads'
   | 'discardedLoads'
 
-/** A client or a cache. `readings()` is called each time metrics are collected. */
 export interface MetricSource {
   readings(): Iterable<MetricReading>
   storeReading?(): StoreReading | undefined
@@ -107,39 +111,40 @@ export interface MetricSource {
 interface Telemetry {
   observer: TelemetryObserver | undefined
   readonly readables: Set<WeakRef<MetricSource>>
-  /** The names of this process's sets of schedules. Metrics count the entries of a set under its name. */
+  /** The names passed to `scheduleEach` in this process. Metrics group all schedules of such a set under its name. */
   sets?: string[]
 }
 
-const shared = globalThis as { [name: symbol]: Telemetry | undefined }
-const SLOT = Symbol.for('holdfast.telemetry.1')
-shared[SLOT] ??= { observer: undefined, readables: new Set() }
+const globals = globalThis as { [name: symbol]: Telemetry | undefined }
+const TELEMETRY_SYMBOL = Symbol.for('holdfast.telemetry.1')
+globals[TELEMETRY_SYMBOL] ??= { observer: undefined, readables: new Set() }
 
 /** A process has one such object, even if it has loaded the library both as ES modules and as CommonJS. */
-export const telemetry: Telemetry = shared[SLOT]
+export const telemetry: Telemetry = globals[TELEMETRY_SYMBOL]
 
 /** Calls `fn` outside the caller's trace, so that the store commands of background work belong to no request. */
 export const runUntraced = <T>(fn: () => T): T =>
   telemetry.observer?.untraced === undefined ? fn() : telemetry.observer.untraced(fn)
 
 /** Calls the application's function for a lease, inside the span of that lease. */
-export const inLeaseSpan = <Held, T>(grant: object | undefined, work: (lease: Held) => T, lease: Held): T =>
+export const inLeaseSpan = <Lease, T>(grant: object | undefined, work: (lease: Lease) => T, lease: Lease): T =>
   telemetry.observer?.runWork === undefined ? work(lease) : telemetry.observer.runWork(grant, () => work(lease))
 
 /** Calls the application's function for an idempotency key, inside a span. */
 export const inOnceSpan = <Run extends ObservedRun, T>(work: (run: Run) => T, run: Run): T =>
   telemetry.observer?.runOnce === undefined ? work(run) : telemetry.observer.runOnce(run, () => work(run))
 
-let collected: FinalizationRegistry<WeakRef<MetricSource>> | undefined
+let sourceFinalizer: FinalizationRegistry<WeakRef<MetricSource>> | undefined
 
 /**
- * Registers `readable` even if there is no observer yet, because `holdfast/otel` may be imported later. The reference
- * is weak, so `readable` can still be garbage-collected.
+ * Registers `source` even if there is no observer yet, because `holdfast/otel` may be imported later. The reference is
+ * weak, so `source` can still be garbage-collected.
  */
-export function registerMetricSource(readable: MetricSource): void {
+export function registerMetricSource(source: MetricSource): void {
   if (typeof FinalizationRegistry !== 'function') return // as on some edge platforms
-  const reference = new WeakRef(readable)
-  collected ??= new FinalizationRegistry((gone) => telemetry.readables.delete(gone))
-  collected.register(readable, reference)
+
+  const reference = new WeakRef(source)
+  sourceFinalizer ??= new FinalizationRegistry((deadReference) => telemetry.readables.delete(deadReference))
+  sourceFinalizer.register(source, reference)
   telemetry.readables.add(reference)
 }

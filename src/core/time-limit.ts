@@ -22,19 +22,21 @@ export async function withTimeLimit<T>(
   work: (signal: AbortSignal) => PromiseLike<T>,
 ): Promise<T> {
   signal?.throwIfAborted()
-  const limit = new AbortController()
-  const onAbort = (): void => limit.abort(signal?.reason)
-  const timer = ms === undefined ? undefined : clock.setTimer(ms, () => limit.abort(timedOut?.()))
+
+  const controller = new AbortController()
+  const forwardAbort = (): void => controller.abort(signal?.reason)
+  const timer = ms === undefined ? undefined : clock.setTimer(ms, () => controller.abort(timedOut?.()))
   if (!keepAlive) timer?.keepAlive(false)
-  signal?.addEventListener('abort', onAbort)
+  signal?.addEventListener('abort', forwardAbort)
+
   try {
     return await new Promise<T>((resolve, reject) => {
-      limit.signal.addEventListener('abort', () => reject(limit.signal.reason))
-      work(limit.signal).then(resolve, reject)
+      controller.signal.addEventListener('abort', () => reject(controller.signal.reason))
+      work(controller.signal).then(resolve, reject)
     })
   } finally {
     timer?.cancel()
-    signal?.removeEventListener('abort', onAbort)
+    signal?.removeEventListener('abort', forwardAbort)
   }
 }
 

@@ -1,7 +1,7 @@
-// Measures elapsed time with the monotonic clock and the wall clock together. Either clock alone can report too little:
-// the monotonic clock stops while the machine sleeps, and the wall clock can be set back. A holder would then go on
-// working after its lease has expired (G5). Using both clocks has a price: setting the wall clock forward ends leases
-// early.
+// A holder must stop working before its lease expires, so it must never underestimate the elapsed time. Either clock
+// alone can do that: the monotonic clock stops while the machine sleeps, and the wall clock can be set back. `Timeline`
+// is therefore the monotonic clock plus all forward jumps of the wall clock. The price is that setting the wall clock
+// forward ends leases early.
 import type { Clock } from './clock.js'
 
 /**
@@ -15,19 +15,19 @@ export class Timeline {
   readonly #clock: Clock
   #wallMs: number
   /** The wall clock minus the monotonic clock, as measured at the start or after the latest jump of the wall clock. */
-  #gapMs: number
+  #wallOffsetMs: number
   /** The sum of the wall clock's forward jumps. It jumps when it is set forward or the machine wakes from sleep. */
-  #extraMs = 0
+  #skippedMs = 0
 
   constructor(clock: Clock) {
     this.#clock = clock
     this.#wallMs = clock.wallMs()
-    this.#gapMs = this.#wallMs - clock.monoMs()
+    this.#wallOffsetMs = this.#wallMs - clock.monoMs()
   }
 
   /** The total time that the monotonic clock, and therefore the platform's timers, have missed. */
   get skippedMs(): number {
-    return this.#extraMs
+    return this.#skippedMs
   }
 
   /** The time of day at the latest call of `now`. */
@@ -38,21 +38,21 @@ export class Timeline {
   now(): number {
     const monoMs = this.#clock.monoMs()
     this.#wallMs = this.#clock.wallMs()
-    const steppedMs = this.#wallMs - monoMs - this.#gapMs
-    if (steppedMs > TOLERANCE_MS || steppedMs < -TOLERANCE_MS) return this.#readAgain()
-    return monoMs + this.#extraMs
+    const jumpMs = this.#wallMs - monoMs - this.#wallOffsetMs
+    if (jumpMs > TOLERANCE_MS || jumpMs < -TOLERANCE_MS) return this.#confirmJumpAndRead()
+    return monoMs + this.#skippedMs
   }
 
   /**
    * If the process pauses between reading the two clocks, the wall clock seems to have jumped. So both are read again,
    * and only this second result is used.
    */
-  #readAgain(): number {
+  #confirmJumpAndRead(): number {
     const monoMs = this.#clock.monoMs()
-    const gapMs = this.#clock.wallMs() - monoMs
-    const steppedMs = gapMs - this.#gapMs
-    if (steppedMs > TOLERANCE_MS) this.#extraMs += steppedMs
-    if (steppedMs > TOLERANCE_MS || steppedMs < -TOLERANCE_MS) this.#gapMs = gapMs
-    return monoMs + this.#extraMs
+    const wallOffsetMs = this.#clock.wallMs() - monoMs
+    const jumpMs = wallOffsetMs - this.#wallOffsetMs
+    if (jumpMs > TOLERANCE_MS) this.#skippedMs += jumpMs
+    if (jumpMs > TOLERANCE_MS || jumpMs < -TOLERANCE_MS) this.#wallOffsetMs = wallOffsetMs
+    return monoMs + this.#skippedMs
   }
 }
