@@ -1,4 +1,5 @@
-// The marks by which a claim tells an election's lease or a set's permit from an ordinary lock.
+// A claim is the unique id of a request for a lease. Leader elections and `scheduleEach` append a suffix to their
+// claims, so that their leases can be told apart from ordinary locks.
 
 /**
  * A candidate appends this suffix to its claim. Monitoring recognises a leader's lease by it, and a store that polls
@@ -9,7 +10,7 @@ export const LEADER_CLAIM_SUFFIX = '.leader'
 
 export const isLeaderClaim = (claim: string): boolean => claim.endsWith(LEADER_CLAIM_SUFFIX)
 
-/** The suffix of the claims for a permit of `scheduleEach`. An application's lock can have the same key. */
+/** Marks a permit of the semaphore of `scheduleEach`, since an application's lock can have the same key. */
 export const PERMIT_CLAIM_SUFFIX = '.permit'
 
 export const isPermitClaim = (claim: string): boolean => claim.endsWith(PERMIT_CLAIM_SUFFIX)

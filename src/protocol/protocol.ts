@@ -1,7 +1,13 @@
-// The operations on one key, as pure functions. Each takes the key's state, a request and the store's time, and returns
-// the new state and the answer. The memory, SQLite, MongoDB, NATS and Kubernetes stores call these functions. The
-// Redis, Postgres and MySQL stores implement the same rules in Lua and SQL. Tests check that those stores give the same
-// answers as these functions. The etcd store keeps the contract with etcd's own leases and transactions instead.
+// The reference implementation of the lease protocol: a state machine for one key. Each operation is a pure function
+// that takes the key's state, a request and the store's time, and returns the new state, the answer, and the waiters to
+// wake (`''` wakes them all).
+//
+// - A claim is the unique id of one acquisition. Retries reuse it, which makes the operations idempotent.
+// - A refused claim can join the key's queue. A key that becomes free is briefly reserved for the first waiter.
+// - A claim has ended once it is released, withdrawn (cancelled by its caller) or revoked with `force`.
+//
+// The memory, SQLite, MongoDB, NATS and Kubernetes stores call these functions. Redis, Postgres and MySQL repeat them
+// in Lua and SQL, often under the same names, and tests check that the answers match. etcd uses its own leases instead.
 import type {
   AcquireRequest,
   Granted,
@@ -40,16 +46,17 @@ export function acquire(
   const { claim, replaces } = request
   if (hasEnded(before, claim)) return { state: before, answer: refusal(before, 'ended', nowMs) }
 
-  const current = passTurn(replaces === undefined ? before : endClaim(before, replaces, nowMs), nowMs)
-  const { state, answer } = decide(current, request, nowMs, rules)
+  const advancedState = passTurn(replaces === undefined ? before : endClaim(before, replaces, nowMs), nowMs)
+  const { state, answer } = decide(advancedState, request, nowMs, rules)
   if (replaces !== undefined) {
     const replaced = leaseOf(before, replaces, nowMs) !== undefined || wasReleased(before, replaces)
     return { state, answer: { ...answer, replaced }, wake: waitersWithRoom(state, nowMs) }
   }
+
   // No timer runs when a lease or a reservation expires, so this request may be the first to notice the expiry. In that
   // case `passTurn` has just reserved the key for the next waiter, and that waiter has to be woken.
-  const turnPassed = current.reservedUntilMs !== before.reservedUntilMs
-  return turnPassed ? { state, answer, wake: waitersWithRoom(state, nowMs) } : { state, answer }
+  const hasTurnPassed = advancedState.reservedUntilMs !== before.reservedUntilMs
+  return hasTurnPassed ? { state, answer, wake: waitersWithRoom(state, nowMs) } : { state, answer }
 }
 
 function decide(
@@ -59,18 +66,23 @@ function decide(
   rules: StoreRules,
 ): KeyTransition<Granted | Refused> {
   const { claim, ttlMs, limit = 1, tokenFloor = 0 } = request
-  const own = leaseOf(state, claim, nowMs)
-  if (own !== undefined) {
-    if (own.revoked) return { state, answer: refusal(state, 'revoked', nowMs) }
-    // A repeated acquire keeps the token and never shortens the lease (G3).
-    const token = checkToken(Math.max(own.token, tokenFloor))
-    const extended = updateLease(state, claim, { token, expiresMs: Math.max(own.expiresMs, nowMs + ttlMs) })
-    return { state: extended, answer: { is: 'granted', token, ttlMs } }
+  const existingLease = leaseOf(state, claim, nowMs)
+  if (existingLease !== undefined) {
+    if (existingLease.revoked) return { state, answer: refusal(state, 'revoked', nowMs) }
+    // A repeated acquire keeps the token and never shortens the lease.
+    const token = checkToken(Math.max(existingLease.token, tokenFloor))
+    const extendedState = updateLease(state, claim, {
+      token,
+      expiresMs: Math.max(existingLease.expiresMs, nowMs + ttlMs),
+    })
+    return { state: extendedState, answer: { is: 'granted', token, ttlMs } }
   }
+
   if (!hasRoom(state, claim, limit, nowMs)) {
     const answer = refusal(state, isHeld(state, nowMs) ? 'held' : 'reserved', nowMs)
     return { state: request.queue === undefined ? state : joinQueue(state, request, request.queue, nowMs), answer }
   }
+
   const token = checkToken(nextToken(state.token, tokenFloor, nowMs, rules))
   return { state: grant(state, request, token, nowMs), answer: { is: 'granted', token, ttlMs } }
 }
@@ -78,7 +90,7 @@ function decide(
 function grant(state: KeyState, request: AcquireRequest, token: number, nowMs: number): KeyState {
   const { claim, holder, ttlMs, limit = 1, meta = null } = request
   const expiresMs = nowMs + ttlMs
-  const exclusive: KeyState = {
+  const exclusiveState: KeyState = {
     token,
     claim,
     holder,
@@ -89,16 +101,18 @@ function grant(state: KeyState, request: AcquireRequest, token: number, nowMs: n
     changes: state.changes + 1,
     meta,
     lastEnded: state.lastEnded,
-    ended: sweep(state.ended, nowMs),
+    ended: dropExpiredTombstones(state.ended, nowMs),
     queue: leaveQueue(state, claim).queue,
     reservedUntilMs: 0,
     shared: [],
   }
-  if (limit === 1) return exclusive
-  const added: SharedHolder = { claim, holder, token, limit, grantedMs: nowMs, expiresMs, revoked: false, meta }
-  return { ...exclusive, claim: '', expiresMs: 0, shared: [...liveSharedHolders(state, nowMs), added] }
+  if (limit === 1) return exclusiveState
+
+  const newHolder: SharedHolder = { claim, holder, token, limit, grantedMs: nowMs, expiresMs, revoked: false, meta }
+  return { ...exclusiveState, claim: '', expiresMs: 0, shared: [...liveSharedHolders(state, nowMs), newHolder] }
 }
 
+/** With `succeeds`, first records that `claim` has taken the lease over from `succeeds.claim`: see `handOver`. */
 export function renew(
   before: KeyState,
   { claim, ttlMs, succeeds, last }: Pick<RenewRequest, 'claim' | 'ttlMs' | 'succeeds' | 'last'>,
@@ -107,17 +121,19 @@ export function renew(
   const state = succeeds === undefined ? before : handOver(before, claim, succeeds, nowMs)
   const lease = leaseOf(state, claim, nowMs)
   if (lease === undefined) {
-    const known = succeeds === undefined || state.claim === claim || hasEnded(state, claim)
-    return { state, answer: { is: 'lost', reason: whyLost(state, known ? claim : succeeds.claim) } }
+    // If a handover has failed, the store has never seen the new claim, so report why the previous claim lost the key.
+    const isClaimKnown = succeeds === undefined || state.claim === claim || hasEnded(state, claim)
+    return { state, answer: { is: 'lost', reason: whyLost(state, isClaimKnown ? claim : succeeds.claim) } }
   }
   if (lease.revoked) return { state, answer: { is: 'lost', reason: 'revoked' } }
+
   const expiresMs = last === true ? nowMs + ttlMs : Math.max(lease.expiresMs, nowMs + ttlMs)
-  const renewed: KeyTransition<RenewOutcome> = {
+  const transition: KeyTransition<RenewOutcome> = {
     state: updateLease({ ...state, ttlMs }, claim, { expiresMs }),
     answer: { is: 'renewed', ttlMs },
   }
   // A renewal with `last` can shorten the lease. The first waiter may be sleeping until the old expiry, so it is woken.
-  return expiresMs < lease.expiresMs ? { ...renewed, wake: [state.queue[0]?.claim ?? ''] } : renewed
+  return expiresMs < lease.expiresMs ? { ...transition, wake: [state.queue[0]?.claim ?? ''] } : transition
 }
 
 export function release(state: KeyState, claim: string, nowMs: number): KeyTransition<ReleaseOutcome> {
@@ -138,10 +154,11 @@ export function withdraw(state: KeyState, claim: string, nowMs: number, rules: S
 export function revoke(state: KeyState, force: boolean, nowMs: number, rules: StoreRules): KeyTransition<boolean> {
   const holders = holdersOf(state, nowMs)
   if (holders.length === 0) return { state, answer: false }
-  let next = state
+
+  let nextState = state
   for (const { claim } of holders)
-    next = force ? forget(next, claim, nowMs, rules, true) : updateLease(next, claim, { revoked: true })
-  return force ? freed(next, true, nowMs) : { state: next, answer: true }
+    nextState = force ? forget(nextState, claim, nowMs, rules, true) : updateLease(nextState, claim, { revoked: true })
+  return force ? freed(nextState, true, nowMs) : { state: nextState, answer: true }
 }
 
 /**
@@ -171,7 +188,7 @@ type Lease = Omit<SharedHolder, 'limit'>
 const holdersOf = (state: KeyState, nowMs: number): readonly Lease[] =>
   isHeldExclusively(state, nowMs) ? [state] : liveSharedHolders(state, nowMs)
 
-/** The lease of a claim, unless it has expired: an expired lease can be neither renewed nor released (G4). */
+/** The lease of a claim, unless it has expired: an expired lease can be neither renewed nor released. */
 const leaseOf = (state: KeyState, claim: string, nowMs: number) =>
   holdersOf(state, nowMs).find((holder) => holder.claim === claim)
 
@@ -203,42 +220,46 @@ function whyLost(state: KeyState, claim: string): StoreLostReason {
 
 /** Removes a claim from the queue, and ends its lease if it has one. */
 function endClaim(state: KeyState, claim: string, nowMs: number): KeyState {
-  const next = leaveQueue(state, claim)
-  if (next.claim === claim) return { ...next, claim: '', expiresMs: 0, revoked: false, lastEnded: claim }
-  if (leaseOf(next, claim, nowMs) === undefined) return next
+  const nextState = leaveQueue(state, claim)
+  if (nextState.claim === claim) return { ...nextState, claim: '', expiresMs: 0, revoked: false, lastEnded: claim }
+  if (leaseOf(nextState, claim, nowMs) === undefined) return nextState
   return {
-    ...next,
-    shared: liveSharedHolders(next, nowMs).filter((holder) => holder.claim !== claim),
+    ...nextState,
+    shared: liveSharedHolders(nextState, nowMs).filter((holder) => holder.claim !== claim),
     lastEnded: claim,
   }
 }
 
 /**
- * Ends a claim, and lists it in `ended` for at least `endedRetentionMs`. An acquire of this claim may still be on its
- * way to the store. The entry makes the store refuse that acquire (G6).
+ * Ends a claim, and leaves a tombstone in `ended` for at least `endedRetentionMs`. An acquire of this claim may still
+ * be on its way to the store. The tombstone makes the store refuse it, since that lease would be orphaned.
  */
 function forget(state: KeyState, claim: string, nowMs: number, rules: StoreRules, revoked: boolean): KeyState {
   const untilMs = nowMs + Math.max(rules.endedRetentionMs, 2 * state.ttlMs)
-  const others = sweep(state.ended, nowMs).filter((entry) => entry.claim !== claim)
-  return { ...endClaim(state, claim, nowMs), ended: [...others, { claim, untilMs, revoked }] }
+  const otherTombstones = dropExpiredTombstones(state.ended, nowMs).filter((entry) => entry.claim !== claim)
+  return { ...endClaim(state, claim, nowMs), ended: [...otherTombstones, { claim, untilMs, revoked }] }
 }
 
 function leaveQueue(state: KeyState, claim: string): KeyState {
-  const place = state.queue.findIndex((waiter) => waiter.claim === claim)
-  if (place < 0) return state
+  const index = state.queue.findIndex((waiter) => waiter.claim === claim)
+  if (index < 0) return state
   const queue = state.queue.filter((waiter) => waiter.claim !== claim)
-  return { ...state, queue, reservedUntilMs: place === 0 ? 0 : state.reservedUntilMs }
+  return { ...state, queue, reservedUntilMs: index === 0 ? 0 : state.reservedUntilMs }
 }
 
 /**
- * Advances the queue while the key is free. Drops every waiter that has stopped polling. Also drops the first waiter if
- * the key was reserved for that waiter and the reservation has expired. Then reserves the key for the waiter at the
- * front, for one poll interval. A reservation that is still running is not extended.
+ * Advances the queue while the key is free:
+ * 1. Drops the waiters that have stopped polling, and the first waiter if it has let its reservation expire.
+ * 2. Reserves the key for the waiter at the front, for one poll interval, unless it already has a reservation.
  */
 function passTurn(state: KeyState, nowMs: number): KeyState {
   if (state.queue.length === 0 || isHeld(state, nowMs)) return state
-  const missed = state.reservedUntilMs !== 0 && nowMs >= state.reservedUntilMs
-  const queue = state.queue.filter((waiter, place) => waiter.freshUntilMs > nowMs && !(missed && place === 0))
+
+  const hasReservationExpired = state.reservedUntilMs !== 0 && nowMs >= state.reservedUntilMs
+  const queue = state.queue.filter(
+    (waiter, index) => waiter.freshUntilMs > nowMs && !(hasReservationExpired && index === 0),
+  )
+
   const head = queue[0]
   if (head === undefined) return { ...state, queue, reservedUntilMs: 0 }
   if (head === state.queue[0] && state.reservedUntilMs !== 0)
@@ -254,6 +275,7 @@ function passTurn(state: KeyState, nowMs: number): KeyState {
 function handOver(state: KeyState, claim: string, handover: HandoverRequest, nowMs: number): KeyState {
   if (state.claim !== handover.claim || !isHeldExclusively(state, nowMs) || state.revoked) return state
   if (hasEnded(state, claim) || handover.token <= state.token) return state
+
   return {
     ...state,
     token: checkToken(handover.token),
@@ -262,7 +284,7 @@ function handOver(state: KeyState, claim: string, handover: HandoverRequest, now
     changes: state.changes + 1,
     meta: null,
     lastEnded: handover.claim,
-    ended: sweep(state.ended, nowMs),
+    ended: dropExpiredTombstones(state.ended, nowMs),
   }
 }
 
@@ -275,10 +297,10 @@ function freed<Answer>(before: KeyState, answer: Answer, nowMs: number): KeyTran
 
 function refusal(state: KeyState, because: Refused['because'], nowMs: number): Refused {
   const holders = holdersOf(state, nowMs)
-  const first = holders[0] ?? state.queue[0]
+  const blocker = holders[0] ?? state.queue[0]
   const untilMs = holders.length > 0 ? Math.min(...holders.map(({ expiresMs }) => expiresMs)) : state.reservedUntilMs
-  const remainingMs = first === undefined ? 0 : Math.max(0, untilMs - nowMs)
-  return { is: 'held', because, holder: first?.holder ?? '', token: state.token, remainingMs }
+  const remainingMs = blocker === undefined ? 0 : Math.max(0, untilMs - nowMs)
+  return { is: 'held', because, holder: blocker?.holder ?? '', token: state.token, remainingMs }
 }
 
 /**
@@ -287,18 +309,20 @@ function refusal(state: KeyState, because: Refused['because'], nowMs: number): R
  */
 function joinQueue(state: KeyState, request: AcquireRequest, { pollMs }: QueueRequest, nowMs: number): KeyState {
   const { claim, holder, limit = 1 } = request
-  const own = state.queue.find((waiter) => waiter.claim === claim)
+  const existingEntry = state.queue.find((waiter) => waiter.claim === claim)
   const entry = {
     claim,
-    holder: own?.holder ?? holder,
-    sinceMs: own?.sinceMs ?? nowMs,
+    holder: existingEntry?.holder ?? holder,
+    sinceMs: existingEntry?.sinceMs ?? nowMs,
     pollMs,
     freshUntilMs: nowMs + 2 * pollMs,
     ...(limit === 1 ? {} : { limit }),
   }
-  if (own !== undefined) return { ...state, queue: state.queue.map((waiter) => (waiter === own ? entry : waiter)) }
+
+  if (existingEntry !== undefined)
+    return { ...state, queue: state.queue.map((waiter) => (waiter === existingEntry ? entry : waiter)) }
   return { ...state, queue: [...state.queue.filter((waiter) => waiter.freshUntilMs > nowMs), entry] }
 }
 
-const sweep = (ended: readonly EndedClaim[], nowMs: number): readonly EndedClaim[] =>
+const dropExpiredTombstones = (ended: readonly EndedClaim[], nowMs: number): readonly EndedClaim[] =>
   ended.length === 0 ? ended : ended.filter((entry) => entry.untilMs > nowMs)

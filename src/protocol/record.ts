@@ -5,30 +5,33 @@ import { isHeld, type KeyState, liveSharedHolders, type SharedHolder } from './s
 /** Returns null for a key that was never granted and has no queue. */
 export function record(key: string, state: KeyState, nowMs: number): LeaseRecord | null {
   if (state.changes === 0 && state.queue.length === 0) return null
-  const held = isHeld(state, nowMs)
-  const shared = liveSharedHolders(state, nowMs)
-  const oldest = shared[0] ?? state
-  const expiresMs = Math.max(oldest.expiresMs, ...shared.map((holder) => holder.expiresMs))
+
+  const isKeyHeld = isHeld(state, nowMs)
+  const sharedHolders = liveSharedHolders(state, nowMs)
+  // An exclusive holder's fields are in the state itself.
+  const oldestHolder = sharedHolders[0] ?? state
+  const lastExpiryAtMs = Math.max(oldestHolder.expiresMs, ...sharedHolders.map((holder) => holder.expiresMs))
+
   return {
     key,
-    state: held ? 'held' : 'free',
-    holder: oldest.holder,
-    claim: oldest.claim,
+    state: isKeyHeld ? 'held' : 'free',
+    holder: oldestHolder.holder,
+    claim: oldestHolder.claim,
     token: state.token,
     ttlMs: state.ttlMs,
-    remainingMs: held ? expiresMs - nowMs : 0,
-    heldMs: held ? nowMs - oldest.grantedMs : 0,
+    remainingMs: isKeyHeld ? lastExpiryAtMs - nowMs : 0,
+    heldMs: isKeyHeld ? nowMs - oldestHolder.grantedMs : 0,
     changes: state.changes,
-    revoked: held && oldest.revoked, // a revocation marks all holders, so checking the oldest is enough
-    meta: oldest.meta,
+    revoked: isKeyHeld && oldestHolder.revoked, // a revocation marks all holders, so checking the oldest is enough
+    meta: oldestHolder.meta,
     waiters: state.queue
       .filter((waiter) => waiter.freshUntilMs > nowMs)
       .map((waiter) => ({ holder: waiter.holder, waitedMs: Math.max(0, nowMs - waiter.sinceMs) })),
-    ...(shared.length === 0 ? {} : { holders: shared.map((holder) => holderRecord(holder, nowMs)) }),
+    ...(sharedHolders.length === 0 ? {} : { holders: sharedHolders.map((holder) => toHolderRecord(holder, nowMs)) }),
   }
 }
 
-function holderRecord(shared: SharedHolder, nowMs: number): HolderRecord {
-  const { holder, claim, token, limit, grantedMs, expiresMs, meta } = shared
+function toHolderRecord(sharedHolder: SharedHolder, nowMs: number): HolderRecord {
+  const { holder, claim, token, limit, grantedMs, expiresMs, meta } = sharedHolder
   return { holder, claim, token, limit, heldMs: nowMs - grantedMs, remainingMs: expiresMs - nowMs, meta }
 }

@@ -1,8 +1,9 @@
-// The stored state of one key, and the rules for its next fencing token.
+// The state that a store keeps for one lock key, on which protocol.ts operates, and the rules for the key's next
+// fencing token. A `claim` is the unique id of one acquisition, whereas a `holder` is only a label for people.
 import { StoreError } from '../core/errors.js'
 import type { Json } from './contract.js'
 
-/** The immutable state of one key. Times are ms on the store's clock. */
+/** The immutable state of one key. All times except `ttlMs` and `pollMs` are timestamps on the store's clock. */
 export interface KeyState {
   /** The highest token granted so far; 0 before the first grant. */
   readonly token: number
@@ -13,11 +14,12 @@ export interface KeyState {
   readonly grantedMs: number
   readonly expiresMs: number
   readonly revoked: boolean
+  /** How often the key has been granted. */
   readonly changes: number
   readonly meta: Json | null
   /** The claim that was released most recently. A delayed acquire request with this claim is refused. */
   readonly lastEnded: string
-  /** Withdrawn claims. Each is refused until its `untilMs`. */
+  /** Tombstones of claims that were withdrawn (cancelled) or forcibly revoked. Each is refused until its `untilMs`. */
   readonly ended: readonly EndedClaim[]
   /** The waiting clients, in the order of their arrival. */
   readonly queue: readonly QueuedWaiter[]
@@ -64,7 +66,10 @@ export interface StoreRules {
   nextToken(previous: number, floor: number, nowMs: number): number
   /** A withdrawn claim is remembered for this many ms or for twice the key's ttl, whichever is longer. */
   readonly endedRetentionMs: number
-  /** If true, a grant of token N also reserves token N + 1 for a local handover. */
+  /**
+   * Whether a process may pass its lease directly to its own next waiter. A grant of token N then also reserves N + 1
+   * for that waiter.
+   */
   readonly localHandover?: boolean
 }
 
@@ -100,25 +105,23 @@ export const emptyKeyState = (token = 0): KeyState => ({
   shared: [],
 })
 
-/** The token rule `counter`: the previous token plus one, and at least `floor`. */
+/** `StoreRules.nextToken` for stores whose tokens are counters. */
 export const counterToken = (previous: number, floor: number): number => Math.max(previous + 1, floor)
 
 /**
- * The token rule `microseconds`: the token is the clock's time, so tokens keep rising even if the record is lost. The
- * nodes of a quorum have different clocks but must grant the same token. So a quorum proposes a token in `floor`, and
- * each node uses `floor` instead of its clock. With or without `floor`, the token is above `previous`.
+ * For stores whose tokens are timestamps, which keep rising even if the record is lost. The nodes of a quorum have
+ * different clocks but must grant the same token. So a quorum proposes a token in `floor`, and each node uses that
+ * instead of its clock.
  */
 export const microsecondToken = (previous: number, floor: number, clockMicroseconds: number): number =>
   Math.max(previous + 1, floor > 0 ? floor : clockMicroseconds)
 
-/** Whether the key has a holder at this time. */
 export const isHeld = (state: KeyState, nowMs: number): boolean =>
   isHeldExclusively(state, nowMs) || state.shared.some((holder) => nowMs < holder.expiresMs)
 
 export const isHeldExclusively = (state: KeyState, nowMs: number): boolean =>
   state.claim !== '' && nowMs < state.expiresMs
 
-/** The shared holders that have not expired. */
 export const liveSharedHolders = (state: KeyState, nowMs: number): readonly SharedHolder[] =>
   state.shared.length === 0 ? state.shared : state.shared.filter((holder) => holder.expiresMs > nowMs)
 
@@ -128,8 +131,8 @@ export const liveSharedHolders = (state: KeyState, nowMs: number): readonly Shar
  * with a `floor` needs no skip, because it comes from a quorum, and a quorum has no local handovers.
  */
 export function nextToken(previous: number, floor: number, nowMs: number, rules: StoreRules): number {
-  const left = rules.localHandover === true && previous > 0 && floor === 0 ? 1 : 0
-  return rules.nextToken(previous + left, floor, nowMs)
+  const reservedTokens = rules.localHandover === true && previous > 0 && floor === 0 ? 1 : 0
+  return rules.nextToken(previous + reservedTokens, floor, nowMs)
 }
 
 /** Refuses a token that is not a safe integer, since rounding could give two holders the same token. */
