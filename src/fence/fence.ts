@@ -1,6 +1,9 @@
-// The rule that every fence applies (G7). For each resource, a fence stores the token and the claim of the newest
-// holder that has written to it. The fence refuses a write with a lower token. The fence is kept in the same database
-// as the data, so that the check and the write are one atomic step.
+// A process can lose its lease without noticing, for example during a long pause, and then overwrite the next holder's
+// data. Fencing tokens prevent this. Each write presents its lease's grant, which has a token that rises with each new
+// holder, and a claim (the unique id of the acquisition). For each resource, the fence stores the newest token and
+// claim, and rejects lower tokens. It lives in the same database as the data, so the check and the write are atomic.
+//
+// This file has the rule and the argument validation that the fences of all databases share.
 import { leaseAsGrantHint, notAStringHint } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
@@ -28,9 +31,9 @@ export interface AdmitOptions {
  * only after a store has lost data. The fence cannot know which of them holds the lease, so it refuses the claim that
  * writes second.
  */
-export function admits(admitted: Admission | undefined, asked: Admission): boolean {
-  if (admitted === undefined || asked.token > admitted.token) return true
-  return asked.token === admitted.token && asked.claim === admitted.claim
+export function admits(lastAdmitted: Admission | undefined, write: Admission): boolean {
+  if (lastAdmitted === undefined || write.token > lastAdmitted.token) return true
+  return write.token === lastAdmitted.token && write.claim === lastAdmitted.claim
 }
 
 /**
@@ -41,6 +44,7 @@ export function checkGrant(grant: unknown): asserts grant is Grant {
   if (typeof grant !== 'object' || grant === null) {
     throw new InvalidArgumentError('grant', grant, 'must be the grant of a lease: lease.grant')
   }
+
   const { key, token, claim, limit = 1 } = grant as Record<string, unknown>
   checkKey('grant.key', key)
   if (typeof token !== 'number' || !Number.isSafeInteger(token) || token < 1) {
@@ -75,16 +79,17 @@ export function resolveResource(grant: Grant, options: AdmitOptions = {}): strin
  * cannot deadlock.
  */
 export function checkAndSortGrants(grants: Grant | readonly Grant[], options?: AdmitOptions): readonly Grant[] {
-  const list = ensureArray(grants)
-  if (list.length === 0)
+  const grantList = ensureArray(grants)
+  if (grantList.length === 0)
     throw new InvalidArgumentError('grant', grants, 'must be a grant, or a non-empty array of grants')
-  if (list.length > 1 && options?.resource !== undefined) {
+  if (grantList.length > 1 && options?.resource !== undefined) {
     throw new InvalidArgumentError(
       'resource',
       options.resource,
       'needs a single grant: each resource belongs to one key',
     )
   }
-  for (const grant of list) checkGrant(grant)
-  return [...list].sort((a, b) => (a.key < b.key ? -1 : a.key > b.key ? 1 : 0))
+
+  for (const grant of grantList) checkGrant(grant)
+  return [...grantList].sort((a, b) => (a.key < b.key ? -1 : a.key > b.key ? 1 : 0))
 }

@@ -1,5 +1,10 @@
-// Reports long waits for a lock in the application's transaction, and ends the transaction of a frozen earlier holder.
-// A waiter has only its own connection. So it waits in slices, and inspects the blocking transactions between them.
+// A fenced transaction locks the row that stores the resource's fencing token. If its process freezes, that row stays
+// locked and blocks the next lease holder. `LockWaitMonitor` reports such waits, and terminates the frozen transaction.
+//
+// A waiter has only its own connection, which can run nothing else while it waits. So it repeats these steps:
+// 1. Wait for the lock for a limited time (a slice).
+// 2. Look up the blocking transactions, and terminate those that have a lower token and have been idle for too long.
+// 3. Work out why it is still blocked, for the reports.
 import { checkFunction } from '../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { EventDispatcher } from '../core/events.js'
@@ -40,33 +45,32 @@ export interface FenceEventOptions {
 /** A transaction that blocks a waiter. */
 export interface Blocker {
   readonly connection: number
-  /** Its token, compared with the waiter's. `unknown` if the transaction has not agreed to be ended. */
+  /** Its token, compared with the waiter's. `unknown` if it has not marked itself as one that may be terminated. */
   readonly token: 'lower' | 'same' | 'higher' | 'unknown'
-  /** Undefined if the database user may not see it. */
+  /** Undefined if this database user is not permitted to see it, or to terminate the transaction. */
   readonly idleMs: number | undefined
 }
 
 /** The lock on one resource, for one waiting transaction. */
-export interface ContendedLock<Found extends Blocker = Blocker> {
-  /** The application's own limit for a lock wait, or Infinity. */
+export interface ContendedLock<EngineBlocker extends Blocker = Blocker> {
+  /** The application's own lock timeout, or Infinity. */
   readonly limitMs: number
-  /** Waits at most `waitMs` for the lock. If the last slice times out, it rejects with the error of the database. */
+  /** Returns whether it got the lock within `waitMs`. With `isLast`, a timeout rejects with the database's error. */
   tryLock(waitMs: number, isLast: boolean): Promise<boolean>
-  findBlockers(): Promise<readonly Found[]>
-  /** Closes the connection, unless it has run a statement since `blockers` saw it. */
-  terminateBlocker(blocker: Found): Promise<'ended' | 'changed' | 'denied'>
+  findBlockers(): Promise<readonly EngineBlocker[]>
+  /** Closes the connection, unless it has run a statement since `findBlockers` saw it (`changed`). */
+  terminateBlocker(blocker: EngineBlocker): Promise<'ended' | 'changed' | 'denied'>
 }
 
-/** Tests pass a shorter idle limit under this key of a fence's options. No entry of the package exports it. */
+/** Tests pass a shorter idle limit under this key of a fence's options. The package does not export it. */
 export const IDLE_LIMIT_OPTION = Symbol('idle limit in ms')
 const REPORT_EVERY_MS = 5_000
 /** Longer than the default `deadlock_timeout` of Postgres, and shorter than Prisma's limit for a transaction. */
 const SHORT_SLICE_MS = 2_000
 const LONG_SLICE_MS = 20_000
-/** How many connections a warning names. */
-const NAMED_MAX = 5
+const CONNECTIONS_IN_WARNING_MAX = 5
 
-const ADVICE: Readonly<Record<BlockReason, string>> = {
+const ADVICE_BY_REASON: Readonly<Record<BlockReason, string>> = {
   'earlier-holder': `An earlier holder has a transaction open. Holdfast ends it once it has been idle for ${IDLE_LIMIT_SECONDS} seconds`,
   'own-transaction':
     "The holder is waiting for its own transaction. To let a holder's transactions overlap, create the fence with { concurrent: true }, and commit an empty fenced transaction before you start them. On Galera or a MySQL group with several primaries, they cannot overlap",
@@ -78,8 +82,8 @@ const ADVICE: Readonly<Record<BlockReason, string>> = {
 const LOCKED_TABLE_ADVICE =
   "The fence's whole table is locked, as by a migration or a backup. The call waits until that lock is released"
 
-/** What a waiter last learned about its blockers. */
-interface Findings {
+/** What a waiter last learned about its blockers. Updated after each slice, and read by each report. */
+interface WaitDiagnosis {
   because: BlockReason
   connections: readonly number[]
 }
@@ -89,46 +93,48 @@ export class LockWaitMonitor {
   readonly idleLimitMs: number
   readonly #events: EventDispatcher<FenceEvent>
   readonly #clock: Clock
-  readonly #advice: string | undefined
+  readonly #adviceOverride: string | undefined
 
-  /** `advice` replaces that for SQL databases in all reports. */
+  /** The default advice is written for SQL databases. `adviceOverride` replaces it. */
   constructor(
     options: FenceEventOptions & { [IDLE_LIMIT_OPTION]?: number } = {},
     clock = systemClock,
-    advice?: string,
+    adviceOverride?: string,
   ) {
     const { onEvent, keepWarnings } = options
     this.idleLimitMs = options[IDLE_LIMIT_OPTION] ?? IDLE_LIMIT_SECONDS * 1000
     if (onEvent !== undefined) checkFunction('onEvent', onEvent)
     this.#events = new EventDispatcher(onEvent, clock, keepWarnings)
     this.#clock = clock
-    this.#advice = advice
+    this.#adviceOverride = adviceOverride
   }
 
   /** Runs `wait`, and reports it every 5 seconds. `wait` may call `acquire`, which adds the blockers to the reports. */
   async watch<T>(
     key: string,
     wait: (
-      acquire: <Found extends Blocker>(token: number, lock: ContendedLock<Found>) => Promise<void>,
+      acquire: <EngineBlocker extends Blocker>(token: number, lock: ContendedLock<EngineBlocker>) => Promise<void>,
     ) => PromiseLike<T>,
   ): Promise<T> {
-    const sinceMs = this.#clock.monoMs()
-    const findings: Findings = { because: 'other-transaction', connections: [] }
-    const report = () => this.#reportWait(key, Math.round(this.#clock.monoMs() - sinceMs), findings)
+    const startedAtMs = this.#clock.monoMs()
+    const diagnosis: WaitDiagnosis = { because: 'other-transaction', connections: [] }
+    const report = () => this.#reportWait(key, Math.round(this.#clock.monoMs() - startedAtMs), diagnosis)
+
     let timer: Timer
-    const arm = (): void => {
+    const scheduleNextReport = (): void => {
       timer = this.#clock.setTimer(REPORT_EVERY_MS, () => {
-        arm()
+        scheduleNextReport()
         report()
       })
       timer.keepAlive(false)
     }
-    const disarm = (): void => timer.cancel()
-    arm()
+    const stopReporting = (): void => timer.cancel()
+
+    scheduleNextReport()
     try {
-      return await wait((token, lock) => this.#acquire(key, token, lock, findings, report))
+      return await wait((token, lock) => this.#acquireInSlices(key, token, lock, diagnosis, report))
     } finally {
-      disarm()
+      stopReporting()
     }
   }
 
@@ -136,71 +142,84 @@ export class LockWaitMonitor {
     this.#reportWait(key, blockedMs, { because: 'other-transaction', connections: [] }, LOCKED_TABLE_ADVICE)
   }
 
-  async #acquire<Found extends Blocker>(
+  async #acquireInSlices<EngineBlocker extends Blocker>(
     key: string,
     token: number,
-    lock: ContendedLock<Found>,
-    findings: Findings,
+    lock: ContendedLock<EngineBlocker>,
+    diagnosis: WaitDiagnosis,
     report: () => void,
   ): Promise<void> {
-    const sinceMs = this.#clock.monoMs()
-    const waitedMs = () => this.#clock.monoMs() - sinceMs
-    const isOverdue = ({ idleMs = 0 }: Blocker): boolean => idleMs >= this.idleLimitMs
-    let reported: BlockReason | undefined
-    let previous: readonly Blocker[] = []
-    // Even with a short limit, the waiter inspects its blockers once. So a caller that retries gets in eventually.
+    const startedAtMs = this.#clock.monoMs()
+    const waitedMs = () => this.#clock.monoMs() - startedAtMs
+    const isIdleTooLong = ({ idleMs = 0 }: Blocker): boolean => idleMs >= this.idleLimitMs
+    let reportedReason: BlockReason | undefined
+    let previousBlockers: readonly Blocker[] = []
+
+    // Use at most half of the lock timeout, so that even a short one leaves time to inspect the blockers. A caller that
+    // retries then gets past a frozen holder eventually.
     if (await lock.tryLock(Math.min(SHORT_SLICE_MS, lock.limitMs / 2), false)) return
+
     while (true) {
-      const blockers: Blocker[] = []
-      const found = await lock.findBlockers()
-      for (const blocker of found) {
+      const remainingBlockers: Blocker[] = []
+      const foundBlockers = await lock.findBlockers()
+      for (const blocker of foundBlockers) {
         const outcome =
-          blocker.token === 'lower' && isOverdue(blocker) ? await lock.terminateBlocker(blocker) : undefined
-        if (outcome === 'ended') this.#reportEnd(key, token, blocker)
-        else blockers.push(outcome === 'denied' ? { ...blocker, idleMs: undefined } : blocker)
+          blocker.token === 'lower' && isIdleTooLong(blocker) ? await lock.terminateBlocker(blocker) : undefined
+        if (outcome === 'ended') this.#reportTermination(key, token, blocker)
+        else remainingBlockers.push(outcome === 'denied' ? { ...blocker, idleMs: undefined } : blocker)
       }
+
       // If the last blockers have just ended, they remain the cause of the wait until the next inspection.
-      const causes = blockers.length > 0 ? blockers : found.length > 0 ? found : previous
-      previous = found
-      findings.because = reasonOf(causes)
-      findings.connections = causes.map(({ connection }) => connection)
-      // These waits do not resolve by themselves, and the application's limit may expire before the first report.
+      const blamedBlockers =
+        remainingBlockers.length > 0 ? remainingBlockers : foundBlockers.length > 0 ? foundBlockers : previousBlockers
+      previousBlockers = foundBlockers
+      diagnosis.because = classifyBlockers(blamedBlockers)
+      diagnosis.connections = blamedBlockers.map(({ connection }) => connection)
+
+      // Report immediately if the wait will not resolve by itself, since the lock timeout may precede the first report.
       const isStuck =
-        findings.because === 'own-transaction'
+        diagnosis.because === 'own-transaction'
           ? waitedMs() >= SHORT_SLICE_MS
-          : findings.because === 'not-permitted' || blockers.some((one) => one.token === 'unknown' && isOverdue(one))
-      if (isStuck && reported !== findings.because) {
-        reported = findings.because
+          : diagnosis.because === 'not-permitted' ||
+            remainingBlockers.some((blocker) => blocker.token === 'unknown' && isIdleTooLong(blocker))
+      if (isStuck && reportedReason !== diagnosis.because) {
+        reportedReason = diagnosis.because
         report()
       }
-      // A blocker that the waiter cannot see may be an earlier holder.
+
+      // If no blocker is visible, it may still be an earlier holder, so use a long slice.
       const sliceMs =
-        causes.length > 0 ? nextSliceMs(blockers, this.idleLimitMs) : Math.min(LONG_SLICE_MS, this.idleLimitMs)
-      const leftMs = Math.max(1, lock.limitMs - waitedMs())
-      if (await lock.tryLock(Math.min(sliceMs, leftMs), leftMs <= sliceMs)) return
+        blamedBlockers.length > 0
+          ? nextSliceMs(remainingBlockers, this.idleLimitMs)
+          : Math.min(LONG_SLICE_MS, this.idleLimitMs)
+      const remainingMs = Math.max(1, lock.limitMs - waitedMs())
+      if (await lock.tryLock(Math.min(sliceMs, remainingMs), remainingMs <= sliceMs)) return
     }
   }
 
   #reportWait(
     key: string,
     blockedMs: number,
-    { because, connections }: Findings,
-    advice = this.#advice ?? ADVICE[because],
+    { because, connections }: WaitDiagnosis,
+    advice = this.#adviceOverride ?? ADVICE_BY_REASON[because],
   ): void {
-    const named = [...connections.slice(0, NAMED_MAX), ...(connections.length > NAMED_MAX ? ['another one'] : [])]
-    const blocker = named.length > 0 ? `connection ${named.join(' or ')}` : 'another connection'
+    const connectionNames = [
+      ...connections.slice(0, CONNECTIONS_IN_WARNING_MAX),
+      ...(connections.length > CONNECTIONS_IN_WARNING_MAX ? ['another one'] : []),
+    ]
+    const blockerText = connectionNames.length > 0 ? `connection ${connectionNames.join(' or ')}` : 'another connection'
     this.#events.report(
       { type: 'fence-blocked', key, blockedMs, because, connections, advice },
       {
         code: 'HOLDFAST_FENCE_BLOCKED',
         key: `${because} ${key}`,
-        summary: `a transaction has waited ${Math.round(blockedMs / 1000)} s for ${JSON.stringify(key)}, which is locked by ${blocker}`,
+        summary: `a transaction has waited ${Math.round(blockedMs / 1000)} s for ${JSON.stringify(key)}, which is locked by ${blockerText}`,
         nextStep: advice,
       },
     )
   }
 
-  #reportEnd(key: string, token: number, { connection, idleMs = 0 }: Blocker): void {
+  #reportTermination(key: string, token: number, { connection, idleMs = 0 }: Blocker): void {
     this.#events.report(
       { type: 'transaction-ended', key, token, connection, idleMs },
       {
@@ -213,22 +232,27 @@ export class LockWaitMonitor {
   }
 }
 
-function reasonOf(blockers: readonly Blocker[]): BlockReason {
-  const has = (token: Blocker['token']) => blockers.some((blocker) => blocker.token === token)
+function classifyBlockers(blockers: readonly Blocker[]): BlockReason {
+  const hasToken = (token: Blocker['token']) => blockers.some((blocker) => blocker.token === token)
   if (blockers.some(({ token, idleMs }) => token === 'lower' && idleMs === undefined)) return 'not-permitted'
-  if (has('unknown')) return 'other-transaction'
-  if (has('lower')) return 'earlier-holder'
-  return has('same') ? 'own-transaction' : 'other-transaction'
+  if (hasToken('unknown')) return 'other-transaction'
+  if (hasToken('lower')) return 'earlier-holder'
+  return hasToken('same') ? 'own-transaction' : 'other-transaction'
 }
 
 /**
- * A waiter loses its place in the server's queue after each slice. So a new holder waits in long slices, until the next
- * blocker can be overdue. Other waiters use short slices: if their process freezes, they must leave the queue before
- * its first transaction is ended. Otherwise each of them would get the lock, and block it for another 30 seconds.
+ * A waiter loses its position in the server's lock queue after each slice, so the length depends on its blockers:
+ *
+ * - Behind an earlier holder, it uses a long slice, until the next blocker can reach the idle limit.
+ * - Otherwise it uses a short slice. If its process freezes, it must leave the queue before that process's first
+ *   transaction is terminated. If not, each such waiter would get the lock in turn, and keep it for another 30 seconds.
  */
 function nextSliceMs(blockers: readonly Blocker[], idleLimitMs: number): number {
-  const earlier = blockers.filter(({ token }) => token === 'lower' || token === 'unknown')
-  if (earlier.length === 0) return SHORT_SLICE_MS
-  const dueInMs = earlier.map(({ idleMs = 0 }) => (idleMs < idleLimitMs ? idleLimitMs - idleMs : REPORT_EVERY_MS))
-  return Math.min(LONG_SLICE_MS, Math.max(250, Math.min(...dueInMs)))
+  const earlierHolders = blockers.filter(({ token }) => token === 'lower' || token === 'unknown')
+  if (earlierHolders.length === 0) return SHORT_SLICE_MS
+
+  const recheckDelaysMs = earlierHolders.map(({ idleMs = 0 }) =>
+    idleMs < idleLimitMs ? idleLimitMs - idleMs : REPORT_EVERY_MS,
+  )
+  return Math.min(LONG_SLICE_MS, Math.max(250, Math.min(...recheckDelaysMs)))
 }

@@ -1,7 +1,10 @@
-// The rule by which every fence prunes: it deletes the resources whose stored token was issued more than `olderThanMs`
-// ago. Most tokens are timestamps, so a fenced write needs to store no time. Each earlier holder had lost its lease when
-// the stored token was issued, so only a holder that is at least `olderThanMs` late can write after the deletion.
-// If a pruned token is still in use, its holder's next write stores it again.
+// A fence stores the highest fencing token of every resource that was ever written, so its table keeps growing.
+// `prune` deletes the resources whose token was issued more than `olderThanMs` ago. Most tokens are timestamps, so
+// their age needs no extra column. This file has the parts that all databases share.
+//
+// A pruned resource accepts any token again. But all earlier holders had lost their leases when the deleted token was
+// issued, so a stale write would have to be at least `olderThanMs` late. If the deleted token is still in use, its
+// holder's next write stores it again.
 import { checkDuration } from '../core/checks.js'
 import { checkKey } from '../core/keys.js'
 import { checkOptions } from '../core/options.js'
@@ -20,9 +23,9 @@ export interface FencePruneOptions {
 }
 
 /**
- * Tells the two kinds of token apart. A timestamp token counts µs since 1970, and such timestamps passed this value in
- * 1973. So a smaller token must come from a counter, and says nothing about when it was issued. The tokens of
- * Kubernetes are about twice the current timestamp, so they never look old.
+ * Tokens are either counters or timestamps in µs since 1970. Timestamps passed this value in 1973, so a smaller token
+ * is a counter, and says nothing about its age. The tokens of Kubernetes are about twice the current timestamp, so they
+ * never look old.
  */
 export const TIMESTAMP_TOKEN_MIN = 1e14
 
@@ -46,18 +49,18 @@ export function parsePruneOptions(options: FencePruneOptions): PruneRequest {
 
 export interface PrunedBatch {
   readonly deleted: number
-  /** The last name that the batch has examined. Undefined if no names follow. */
+  /** The last resource name that the batch has examined, or undefined if no names follow. */
   readonly last: string | undefined
 }
 
-/** Runs batches in the order of the names, each `after` the previous one. Returns the sum of their deletions. */
-export async function pruneInBatches(batch: (after: string) => Promise<PrunedBatch>): Promise<number> {
-  let total = 0
-  let after: string | undefined = ''
-  while (after !== undefined) {
-    const { deleted, last }: PrunedBatch = await batch(after)
-    total += deleted
-    after = last
+/** Pages through the resources by name (keyset pagination). Returns how many were deleted. */
+export async function pruneInBatches(pruneBatch: (afterName: string) => Promise<PrunedBatch>): Promise<number> {
+  let totalDeleted = 0
+  let cursor: string | undefined = ''
+  while (cursor !== undefined) {
+    const { deleted, last }: PrunedBatch = await pruneBatch(cursor)
+    totalDeleted += deleted
+    cursor = last
   }
-  return total
+  return totalDeleted
 }

@@ -1,21 +1,22 @@
-// Time limits for the statements that `fence.transaction` sends itself. If the server's host dies, its connections stay
-// open and never respond. Without a limit, a leader would keep its lease while it waits for such a connection.
+// If the database's host dies, its connections stay half-open and never respond. A leader would then keep its lease
+// while it waits forever. So the statements that `fence.transaction` sends itself, such as the check of the fencing
+// token, have a client-side timeout. Statements that must not be abandoned, such as `commit`, get a warning instead.
 import { type Clock, systemClock } from '../core/clock.js'
 import { StoreError } from '../core/errors.js'
 import { type Warning, warn } from '../core/warnings.js'
 
-const RESPONSE_LIMIT_MS = 10_000
-const OVERDUE_MS = 20_000
+const RESPONSE_TIMEOUT_MS = 10_000
+const WARN_AFTER_MS = 20_000
 const TICK_MS = 250
 
-/** Tests pass the clock of these limits under this key of a fence's options. No entry of the package exports it. */
+/** Tests pass their own clock under this key of a fence's options. The package does not export it. */
 export const RESPONSE_CLOCK_OPTION = Symbol('clock of the response limits')
 
-/** The transaction has not sent its commit, so another connection may repeat the check. */
+/** The outcome is `none` because no commit was sent, so the transaction can be retried on another connection. */
 export class NoResponseError extends StoreError {
-  constructor(limitMs: number) {
+  constructor(timeoutMs: number) {
     super(
-      `the database did not respond to a statement of the fence within ${Math.round(limitMs / 1000)} s: check the server, the network, whether a proxy such as PgBouncer has a free connection, and whether a migration or a backup has locked the fence's table`,
+      `the database did not respond to a statement of the fence within ${Math.round(timeoutMs / 1000)} s: check the server, the network, whether a proxy such as PgBouncer has a free connection, and whether a migration or a backup has locked the fence's table`,
       { outcome: 'none' },
     )
   }
@@ -30,7 +31,7 @@ interface Countdown {
 
 /**
  * One timer for all statements of a fence, so that a statement neither sets a timer nor reads the clock. It counts
- * ticks, so a blocked event loop uses up only one tick of a limit.
+ * ticks instead of elapsed time, so a blocked event loop uses up only one tick of a timeout.
  */
 export class ResponseTimer {
   readonly clock: Clock
@@ -43,25 +44,27 @@ export class ResponseTimer {
 
   start(countdown: Countdown): void {
     this.#countdowns.add(countdown)
-    if (!this.#isTicking) this.#arm()
+    if (!this.#isTicking) this.#scheduleTick()
   }
 
   stop(countdown: Countdown): void {
     this.#countdowns.delete(countdown)
   }
 
-  #arm(): void {
+  #scheduleTick(): void {
     this.#isTicking = true
-    this.clock.setTimer(TICK_MS, () => this.#tick()).keepAlive(false)
+    this.clock.setTimer(TICK_MS, () => this.#advanceCountdowns()).keepAlive(false)
   }
 
-  #tick(): void {
+  #advanceCountdowns(): void {
     this.#isTicking = false
-    if (this.#countdowns.size > 0) this.#arm()
+    if (this.#countdowns.size > 0) this.#scheduleTick()
+
     for (const countdown of this.#countdowns) {
       if (countdown.isPaused?.()) continue
       countdown.leftMs -= TICK_MS
-      // The first tick can come immediately. One more tick lets Node read a response that has arrived in time.
+      // Allow two extra ticks: one because the first tick can come immediately, and one to let Node read a response
+      // that has arrived in time.
       if (countdown.leftMs > -2 * TICK_MS) continue
       this.stop(countdown)
       countdown.expire()
@@ -72,30 +75,30 @@ export class ResponseTimer {
 /** Waits for the responses on the connection of one transaction. */
 export interface ResponseTimeouts {
   /**
-   * Sends a statement, and rejects with NoResponseError at its limit. After that, it rejects all statements without
+   * Sends a statement, and rejects with NoResponseError at its timeout. After that, it rejects all statements without
    * sending them. So the rollback fails too, which closes the connection.
    */
   withTimeout<T>(send: () => PromiseLike<T>, isPaused?: () => boolean): Promise<T>
-  /** Adds `waitMs` to the limit of each statement that `wait` sends, because it may wait that long for a lock. */
-  withExtraTime<T>(waitMs: number, wait: () => Promise<T>): Promise<T>
-  /** Waits without a limit for a `begin` that is probably queued in a proxy. Prints a warning if it takes long. */
+  /** Extends the timeout of each statement that `run` sends, because it may wait `extraMs` for a lock. */
+  withExtraTime<T>(extraMs: number, run: () => Promise<T>): Promise<T>
+  /** Waits without a timeout for a `begin` that is probably queued in a proxy. Prints a warning if it takes long. */
   awaitQueuedBegin<T>(response: Promise<T>): Promise<T>
-  /** Waits without a limit, because an abandoned commit can still succeed. Prints a warning if it takes long. */
+  /** Waits without a timeout, because an abandoned commit can still succeed. Prints a warning if it takes long. */
   awaitCommit<T>(response: Promise<T>): Promise<T>
 }
 
-/** For the application's own transactions, and those of other features. */
+/** For transactions that `fence.transaction` has not opened: the application's own, and those of other features. */
 export const NO_RESPONSE_TIMEOUTS: ResponseTimeouts = {
   withTimeout: async (send) => send(),
-  withExtraTime: (_, wait) => wait(),
+  withExtraTime: (_, run) => run(),
   awaitQueuedBegin: (response) => response,
   awaitCommit: (response) => response,
 }
 
 export class FenceResponseTimeouts implements ResponseTimeouts {
-  /** Set once a statement has exceeded its limit. */
+  /** Set once a statement has timed out. */
   timeoutError: NoResponseError | undefined
-  #waitMs = 0
+  #extraMs = 0
   readonly #timer: ResponseTimer
   readonly #key: string | undefined
 
@@ -108,21 +111,22 @@ export class FenceResponseTimeouts implements ResponseTimeouts {
   withTimeout<T>(send: () => PromiseLike<T>, isPaused?: () => boolean): Promise<T> {
     return new Promise((resolve, reject) => {
       if (this.timeoutError !== undefined) throw this.timeoutError
-      const limitMs = RESPONSE_LIMIT_MS + this.#waitMs
+
+      const timeoutMs = RESPONSE_TIMEOUT_MS + this.#extraMs
       const expire = (): void => {
-        this.timeoutError = new NoResponseError(limitMs)
+        this.timeoutError = new NoResponseError(timeoutMs)
         reject(this.timeoutError)
       }
-      this.#count(send(), { leftMs: limitMs, isPaused, expire }, resolve, reject)
+      this.#countDownUntilSettled(send(), { leftMs: timeoutMs, isPaused, expire }, resolve, reject)
     })
   }
 
-  async withExtraTime<T>(waitMs: number, wait: () => Promise<T>): Promise<T> {
-    this.#waitMs = waitMs
+  async withExtraTime<T>(extraMs: number, run: () => Promise<T>): Promise<T> {
+    this.#extraMs = extraMs
     try {
-      return await wait()
+      return await run()
     } finally {
-      this.#waitMs = 0
+      this.#extraMs = 0
     }
   }
 
@@ -142,20 +146,19 @@ export class FenceResponseTimeouts implements ResponseTimeouts {
     })
   }
 
-  #warnIfOverdue<T>(response: Promise<T>, statement: string, trouble: Pick<Warning, 'code' | 'nextStep'>): Promise<T> {
+  #warnIfOverdue<T>(response: Promise<T>, statement: string, warning: Pick<Warning, 'code' | 'nextStep'>): Promise<T> {
     const expire = (): void =>
       warn(this.#timer.clock, {
-        ...trouble,
+        ...warning,
         key: this.#key,
-        summary: `the ${statement} of a fenced transaction for ${JSON.stringify(this.#key)} has had no response for ${OVERDUE_MS / 1000} s`,
+        summary: `the ${statement} of a fenced transaction for ${JSON.stringify(this.#key)} has had no response for ${WARN_AFTER_MS / 1000} s`,
       })
     return new Promise((resolve, reject) => {
-      this.#count(response, { leftMs: OVERDUE_MS, expire }, resolve, reject)
+      this.#countDownUntilSettled(response, { leftMs: WARN_AFTER_MS, expire }, resolve, reject)
     })
   }
 
-  /** Runs the countdown until the response arrives. */
-  #count<T>(
+  #countDownUntilSettled<T>(
     response: PromiseLike<T>,
     countdown: Countdown,
     resolve: (value: T) => void,
