@@ -1,4 +1,4 @@
-// The options of `shutdownOnSignals`, with their checks and defaults.
+// Validates the options of `shutdownOnSignals`, and fills in their defaults.
 import type { LockClient } from '../client/api.js'
 import { DEFAULT_DRAIN_MS } from '../client/close.js'
 import { checkDuration, checkFunction, checkMethods } from '../core/checks.js'
@@ -6,11 +6,14 @@ import { InvalidArgumentError } from '../core/errors.js'
 import { checkOptions } from '../core/options.js'
 import { type NodeServer, SERVER_METHODS } from './server.js'
 
-/** The client's hidden property. The symbol is global, because a process can load the library twice. */
+/**
+ * The hidden property under which a client exposes `drainMs`, the time that its `close` waits for running work. The
+ * symbol is global, because a process can load the library twice.
+ */
 export const DRAIN_MS_SYMBOL: unique symbol = Symbol.for('holdfast.drainMs')
 
 /** The default `timeoutMs` exceeds `drainMs` by this much. The usual sum fits into the 30 s that Kubernetes gives. */
-const BEYOND_DRAIN_MS = 15_000
+const TIMEOUT_BEYOND_DRAIN_MS = 15_000
 
 /** Options of `shutdownOnSignals`. */
 export interface ShutdownOptions {
@@ -36,14 +39,17 @@ export interface ShutdownSettings extends Readonly<ShutdownOptions> {
 
 export function resolveShutdownSettings(options: ShutdownOptions): ShutdownSettings {
   checkOptions(options, ['leases', 'server', 'workers', 'close', 'timeoutMs'])
-  // checkOptions accepts any instance of a class, so a client or a server would pass for options with only `close`.
+  // Catches `shutdownOnSignals(leases)` and `shutdownOnSignals(server)`. checkOptions accepts any class instance, and
+  // its `close` method would pass for the `close` option.
   if (DRAIN_MS_SYMBOL in options || 'listen' in options)
     throw new InvalidArgumentError('options', options, 'must be an object such as { leases, server }')
+
   const { leases, server, workers, close } = options
-  // Without `leases`, `close` may still close a client.
+  // Even without `leases`, allow time to drain, because the application's `close` may close a client.
   const drainMs: unknown = leases === undefined ? DEFAULT_DRAIN_MS : Object(leases)[DRAIN_MS_SYMBOL]
   if (typeof drainMs !== 'number')
     throw new InvalidArgumentError('leases', leases, 'must be a client from createLeases')
+
   if (server !== undefined) {
     const expected =
       "must be Node's server, such as the result of Express's app.listen(), app.server or app.getHttpServer()"
@@ -51,7 +57,8 @@ export function resolveShutdownSettings(options: ShutdownOptions): ShutdownSetti
   }
   if (workers !== undefined) checkWorkers(workers)
   if (close !== undefined) checkFunction('close', close)
-  const { timeoutMs = drainMs + BEYOND_DRAIN_MS } = options
+
+  const { timeoutMs = drainMs + TIMEOUT_BEYOND_DRAIN_MS } = options
   return { leases, server, workers, close, drainMs, timeoutMs: checkDuration('timeoutMs', timeoutMs, { min: 1 }) }
 }
 
@@ -59,7 +66,8 @@ function checkWorkers(workers: unknown): void {
   const expected = 'must be an array, a Set or another iterable of objects with a close method'
   if (typeof workers !== 'object' || workers === null || !(Symbol.iterator in workers))
     throw new InvalidArgumentError('workers', workers, expected)
-  // Reading another iterable, such as a generator, could use it up before the signal.
+
+  // Only check the items of collections. Reading a generator, for example, would use it up before the signal.
   if (Array.isArray(workers) || workers instanceof Set || workers instanceof Map)
     for (const worker of workers) checkMethods('workers', worker, ['close'], expected)
 }

@@ -1,24 +1,17 @@
-// The steps of `shutdownOnSignals`. The reserve is the end of `timeoutMs` that steps 1 and 2 leave for the others.
+// Graceful shutdown. After SIGTERM, a process has limited time to finish its work and release its leases, and any step
+// can hang. So `timeoutMs` (25 s by default) is divided among these steps, shown with their default limits:
 //
-// | step                                        | waits at most                                           | default |
-// | ------------------------------------------- | ------------------------------------------------------- | ------- |
-// | 1. Close workers, server and its HTTP/2     | `timeoutMs` minus `drainMs` and the reserve, but at     | 10 s    |
-// |    sessions (server.ts)                     | least 10 s or 40 % of `timeoutMs`, whichever is less    |         |
-// | 2. `leases.close()`                         | `drainMs`, shortened to leave the reserve. Closing the  | 10 s    |
-// |                                             | store can add half the reserve                          |         |
-// | 3. Await step 1 again, then cut HTTP/1      | 40 % of the reserve, and half the time left             | 2 s     |
-// |    connections                              |                                                         |         |
-// | 4. `close()`. After half its time, destroy  | until the deadline                                      |         |
-// |    the remaining sockets                    |                                                         |         |
-// | 5. Exit                                     | if the signal has another listener: the reserve, within | 0 or    |
-// |                                             | the deadline                                            | 5 s     |
+// 1. Stop taking work: close the HTTP server and the queue workers (10 s).
+// 2. Call `leases.close()`, which aborts the work under leases and waits up to `drainMs` for it (10 s).
+// 3. Wait for step 1 again, and then cut the HTTP/1 connections (2 s).
+// 4. Call the application's `close()` (the remaining time).
+// 5. Exit.
 //
-// The deadline is `timeoutMs` after the signal. If step 2 fails, a job may be running without its lease, so at most the
-// reserve remains from then.
+// The "reserve" is the last part of `timeoutMs` (5 s), which steps 1 and 2 leave for the others.
 //
-// A step that throws or hangs is logged, and the next one runs. The exit code is then 1, unless the workers or the server
-// were only slow: an open event stream or a long queue job is part of an ordinary deploy. In steps 2 to 4, an uncaught
-// error is logged and sets that code too, unless the program has its own listener (uncaught-errors.ts).
+// A step that throws or hangs is logged, and the next one runs. The exit code is then 1, unless the workers or the
+// server were only slow: an open event stream or a long queue job is part of an ordinary deploy. In steps 2 to 4, an
+// uncaught error is logged and sets that code too, unless the program has its own listener (uncaught-errors.ts).
 import { type Clock, systemClock } from '../core/clock.js'
 import { describeDuration } from '../core/durations.js'
 import { hidePasswords, hidePasswordsInError } from '../core/passwords.js'
@@ -28,23 +21,23 @@ import { WatchedServer } from './server.js'
 import { handleSignals, type NodeProcess, type SignalHandler } from './signals.js'
 import { surviveUncaughtErrors } from './uncaught-errors.js'
 
-/** The reserve is this share of `timeoutMs`, up to `RESERVE_MS_MAX`. */
-const RESERVE_SHARE = 0.2
+/** The reserve is this fraction of `timeoutMs`, up to `RESERVE_MS_MAX`. */
+const RESERVE_FRACTION = 0.2
 const RESERVE_MS_MAX = 5_000
 
-/** However long `drainMs` is, step 1 gets the lesser of this time and this share of `timeoutMs`. */
-const FIRST_WAIT_MS_MIN = 10_000
-const FIRST_WAIT_SHARE_MIN = 0.4
+/** However long `drainMs` is, step 1 gets at least the lesser of this time and this fraction of `timeoutMs`. */
+const STOP_WORK_MS_MIN = 10_000
+const STOP_WORK_FRACTION_MIN = 0.4
 
-/** `leases.close()` closes the store after `drainMs`, and may use this share of the reserve for that. */
-const STORE_SHARE_OF_RESERVE = 0.5
+/** In step 2, `leases.close()` also closes the store after `drainMs`, and gets this extra time for that. */
+const STORE_CLOSE_FRACTION_OF_RESERVE = 0.5
 
-/** Step 3 gets the lesser of these two shares. */
-const SECOND_WAIT_SHARE_OF_RESERVE = 0.4
-const SECOND_WAIT_SHARE_OF_REST = 0.5
+/** Step 3 gets the lesser of these two. */
+const ABORTED_WORK_FRACTION_OF_RESERVE = 0.4
+const ABORTED_WORK_FRACTION_OF_REMAINING = 0.5
 
-/** Sockets stay open for this share of step 4's time, in which `close` can end them in order. */
-const SOCKETS_SHARE_OF_REST = 0.5
+/** Sockets stay open for this part of step 4, so that the application's `close` can end them cleanly. */
+const SOCKET_GRACE_FRACTION = 0.5
 
 /**
  * At the first SIGINT or SIGTERM, closes `server` and `workers`, then `leases`, then calls `close`, and exits the
@@ -76,7 +69,7 @@ class Shutdown implements SignalHandler {
   readonly #server: WatchedServer | undefined
   readonly #reserveMs: number
   /** The calls of step 1 that have not settled, by their names in the log. */
-  readonly #closing = new Map<string, Promise<unknown>>()
+  readonly #pendingCloses = new Map<string, Promise<unknown>>()
   #deadlineMs = Number.POSITIVE_INFINITY
 
   constructor(process: NodeProcess, clock: Clock, settings: ShutdownSettings) {
@@ -84,7 +77,7 @@ class Shutdown implements SignalHandler {
     this.#clock = clock
     this.#settings = settings
     this.#server = settings.server && new WatchedServer(clock, settings.server)
-    this.#reserveMs = Math.min(RESERVE_SHARE * settings.timeoutMs, RESERVE_MS_MAX)
+    this.#reserveMs = Math.min(RESERVE_FRACTION * settings.timeoutMs, RESERVE_MS_MAX)
   }
 
   discard(): void {
@@ -92,102 +85,112 @@ class Shutdown implements SignalHandler {
   }
 
   async start(hasOtherListener: boolean): Promise<void> {
-    this.#endWithin(this.#settings.timeoutMs)
+    this.#tightenDeadline(this.#settings.timeoutMs)
     await this.#stopTakingWork()
-    const report = (error: unknown): void => this.#failWith('continuing after an uncaught error:', error)
+
+    const report = (error: unknown): void => this.#recordError('continuing after an uncaught error:', error)
     await surviveUncaughtErrors(this.#process, report, async () => {
       await this.#closeLeases()
       await this.#awaitAbortedWork()
       await this.#closeApplication()
     })
+
     this.#exit(hasOtherListener)
   }
 
   async #stopTakingWork(): Promise<void> {
     const { workers = [], timeoutMs, drainMs } = this.#settings
     this.#beginClosing('server.close()', () => this.#server?.close())
-    await this.#attempt('reading workers', () => {
+    await this.#tryCall('reading workers', () => {
       for (const [i, worker] of [...workers].entries())
         this.#beginClosing(`workers[${i}].close()`, () => worker.close())
     })
-    const leastMs = Math.min(FIRST_WAIT_MS_MIN, FIRST_WAIT_SHARE_MIN * timeoutMs)
-    await this.#awaitClosing(Math.max(timeoutMs - drainMs - this.#reserveMs, leastMs), 'the shutdown continues')
+
+    const minWaitMs = Math.min(STOP_WORK_MS_MIN, STOP_WORK_FRACTION_MIN * timeoutMs)
+    await this.#awaitPendingCloses(Math.max(timeoutMs - drainMs - this.#reserveMs, minWaitMs), 'the shutdown continues')
   }
 
   async #closeLeases(): Promise<void> {
-    const { leases, drainMs: wantedMs } = this.#settings
-    const drainMs = Math.max(0, Math.min(wantedMs, Math.floor(this.#leftMs() - this.#reserveMs)))
-    const limitMs = drainMs + STORE_SHARE_OF_RESERVE * this.#reserveMs
-    const hasClosed = await this.#attemptWithin(limitMs, 'leases.close()', () => leases?.close({ drainMs }))
-    if (!hasClosed) this.#endWithin(this.#reserveMs)
+    const { leases, drainMs: configuredDrainMs } = this.#settings
+    const drainMs = Math.max(0, Math.min(configuredDrainMs, Math.floor(this.#remainingMs() - this.#reserveMs)))
+    const limitMs = drainMs + STORE_CLOSE_FRACTION_OF_RESERVE * this.#reserveMs
+
+    const hasClosed = await this.#tryCallWithin(limitMs, 'leases.close()', () => leases?.close({ drainMs }))
+    // After a failure, a job may be running without its lease, so the process must exit soon.
+    if (!hasClosed) this.#tightenDeadline(this.#reserveMs)
   }
 
-  /** Step 2 has aborted the work under leases. Its handlers still have to respond, and its queues to record the failure. */
+  /** Step 2 has aborted the work under leases. Handlers still have to respond, and workers to record the failure. */
   async #awaitAbortedWork(): Promise<void> {
-    const limitMs = Math.min(SECOND_WAIT_SHARE_OF_RESERVE * this.#reserveMs, SECOND_WAIT_SHARE_OF_REST * this.#leftMs())
-    await this.#awaitClosing(limitMs, 'its work will be cut off')
+    const limitMs = Math.min(
+      ABORTED_WORK_FRACTION_OF_RESERVE * this.#reserveMs,
+      ABORTED_WORK_FRACTION_OF_REMAINING * this.#remainingMs(),
+    )
+    await this.#awaitPendingCloses(limitMs, 'its work will be cut off')
+
     // A framework's `app.close()` in step 4 would wait for these connections.
-    await this.#attempt('server.closeAllConnections()', () => this.#settings.server?.closeAllConnections?.())
+    await this.#tryCall('server.closeAllConnections()', () => this.#settings.server?.closeAllConnections?.())
   }
 
-  /** `closeAllConnections` skips WebSockets and HTTP/2, for which a framework's `app.close()` would wait forever. */
+  /** Also destroys WebSockets and HTTP/2 sockets. Step 3 skips them, so a framework's `app.close()` would hang. */
   async #closeApplication(): Promise<void> {
     const { close } = this.#settings
-    const limitMs = this.#leftMs()
-    const timer = this.#clock.setTimer(SOCKETS_SHARE_OF_REST * limitMs, () => this.#server?.destroySockets())
-    await this.#attemptWithin(limitMs, 'close()', () => close?.())
+    const limitMs = this.#remainingMs()
+    const timer = this.#clock.setTimer(SOCKET_GRACE_FRACTION * limitMs, () => this.#server?.destroySockets())
+    await this.#tryCallWithin(limitMs, 'close()', () => close?.())
     timer.cancel()
   }
 
+  /** If the application has its own listener for the signal, that listener gets some time to finish first. */
   #exit(hasOtherListener: boolean): void {
     const exit = (): void => this.#process.exit()
-    if (hasOtherListener) this.#clock.setTimer(Math.min(this.#reserveMs, this.#leftMs()), exit).keepAlive(false)
+    if (hasOtherListener) this.#clock.setTimer(Math.min(this.#reserveMs, this.#remainingMs()), exit).keepAlive(false)
     else exit()
   }
 
   #beginClosing(name: string, close: () => unknown): void {
-    const settled = this.#attempt(name, close).then(() => this.#closing.delete(name))
-    this.#closing.set(name, settled)
+    const settled = this.#tryCall(name, close).then(() => this.#pendingCloses.delete(name))
+    this.#pendingCloses.set(name, settled)
   }
 
-  async #awaitClosing(limitMs: number, consequence: string): Promise<void> {
-    await waitAtMost(this.#clock, limitMs, Promise.all(this.#closing.values()))
-    for (const name of this.#closing.keys()) log(`${describeOverdue(name, limitMs)}; ${consequence}`)
+  async #awaitPendingCloses(limitMs: number, consequence: string): Promise<void> {
+    await waitAtMost(this.#clock, limitMs, Promise.all(this.#pendingCloses.values()))
+    for (const name of this.#pendingCloses.keys()) log(`${describeOverdue(name, limitMs)}; ${consequence}`)
   }
 
   /** Returns whether `call` has succeeded in time. */
-  async #attemptWithin(limitMs: number, name: string, call: () => unknown): Promise<boolean> {
-    const hasSucceeded = await waitAtMost(this.#clock, limitMs, this.#attempt(name, call))
-    if (hasSucceeded === undefined) this.#fail(describeOverdue(name, limitMs))
+  async #tryCallWithin(limitMs: number, name: string, call: () => unknown): Promise<boolean> {
+    const hasSucceeded = await waitAtMost(this.#clock, limitMs, this.#tryCall(name, call))
+    if (hasSucceeded === undefined) this.#recordFailure(describeOverdue(name, limitMs))
     return hasSucceeded === true
   }
 
   /** Returns whether `call` has succeeded. */
-  async #attempt(name: string, call: () => unknown): Promise<boolean> {
+  async #tryCall(name: string, call: () => unknown): Promise<boolean> {
     try {
       await call()
       return true
     } catch (error) {
-      this.#failWith(`${name} failed:`, error)
+      this.#recordError(`${name} failed:`, error)
       return false
     }
   }
 
-  #failWith(message: string, error: unknown): void {
+  #recordError(message: string, error: unknown): void {
     hidePasswordsInError(error)
-    this.#fail(message, typeof error === 'string' ? hidePasswords(error) : error)
+    this.#recordFailure(message, typeof error === 'string' ? hidePasswords(error) : error)
   }
 
-  #fail(message: string, ...details: unknown[]): void {
+  #recordFailure(message: string, ...details: unknown[]): void {
     this.#process.exitCode = 1
     log(message, ...details)
   }
 
-  #endWithin(ms: number): void {
-    this.#deadlineMs = Math.min(this.#deadlineMs, this.#clock.monoMs() + ms)
+  #tightenDeadline(withinMs: number): void {
+    this.#deadlineMs = Math.min(this.#deadlineMs, this.#clock.monoMs() + withinMs)
   }
 
-  #leftMs(): number {
+  #remainingMs(): number {
     return Math.max(0, this.#deadlineMs - this.#clock.monoMs())
   }
 }
@@ -195,5 +198,5 @@ class Shutdown implements SignalHandler {
 const describeOverdue = (name: string, limitMs: number): string =>
   `${name} is still pending after a wait of ${describeDuration(limitMs)}`
 
-/** Node prints a process warning in a later tick, which the exit can prevent. */
+/** Not a process warning, because Node prints those in a later tick, which the exit can prevent. */
 const log = (message: string, ...details: unknown[]): void => console.error(`Holdfast shutdown: ${message}`, ...details)

@@ -1,4 +1,5 @@
-// Keeps one shutdown for each process, and starts it at the first SIGINT or SIGTERM.
+// Starts the graceful shutdown at the first SIGINT or SIGTERM. A process has only one shutdown handler, so registering
+// another replaces it with a warning, unless the shutdown has already started.
 import type { Clock } from '../core/clock.js'
 import { warn } from '../core/warnings.js'
 
@@ -23,14 +24,16 @@ export interface NodeProcess {
 }
 
 export interface SignalHandler {
+  /** `hasOtherListener` says whether other code also listens to the signal. */
   start(hasOtherListener: boolean): unknown
   /** Called when a later handler replaces this one. */
   discard(): void
 }
 
 export function handleSignals(process: NodeProcess, clock: Clock, handler: SignalHandler): void {
-  const previous = process[REGISTRATION]
-  if (previous?.hasStarted) return
+  const previousRegistration = process[REGISTRATION]
+  if (previousRegistration?.hasStarted) return
+
   const listeners = SIGNALS.map((signal) => ({ signal, listener: () => onSignal(signal) }))
   const registration: Registration = {
     hasStarted: false,
@@ -46,11 +49,12 @@ export function handleSignals(process: NodeProcess, clock: Clock, handler: Signa
     handler.start(process.listenerCount(signal) > 1)
   }
 
-  // Prepended, because a listener that was added with `once` is no longer counted after it has run.
+  // Run first, because `listenerCount` would miss another listener that was added with `once` and has already run.
   for (const { signal, listener } of listeners) process.prependListener(signal, listener)
   process[REGISTRATION] = registration
-  if (previous === undefined) return
-  previous.remove()
+
+  if (previousRegistration === undefined) return
+  previousRegistration.remove()
   warn(clock, {
     code: 'HOLDFAST_SHUTDOWN_REPLACED',
     summary: 'shutdownOnSignals was called again, so the earlier call will close nothing',

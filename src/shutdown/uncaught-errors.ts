@@ -5,7 +5,7 @@ import type { NodeProcess } from './signals.js'
 /** `unhandledRejection` would miss a top-level `await`, and the `error` event of an aborted child process. */
 const EVENT = 'uncaughtException'
 
-/** If stderr is closed, each report causes another uncaught error. */
+/** Prevents an endless loop: if stderr is closed, each report causes another uncaught error. */
 const REPORTS_MAX = 10
 
 /** Passes the first uncaught errors to `report` until `work` has settled, and ignores further ones. */
@@ -16,10 +16,12 @@ export async function surviveUncaughtErrors(
 ): Promise<void> {
   // A program with its own listener decides itself whether to exit, and with which code.
   if (process.listenerCount(EVENT) > 0) return await work()
-  let count = 0
+
+  let errorCount = 0
   const listener = (error: unknown): void => {
-    if (++count <= REPORTS_MAX) report(error)
+    if (++errorCount <= REPORTS_MAX) report(error)
   }
+
   process.prependListener(EVENT, listener)
   try {
     await work()
