@@ -62,7 +62,7 @@ it('all statements share one timer, which stops when they have their responses',
   expect(clock.pending).toBe(0)
 })
 
-it('a call tries five silent connections, and then rejects without having run its function', async () => {
+it('a call tries five half-open connections, and then rejects without having run its function', async () => {
   const transact = vi.fn(() => Promise.reject(new NoResponseError(10_000)))
   const work = vi.fn()
   const call = new FencedTransactions({}).run({ pool: {}, transact, repair: async () => false }, GRANT, work)

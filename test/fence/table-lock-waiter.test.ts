@@ -6,7 +6,7 @@ import { NoResponseError } from '../../src/fence/response-timeouts.js'
 import { TableLockWaiter } from '../../src/fence/table-lock-waiter.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 
-it('the lock is tested only after a silence on the same pool, and only until the table is free', async () => {
+it('the lock is tested only after a response timeout on the same pool, and only until the table is free', async () => {
   const locks = new TableLockWaiter(new VirtualClock(), new LockWaitMonitor())
   const [pool, otherPool, isLocked] = [{}, {}, vi.fn(async () => false)]
   const attempt = (on: object) => locks.retryWhileLocked(on, [], () => locks.throwIfLocked(on, isLocked))

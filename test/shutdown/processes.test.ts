@@ -142,7 +142,7 @@ const SERVERS = {
 }
 
 it.each(Object.entries(SERVERS))(
-  '%s: a payment whose client has hung up is recorded before close',
+  '%s: a payment whose client has disconnected is recorded before close',
   async (_, server) => {
     const { child, prints, result } = await start(`
     import * as http from 'holdfast/http'
