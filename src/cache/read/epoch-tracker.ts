@@ -1,10 +1,8 @@
-// Tracks the epoch of a namespace: a version that `clear` changes. An entry is valid only in the epoch in which its
-// load began. A process fetches the epoch and then uses it for `TRUST_MS` without asking again, so most reads need no
-// command for the epoch. `clear` waits longer than `TRUST_MS` before it returns, and by then every process has stopped
-// using the old epoch. Only reads trigger a refresh: an idle cache sends nothing.
+// `clear` does not delete a namespace's entries. It changes the namespace's epoch, a version that each entry records
+// when its load begins, and entries of another epoch count as misses.
 //
-// The store also begins a new epoch when it may have lost invalidations, for example in a restart. A restart can take
-// less than `TRUST_MS`. So after a broken connection, the process always fetches the epoch again.
+// To spare most reads a command, a process caches the epoch for `STATUS_TRUST_MS`. `clear` waits longer than that, so
+// no process uses the old epoch once it returns. Only reads trigger a refresh: an idle cache sends nothing.
 
 import type { CacheConnection } from '../backend/connection.js'
 import type { InvalidationSubscriber } from '../local/invalidation-subscriber.js'
@@ -13,15 +11,13 @@ import { type CacheTime, STATUS_REFRESH_MS, STATUS_TRUST_MS } from '../time.js'
 import type { LoadLimit } from './load-limit.js'
 
 export interface EpochStatus {
+  /** The epoch of the whole cache, followed by that of the namespace. */
   readonly epoch: string
-  /**
-   * The store's clock showed `storeMs` at some instant between `askedMs` and `answeredMs`. `askedMs` and `answeredMs`
-   * come from the clock of this process.
-   */
+  /** The store's clock showed this time at some instant between the next two, which are on this process's clock. */
   readonly storeTimeMs: number
   readonly requestedAtMs: number
   readonly receivedAtMs: number
-  /** The client's count of broken connections at `askedMs`. */
+  /** How many times the connection had broken when the request was sent. */
   readonly disconnectCount: number
 }
 
@@ -30,71 +26,81 @@ interface EpochContext {
   readonly connection: CacheConnection
   readonly subscriber: InvalidationSubscriber
   readonly loadLimit: LoadLimit
-  onCacheEpoch(cacheEpoch: string | undefined, reader: EpochTracker): void
+  onCacheEpoch(cacheEpoch: string | undefined, tracker: EpochTracker): void
 }
 
 export class EpochTracker {
   readonly #context: EpochContext
-  readonly #name: string
-  #status: EpochStatus | undefined
-  #request: { readonly askedMs: number; readonly breaks: number; readonly answer: Promise<EpochStatus> } | undefined
-  #cacheEpoch: string | undefined
+  readonly #epochName: string
+  #lastStatus: EpochStatus | undefined
+  #pendingRequest:
+    | { readonly requestedAtMs: number; readonly disconnectCount: number; readonly response: Promise<EpochStatus> }
+    | undefined
+  #lastCacheEpoch: string | undefined
 
-  constructor(context: EpochContext, name: string) {
+  constructor(context: EpochContext, epochName: string) {
     this.#context = context
-    this.#name = name
+    this.#epochName = epochName
   }
 
   /** Returns the last status if it is still trusted. Refreshes an aging status in the background. */
   statusIfTrusted(nowMs: number): EpochStatus | undefined {
-    const status = this.#status
+    const status = this.#lastStatus
     if (status === undefined || nowMs - status.requestedAtMs >= STATUS_TRUST_MS) return undefined
+    // The store begins a new epoch when it may have lost invalidations, as in a restart, which can take less than
+    // `STATUS_TRUST_MS`. So a status is never trusted across a disconnect.
     if (status.disconnectCount !== this.#context.connection.link.breaks) return undefined
-    if (nowMs - status.requestedAtMs >= STATUS_REFRESH_MS && this.#request === undefined) this.fetchStatus()
+
+    if (nowMs - status.requestedAtMs >= STATUS_REFRESH_MS && this.#pendingRequest === undefined) this.fetchStatus()
     return status
   }
 
   /** Fetches the status from the store. Shares a running request if that request is recent enough to be trusted. */
   fetchStatus(): Promise<EpochStatus> {
-    const askedMs = this.#context.time.now()
+    const requestedAtMs = this.#context.time.now()
     const { breaks } = this.#context.connection.link
     if (
-      this.#request !== undefined &&
-      this.#request.breaks === breaks &&
-      askedMs - this.#request.askedMs < STATUS_TRUST_MS
+      this.#pendingRequest !== undefined &&
+      this.#pendingRequest.disconnectCount === breaks &&
+      requestedAtMs - this.#pendingRequest.requestedAtMs < STATUS_TRUST_MS
     )
-      return this.#request.answer
-    const request = { askedMs, breaks, answer: this.#read(askedMs, breaks) }
-    this.#request = request
-    const end = (status: EpochStatus | undefined) => {
-      if (this.#request !== request) return
-      this.#request = undefined
-      this.#status = status
+      return this.#pendingRequest.response
+
+    const request = { requestedAtMs, disconnectCount: breaks, response: this.#requestStatus(requestedAtMs, breaks) }
+    this.#pendingRequest = request
+    const finishRequest = (status: EpochStatus | undefined) => {
+      // Ignore the response if `forget` or a newer request has superseded this request.
+      if (this.#pendingRequest !== request) return
+      this.#pendingRequest = undefined
+      this.#lastStatus = status
     }
-    request.answer.then(end, () => end(this.#status))
-    return request.answer
+    request.response.then(finishRequest, () => finishRequest(this.#lastStatus))
+    return request.response
   }
 
   /** Makes the next read ask the store. */
   forget(): void {
-    this.#status = undefined
-    this.#request = undefined
+    this.#lastStatus = undefined
+    this.#pendingRequest = undefined
   }
 
-  async #read(askedMs: number, breaks: number): Promise<EpochStatus> {
+  async #requestStatus(requestedAtMs: number, disconnectCount: number): Promise<EpochStatus> {
     const { connection, subscriber, loadLimit, time } = this.#context
-    const receivedBefore = subscriber.receivedSequence
-    const { epochs, sequence, nowMs } = await connection.status([CACHE_EPOCH, this.#name])
-    subscriber.checkForLostMessages({ sequence, askedMs }, receivedBefore)
-    if (this.#cacheEpoch !== undefined && this.#cacheEpoch !== epochs[0]) loadLimit.startWarmUp()
-    this.#cacheEpoch = epochs[0]
+    const receivedAtRequest = subscriber.receivedSequence
+    const { epochs, sequence, nowMs } = await connection.status([CACHE_EPOCH, this.#epochName])
+    subscriber.checkForLostMessages({ sequence, askedMs: requestedAtMs }, receivedAtRequest)
+
+    // A new epoch of the whole cache turns every entry into a miss, so the database needs protection from the loads.
+    if (this.#lastCacheEpoch !== undefined && this.#lastCacheEpoch !== epochs[0]) loadLimit.startWarmUp()
+    this.#lastCacheEpoch = epochs[0]
     this.#context.onCacheEpoch(epochs[0], this)
+
     return {
       epoch: epochs.join(''),
       storeTimeMs: nowMs,
-      requestedAtMs: askedMs,
+      requestedAtMs,
       receivedAtMs: time.now(),
-      disconnectCount: breaks,
+      disconnectCount,
     }
   }
 }

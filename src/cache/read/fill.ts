@@ -1,10 +1,10 @@
-// Stores loaded values, except those that were invalidated during their load. If a key was invalidated, the store
-// refuses the load's ticket.
+// Writes loaded values to the cache (a fill). A value that was invalidated during its load is stale, and must not be
+// stored. There are two ways in which that can happen:
 //
-// A value must also be discarded if one of its tags was invalidated during the load. The tags are computed from the
-// value, so their versions cannot be read before the load. Instead, the caller reads the store's global tag counter,
-// from which all tag versions come. If a tag's version was issued after that read, the tag may have been invalidated
-// during the load. Values with such a tag are not stored.
+// - Its key was invalidated. That revokes the load's ticket (its permission to store), so the store rejects the fill.
+// - One of its tags was invalidated. Tags are computed from the value, so their versions cannot be read before the
+//   load. Instead, the caller reads the global counter that issues all tag versions. If the counter was 40 before the
+//   load and a tag now has version 41, values with that tag are discarded.
 
 import { splitIntoChunks } from '../../core/lists.js'
 import { NAMES_PER_CALL_MAX } from '../backend/batches.js'
@@ -17,23 +17,23 @@ import type { Payload } from './flight-outcome.js'
 import type { NamespaceSource, PreparedValue } from './source.js'
 
 /** A ttl is shortened by up to this fraction, so that entries that were loaded together expire at different times. */
-const JITTER = 0.1
+const TTL_JITTER_FRACTION = 0.1
 /**
- * The store keeps a tag this much longer than the entries that have the tag. When an expired entry is loaded again, the
- * tag's version still exists and proves that the tag is unchanged. For a missing tag, the store has to rely on a short
- * list of recent tag invalidations. If many unrelated tags are invalidated during the load, that list overflows and the
- * loaded value is discarded.
+ * Tags outlive their entries by this long, so that when an expired entry is reloaded, the tag's version still proves
+ * that it is unchanged. For a missing tag, the store relies on a short list of recent tag invalidations. If unrelated
+ * tags overflow that list during the load, the value is discarded.
  */
-const TAG_EXTRA_MS = 600_000
+const TAG_EXTRA_RETENTION_MS = 600_000
 
 export interface LoadedValue extends PreparedValue<Payload> {
   readonly name: string
   readonly ticket: string
+  /** When the ticket was granted, on the store's clock. */
   readonly grantedAtMs: number
 }
 
-/** The state of the store before the load began. */
 export interface StateBeforeLoad {
+  /** The namespace's version, which `clear` changes. */
   readonly epoch: string
   readonly tagCounter: number
 }
@@ -41,55 +41,60 @@ export interface StateBeforeLoad {
 /** Returns the stored entries by name. The map is empty if the store fails. */
 export async function storeLoadedValues<Key extends CacheKey, Value>(
   context: CacheContext,
-  { shape, staleRetentionMs: staleMs, stats }: NamespaceSource<Key, Value>,
-  loaded: readonly LoadedValue[],
+  { shape, staleRetentionMs, stats }: NamespaceSource<Key, Value>,
+  loadedValues: readonly LoadedValue[],
   { epoch, tagCounter }: StateBeforeLoad,
 ): Promise<Map<string, CacheEntry>> {
   try {
-    const versions = await unchangedTags(context, loaded, tagCounter, staleMs)
-    const fills = loaded
-      .filter(({ tags }) => tags.every((tag) => versions.has(tag)))
+    const unchangedVersions = await fetchUnchangedTagVersions(context, loadedValues, tagCounter, staleRetentionMs)
+    const fills = loadedValues
+      .filter(({ tags }) => tags.every((tag) => unchangedVersions.has(tag)))
       .map(({ name, ticket, grantedAtMs, ttlMs, tags, version, payload: content }) => {
+        // A value that could not be encoded has no text, and always has a TTL of 0.
         const payload = typeof content === 'string' ? content : ''
         // The ttl is counted from the grant of the ticket, which came before the load. So a slow load or a paused
         // process cannot postpone the expiry.
-        const freshUntilMs = grantedAtMs + Math.floor(ttlMs * (1 - JITTER * context.random.unit()))
-        const tagVersions = tags.map((tag) => String(versions.get(tag)))
+        const freshUntilMs = grantedAtMs + Math.floor(ttlMs * (1 - TTL_JITTER_FRACTION * context.random.unit()))
+        const tagVersions = tags.map((tag) => String(unchangedVersions.get(tag)))
         const entry: CacheEntry = { shape, epoch, freshUntilMs, ttlMs, version, tags, tagVersions, payload }
-        // With a ttl of 0, nothing is stored. The request is still sent, because it removes the previous, expired
-        // value.
+
+        // A TTL of 0 stores nothing. The request is still sent, because it removes the previous, expired value.
         if (ttlMs === 0) return { name, ticket, entry, text: '', expiresAtMs: 0 }
-        return { name, ticket, entry, text: formatEntry(entry), expiresAtMs: freshUntilMs + staleMs }
+        return { name, ticket, entry, text: formatEntry(entry), expiresAtMs: freshUntilMs + staleRetentionMs }
       })
-    const accepted = await context.connection.call((store) => store.fill(fills))
-    const entries = new Map(fills.filter((_, i) => accepted[i]).map(({ name, entry }) => [name, entry]))
-    stats.discardedLoads += loaded.filter(({ ttlMs }) => ttlMs > 0).length - entries.size
-    return entries
+
+    const wasStored = await context.connection.call((store) => store.fill(fills))
+    const storedEntries = new Map(fills.filter((_, i) => wasStored[i]).map(({ name, entry }) => [name, entry]))
+    stats.discardedLoads += loadedValues.filter(({ ttlMs }) => ttlMs > 0).length - storedEntries.size
+    return storedEntries
   } catch {
     return new Map()
   }
 }
 
-/** Returns the versions of the tags that are certainly unchanged since the global tag counter was `before`. */
-async function unchangedTags(
+/** Returns the versions of the tags that were certainly not invalidated during the load. */
+async function fetchUnchangedTagVersions(
   { connection }: CacheContext,
-  loaded: readonly LoadedValue[],
-  before: number,
-  staleMs: number,
+  loadedValues: readonly LoadedValue[],
+  counterBeforeLoad: number,
+  staleRetentionMs: number,
 ): Promise<Map<string, number>> {
-  const tags = [...new Set(loaded.flatMap((one) => one.tags))]
-  const keepMs = Math.ceil(Math.max(...loaded.map(({ ttlMs }) => ttlMs))) + staleMs + TAG_EXTRA_MS
-  const unchanged = new Map<string, number>()
-  for (const part of splitIntoChunks(tags, NAMES_PER_CALL_MAX)) {
-    const names = part.map(tagName)
-    const { counter, versions } = await connection.call((store) => store.tagVersions(names, keepMs, before))
-    if (counter < before || !isSameCounter(counter, before)) return new Map()
-    // The store can lose its counter and start a new counter at a lower value. A version above `counter` comes from
-    // such a lost counter. The check above shows that the counter was not lost during the load. So such a version was
-    // issued before the load, and its tag is unchanged too.
+  const tags = [...new Set(loadedValues.flatMap((value) => value.tags))]
+  const keepMs =
+    Math.ceil(Math.max(...loadedValues.map(({ ttlMs }) => ttlMs))) + staleRetentionMs + TAG_EXTRA_RETENTION_MS
+
+  const unchangedVersions = new Map<string, number>()
+  for (const chunk of splitIntoChunks(tags, NAMES_PER_CALL_MAX)) {
+    const names = chunk.map(tagName)
+    const { counter, versions } = await connection.call((store) => store.tagVersions(names, keepMs, counterBeforeLoad))
+    // If the store lost its counter during the load, versions cannot be compared.
+    if (counter < counterBeforeLoad || !isSameCounter(counter, counterBeforeLoad)) return new Map()
+
+    // A version above `counter` comes from an earlier counter, which the store lost and restarted at a lower value.
+    // After the check above, that must have happened before the load, so such a tag is unchanged too.
     for (const [i, version] of versions.entries()) {
-      if (version <= before || version > counter) unchanged.set(part[i] as string, version)
+      if (version <= counterBeforeLoad || version > counter) unchangedVersions.set(chunk[i] as string, version)
     }
   }
-  return unchanged
+  return unchangedVersions
 }

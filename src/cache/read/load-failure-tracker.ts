@@ -1,26 +1,30 @@
-// Remembers which expired entries of a namespace could not be loaded again, and paces their retries. A failure belongs
-// to its key. It affects other keys only if loads fail in general: several have failed, and none has succeeded since.
+// When an expired entry cannot be reloaded, the cache may serve its stale value. Later reads should then neither wait
+// for another failing load nor flood the database with retries. This tracker remembers a namespace's failures, and
+// paces the retries:
+//
+// - Normally a failure affects only its own key, which is retried in the background after `RETRY_INTERVAL_MS`.
+// - When several different loads fail in a row, the failure is widespread. Like a circuit breaker, the tracker then
+//   allows only occasional probe loads for all expired entries together, until one succeeds.
 import { groupBy, splitIntoChunks } from '../../core/lists.js'
 import type { CacheTime } from '../time.js'
 
-/** A failure is remembered for `FAILING_MS + loadTimeoutMs`. */
+/** A failure is remembered for this long, plus `loadTimeoutMs`. */
 export const FAILURE_MEMORY_MS = 10_000
-/** After this many different loads have failed in a row, loads fail in general. */
+/** How many different loads must fail in a row. */
 export const WIDESPREAD_FAILURE_THRESHOLD = 3
-/** The pause before a failed key is loaded again. While loads fail in general, all keys share the pause. */
-const RETRY_MS = 1_000
-const KEYS_MAX = 10_000
+const RETRY_INTERVAL_MS = 1_000
+const TRACKED_KEYS_MAX = 10_000
 /** How many loads one read starts in the background. Later reads start the others. */
-const RETRIES_MAX = 100
+const LOADS_PER_READ_MAX = 100
 
-/** An expired entry: its name, and the first characters of its text. */
-interface Expired {
+interface ExpiredEntry {
   readonly name: string
+  /** The first characters of the stored entry, which tell it apart from a later entry with the same name. */
   readonly unusable: string
 }
 
-interface Failed {
-  /** Identifies the expired entry. If another process has replaced the entry, the failure is outdated. */
+interface LoadFailure {
+  /** As in `ExpiredEntry`. If another process has replaced the entry, the failure no longer applies. */
   readonly unusable: string
   readonly atMs: number
   /** How many keys the failed load had. */
@@ -29,86 +33,94 @@ interface Failed {
 
 export class LoadFailureTracker {
   readonly #time: CacheTime
-  readonly #keepMs: number
-  readonly #byName = new Map<string, Failed>()
-  /** Identifies the loads that have failed since the last success. */
-  readonly #inARow = new Set<string>()
-  #last = { atMs: Number.NEGATIVE_INFINITY, wasSlow: false }
-  /** Keys that have not failed get turns of their own, so that a frequently read broken key cannot take every turn. */
-  readonly #turnAtMs = { failed: Number.NEGATIVE_INFINITY, untried: Number.NEGATIVE_INFINITY }
+  readonly #retentionMs: number
+  readonly #failuresByName = new Map<string, LoadFailure>()
+  /** Each load is identified by its size and its first key, so that it counts once for all of its keys. */
+  readonly #failedLoadsSinceSuccess = new Set<string>()
+  #lastFailure = { atMs: Number.NEGATIVE_INFINITY, wasSlow: false }
+  /** Untried keys have a separate rate limit, so that a frequently read broken key cannot take every probe. */
+  readonly #nextProbeAtMs = { failed: Number.NEGATIVE_INFINITY, untried: Number.NEGATIVE_INFINITY }
 
   constructor(time: CacheTime, loadTimeoutMs: number) {
     this.#time = time
-    this.#keepMs = FAILURE_MEMORY_MS + loadTimeoutMs
+    this.#retentionMs = FAILURE_MEMORY_MS + loadTimeoutMs
   }
 
-  /** Records that the load of `batch` has failed for `miss`. */
-  recordFailure({ name, unusable }: Expired, batch: readonly Expired[], durationMs: number): void {
+  /** Records a failure for one entry. `batch` lists all entries of the failed load. */
+  recordFailure({ name, unusable }: ExpiredEntry, batch: readonly ExpiredEntry[], durationMs: number): void {
     const atMs = this.#time.now()
-    if (!this.#isRecent(this.#last)) this.#inARow.clear()
+    if (!this.#isRecent(this.#lastFailure)) this.#failedLoadsSinceSuccess.clear()
+
     // A key that keeps failing by itself says nothing new about the database.
-    const isNews = batch.length > 1 || this.#of({ name, unusable }) === undefined
-    if (isNews && this.#inARow.size < WIDESPREAD_FAILURE_THRESHOLD)
-      this.#inARow.add(`${batch.length} ${batch[0]?.name}`)
-    this.#last = { atMs, wasSlow: durationMs >= RETRY_MS }
-    if (this.#byName.size >= KEYS_MAX) this.#byName.clear()
-    this.#byName.set(name, { unusable, atMs, batchSize: batch.length })
+    const isNewEvidence = batch.length > 1 || this.#findRecentFailure({ name, unusable }) === undefined
+    if (isNewEvidence && this.#failedLoadsSinceSuccess.size < WIDESPREAD_FAILURE_THRESHOLD)
+      this.#failedLoadsSinceSuccess.add(`${batch.length} ${batch[0]?.name}`)
+
+    this.#lastFailure = { atMs, wasSlow: durationMs >= RETRY_INTERVAL_MS }
+    if (this.#failuresByName.size >= TRACKED_KEYS_MAX) this.#failuresByName.clear()
+    this.#failuresByName.set(name, { unusable, atMs, batchSize: batch.length })
   }
 
   recordSuccess(name: string): void {
-    if (this.#inARow.size > 0) this.#inARow.clear()
-    this.#byName.delete(name)
+    if (this.#failedLoadsSinceSuccess.size > 0) this.#failedLoadsSinceSuccess.clear()
+    this.#failuresByName.delete(name)
   }
 
   /**
-   * Whether a read returns this expired value without waiting for a load. While loads fail in general but quickly, one
-   * read a second still waits, because the load of its key may work.
+   * Whether a read returns this stale value without waiting for a load. If failures are widespread but fast, one read a
+   * second still waits as a probe, because the load of its key may work.
    */
-  decideToServeStale(miss: Expired): boolean {
-    if (this.#of(miss) !== undefined) return true
-    return this.#isGeneral && (this.#last.wasSlow || !this.#takeTurn('untried'))
+  decideToServeStale(entry: ExpiredEntry): boolean {
+    if (this.#findRecentFailure(entry) !== undefined) return true
+    return this.#isFailureWidespread && (this.#lastFailure.wasSlow || !this.#tryTakeProbe('untried'))
   }
 
   /**
    * Returns the loads to start in the background for these expired entries. One key can fail a whole call of
    * `loadMany`, so a failed batch is retried in halves until that key is alone.
    */
-  takeDueLoads<Item extends Expired>(expired: readonly Item[], takesMany: boolean): (readonly Item[])[] {
+  takeDueLoads<Item extends ExpiredEntry>(expired: readonly Item[], takesMany: boolean): (readonly Item[])[] {
     const nowMs = this.#time.now()
-    const untried: (readonly Item[])[] = []
-    const failed: (readonly Item[])[] = []
-    const due = expired.filter((miss) => {
-      const failure = this.#of(miss)
-      return failure === undefined || failure.batchSize > 1 || nowMs >= failure.atMs + RETRY_MS
+    const untriedBatches: (readonly Item[])[] = []
+    const retryBatches: (readonly Item[])[] = []
+
+    const dueEntries = expired.filter((entry) => {
+      const failure = this.#findRecentFailure(entry)
+      return failure === undefined || failure.batchSize > 1 || nowMs >= failure.atMs + RETRY_INTERVAL_MS
     })
-    for (const [size, misses] of groupBy(due, (miss) => this.#of(miss)?.batchSize)) {
-      const parts = splitIntoChunks(misses, takesMany ? Math.ceil((size ?? 2 * misses.length) / 2) : 1)
-      ;(size === undefined ? untried : failed).push(...parts)
+    for (const [failedBatchSize, entries] of groupBy(
+      dueEntries,
+      (entry) => this.#findRecentFailure(entry)?.batchSize,
+    )) {
+      // Untried keys have no failed batch. Doubling their count cancels the halving, so that they load together.
+      const batches = splitIntoChunks(entries, takesMany ? Math.ceil((failedBatchSize ?? 2 * entries.length) / 2) : 1)
+      ;(failedBatchSize === undefined ? untriedBatches : retryBatches).push(...batches)
     }
-    if (!this.#isGeneral) return [...untried, ...failed].slice(0, RETRIES_MAX)
+
+    if (!this.#isFailureWidespread) return [...untriedBatches, ...retryBatches].slice(0, LOADS_PER_READ_MAX)
     return [
-      ...untried.slice(0, 1).filter(() => this.#takeTurn('untried')),
-      ...failed.slice(0, 1).filter(() => this.#takeTurn('failed')),
+      ...untriedBatches.slice(0, 1).filter(() => this.#tryTakeProbe('untried')),
+      ...retryBatches.slice(0, 1).filter(() => this.#tryTakeProbe('failed')),
     ]
   }
 
-  get #isGeneral(): boolean {
-    return this.#inARow.size >= WIDESPREAD_FAILURE_THRESHOLD && this.#isRecent(this.#last)
+  get #isFailureWidespread(): boolean {
+    return this.#failedLoadsSinceSuccess.size >= WIDESPREAD_FAILURE_THRESHOLD && this.#isRecent(this.#lastFailure)
   }
 
-  #of({ name, unusable }: Expired): Failed | undefined {
-    const failure = this.#byName.get(name)
+  #findRecentFailure({ name, unusable }: ExpiredEntry): LoadFailure | undefined {
+    const failure = this.#failuresByName.get(name)
     return failure?.unusable === unusable && this.#isRecent(failure) ? failure : undefined
   }
 
   #isRecent({ atMs }: { readonly atMs: number }): boolean {
-    return this.#time.now() < atMs + this.#keepMs
+    return this.#time.now() < atMs + this.#retentionMs
   }
 
-  #takeTurn(kind: 'failed' | 'untried'): boolean {
+  #tryTakeProbe(kind: 'failed' | 'untried'): boolean {
     const nowMs = this.#time.now()
-    if (nowMs < this.#turnAtMs[kind]) return false
-    this.#turnAtMs[kind] = nowMs + RETRY_MS
+    if (nowMs < this.#nextProbeAtMs[kind]) return false
+    this.#nextProbeAtMs[kind] = nowMs + RETRY_INTERVAL_MS
     return true
   }
 }

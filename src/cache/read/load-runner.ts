@@ -1,104 +1,116 @@
-// Runs every load of a namespace: for a miss, a reload or a verification, and with or without the store. Applies
-// `loadTimeoutMs`, counts the loads, and decides which of them wait for a slot of `maxFallbackLoads`.
+// A load is a call of the application's loader, usually a database query. All loads of a namespace go through
+// `LoadRunner`, which applies `loadTimeoutMs` and keeps the statistics. While the database is at risk of overload, it
+// also makes loads wait for a slot of the `maxFallbackLoads` semaphore (load-limit.ts).
 import { runAsLoader } from '../async-slot.js'
 import type { CacheContext } from '../context.js'
 import type { CacheKey } from '../types.js'
 import { FAILURE_MEMORY_MS, WIDESPREAD_FAILURE_THRESHOLD } from './load-failure-tracker.js'
 import type { Loader, Target } from './loader.js'
 
-/** What the loads need from their namespace. */
-interface Source<Key> {
+interface LoadRunnerSource<Key> {
   readonly loadTimeoutMs: number
   readonly stats: Record<'loads' | 'failedLoads' | 'discardedLoads' | 'loadMs', number>
-  /** The metrics count a load when it has ended. */
+  /** Lets the metrics count only the loads that have finished. */
   runningLoads: number
   timeoutError(targets: readonly Target<Key>[], where?: 'loader' | 'transaction' | 'queue'): Error
 }
 
-interface Turn {
+interface LimitOptions {
   /** Makes the load wait for a slot even if the cache and the database are healthy. */
   readonly isLimited?: boolean
-  /** Returns a promise that ends the wait for a slot. See `WaitOptions`. */
+  /** Returns a promise that resolves if the load should stop waiting for a slot and start anyway. */
   readonly bypassRequested?: () => Promise<void>
+  /** Called just before the loader, after any wait for a slot. */
   readonly onStart?: () => void
 }
 
-/** Ends a load whose value must be neither cached nor shared. As after an abort, reads that have joined load again. */
+/** Thrown if a load's value must be neither cached nor shared. As after an abort, reads that share it load again. */
 export class Discarded extends Error {
   override readonly name = 'AbortError'
 }
 
 export class LoadRunner<Key extends CacheKey, Value> {
   readonly #context: CacheContext
-  readonly #source: Source<Key>
-  /** The entries whose loads have timed out since the last successful load. */
-  readonly #timedOut = new Set<string>()
-  #successes = 0
+  readonly #source: LoadRunnerSource<Key>
+  readonly #namesTimedOutSinceSuccess = new Set<string>()
+  #successCount = 0
   #overloadedUntilMs = Number.NEGATIVE_INFINITY
 
-  constructor(context: CacheContext, source: Source<Key>) {
+  constructor(context: CacheContext, source: LoadRunnerSource<Key>) {
     this.#context = context
     this.#source = source
   }
 
   /** Whether the database needs protection, because the cache answers few reads or the database is slow. */
   get isLimitActive(): boolean {
-    const { connection, lagGuard: freshness, loadLimit, time } = this.#context
-    if (connection.outageError !== undefined || freshness.isBehind()) return true
+    const { connection, lagGuard, loadLimit, time } = this.#context
+    if (connection.outageError !== undefined || lagGuard.isBehind()) return true
     return loadLimit.isWarmingUp || loadLimit.isThrottled || time.now() < this.#overloadedUntilMs
   }
 
-  run(targets: readonly Target<Key>[], loader: Loader<Key, Value>, turn: Turn = {}): Promise<Value[]> {
+  /** Runs a load whose value may be cached, or shared with other reads. */
+  run(targets: readonly Target<Key>[], loader: Loader<Key, Value>, options: LimitOptions = {}): Promise<Value[]> {
     const { connection, loadLimit } = this.#context
     const source = this.#source
     const load = () => {
-      turn.onStart?.()
-      return this.#call(targets, loader, undefined)
+      options.onStart?.()
+      return this.#runWithTimeout(targets, loader, undefined)
     }
-    if (!turn.isLimited && !loader.isBackground && !this.isLimitActive) return load()
+
+    if (!options.isLimited && !loader.isBackground && !this.isLimitActive) return load()
     return loadLimit.run(targets[0]?.name ?? '', connection.outageError, load, {
       timeoutMs: source.loadTimeoutMs,
       timeoutError: () => source.timeoutError(targets, 'queue'),
-      bypassRequested: turn.bypassRequested?.(),
+      bypassRequested: options.bypassRequested?.(),
     })
   }
 
-  /** Needs no slot. The loads in the slots may be waiting for the connection or the locks of the caller. */
+  /**
+   * Runs a load whose value only the caller gets, as in a transaction. It takes no slot, because the loads that hold
+   * the slots may be waiting for the caller's connection or locks.
+   */
   runUnshared(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<Value[]> {
-    return this.#call(targets, loader, this.#context.transactions.isInTransaction ? 'transaction' : 'loader')
+    return this.#runWithTimeout(targets, loader, this.#context.transactions.isInTransaction ? 'transaction' : 'loader')
   }
 
-  async #call(
+  /** `unsharedIn` is undefined for a shared load. Otherwise it selects the wording of the timeout error. */
+  async #runWithTimeout(
     targets: readonly Target<Key>[],
     loader: Loader<Key, Value>,
-    where: 'loader' | 'transaction' | undefined,
+    unsharedIn: 'loader' | 'transaction' | undefined,
   ): Promise<Value[]> {
-    const { time, hasEventualNamespace: hasEventual, ambientTransactions } = this.#context
+    const { time, hasEventualNamespace, ambientTransactions } = this.#context
     const source = this.#source
-    const startMs = time.now()
-    const successes = this.#successes
+    const startedAtMs = time.now()
+    const successCountAtStart = this.#successCount
+
     const controller = new AbortController()
-    let reject: (error: unknown) => void
+    let rejectLoad: (error: unknown) => void
     const timer = time.clock.setTimer(source.loadTimeoutMs, () => {
-      if (where === undefined && successes === this.#successes) this.#onTimeout(targets[0]?.name ?? '')
-      const error = source.timeoutError(targets, where)
-      reject(error)
+      // A timeout suggests overload only if no other load has succeeded in the meantime.
+      if (unsharedIn === undefined && successCountAtStart === this.#successCount)
+        this.#recordTimeout(targets[0]?.name ?? '')
+      const error = source.timeoutError(targets, unsharedIn)
+      rejectLoad(error)
       controller.abort(error)
     })
-    const load = () => loader.run(targets, controller.signal)
-    const mayJoin = where === undefined && ambientTransactions !== undefined
-    const run = () =>
+
+    const callLoader = () => loader.run(targets, controller.signal)
+    const couldJoinTransaction = unsharedIn === undefined && ambientTransactions !== undefined
+    const startLoad = () =>
       new Promise<Value[]>((resolve, fail) => {
-        reject = fail
-        const loading = mayJoin ? this.#outsideTransactions(load) : load()
+        rejectLoad = fail
+        const loading = couldJoinTransaction ? this.#discardIfInTransaction(callLoader) : callLoader()
         loading.then(resolve, fail)
       })
+
     source.stats.loads++
     source.runningLoads++
     try {
-      const values = await (hasEventual ? runAsLoader(run) : run())
-      this.#successes++
-      if (this.#timedOut.size > 0) this.#timedOut.clear()
+      // `runAsLoader` keeps the loader's own cache reads from using in-memory copies, which may be slightly stale.
+      const values = await (hasEventualNamespace ? runAsLoader(startLoad) : startLoad())
+      this.#successCount++
+      if (this.#namesTimedOutSinceSuccess.size > 0) this.#namesTimedOutSinceSuccess.clear()
       return values
     } catch (error) {
       source.stats[error instanceof Discarded ? 'discardedLoads' : 'failedLoads']++
@@ -106,26 +118,29 @@ export class LoadRunner<Key extends CacheKey, Value> {
     } finally {
       timer.cancel()
       source.runningLoads--
-      source.stats.loadMs += time.now() - startMs
+      source.stats.loadMs += time.now() - startedAtMs
     }
   }
 
   /**
    * A shared load runs in the async context of the read that started it. That request may have gone on and begun a
-   * transaction, which the loader would join.
+   * transaction. The loader would join it, and could read uncommitted rows.
    */
-  async #outsideTransactions(load: () => Promise<Value[]>): Promise<Value[]> {
-    const check = (): void => {
+  async #discardIfInTransaction(load: () => Promise<Value[]>): Promise<Value[]> {
+    const throwIfInTransaction = (): void => {
       if (this.#context.ambientTransactions?.current()) throw new Discarded()
     }
-    check()
-    return load().finally(check)
+    throwIfInTransaction()
+    return load().finally(throwIfInTransaction)
   }
 
-  /** The query of a load that has timed out usually stays in the pool's queue. Unlimited, such queries pile up. */
-  #onTimeout(name: string): void {
-    if (this.#timedOut.size < WIDESPREAD_FAILURE_THRESHOLD) this.#timedOut.add(name)
-    if (this.#timedOut.size < WIDESPREAD_FAILURE_THRESHOLD) return
+  /**
+   * Activates the limit once the loads of several different entries have timed out. Their queries usually stay in the
+   * connection pool's queue, and would pile up without a limit.
+   */
+  #recordTimeout(name: string): void {
+    if (this.#namesTimedOutSinceSuccess.size < WIDESPREAD_FAILURE_THRESHOLD) this.#namesTimedOutSinceSuccess.add(name)
+    if (this.#namesTimedOutSinceSuccess.size < WIDESPREAD_FAILURE_THRESHOLD) return
     this.#overloadedUntilMs = this.#context.time.now() + FAILURE_MEMORY_MS + this.#source.loadTimeoutMs
   }
 }

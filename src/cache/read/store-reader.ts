@@ -1,5 +1,12 @@
-// Answers reads from the store. A miss is answered by a flight: a load that all reads of the key in this process share.
-// Applies stale-while-revalidate and stale-if-error.
+// The cache's read-through path. It looks each key up in the store, with one of three results:
+//
+// - A fresh entry is returned.
+// - An expired entry within `staleWhileRevalidateMs` is returned too, and reloaded in the background.
+// - A miss waits for a flight: a load that all reads of the key in this process share (flights.ts). If the load fails,
+//   an expired entry within `staleIfErrorMs` is returned instead of the error.
+//
+// A flight that began before a read may have loaded a row that has changed since. Reads are therefore numbered in the
+// order in which they begin, and a read that is too recent for a flight's outcome tries again with the next flight.
 
 import { HoldfastError } from '../../core/errors.js'
 import { waitAtMost } from '../../core/time-limit.js'
@@ -30,7 +37,7 @@ export interface ReadResult<Value> {
   readonly isLoaderObject?: boolean
 }
 
-interface Read<Key, Value> extends InitiatingRead<Key, Value> {
+interface PendingRead<Key, Value> extends InitiatingRead<Key, Value> {
   readonly answers: ReadResult<Value>[]
 }
 
@@ -38,37 +45,38 @@ interface Read<Key, Value> extends InitiatingRead<Key, Value> {
  * A miss, and its index in `answers`. `hasStale` is true if the key has an expired value that `staleIfErrorMs` allows.
  * `firstAbortMs` is when this miss first saw the load of another read abort.
  */
-type Unanswered<Key> = CacheMiss<Key> & { readonly index: number; readonly hasStale: boolean; firstAbortMs?: number }
+type PendingMiss<Key> = CacheMiss<Key> & { readonly index: number; readonly hasStale: boolean; firstAbortMs?: number }
 
 export class StoreReader<Key extends CacheKey, Value> {
   readonly #context: CacheContext
   readonly #source: NamespaceSource<Key, Value>
   readonly #lookup: EntryLookup<Key, Value>
   readonly #flights: SingleFlight<Key, Value>
-  readonly #failures: LoadFailureTracker
+  readonly #failureTracker: LoadFailureTracker
 
   constructor(context: CacheContext, source: NamespaceSource<Key, Value>) {
     this.#context = context
     this.#source = source
     this.#lookup = new EntryLookup(context, source)
     this.#flights = new SingleFlight(context, source, this.#lookup)
-    this.#failures = new LoadFailureTracker(context.time, source.loadTimeoutMs)
+    this.#failureTracker = new LoadFailureTracker(context.time, source.loadTimeoutMs)
   }
 
   read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<ReadResult<Value>[]> {
-    const number = ++this.#context.lastReadNumber
+    const readNumber = ++this.#context.lastReadNumber
     return this.#lookup.find(targets).then(
-      (found) => {
-        if (!found.hits.every(isFresh)) return this.#complete(targets, loader, number, found)
+      (lookupResult) => {
+        if (!lookupResult.hits.every(isFresh)) return this.#serveStaleOrLoad(targets, loader, readNumber, lookupResult)
         const { stats, verifier } = this.#source
         stats.hits += targets.length
         if (verifier !== undefined) for (const { key } of targets) verifier.onHit(key)
-        return found.hits
+        return lookupResult.hits
       },
-      () => this.#complete(targets, loader, number, undefined),
+      () => this.#serveStaleOrLoad(targets, loader, readNumber, undefined),
     )
   }
 
+  /** Returns the fresh entries for the verifier, without loading anything or counting hits. */
   async peek(targets: readonly Target<Key>[]): Promise<(PeekedEntry | undefined)[]> {
     const { hits } = await this.#lookup.find(targets)
     return hits.map((hit, i) => {
@@ -81,107 +89,115 @@ export class StoreReader<Key extends CacheKey, Value> {
 
   /** Loads as during an outage of the store: concurrent reads share a load, and nothing is cached. */
   async readWithoutStore(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<ReadResult<Value>[]> {
-    const number = ++this.#context.lastReadNumber
+    const readNumber = ++this.#context.lastReadNumber
     await Promise.resolve() // lets the other reads of this tick begin before the load, so that they can use its value
-    return this.#complete(targets, loader, number, undefined)
+    return this.#serveStaleOrLoad(targets, loader, readNumber, undefined)
   }
 
   /**
    * Neither caches the loaded values nor shares them with other callers. That is needed in a transaction, which sees
-   * uncommitted rows, and for ambiguous keys. `maxFallbackLoads` does not apply. The keys load one at a time if there
-   * is no `loadMany`, or if two of them are equal apart from their symbols.
+   * uncommitted rows, and for ambiguous keys, whose entry name omits their symbol properties. `maxFallbackLoads` does
+   * not apply. The keys load one at a time if there is no `loadMany`, or if two of them differ only in their symbols.
    */
   async readUnshared(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<ReadResult<Value>[]> {
     const source = this.#source
-    const mayHit = source.options.hitsInTransactions === true && !this.#context.lagGuard.isBehind()
-    const found = mayHit ? await this.#lookup.find(targets).catch(() => {}) : undefined
+    const mayUseCache = source.options.hitsInTransactions === true && !this.#context.lagGuard.isBehind()
+    const lookupResult = mayUseCache ? await this.#lookup.find(targets).catch(() => {}) : undefined
     const answers = targets.map(({ name, isAmbiguous }, i): ReadResult<Value> | undefined => {
-      const hit = found?.hits[i]
+      const hit = lookupResult?.hits[i]
       if (!isFresh(hit) || isAmbiguous) return undefined
       const names = [name, epochName(source.namespace), ...hit.entry.tags.map(tagName)]
       return this.#context.transactions.hasInvalidated(names) ? undefined : hit
     })
+
     const misses = targets.map((target, index) => ({ ...target, index })).filter(({ index }) => !answers[index])
     for (const [i, { key }] of targets.entries()) if (answers[i]) source.verifier?.onHit(key)
     source.stats.hits += targets.length - misses.length
     source.stats.misses += misses.length
-    for (const part of splitPerLoaderCall(loader, misses)) {
-      const values = await source.loadRunner.runUnshared(part, loader)
+
+    for (const batch of splitPerLoaderCall(loader, misses)) {
+      const values = await source.loadRunner.runUnshared(batch, loader)
       // Each value is encoded and decoded, so that the caller gets the same result as from a cache hit.
-      for (const [i, { key, index }] of part.entries()) {
-        answers[index] = this.#answerOf(source.prepareLoaded(key, values[i] as Value).payload)
+      for (const [i, { key, index }] of batch.entries()) {
+        answers[index] = this.#decodeResult(source.prepareLoaded(key, values[i] as Value).payload)
       }
     }
     return answers as ReadResult<Value>[]
   }
 
-  /** Answers a read for which the store lacks a fresh value. `found` is undefined if the store is not used. */
-  #complete(
+  /** Sorts the keys into fresh hits, stale hits and misses. `lookupResult` is undefined if the store is not used. */
+  #serveStaleOrLoad(
     targets: readonly Target<Key>[],
     loader: Loader<Key, Value>,
-    number: number,
-    found: LookupResult<Value> | undefined,
+    readNumber: number,
+    lookupResult: LookupResult<Value> | undefined,
   ): Promise<ReadResult<Value>[]> {
     const { stats, options } = this.#source
     const { staleWhileRevalidateMs = 0, staleIfErrorMs = 0 } = options
-    const read: Read<Key, Value> = {
-      readNumber: number,
+    const read: PendingRead<Key, Value> = {
+      readNumber,
       loader,
-      usesStore: found !== undefined,
+      usesStore: lookupResult !== undefined,
       isRetry: false,
       answers: [],
     }
-    const misses: Unanswered<Key>[] = []
-    const expired: Unanswered<Key>[] = []
+
+    const misses: PendingMiss<Key>[] = []
+    const staleHits: PendingMiss<Key>[] = []
     targets.forEach((target, index) => {
-      const hit = found?.hits[index]
+      const hit = lookupResult?.hits[index]
       if (hit !== undefined && hit.msSinceExpiry < 0) {
         read.answers[index] = hit
         this.#source.verifier?.onHit(target.key)
         return
       }
-      const expiredMs = hit?.msSinceExpiry ?? Number.POSITIVE_INFINITY
+
+      const msSinceExpiry = hit?.msSinceExpiry ?? Number.POSITIVE_INFINITY
       // The fields are copied one by one. With `...target`, many concurrent misses of one key would take twice as long.
       const { key, name } = target
       const miss = {
         key,
         name,
         index,
-        hasStale: expiredMs < staleIfErrorMs,
-        unusable: identifyingPrefix(found?.texts.get(name)),
+        hasStale: msSinceExpiry < staleIfErrorMs,
+        unusable: identifyingPrefix(lookupResult?.texts.get(name)),
       }
       if (
         hit !== undefined &&
-        (expiredMs < staleWhileRevalidateMs || (miss.hasStale && this.#failures.decideToServeStale(miss)))
+        (msSinceExpiry < staleWhileRevalidateMs || (miss.hasStale && this.#failureTracker.decideToServeStale(miss)))
       ) {
         read.answers[index] = hit
-        expired.push(miss)
+        staleHits.push(miss)
       } else misses.push(miss)
     })
-    stats.hits += targets.length - expired.length - misses.length
-    stats.staleHits += expired.length
+
+    stats.hits += targets.length - staleHits.length - misses.length
+    stats.staleHits += staleHits.length
     stats.misses += misses.length
-    if (expired.length > 0) this.#revalidate(expired, read)
-    return this.#resolve(misses, read)
+    if (staleHits.length > 0) this.#revalidateInBackground(staleHits, read)
+    return this.#loadMisses(misses, read)
   }
 
   /**
    * Completes the read's answers with the outcomes of flights. Thousands of reads can wait here for one cold key, and
    * their promises are most of the cost, so this path has as few async functions as possible.
    */
-  async #resolve(misses: readonly Unanswered<Key>[], read: Read<Key, Value>): Promise<ReadResult<Value>[]> {
+  async #loadMisses(misses: readonly PendingMiss<Key>[], read: PendingRead<Key, Value>): Promise<ReadResult<Value>[]> {
     const { answers, loader } = read
-    for (const part of splitIntoConcurrentRounds(loader, misses)) {
-      // If a flight began before this read, its value may be outdated, and the read tries again with the next flight.
-      // The next flight begins after the read began, so its value is recent enough and the loop ends.
+    for (const round of splitIntoConcurrentRounds(loader, misses)) {
+      // Repeat for the keys whose flight was too old for this read. The next one begins after it, so the loop ends.
       read.isRetry = false
-      for (let left = part; left.length > 0; left = left.filter(({ index }) => answers[index] === undefined)) {
-        const outcomes = this.#flights.joinOrStart(left, read)
-        const pending = left.map((miss, i, all) =>
-          this.#answer(outcomes[i] as Promise<FlightOutcome>, miss, loader.takesMany ? all : [miss], read),
+      for (
+        let unanswered = round;
+        unanswered.length > 0;
+        unanswered = unanswered.filter(({ index }) => answers[index] === undefined)
+      ) {
+        const outcomes = this.#flights.joinOrStart(unanswered, read)
+        const pending = unanswered.map((miss, i, batch) =>
+          this.#awaitFlight(outcomes[i] as Promise<FlightOutcome>, miss, loader.takesMany ? batch : [miss], read),
         )
         const results = pending.length === 1 ? [await pending[0]] : await Promise.all(pending)
-        left.forEach(({ index }, i) => {
+        unanswered.forEach(({ index }, i) => {
           const answer = results[i]
           if (answer !== undefined) answers[index] = answer
         })
@@ -192,39 +208,43 @@ export class StoreReader<Key extends CacheKey, Value> {
   }
 
   /** Returns undefined if the read needs another flight. */
-  async #answer(
+  async #awaitFlight(
     flight: Promise<FlightOutcome>,
-    miss: Unanswered<Key>,
+    miss: PendingMiss<Key>,
     batch: readonly CacheMiss<Key>[],
-    read: Read<Key, Value>,
+    read: PendingRead<Key, Value>,
   ): Promise<ReadResult<Value> | undefined> {
-    const startMs = this.#context.time.now()
-    if (miss.hasStale && !(await this.#endsInTime(flight))) {
-      const stale = await this.#staleInsteadOf(this.#source.timeoutError([miss]), miss, batch, startMs)
+    const startedAtMs = this.#context.time.now()
+    if (miss.hasStale && !(await this.#endsWithinLoadTimeout(flight))) {
+      const stale = await this.#fallBackToStale(this.#source.timeoutError([miss]), miss, batch, startedAtMs)
       if (stale !== undefined) return stale
     }
+
     const outcome = await flight
     if (!('error' in outcome)) {
-      this.#failures.recordSuccess(miss.name)
-      return outcome.shape === this.#source.shape ? this.#accept(outcome, read) : undefined
+      this.#failureTracker.recordSuccess(miss.name)
+      return outcome.shape === this.#source.shape ? this.#acceptIfCurrent(outcome, read) : undefined
     }
-    const isOwn = outcome.owner === read.readNumber
-    const isOthersAbort = !isOwn && isAbort(outcome.error)
-    if (isOthersAbort && this.#retriesAfterAbort(outcome.error, miss)) return undefined
+
+    const isOwnLoad = outcome.initiatingReadNumber === read.readNumber
+    const isAbortOfOtherRead = !isOwnLoad && isAbort(outcome.error)
+    if (isAbortOfOtherRead && this.#decideToRetryAfterAbort(outcome.error, miss)) return undefined
+
     // Unlike an abort, a timeout makes later reads return the stale value without waiting.
-    const reported = isOthersAbort ? this.#source.timeoutError([miss]) : outcome.error
-    const stale = await this.#staleInsteadOf(reported, miss, batch, startMs)
-    if (stale === undefined && (isOwn || isShared(outcome, read))) throw outcome.error
+    const errorToReport = isAbortOfOtherRead ? this.#source.timeoutError([miss]) : outcome.error
+    const stale = await this.#fallBackToStale(errorToReport, miss, batch, startedAtMs)
+    if (stale === undefined && (isOwnLoad || failureAppliesToRead(outcome, read))) throw outcome.error
     return stale
   }
 
   /**
    * An abort usually means that the caller that started the load has cancelled, so the other reads retry. But during
-   * an outage, a loader with its own timeout aborts every time, and the reads would fail one by one, each after a load
-   * of its own. So they try again only for `loadTimeoutMs`. A discarded load has not failed, and does not count.
-   * Reads that are too rare to overlap never get here: each waits for its own aborted load, even with a stale value.
+   * an outage, a loader with its own timeout aborts every time, and the reads would fail one by one, each after its own
+   * load. So they retry only for `loadTimeoutMs`. A discarded load has not failed, and does not count.
+   *
+   * Reads that do not overlap never get here: each waits for its own aborted load, even if it has a stale value.
    */
-  #retriesAfterAbort(abort: unknown, miss: Unanswered<Key>): boolean {
+  #decideToRetryAfterAbort(abort: unknown, miss: PendingMiss<Key>): boolean {
     if (abort instanceof Discarded) return true
     const nowMs = this.#context.time.now()
     miss.firstAbortMs ??= nowMs
@@ -235,7 +255,7 @@ export class StoreReader<Key extends CacheKey, Value> {
    * Whether the flight ends within `loadTimeoutMs`. A flight can take several times as long, because it may wait for
    * other processes before it loads.
    */
-  async #endsInTime(flight: Promise<FlightOutcome>): Promise<boolean> {
+  async #endsWithinLoadTimeout(flight: Promise<FlightOutcome>): Promise<boolean> {
     return (await waitAtMost(this.#context.time.clock, this.#source.loadTimeoutMs, flight)) !== undefined
   }
 
@@ -243,22 +263,28 @@ export class StoreReader<Key extends CacheKey, Value> {
    * Turns a flight's value into the read's answer. Returns undefined if the value may be outdated: a write may have
    * ended after the value was loaded and before this read began.
    */
-  #accept(
+  #acceptIfCurrent(
     { payload, loadedAfter, stored }: FlightSuccess,
-    read: Read<Key, Value>,
+    read: PendingRead<Key, Value>,
   ): ReadResult<Value> | undefined | Promise<ReadResult<Value> | undefined> {
-    const entry = stored !== undefined && read.readNumber <= stored.confirmedAfter ? stored.entry : undefined
-    if (read.readNumber <= loadedAfter) return this.#answerOf(payload, entry)
-    // While a follower is behind, the store lacks invalidations, so its confirmation proves nothing.
-    if (entry === undefined || (!read.usesStore && this.#context.lagGuard.isBehind())) return undefined
-    const epoch = this.#context.epochTrackerFor(this.#source.namespace)
-    const ifCurrent = (status?: EpochStatus) =>
-      entry.epoch === status?.epoch ? this.#answerOf(payload, entry) : undefined
-    const known = epoch.statusIfTrusted(this.#context.time.now())
-    return known === undefined ? epoch.fetchStatus().then(ifCurrent, () => undefined) : ifCurrent(known)
+    const confirmedEntry = stored !== undefined && read.readNumber <= stored.confirmedAfter ? stored.entry : undefined
+    if (read.readNumber <= loadedAfter) return this.#decodeResult(payload, confirmedEntry)
+
+    // The read began after the load, so it needs the store to have confirmed the entry since. That proves nothing while
+    // the change log follower is behind, because the store is then missing invalidations.
+    if (confirmedEntry === undefined || (!read.usesStore && this.#context.lagGuard.isBehind())) return undefined
+
+    // The namespace may also have been cleared, which changes its epoch.
+    const epochTracker = this.#context.epochTrackerFor(this.#source.namespace)
+    const acceptIfSameEpoch = (status?: EpochStatus) =>
+      confirmedEntry.epoch === status?.epoch ? this.#decodeResult(payload, confirmedEntry) : undefined
+    const trustedStatus = epochTracker.statusIfTrusted(this.#context.time.now())
+    return trustedStatus === undefined
+      ? epochTracker.fetchStatus().then(acceptIfSameEpoch, () => undefined)
+      : acceptIfSameEpoch(trustedStatus)
   }
 
-  #answerOf(payload: Payload, entry?: CacheEntry): ReadResult<Value> {
+  #decodeResult(payload: Payload, entry?: CacheEntry): ReadResult<Value> {
     return { value: this.#source.decode(payload), entry, isLoaderObject: typeof payload !== 'string' }
   }
 
@@ -266,39 +292,41 @@ export class StoreReader<Key extends CacheKey, Value> {
    * Returns the stored value if `staleIfErrorMs` allows it. Reads the entry again, because it may have been invalidated
    * during the load.
    */
-  async #staleInsteadOf(
+  async #fallBackToStale(
     error: unknown,
     miss: CacheMiss<Key>,
     batch: readonly CacheMiss<Key>[],
-    startMs: number,
+    startedAtMs: number,
   ): Promise<ReadResult<Value> | undefined> {
     const { staleIfErrorMs = 0 } = this.#source.options
     if (staleIfErrorMs === 0 || this.#context.lagGuard.isBehind()) return undefined
     const hit = (await this.#lookup.find([miss]).catch(() => undefined))?.hits[0]
     if (hit === undefined || hit.msSinceExpiry >= staleIfErrorMs) return undefined
+
     this.#source.stats.staleHits++
-    this.#reportFailure(error, miss, batch, startMs)
+    this.#reportFailure(error, miss, batch, startedAtMs)
     return hit
   }
 
-  #reportFailure(error: unknown, miss: CacheMiss<Key>, batch: readonly CacheMiss<Key>[], startMs: number): void {
-    if (!isAbort(error)) this.#failures.recordFailure(miss, batch, this.#context.time.now() - startMs)
+  #reportFailure(error: unknown, miss: CacheMiss<Key>, batch: readonly CacheMiss<Key>[], startedAtMs: number): void {
+    if (!isAbort(error)) this.#failureTracker.recordFailure(miss, batch, this.#context.time.now() - startedAtMs)
     this.#source.reportFailure(miss.key, error)
   }
 
-  #revalidate(expired: readonly CacheMiss<Key>[], read: Read<Key, Value>): void {
+  #revalidateInBackground(staleHits: readonly CacheMiss<Key>[], read: PendingRead<Key, Value>): void {
     const { flights, time } = this.#context
     const { takesMany } = read.loader
-    const startMs = time.now()
-    const idle = expired.filter(({ name }) => !flights.has(name))
-    const loads = this.#failures.takeDueLoads(idle, takesMany)
-    // Single loads are started together, so that they need only one request for their tickets.
-    for (const misses of takesMany ? loads : [loads.flat()]) {
+    const startedAtMs = time.now()
+    const notYetLoading = staleHits.filter(({ name }) => !flights.has(name))
+    const dueBatches = this.#failureTracker.takeDueLoads(notYetLoading, takesMany)
+
+    // Loads of single keys are started together, so that one request to the store gets the permission for all of them.
+    for (const misses of takesMany ? dueBatches : [dueBatches.flat()]) {
       const outcomes = this.#flights.joinOrStart(misses, read)
       for (const [i, miss] of misses.entries()) {
         void outcomes[i]?.then((outcome) => {
-          if ('error' in outcome) this.#reportFailure(outcome.error, miss, takesMany ? misses : [miss], startMs)
-          else this.#failures.recordSuccess(miss.name)
+          if ('error' in outcome) this.#reportFailure(outcome.error, miss, takesMany ? misses : [miss], startedAtMs)
+          else this.#failureTracker.recordSuccess(miss.name)
         })
       }
     }
@@ -308,14 +336,12 @@ export class StoreReader<Key extends CacheKey, Value> {
 const isAbort = (error: unknown): boolean => (error as Error | undefined)?.name === 'AbortError'
 
 /**
- * Another read started a load, this read joined it, and the load failed. Returns true if this read gets the error too,
- * and false if this read should try again.
+ * Whether a read gets the error of a load that another read started, instead of trying again.
  *
- * If the two reads passed different loaders, or if the load had other keys too, this read's own load might succeed. So
- * this read tries again. But if its second flight fails too, this read gets the error, whichever loader ran. Without
- * that limit, many waiting reads would run their failing loaders one after another.
+ * If the reads passed different loaders, or the load had other keys too, this read's own load might succeed. It gets
+ * only one retry, though. Otherwise many waiting reads would run their failing loaders one after another.
  */
-function isShared<Key, Value>(failure: FlightFailure, read: Read<Key, Value>): boolean {
+function failureAppliesToRead<Key, Value>(failure: FlightFailure, read: PendingRead<Key, Value>): boolean {
   if (read.readNumber > failure.loadedAfter) return false
   if (read.isRetry || failure.error instanceof HoldfastError) return true
   return failure.origin === read.loader.origin && !failure.isOfBatch

@@ -1,6 +1,8 @@
-// Implements `verifyRate`, which finds entries that the application forgot to invalidate. For a random sample of the
-// hits, the verifier loads the value again and compares it with the entry. One mismatch proves nothing: a correct
-// writer may have just committed and be about to invalidate. So a mismatched entry is checked a second time later.
+// Implements `verifyRate`, which finds cache entries that the application forgot to invalidate.
+//
+// 1. For a random sample of the hits, load the value again in the background and compare it with the entry.
+// 2. A mismatch only makes the entry a suspect: a correct writer may have just committed and be about to invalidate.
+// 3. If the same entry still differs after `RECHECK_DELAY_MS`, invalidate it and report a `stale-entry` event.
 import { runOutsideAsyncContext } from '../async-slot.js'
 import type { CacheContext } from '../context.js'
 import { epochName, tagName } from '../names.js'
@@ -8,27 +10,23 @@ import type { CacheKey } from '../types.js'
 import { reportCacheEvent } from '../warnings.js'
 import type { Loader, NamespaceSource, Target } from './source.js'
 
-const RECHECK_MS = 10_000
+const RECHECK_DELAY_MS = 10_000
 /**
- * A follower reads the database's changes and invalidates the changed rows. If a follower lags, its invalidation can
- * arrive after the second check, and the entry would be reported wrongly. So the verifier pauses while any follower is
- * more than `LAG_MS_MAX` behind.
+ * A follower invalidates entries by reading the database's change log. Checks pause while one lags by more than this,
+ * because its invalidation could arrive after the second check, and the entry would be reported wrongly.
  */
-const LAG_MS_MAX = RECHECK_MS / 2
+const FOLLOWER_LAG_MS_MAX = RECHECK_DELAY_MS / 2
 /** Hits are not sampled while this many keys wait for a check. */
 const PENDING_MAX = 1_000
-const BATCH_MAX = 100
-/** After a check that took at least `SLOW_MS`, its keys are not sampled for `RECHECK_MS`. */
-const SLOW_MS = 100
+const KEYS_PER_LOAD_MAX = 100
+/** After a check that took this long, its keys cool down: they are not sampled for `RECHECK_DELAY_MS`. */
+const SLOW_CHECK_MS = 100
 
 /** A valid entry. Its `version` changes when the key is loaded again, even if the value stays the same. */
 export interface PeekedEntry {
   readonly version: unknown
   readonly payload: string
-  /**
-   * The entry's age, estimated as its ttl minus the time until it expires. When the cache stores an entry, it makes the
-   * entry expire early by a random amount, up to a tenth of the ttl. The estimate is too high by that amount.
-   */
+  /** Estimated as the TTL minus the time until expiry. Expiry jitter makes it too high by up to a tenth of the TTL. */
   readonly ageMs: number
 }
 
@@ -49,92 +47,100 @@ interface Check<Key> extends Target<Key> {
 export class Verifier<Key extends CacheKey, Value> {
   readonly #context: CacheContext
   readonly #source: NamespaceSource<Key, Value>
-  readonly #namespace: VerifierDeps<Key, Value>
-  readonly #rate: number
+  readonly #deps: VerifierDeps<Key, Value>
+  readonly #sampleRate: number
   readonly #queue: Check<Key>[] = []
-  /** The names of the entries that are queued, being checked, waiting for their second check, or pausing. */
-  readonly #pending = new Set<string>()
-  #isWorking = false
+  /** The entries that are queued, being checked, waiting for their second check, or cooling down. */
+  readonly #pendingNames = new Set<string>()
+  #isDraining = false
 
   constructor(
     context: CacheContext,
     source: NamespaceSource<Key, Value>,
-    rate: number,
-    namespace: VerifierDeps<Key, Value>,
+    sampleRate: number,
+    deps: VerifierDeps<Key, Value>,
   ) {
     this.#context = context
     this.#source = source
-    this.#rate = rate
-    this.#namespace = namespace
+    this.#sampleRate = sampleRate
+    this.#deps = deps
   }
 
   onHit(key: Key): void {
-    if (this.#context.random.unit() >= this.#rate || this.#pending.size >= PENDING_MAX) return
+    if (this.#context.random.unit() >= this.#sampleRate || this.#pendingNames.size >= PENDING_MAX) return
     const target = this.#source.createTarget(key)
-    if (this.#pending.has(target.name)) return
-    this.#pending.add(target.name)
+    if (this.#pendingNames.has(target.name)) return
+
+    this.#pendingNames.add(target.name)
     this.#queue.push(target)
-    this.#wake()
+    this.#scheduleDrain()
   }
 
-  #wake(): void {
-    if (this.#isWorking) return
-    this.#isWorking = true
+  #scheduleDrain(): void {
+    if (this.#isDraining) return
+    this.#isDraining = true
     // In the caller's async context, an ORM would run the check inside the caller's transaction.
-    runOutsideAsyncContext(() => this.#context.time.setBackgroundTimer(0, () => void this.#work()))
+    runOutsideAsyncContext(() => this.#context.time.setBackgroundTimer(0, () => void this.#drainQueue()))
   }
 
-  async #work(): Promise<void> {
+  async #drainQueue(): Promise<void> {
     const { time } = this.#context
     while (this.#queue.length > 0) {
-      const checks = this.#queue.splice(0, this.#namespace.loader.takesMany ? BATCH_MAX : 1)
-      const startMs = time.now()
-      const suspects = await this.#check(checks).catch((error: unknown) => {
+      const checks = this.#queue.splice(0, this.#deps.loader.takesMany ? KEYS_PER_LOAD_MAX : 1)
+      const startedAtMs = time.now()
+      const suspects = await this.#checkBatch(checks).catch((error: unknown) => {
         if (!this.#isPaused) this.#source.reportFailure((checks[0] as Check<Key>).key, error)
         return [] as Check<Key>[]
       })
-      const done = checks.filter(({ name }) => !suspects.some((suspect) => suspect.name === name))
-      const release = () => {
-        for (const { name } of done) this.#pending.delete(name)
+
+      const finishedChecks = checks.filter(({ name }) => !suspects.some((suspect) => suspect.name === name))
+      const allowSamplingAgain = () => {
+        for (const { name } of finishedChecks) this.#pendingNames.delete(name)
       }
-      if (time.now() - startMs < SLOW_MS) release()
-      else time.setBackgroundTimer(RECHECK_MS, release)
+      if (time.now() - startedAtMs < SLOW_CHECK_MS) allowSamplingAgain()
+      else time.setBackgroundTimer(RECHECK_DELAY_MS, allowSamplingAgain)
+
       if (suspects.length === 0) continue
-      time.setBackgroundTimer(RECHECK_MS, () => {
+      time.setBackgroundTimer(RECHECK_DELAY_MS, () => {
         this.#queue.unshift(...suspects)
-        this.#wake()
+        this.#scheduleDrain()
       })
     }
-    this.#isWorking = false
+    this.#isDraining = false
   }
 
   /** Reports the entries that differ for the second time, and returns those that differ for the first time. */
-  async #check(checks: readonly Check<Key>[]): Promise<Check<Key>[]> {
+  async #checkBatch(checks: readonly Check<Key>[]): Promise<Check<Key>[]> {
     if (this.#isPaused) return []
-    const { loader, peek, invalidate } = this.#namespace
-    const before = await peek(checks)
-    const valid = checks.flatMap((check, i) => {
-      const cached = before[i]
-      return cached !== undefined && isSame(check.suspect ?? cached, cached) ? [{ check, cached }] : []
+    const { loader, peek, invalidate } = this.#deps
+
+    // Skip the entries that are gone, and the suspects that have been replaced since their first check.
+    const entriesBeforeLoad = await peek(checks)
+    const candidates = checks.flatMap((check, i) => {
+      const cached = entriesBeforeLoad[i]
+      return cached !== undefined && isSameEntry(check.suspect ?? cached, cached) ? [{ check, cached }] : []
     })
-    if (valid.length === 0) return []
-    const values = await this.#source.loadRunner.run(
-      valid.map(({ check }) => check),
+    if (candidates.length === 0) return []
+
+    const loadedValues = await this.#source.loadRunner.run(
+      candidates.map(({ check }) => check),
       {
         ...loader,
         isBackground: true,
         run: (...args) => this.#context.transactions.runWithoutCaching(() => loader.run(...args)),
       },
     )
-    const differing = valid.filter(({ cached }, i) =>
-      this.#source.payloadDiffersFrom(cached.payload, values[i] as Value),
+    const mismatches = candidates.filter(({ cached }, i) =>
+      this.#source.payloadDiffersFrom(cached.payload, loadedValues[i] as Value),
     )
-    if (differing.length === 0) return []
+    if (mismatches.length === 0) return []
 
-    const after = await peek(differing.map(({ check }) => check))
+    // A mismatch means nothing if the entry was invalidated or replaced during the load.
+    const entriesAfterLoad = await peek(mismatches.map(({ check }) => check))
     const suspects: Check<Key>[] = []
-    for (const [i, { check, cached }] of differing.entries()) {
-      if (this.#isPaused || !isSame(cached, after[i]) || this.#awaitsInvalidation(check, cached)) continue
+    for (const [i, { check, cached }] of mismatches.entries()) {
+      if (this.#isPaused || !isSameEntry(cached, entriesAfterLoad[i]) || this.#awaitsInvalidation(check, cached))
+        continue
       if (check.suspect === undefined) suspects.push({ ...check, suspect: cached })
       else {
         const { namespace } = this.#source
@@ -164,9 +170,9 @@ export class Verifier<Key extends CacheKey, Value> {
   get #isPaused(): boolean {
     const { isClosing, connection, loadLimit, followers } = this.#context
     if (isClosing || connection.outageError !== undefined || loadLimit.isWarmingUp) return true
-    return [...followers].some(({ lagMs }) => lagMs > LAG_MS_MAX)
+    return [...followers].some(({ lagMs }) => lagMs > FOLLOWER_LAG_MS_MAX)
   }
 }
 
-const isSame = (a: PeekedEntry, b: PeekedEntry | undefined): boolean =>
+const isSameEntry = (a: PeekedEntry, b: PeekedEntry | undefined): boolean =>
   a.version === b?.version && a.payload === b?.payload

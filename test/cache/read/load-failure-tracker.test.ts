@@ -1,4 +1,4 @@
-// With `staleIfErrorMs`, a failure belongs to its key unless loads fail in general.
+// With `staleIfErrorMs`, a failure belongs to its key unless failures are widespread.
 import { expect, it } from 'vitest'
 import { VirtualClock } from '../../../src/testing/clock.js'
 import { openCache, range } from '../helpers.js'

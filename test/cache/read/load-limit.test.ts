@@ -91,7 +91,7 @@ it.each([
   expect(outcome).toEqual({ misses: 0, isBehind: false })
 })
 
-it('loads are limited after they have timed out in general, and not because of one key', async () => {
+it('loads are limited after widespread timeouts, and not because of one key', async () => {
   const { clock, database, rows } = setUp()
   const end = database.fail('hangs')
   const newQueries = async (keys: number[]) => {
