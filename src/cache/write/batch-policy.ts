@@ -1,8 +1,9 @@
-// Decides the size of write-behind's next batch. A failed batch is narrowed down until the failing entry is found, and
-// successful batches grow back to `maxEntries`.
+// Write-behind saves pending writes (journal entries) in batches, one transaction each, so a single bad entry fails its
+// whole batch. These pure functions choose the batch size for saver.ts. A failure halves it until the bad entry is
+// alone (100, 50, 25, … 1), and each success doubles it again, up to `maxEntries`.
 
 export interface BatchPolicy {
-  /** The size of the next batch, once `singles` is 0. */
+  /** The size of the next batch, once `singleSavesLeft` is 0. */
   readonly limit: number
   /** The number of entries that still have to be saved one at a time. */
   readonly singleSavesLeft: number
@@ -30,7 +31,7 @@ export const initialBatchPolicy = (maxEntries: number): BatchPolicy => ({
   mayRetry: true,
 })
 
-export const nextBatchSize = ({ limit, singleSavesLeft: singles }: BatchPolicy): number => (singles > 0 ? 1 : limit)
+export const nextBatchSize = ({ limit, singleSavesLeft }: BatchPolicy): number => (singleSavesLeft > 0 ? 1 : limit)
 
 /** A retry takes one entry. If that entry fails again, no other key is rolled back with it. */
 export function policyBeforeBatch(policy: BatchPolicy, { isRetry }: { readonly isRetry: boolean }): BatchPolicy {
@@ -43,15 +44,15 @@ export function policyBeforeBatch(policy: BatchPolicy, { isRetry }: { readonly i
 
 export function policyAfterSuccess(
   policy: BatchPolicy,
-  { entries, hasMore }: SavedBatch,
+  { entries: entryCount, hasMore }: SavedBatch,
   maxEntries: number,
 ): BatchPolicy {
-  const size = nextBatchSize(policy)
-  const singles = Math.max(0, policy.singleSavesLeft - entries)
+  const batchSize = nextBatchSize(policy)
+  const singleSavesLeft = Math.max(0, policy.singleSavesLeft - entryCount)
   return {
-    limit: singles === 0 ? Math.min(2 * size, maxEntries) : policy.limit,
-    singleSavesLeft: singles,
-    mayRetry: !hasMore || size === maxEntries,
+    limit: singleSavesLeft === 0 ? Math.min(2 * batchSize, maxEntries) : policy.limit,
+    singleSavesLeft,
+    mayRetry: !hasMore || batchSize === maxEntries,
   }
 }
 
@@ -61,11 +62,11 @@ export function policyAfterSuccess(
  */
 export function policyAfterFailure(
   policy: BatchPolicy,
-  { entries, tookMs }: FailedBatch,
+  { entries: entryCount, tookMs }: FailedBatch,
   saveTimeoutMs: number,
 ): BatchPolicy {
   const wasSlow = tookMs >= saveTimeoutMs / 2
-  return { ...policy, limit: Math.ceil(entries / 2), singleSavesLeft: entries > 1 && wasSlow ? entries : 0 }
+  return { ...policy, limit: Math.ceil(entryCount / 2), singleSavesLeft: entryCount > 1 && wasSlow ? entryCount : 0 }
 }
 
 export const policyAfterEmptyJournal = (policy: BatchPolicy): BatchPolicy => ({ ...policy, singleSavesLeft: 0 })

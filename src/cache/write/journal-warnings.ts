@@ -1,23 +1,26 @@
-// Warns of journal entries that this process does not save, and that no other process seems to save either.
+// Write-behind keeps values in a shared journal until a process saves them to the database. An entry is stranded if no
+// running process will save it. This file warns about the two kinds that this process cannot save itself:
+// - `foreign`: written by another release of the application, in a form that this process cannot decode.
+// - `other`: written by another cache that uses the same journal and namespace name.
 import type { Clock } from '../../core/clock.js'
 import { warn } from '../../core/warnings.js'
 import { describeRequirements, unmetRequirements } from './foreign-entries.js'
 import type { JournalBacklog, JournalScope } from './journal.js'
 
 /** An entry of another release counts as stranded at this age. A running process saves its entries far sooner. */
-const SOON_MS = 10_000
+const OTHER_RELEASE_GRACE_MS = 10_000
 /** Entries of a cache with another owner or schema are not this cache's concern, so they get more time. */
-const LATE_MS = 600_000
+const OTHER_CACHE_GRACE_MS = 600_000
 
-/** `isStart` is true for the first look at the journal. */
 export function warnIfEntriesStranded(
   clock: Clock,
   scope: JournalScope,
   { foreign, other }: JournalBacklog,
-  isStart: boolean,
+  isFirstCheck: boolean,
 ): void {
   const namespace = JSON.stringify(scope.namespace)
-  if (foreign !== undefined && foreign.ageMs >= SOON_MS) {
+
+  if (foreign !== undefined && foreign.ageMs >= OTHER_RELEASE_GRACE_MS) {
     const requirements = describeRequirements(unmetRequirements(scope, foreign.needs))
     warn(clock, {
       code: 'HOLDFAST_JOURNAL_FOREIGN',
@@ -26,9 +29,14 @@ export function warnIfEntriesStranded(
       nextStep: `Run a process with ${requirements} to save them. Until then, they block reads and later saves of their keys`,
     })
   }
-  // A prefix that changes with each release also changes the default owner. Reads would then miss the unsaved values of
-  // the previous release, so that case is reported immediately.
-  if (other === undefined || other.ageMs < (other.mayBeOwn ? (isStart ? 0 : SOON_MS) : LATE_MS)) return
+
+  // A cache's owner name defaults to one based on its key prefix. If the prefix changes with each release (`mayBeOwn`),
+  // reads would miss the previous release's unsaved values, so that case is reported as soon as the process starts.
+  if (
+    other === undefined ||
+    other.ageMs < (other.mayBeOwn ? (isFirstCheck ? 0 : OTHER_RELEASE_GRACE_MS) : OTHER_CACHE_GRACE_MS)
+  )
+    return
   const owner = JSON.stringify(other.owner)
   warn(clock, {
     code: 'HOLDFAST_JOURNAL_STRANDED',
@@ -38,7 +46,7 @@ export function warnIfEntriesStranded(
   })
 }
 
-/** At `close`, own entries can still wait behind foreign ones. The next release may be unable to save them. */
+/** Warns that this release's entries still wait behind foreign ones. The next release may be unable to save them. */
 export function warnBlockedEntriesAtClose(clock: Clock, scope: JournalScope): void {
   const namespace = JSON.stringify(scope.namespace)
   warn(clock, {

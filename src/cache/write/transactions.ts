@@ -1,13 +1,12 @@
 // Defers invalidations until the enclosing database transaction has ended. An invalidation before the commit would be
 // useless, because another request could still read the old row and cache it again.
 //
-// Each call of `transaction`, `update` or `set` opens a scope, which gathers the invalidations made during that call.
-// Scopes can be nested. An inner scope may be a separate transaction, which commits by itself. It may also be a
-// savepoint, which commits with the enclosing scope. The cache cannot tell the two apart. So it sends the invalidations
-// of an inner scope twice: when the inner scope ends, and when the enclosing scope ends.
+// Each call of `transaction`, `update` or `set` opens a scope, which lives in async-local storage and buffers the
+// invalidations made during that call. A nested scope may be a separate transaction or a savepoint, and the cache
+// cannot tell which. So its invalidations are sent twice: when it ends, and when the enclosing scope ends.
 //
-// With the option `ambientTransactions`, a transaction that the application has opened is a scope too. That scope opens
-// at the transaction's first call of the cache, and ends when the application reports the end of the transaction.
+// With the `ambientTransactions` option, a transaction that the application opened itself gets an ambient scope. That
+// scope opens when the transaction first calls the cache, and ends when the application reports the transaction's end.
 import type { Timer } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { EventDispatcher } from '../../core/events.js'
@@ -28,12 +27,12 @@ const OVERDUE_MS = 30_000
 /** A key that a transaction has loaded. `loaded` resolves to undefined if that load fails. */
 export interface TransactionMiss {
   readonly key: CacheKey
-  /** How many of the namespace's fills in a row had differed when this load began. */
+  /** The namespace's count of consecutive mismatches when this load began (see read/after-transaction.ts). */
   readonly differingFills: number
   readonly loaded: Promise<{ readonly payload: string; isCurrent(): boolean } | undefined>
 }
 
-/** Reads keys into the cache, and never rejects. */
+/** Loads a transaction's misses into the cache after it has ended. Never rejects. */
 export type DeferredFill = (byEntryName: ReadonlyMap<string, TransactionMiss>) => Promise<void>
 
 /** The state that an outermost scope shares with all scopes inside it. */
@@ -43,7 +42,7 @@ interface ScopeTree {
   hasFailed: boolean
   /** The names of the entries, tags and epochs that any of the scopes has invalidated. */
   readonly invalidated: Set<string>
-  /** The locks and markers that `hold` has set, by entry name. They are kept until the last scope has ended. */
+  /** What `markOrLockEntries` has acquired, by entry name. It is kept until the last scope has ended. */
   readonly locks: Map<string, Promise<HeldMarker[]>>
   readonly markers: Map<string, Promise<HeldMarker[]>>
   readonly atEnd: ((hasFailed: boolean) => void)[]
@@ -54,14 +53,15 @@ interface ScopeTree {
 interface Scope {
   readonly parent: Scope | undefined
   readonly tree: ScopeTree
+  /** The buffered invalidations, by name. */
   readonly changes: Map<string, InvalidationRequest>
   isOpen: boolean
-  /** The scope of the application's transaction: this scope itself, or the nearest one that encloses it. */
+  /** This scope if it is ambient, or else the nearest ambient scope that encloses it. */
   ambient: Scope | undefined
   overdue?: Timer | undefined
 }
 
-type Collection = Pick<Scope, 'changes' | 'isOpen'>
+type InvalidationBuffer = Pick<Scope, 'changes' | 'isOpen'>
 
 interface TransactionsContext {
   readonly invalidator: Invalidator
@@ -73,27 +73,27 @@ interface TransactionsContext {
 
 export class TransactionScopes {
   readonly #context: TransactionsContext
-  readonly #current = new AsyncSlot<Scope>()
-  readonly #collection = new AsyncSlot<Collection>()
-  /** The open scopes of the application's transactions. */
-  readonly #ambient = new WeakMap<object, Scope>()
-  #openScopes = 0
+  readonly #explicitScope = new AsyncSlot<Scope>()
+  readonly #collectBuffer = new AsyncSlot<InvalidationBuffer>()
+  /** The open ambient scopes, by the application's transaction object. */
+  readonly #ambientScopes = new WeakMap<object, Scope>()
+  #openScopeCount = 0
 
   constructor(context: TransactionsContext) {
     this.#context = context
   }
 
   get isInTransaction(): boolean {
-    return this.#scope() !== undefined
+    return this.#resolveScope() !== undefined
   }
 
   get isCollecting(): boolean {
-    return this.#collection.get()?.isOpen === true
+    return this.#collectBuffer.get()?.isOpen === true
   }
 
   /** Whether the caller's transaction has invalidated one of these names. */
   hasInvalidated(names: readonly string[]): boolean {
-    const invalidated = this.#scope()?.tree.invalidated
+    const invalidated = this.#resolveScope()?.tree.invalidated
     return names.some((name) => invalidated?.has(name))
   }
 
@@ -102,55 +102,57 @@ export class TransactionScopes {
    * are not collected: that scope sends them as usual.
    */
   async collect(work: () => Promise<void>): Promise<InvalidationRequest[]> {
-    const collection: Collection = { changes: new Map(), isOpen: true }
+    const buffer: InvalidationBuffer = { changes: new Map(), isOpen: true }
     try {
-      await this.#collection.run(collection, work)
-      return [...collection.changes.values()]
+      await this.#collectBuffer.run(buffer, work)
+      return [...buffer.changes.values()]
     } finally {
-      collection.isOpen = false
+      buffer.isOpen = false
     }
   }
 
   /** Calls `callback` when the outermost scope has ended, or at once if the caller is in no scope. */
   atEnd(callback: (hasFailed: boolean) => void): void {
-    const tree = this.#scope()?.tree
+    const tree = this.#resolveScope()?.tree
     if (tree === undefined) callback(false)
     else tree.atEnd.push(callback)
   }
 
   /** Calls `fill` in the background when the outermost scope has ended and its invalidations have been sent. */
-  fillAtEnd(fill: DeferredFill, name: string, missed: TransactionMiss): void {
-    const tree = this.#scope()?.tree
-    if (tree !== undefined) getOrInsert(tree.fills, fill, () => new Map()).set(name, missed)
+  fillAtEnd(fill: DeferredFill, name: string, miss: TransactionMiss): void {
+    const tree = this.#resolveScope()?.tree
+    if (tree !== undefined) getOrInsert(tree.fills, fill, () => new Map()).set(name, miss)
   }
 
   /** Runs a load that has lost its caller's async context. The reads that its loader makes cache nothing. */
   runWithoutCaching<Result>(load: () => Promise<Result>): Promise<Result> {
-    return this.run(() => load().finally(() => this.#scope()?.tree.fills.clear()))
+    return this.run(() => load().finally(() => this.#resolveScope()?.tree.fills.clear()))
   }
 
+  /** Runs `work` in a new scope, and then sends its invalidations, even if it throws. */
   async run<Result>(work: () => PromiseLike<Result>): Promise<Result> {
-    const scope = this.#open(this.#scope())
+    const scope = this.#openScope(this.#resolveScope())
     const { tree } = scope
     try {
       // `work` may return a query builder, which runs its query only when it is awaited. The inner `await` makes that
       // query run inside the scope.
-      return await this.#current.run(scope, async () => await work())
+      return await this.#explicitScope.run(scope, async () => await work())
     } catch (error) {
       tree.hasFailed = true
       throw error
     } finally {
-      await this.#end(scope)
+      await this.#endScope(scope)
     }
   }
 
-  /** Adds changes to the caller's scope. Outside of a scope, sends them at once. */
+  /** Buffers invalidations in the caller's scope or `collect` call. Outside of both, sends them immediately. */
   async sendOrDefer(changes: readonly InvalidationRequest[]): Promise<void> {
-    const scope = this.#scope()
+    const scope = this.#resolveScope()
     for (const { invalidation } of changes) scope?.tree.invalidated.add(invalidation.name)
-    if (scope !== undefined && scope === scope.ambient) this.#watch(scope)
-    if (scope !== undefined) return addTo(scope, changes)
-    if (this.isCollecting) return addTo(this.#collection.get() as Collection, changes)
+
+    if (scope !== undefined && scope === scope.ambient) this.#startOverdueTimer(scope)
+    if (scope !== undefined) return bufferChanges(scope, changes)
+    if (this.isCollecting) return bufferChanges(this.#collectBuffer.get() as InvalidationBuffer, changes)
     await this.#context.invalidator.send(changes)
     await this.#context.invalidator.reload(changes)
   }
@@ -160,35 +162,39 @@ export class TransactionScopes {
    * store that the key is being written, and makes reads of the key go to the database. A lock is a marker that only
    * one writer can have at a time. Outside of a scope, this method does nothing.
    */
-  async markOrLockEntries(names: readonly string[], timeoutMs: number, lock: boolean): Promise<HeldMarker[]> {
-    const tree = this.#scope()?.tree
+  async markOrLockEntries(names: readonly string[], timeoutMs: number, isExclusive: boolean): Promise<HeldMarker[]> {
+    const tree = this.#resolveScope()?.tree
     if (tree === undefined) return []
-    const held = lock ? tree.locks : tree.markers
-    const missing = [...new Set(names)].filter((name) => !held.has(name))
-    const acquiring = this.#context.writeLocks.acquire(missing, timeoutMs, lock)
-    for (const name of missing) held.set(name, acquiring)
+
+    const acquisitions = isExclusive ? tree.locks : tree.markers
+    const namesToAcquire = [...new Set(names)].filter((name) => !acquisitions.has(name))
+    const acquiring = this.#context.writeLocks.acquire(namesToAcquire, timeoutMs, isExclusive)
+    for (const name of namesToAcquire) acquisitions.set(name, acquiring)
     acquiring.catch(() => {
-      for (const name of missing) held.delete(name)
+      for (const name of namesToAcquire) acquisitions.delete(name)
     })
-    return (await Promise.all(new Set(names.map((name) => held.get(name) ?? [])))).flat()
+
+    return (await Promise.all(new Set(names.map((name) => acquisitions.get(name) ?? [])))).flat()
   }
 
-  #scope(): Scope | undefined {
-    const explicit = this.#openScopes === 0 ? undefined : nearestOpen(this.#current.get())
+  #resolveScope(): Scope | undefined {
+    const explicitScope = this.#openScopeCount === 0 ? undefined : nearestOpenScope(this.#explicitScope.get())
     const transaction = this.#context.ambientTransactions?.current()
-    return transaction ? this.#scopeIn(transaction, explicit) : explicit
+    return transaction ? this.#resolveScopeInAmbient(transaction, explicitScope) : explicitScope
   }
 
-  #scopeIn(transaction: object, explicit: Scope | undefined): Scope | undefined {
+  #resolveScopeInAmbient(transaction: object, explicitScope: Scope | undefined): Scope | undefined {
     if (Object(transaction) !== transaction || transaction instanceof Promise) {
       const expected = 'must be the open transaction object or undefined, not a promise'
       throw new InvalidArgumentError('the result of ambientTransactions.current', transaction, expected)
     }
-    const ambient = this.#ambient.get(transaction) ?? this.#join(transaction, explicit)
-    return ambient.isOpen && explicit?.ambient !== ambient ? ambient : explicit
+
+    const ambientScope = this.#ambientScopes.get(transaction) ?? this.#openAmbientScope(transaction, explicitScope)
+    // An explicit scope that was opened inside this transaction is the inner one of the two.
+    return ambientScope.isOpen && explicitScope?.ambient !== ambientScope ? ambientScope : explicitScope
   }
 
-  #open(parent: Scope | undefined): Scope {
+  #openScope(parent: Scope | undefined): Scope {
     const tree: ScopeTree = parent?.tree ?? {
       openScopes: 0,
       hasFailed: false,
@@ -199,25 +205,26 @@ export class TransactionScopes {
       fills: new Map(),
     }
     tree.openScopes++
-    this.#openScopes++
+    this.#openScopeCount++
     return { parent, tree, changes: new Map(), isOpen: true, ambient: parent?.ambient }
   }
 
-  /** Opens the scope of one of the application's transactions. */
-  #join(transaction: object, parent: Scope | undefined): Scope {
-    const scope = this.#open(parent)
+  #openAmbientScope(transaction: object, parent: Scope | undefined): Scope {
+    const scope = this.#openScope(parent)
     scope.ambient = scope
-    this.#ambient.set(transaction, scope)
+    this.#ambientScopes.set(transaction, scope)
+
     let ending: Promise<void> | undefined
     const end = (isCommitted: boolean): Promise<void> => {
       if (!scope.isOpen) return Promise.resolve(ending)
       // The object can be a pooled connection, which the next transaction uses again.
-      this.#ambient.delete(transaction)
+      this.#ambientScopes.delete(transaction)
       scope.overdue?.cancel()
       scope.tree.hasFailed ||= isCommitted !== true
-      ending = this.#end(scope)
+      ending = this.#endScope(scope)
       return ending
     }
+
     try {
       this.#context.ambientTransactions?.onEnd(transaction, end)
     } catch (error) {
@@ -227,7 +234,7 @@ export class TransactionScopes {
     return scope
   }
 
-  #watch(scope: Scope): void {
+  #startOverdueTimer(scope: Scope): void {
     const { events, invalidator, time } = this.#context
     scope.overdue ??= time.setBackgroundTimer(OVERDUE_MS, () => {
       scope.overdue = undefined
@@ -250,48 +257,52 @@ export class TransactionScopes {
     })
   }
 
-  async #end(scope: Scope): Promise<void> {
+  async #endScope(scope: Scope): Promise<void> {
     const { invalidator, writeLocks } = this.#context
     const { tree } = scope
     scope.isOpen = false
-    this.#openScopes--
-    const changes = [...scope.changes.values()]
-    const outer = nearestOpen(scope.parent)
-    if (outer !== undefined) addTo(outer, changes)
-    else if (tree.hasFailed) invalidator.repeatLater(changes)
-    if (outer !== undefined && outer === outer.ambient) this.#watch(outer)
-    // The changes of this scope overtake those that `collect` is holding back, so they are sent again with those.
-    const collection = this.#collection.get()
-    if (outer === undefined && collection?.isOpen && collection.changes.size > 0) addTo(collection, changes)
+    this.#openScopeCount--
 
-    const holds: HeldMarker[] = []
-    const isLast = --tree.openScopes === 0
-    if (isLast) {
+    // Arrange for the second delivery: by the enclosing scope, or after a delay if a failed commit may still apply.
+    const changes = [...scope.changes.values()]
+    const outerScope = nearestOpenScope(scope.parent)
+    if (outerScope !== undefined) bufferChanges(outerScope, changes)
+    else if (tree.hasFailed) invalidator.repeatLater(changes)
+    if (outerScope !== undefined && outerScope === outerScope.ambient) this.#startOverdueTimer(outerScope)
+    // The changes of this scope overtake those that `collect` is holding back, so they are sent again with those.
+    const buffer = this.#collectBuffer.get()
+    if (outerScope === undefined && buffer?.isOpen && buffer.changes.size > 0) bufferChanges(buffer, changes)
+
+    // Only the last scope of a tree releases its locks and markers. `release` also sends this scope's invalidations.
+    const heldMarkers: HeldMarker[] = []
+    const isLastScope = --tree.openScopes === 0
+    if (isLastScope) {
       for (const callback of tree.atEnd) callback(tree.hasFailed)
       for (const acquiring of new Set([...tree.locks.values(), ...tree.markers.values()])) {
-        for (const hold of await acquiring.catch(() => [])) holds.push(hold)
+        for (const marker of await acquiring.catch(() => [])) heldMarkers.push(marker)
       }
     }
-    await writeLocks.release(holds, changes, tree.hasFailed)
-    if (isLast) for (const [fill, missed] of tree.fills) void runOutsideAsyncContext(() => fill(missed))
+    await writeLocks.release(heldMarkers, changes, tree.hasFailed)
+
+    if (isLastScope) for (const [fill, misses] of tree.fills) void runOutsideAsyncContext(() => fill(misses))
     // A reload needs its caller's async context, which must not hold the application's finished transaction.
-    if (outer === undefined && scope.ambient === undefined) await invalidator.reload(changes)
+    if (outerScope === undefined && scope.ambient === undefined) await invalidator.reload(changes)
   }
 }
 
 /** Code that was not awaited can outlive its scope. It then belongs to the nearest enclosing scope that is open. */
-function nearestOpen(scope: Scope | undefined): Scope | undefined {
-  return scope === undefined || scope.isOpen ? scope : nearestOpen(scope.parent)
+function nearestOpenScope(scope: Scope | undefined): Scope | undefined {
+  return scope === undefined || scope.isOpen ? scope : nearestOpenScope(scope.parent)
 }
 
 /** A change replaces the earlier change of the same name, unless the earlier change asks for a reload. */
-function addTo(scope: Collection, changes: readonly InvalidationRequest[]): void {
-  const followsOthers = scope.changes.size > 0
+function bufferChanges(buffer: InvalidationBuffer, changes: readonly InvalidationRequest[]): void {
+  const followsOthers = buffer.changes.size > 0
   for (const change of changes) {
     const { name } = change.invalidation
-    const earlier = scope.changes.get(name)
-    const kept = earlier?.reload === undefined ? change : earlier
-    kept.followsOthers ||= followsOthers
-    scope.changes.set(name, kept)
+    const earlierChange = buffer.changes.get(name)
+    const keptChange = earlierChange?.reload === undefined ? change : earlierChange
+    keptChange.followsOthers ||= followsOthers
+    buffer.changes.set(name, keptChange)
   }
 }
