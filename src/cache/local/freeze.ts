@@ -1,18 +1,22 @@
-// Makes a value read-only, so that callers can share it.
+// All callers that read a value from process memory get the same object, so a change by one would corrupt it for the
+// others. `deepFreeze` makes such a value read-only.
 import { isPlainObject } from '../../core/options.js'
 
-function refuseChange(): never {
+function throwOnMutation(): never {
   throw new TypeError('this cached value is shared with other callers: copy it before you change it')
 }
 
-const refusing = (methods: readonly string[]): PropertyDescriptorMap =>
-  Object.fromEntries(methods.map((name) => [name, { value: refuseChange }]))
+const throwingOverrides = (methods: readonly string[]): PropertyDescriptorMap =>
+  Object.fromEntries(methods.map((name) => [name, { value: throwOnMutation }]))
 
 /** Object.freeze does not stop these methods, so each instance gets overrides that throw. */
-const MUTATORS = new Map<unknown, PropertyDescriptorMap>([
-  [Date.prototype, refusing(Object.getOwnPropertyNames(Date.prototype).filter((name) => name.startsWith('set')))],
-  [Map.prototype, refusing(['set', 'delete', 'clear'])],
-  [Set.prototype, refusing(['add', 'delete', 'clear'])],
+const MUTATOR_OVERRIDES = new Map<unknown, PropertyDescriptorMap>([
+  [
+    Date.prototype,
+    throwingOverrides(Object.getOwnPropertyNames(Date.prototype).filter((name) => name.startsWith('set'))),
+  ],
+  [Map.prototype, throwingOverrides(['set', 'delete', 'clear'])],
+  [Set.prototype, throwingOverrides(['add', 'delete', 'clear'])],
 ])
 
 /** Freezes a value and its contents. Returns false if a part stays changeable: a buffer or a class instance. */
@@ -22,10 +26,12 @@ export function deepFreeze(value: unknown): boolean {
   // an object may also come from a shallow `Object.freeze` in the codec. Its contents could then still change, so
   // return false.
   if (Object.isFrozen(value)) return false
-  const mutators = MUTATORS.get(Object.getPrototypeOf(value))
-  if (mutators !== undefined) Object.defineProperties(value, mutators)
+
+  const overrides = MUTATOR_OVERRIDES.get(Object.getPrototypeOf(value))
+  if (overrides !== undefined) Object.defineProperties(value, overrides)
   else if (!Array.isArray(value) && !isPlainObject(value)) return false
   Object.freeze(value)
+
   const members = value instanceof Map || value instanceof Set ? [...value] : Object.values(value)
   return members.map(deepFreeze).every(Boolean)
 }

@@ -1,19 +1,18 @@
-// Receives the invalidation messages of all processes, and drops the affected copies of entries from this process's
-// memory. Messages can be lost, so the store numbers them. The process regularly asks the store for the number of the
-// last message. When all messages up to that number have arrived, the process may use its copies for `TRUST_MS`. That
-// period is counted from the moment when the process asked.
+// A process keeps copies of cache entries in its memory, and must drop them when any process invalidates the entries.
+// Invalidations arrive through Pub/Sub, which can lose messages, so the store gives each message a sequence number.
+//
+// 1. The process regularly asks the store for the latest sequence number (see read/epoch-tracker.ts).
+// 2. Once all messages up to that number have arrived, the copies are trusted for `STATUS_TRUST_MS` from the request.
+// 3. If a message was skipped or is overdue, it could have named any entry, so all copies are dropped.
 import { type CacheBackend, isSameCounter } from '../backend/contract.js'
 import { STATUS_REFRESH_MS, STATUS_TRUST_MS } from '../time.js'
 import type { LocalCopyIndex } from './local-copy-index.js'
 
-/**
- * A check can find that messages are missing. If that happens this many times and no message arrives in between, the
- * subscription is probably broken. The subscriber then unsubscribes, and the next read subscribes again.
- */
-const SILENT_GAPS_MAX = 3
+/** If this many checks find a loss, with no message arriving in between, the subscription is probably broken. */
+const LOSSES_BEFORE_RESUBSCRIBE = 3
 
-/** The number of the last message, and when the store was asked for it. */
-interface LastMessage {
+/** The store's latest sequence number, and when this process asked for it. */
+interface SequenceReport {
   readonly sequence: number
   readonly askedMs: number
 }
@@ -25,14 +24,11 @@ export class InvalidationSubscriber {
   receivedSequence = Number.NEGATIVE_INFINITY
   readonly #store: CacheBackend
   readonly #copies: LocalCopyIndex
-  /**
-   * The store has reported this message number, and the subscriber is waiting for the message. Messages use a separate
-   * connection, so the message can arrive after the report.
-   */
-  #awaited: LastMessage | undefined
+  /** A report whose message has not arrived yet. Messages use a separate connection, so a report can overtake them. */
+  #pendingReport: SequenceReport | undefined
   #unsubscribe: (() => void) | undefined
-  #silentGaps = 0
-  #closed = false
+  #lossesSinceLastMessage = 0
+  #isClosed = false
 
   constructor(store: CacheBackend, copies: LocalCopyIndex) {
     this.#store = store
@@ -40,47 +36,52 @@ export class InvalidationSubscriber {
   }
 
   ensureSubscribed(): void {
-    if (!this.#closed) this.#unsubscribe ??= this.#store.subscribe((sequence, names) => this.#receive(sequence, names))
+    if (!this.#isClosed)
+      this.#unsubscribe ??= this.#store.subscribe((sequence, names) => this.#onMessage(sequence, names))
   }
 
   close(): void {
-    this.#closed = true
+    this.#isClosed = true
     this.#stopListening()
     this.#copies.invalidateAll()
   }
 
-  /** Checks the store's last message number. `receivedBefore` is the value of `received` when the request was sent. */
-  checkForLostMessages(answer: LastMessage, receivedBefore: number): void {
-    const storeLostData = answer.sequence < receivedBefore || !isSameCounter(answer.sequence, this.receivedSequence)
-    const isOverdue = this.#awaited !== undefined && answer.askedMs - this.#awaited.askedMs >= STATUS_REFRESH_MS / 2
+  /** `receivedAtRequest` is the value that `receivedSequence` had when the report was requested. */
+  checkForLostMessages(report: SequenceReport, receivedAtRequest: number): void {
+    // A store that has lost data either counts from an earlier number, or starts a new counter at a distant value.
+    const storeLostData = report.sequence < receivedAtRequest || !isSameCounter(report.sequence, this.receivedSequence)
+    const isOverdue =
+      this.#pendingReport !== undefined && report.askedMs - this.#pendingReport.askedMs >= STATUS_REFRESH_MS / 2
     if (storeLostData || isOverdue) {
       this.#copies.invalidateAll()
-      this.receivedSequence = answer.sequence
-      this.#awaited = undefined
-      if (++this.#silentGaps >= SILENT_GAPS_MAX) this.#stopListening() // the next read subscribes again
+      this.receivedSequence = report.sequence
+      this.#pendingReport = undefined
+      if (++this.#lossesSinceLastMessage >= LOSSES_BEFORE_RESUBSCRIBE) this.#stopListening() // the next read subscribes again
     }
-    this.#awaited ??= answer
-    this.#extendTrust()
+
+    this.#pendingReport ??= report
+    this.#extendTrustIfCaughtUp()
   }
 
-  #receive(sequence: number, names: readonly string[]): void {
-    this.#silentGaps = 0
+  #onMessage(sequence: number, names: readonly string[]): void {
+    this.#lossesSinceLastMessage = 0
     for (const name of names) this.#copies.invalidate(name)
+
     if (sequence <= this.receivedSequence || !isSameCounter(sequence, this.receivedSequence)) return
     if (sequence > this.receivedSequence + 1) this.#copies.invalidateAll()
     this.receivedSequence = sequence
-    this.#extendTrust()
+    this.#extendTrustIfCaughtUp()
   }
 
-  #extendTrust(): void {
-    if (this.#awaited === undefined || this.#awaited.sequence > this.receivedSequence) return
-    this.trustedUntilMs = Math.max(this.trustedUntilMs, this.#awaited.askedMs + STATUS_TRUST_MS)
-    this.#awaited = undefined
+  #extendTrustIfCaughtUp(): void {
+    if (this.#pendingReport === undefined || this.#pendingReport.sequence > this.receivedSequence) return
+    this.trustedUntilMs = Math.max(this.trustedUntilMs, this.#pendingReport.askedMs + STATUS_TRUST_MS)
+    this.#pendingReport = undefined
   }
 
   #stopListening(): void {
     this.#unsubscribe?.()
     this.#unsubscribe = undefined
-    this.#silentGaps = 0
+    this.#lossesSinceLastMessage = 0
   }
 }

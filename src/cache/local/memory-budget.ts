@@ -1,6 +1,6 @@
-// Limits the memory of the entries that a cache keeps in its process. Eviction follows the CLOCK algorithm. Items wait
-// in a queue, and a read only sets the item's flag `wasRead`. To make room, the item at the front is evicted. If that
-// item has the flag, it loses the flag and moves to the back instead.
+// Keeps the entries that a cache holds in process memory within `maxMemoryBytes`. Eviction follows the CLOCK (second
+// chance) algorithm: items wait in a queue, and a read only sets the item's `wasRead` flag. To free memory, the item at
+// the front is evicted. If that item has the flag, it loses the flag and moves to the back instead.
 import { Fifo, type FifoNode } from '../../core/fifo.js'
 
 export interface BudgetItem {
@@ -18,10 +18,10 @@ export const estimateItemBytes = (name: string, text: string): number => 2 * (na
  * because `deepFreeze` overrides every setter on each Date instance.
  */
 export function estimateDecodedBytes(text: string): number {
-  const count = (part: string): number => {
-    let found = 0
-    for (let at = text.indexOf(part); at >= 0; at = text.indexOf(part, at + 1)) found++
-    return found
+  const count = (substring: string): number => {
+    let occurrences = 0
+    for (let index = text.indexOf(substring); index >= 0; index = text.indexOf(substring, index + 1)) occurrences++
+    return occurrences
   }
   return 48 * (count('[') + count('{')) + 8 * count(',') + 200 * count('["Date"')
 }
@@ -29,33 +29,36 @@ export function estimateDecodedBytes(text: string): number {
 export class MemoryBudget {
   readonly #maxBytes: number
   readonly #queue = new Fifo<BudgetItem>()
-  readonly #places = new Map<BudgetItem, FifoNode<BudgetItem>>()
-  #bytes = 0
+  readonly #queueNodes = new Map<BudgetItem, FifoNode<BudgetItem>>()
+  #usedBytes = 0
 
   constructor(maxBytes: number) {
     this.#maxBytes = maxBytes
   }
 
-  /** Makes room for an item. Returns false if it is larger than the whole budget. */
+  /** Adds an item, and evicts others until it fits. Returns false if it is larger than the whole budget. */
   add(item: BudgetItem): boolean {
     if (item.bytes > this.#maxBytes) return false
-    while (this.#bytes + item.bytes > this.#maxBytes) {
+
+    while (this.#usedBytes + item.bytes > this.#maxBytes) {
       const oldest = this.#queue.shift() as BudgetItem
-      if (oldest.wasRead) this.#places.set(oldest, this.#queue.push(oldest))
+      if (oldest.wasRead) this.#queueNodes.set(oldest, this.#queue.push(oldest))
       else this.remove(oldest)
       oldest.wasRead = false
     }
-    this.#bytes += item.bytes
-    this.#places.set(item, this.#queue.push(item))
+
+    this.#usedBytes += item.bytes
+    this.#queueNodes.set(item, this.#queue.push(item))
     return true
   }
 
   remove(item: BudgetItem | undefined): void {
-    const place = item && this.#places.get(item)
-    if (item === undefined || place === undefined) return
-    this.#queue.remove(place)
-    this.#places.delete(item)
-    this.#bytes -= item.bytes
+    const node = item && this.#queueNodes.get(item)
+    if (item === undefined || node === undefined) return
+
+    this.#queue.remove(node)
+    this.#queueNodes.delete(item)
+    this.#usedBytes -= item.bytes
     item.onRemoved()
   }
 }

@@ -1,9 +1,9 @@
-// The reads and writes of a namespace with the option `owners`. Each key belongs to a partition, and the process that
-// holds the partition's lease owns the key. The owner answers reads from a copy in its memory. Other processes read the
-// database.
+// Caching for a namespace with the `owners` option, where each key has a single writer. Keys are divided into
+// partitions, and the process that holds a partition's lease (an expiring lock) owns its keys. The owner serves reads
+// from copies in its memory, while other processes read the database.
 //
-// A copy is valid only under the lease that the process held before it loaded the value. If the process loses that
-// lease and acquires the partition again, the copy stays invalid. Another owner may have written the row in between.
+// A copy is valid only under the lease that the process held before it loaded the value. If the process loses the
+// partition and acquires it again, the copy stays invalid, because another owner may have written the row in between.
 import { deferred } from '../../core/deferred.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { PartitionLease, Partitions, PartitionsForCache } from '../../tasks/partitions/types.js'
@@ -24,15 +24,15 @@ import type { CacheKey } from '../types.js'
 import { type BudgetItem, estimateItemBytes } from './memory-budget.js'
 
 /**
- * How long a write's entries are not cached after the write has failed in this process. The write may still commit
- * until the database ends its transaction. `fence.transaction` tells the database to end a transaction that has been
- * idle for 30 seconds. This constant matches that timeout.
+ * A write that failed here may still commit until the database ends its transaction, so its entries stay uncached this
+ * long. It matches the idle timeout that `fence.transaction` sets.
  */
-const FAILED_WRITE_MS = 30_000
+const SUSPEND_AFTER_FAILED_WRITE_MS = 30_000
 
-interface Copy {
+interface OwnedCopy {
   readonly item: BudgetItem
   readonly lease: PartitionLease
+  /** The namespace's version before the load. `clear` changes it. */
   readonly epoch: string
   readonly loadedMs: number
   readonly expiresAtMs: number
@@ -49,69 +49,73 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   readonly #context: CacheContext
   readonly #source: NamespaceSource<Key, Value>
   readonly #owners: PartitionsForCache
-  readonly #epoch: EpochTracker
-  readonly #copies = new Map<string, Copy>()
+  readonly #epochTracker: EpochTracker
+  readonly #copiesByName = new Map<string, OwnedCopy>()
   /** The running loads that have not been invalidated, by entry name. Each resolves to the encoded value. */
-  readonly #loads = new Map<string, Promise<Payload>>()
-  /** How many writes of each entry are running. */
-  readonly #writes = new Map<string, number>()
+  readonly #runningLoads = new Map<string, Promise<Payload>>()
+  readonly #runningWriteCounts = new Map<string, number>()
 
   constructor(context: CacheContext, source: NamespaceSource<Key, Value>, owners: Partitions) {
     this.#context = context
     this.#source = source
     this.#owners = owners as PartitionsForCache
-    this.#epoch = context.epochTrackerFor(source.namespace)
+    this.#epochTracker = context.epochTrackerFor(source.namespace)
   }
 
   async read(targets: readonly Target<Key>[], loader: Loader<Key, Value>): Promise<ReadResult<Value>[]> {
     const { subscriber, time } = this.#context
     // Values of this namespace are never put into the cache's store. The store is needed only for the epoch, and to
     // deliver the invalidations of other processes.
-    const status = this.#epoch.statusIfTrusted(time.now()) ?? (await this.#epoch.fetchStatus().catch(() => undefined))
+    const status =
+      this.#epochTracker.statusIfTrusted(time.now()) ?? (await this.#epochTracker.fetchStatus().catch(() => undefined))
     if (status !== undefined) subscriber.ensureSubscribed()
+
     const payloads = new Map<string, Payload | undefined>(
-      targets.map((target) => [target.name, this.#cached(target, status?.epoch)]),
+      targets.map((target) => [target.name, this.#readValidCopy(target, status?.epoch)]),
     )
     const misses = targets.filter(({ name }) => payloads.get(name) === undefined)
+
     this.#source.stats.memoryHits += targets.length - misses.length
     this.#source.stats.misses += misses.length
     const { verifier } = this.#source
     if (verifier !== undefined)
       for (const { key, name } of targets) if (payloads.get(name) !== undefined) verifier.onHit(key)
-    for (const part of splitIntoConcurrentRounds(loader, misses)) {
-      const loaded = await this.#resolve(part, loader, status?.epoch)
-      for (const [i, { name }] of part.entries()) payloads.set(name, loaded[i])
+
+    for (const round of splitIntoConcurrentRounds(loader, misses)) {
+      const loaded = await this.#joinOrStartLoads(round, loader, status?.epoch)
+      for (const [i, { name }] of round.entries()) payloads.set(name, loaded[i])
     }
     return targets.map(({ name }) => ({ value: this.#source.decode(payloads.get(name) as Payload) }))
   }
 
+  /** Returns the valid copies for the verifier, without loading anything or counting hits. */
   async peek(targets: readonly Target<Key>[]): Promise<(PeekedEntry | undefined)[]> {
     const { time } = this.#context
-    const { epoch } = this.#epoch.statusIfTrusted(time.now()) ?? (await this.#epoch.fetchStatus())
+    const { epoch } = this.#epochTracker.statusIfTrusted(time.now()) ?? (await this.#epochTracker.fetchStatus())
     return targets.map((target) => {
-      const copy = this.#cached(target, epoch) === undefined ? undefined : this.#copies.get(target.name)
+      const copy = this.#readValidCopy(target, epoch) === undefined ? undefined : this.#copiesByName.get(target.name)
       return copy && { version: copy, payload: copy.payload, ageMs: time.now() - copy.loadedMs }
     })
   }
 
   /**
-   * Rejects with NotOwnerError if this process does not own every key. If the process owns them all, this method delays
-   * any handover of the keys' partitions until the caller calls `end`. Without this delay, another process could become
-   * the owner during the write, and cache the old row just before the write commits.
+   * Delays any handover of the keys' partitions until the caller calls `end`. Otherwise a new owner could cache the old
+   * row just before the write commits. Rejects with NotOwnerError unless this process owns every key.
    */
   async beginWrite(keys: readonly Key[]): Promise<OwnedWrite> {
-    const { promise: ended, resolve: end } = deferred()
+    const { promise: writeEnded, resolve: end } = deferred()
     const signals = new Set<AbortSignal>()
     try {
-      for (const id of keys.map(idOf)) {
-        const take = () => this.#owners.leaseForWrite(id, ended)
+      for (const id of keys.map(toOwnershipId)) {
+        const pinLease = () => this.#owners.leaseForWrite(id, writeEnded)
         // If this process lacks the lease, `owners.run` rejects with an error that names the owner.
-        signals.add((take() ?? (await this.#owners.run(id, (lease) => take() ?? lease))).signal)
+        signals.add((pinLease() ?? (await this.#owners.run(id, (lease) => pinLease() ?? lease))).signal)
       }
     } catch (error) {
       end()
       throw error
     }
+
     return { signal: signals.size === 1 ? ([...signals][0] as AbortSignal) : AbortSignal.any([...signals]), end }
   }
 
@@ -122,91 +126,117 @@ export class OwnedKeys<Key extends CacheKey, Value> {
    */
   suspendCaching(names: readonly string[]): void {
     const { copies, time, transactions } = this.#context
-    const count = (change: number): void => {
+    const adjustWriteCounts = (delta: number): void => {
       for (const name of names) {
-        const writes = (this.#writes.get(name) ?? 0) + change
-        if (writes === 0) this.#writes.delete(name)
-        else this.#writes.set(name, writes)
+        const writeCount = (this.#runningWriteCounts.get(name) ?? 0) + delta
+        if (writeCount === 0) this.#runningWriteCounts.delete(name)
+        else this.#runningWriteCounts.set(name, writeCount)
         copies.invalidate(name)
       }
     }
-    count(1)
+
+    adjustWriteCounts(1)
     transactions.atEnd((hasFailed) =>
-      hasFailed ? time.setBackgroundTimer(FAILED_WRITE_MS, () => count(-1)) : count(-1),
+      hasFailed
+        ? time.setBackgroundTimer(SUSPEND_AFTER_FAILED_WRITE_MS, () => adjustWriteCounts(-1))
+        : adjustWriteCounts(-1),
     )
   }
 
-  #cached({ key, name }: Target<Key>, epoch: string | undefined): string | undefined {
-    const lease = this.#owners.leaseOf(idOf(key))
-    const copy = this.#copies.get(name)
+  #readValidCopy({ key, name }: Target<Key>, epoch: string | undefined): string | undefined {
+    const lease = this.#owners.leaseOf(toOwnershipId(key))
+    const copy = this.#copiesByName.get(name)
     if (copy === undefined || copy.lease !== lease || copy.epoch !== epoch) return undefined
     if (this.#context.time.now() >= Math.min(copy.expiresAtMs, this.#context.subscriber.trustedUntilMs))
       return undefined
+
     copy.item.wasRead = true
     return copy.payload
   }
 
-  /**
-   * Returns the values of the missed keys, and shares loads with other reads.
-   *
-   * If a key is already being loaded, this read first waits for that load to end. The load usually leaves a valid copy
-   * in memory, and this read returns the copy.
-   *
-   * If there is no valid copy, the row may have changed since the load began. So the key must be loaded again. All
-   * reads that have waited share this second load.
-   */
-  async #resolve(misses: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<Payload[]> {
-    if (this.#context.loadLimit.isInsideLoad) return this.#load(misses, loader, undefined)
-    await Promise.allSettled(misses.map(({ name }) => this.#loads.get(name)))
-    const payloads = new Map(misses.map((miss) => [miss.name, this.#cached(miss, epoch) ?? this.#loads.get(miss.name)]))
-    const distinct = [...new Map(misses.map((miss) => [miss.name, miss])).values()]
-    const left = distinct.filter(({ name }) => payloads.get(name) === undefined)
-    for (const part of splitPerLoaderCall(loader, left)) {
-      const loading = this.#load(part, loader, epoch)
-      for (const [i, { name }] of part.entries()) {
-        const payload = loading.then((all) => all[i] as Payload)
-        payloads.set(name, this.#share(name, payload))
+  /** Returns the values of the missed keys, and shares loads with concurrent reads (single-flight). */
+  async #joinOrStartLoads(
+    misses: readonly Target<Key>[],
+    loader: Loader<Key, Value>,
+    epoch?: string,
+  ): Promise<Payload[]> {
+    if (this.#context.loadLimit.isInsideLoad) return this.#loadAndKeepCopies(misses, loader, undefined)
+
+    // A load that is already running usually leaves a valid copy. If it does not, the row may have changed since that
+    // load began, so all reads that have waited share a second load.
+    await Promise.allSettled(misses.map(({ name }) => this.#runningLoads.get(name)))
+    const payloads = new Map(
+      misses.map((miss) => [miss.name, this.#readValidCopy(miss, epoch) ?? this.#runningLoads.get(miss.name)]),
+    )
+
+    const distinctMisses = [...new Map(misses.map((miss) => [miss.name, miss])).values()]
+    const missesToLoad = distinctMisses.filter(({ name }) => payloads.get(name) === undefined)
+    for (const batch of splitPerLoaderCall(loader, missesToLoad)) {
+      const loading = this.#loadAndKeepCopies(batch, loader, epoch)
+      for (const [i, { name }] of batch.entries()) {
+        const payload = loading.then((batchPayloads) => batchPayloads[i] as Payload)
+        payloads.set(name, this.#registerRunningLoad(name, payload))
       }
     }
+
     return Promise.all(misses.map(({ name }) => payloads.get(name) as Payload | Promise<Payload>))
   }
 
   /**
-   * Lets other reads share the load. The load is registered in `copies` as if it were a copy. An invalidation of the
-   * entry then removes the load from `#loads`, so that later reads do not wait for an outdated value.
+   * Lets other reads share the load. It is added to the index of copies with a size of 0, so that an invalidation of
+   * the entry removes it from `#runningLoads`, and later reads do not wait for a stale value.
    */
-  #share(name: string, payload: Promise<Payload>): Promise<Payload> {
+  #registerRunningLoad(name: string, payload: Promise<Payload>): Promise<Payload> {
     const { copies } = this.#context
-    const item = copies.add([name], copies.generation, 0, () => this.#loads.delete(name))
-    const shared = payload.finally(() => copies.remove(item))
-    this.#loads.set(name, shared)
-    return shared
+    const item = copies.add([name], copies.generation, 0, () => this.#runningLoads.delete(name))
+    const sharedLoad = payload.finally(() => copies.remove(item))
+    this.#runningLoads.set(name, sharedLoad)
+    return sharedLoad
   }
 
-  async #load(targets: readonly Target<Key>[], loader: Loader<Key, Value>, epoch?: string): Promise<Payload[]> {
+  /** Runs the loader, and keeps copies of the keys that this process owns. Without an `epoch`, it keeps none. */
+  async #loadAndKeepCopies(
+    targets: readonly Target<Key>[],
+    loader: Loader<Key, Value>,
+    epoch?: string,
+  ): Promise<Payload[]> {
     const { copies, time } = this.#context
     const source = this.#source
-    const leases = targets.map(({ key }) => this.#owners.leaseOf(idOf(key)))
-    const since = copies.generation
-    const startMs = time.now()
+    const leasesBeforeLoad = targets.map(({ key }) => this.#owners.leaseOf(toOwnershipId(key)))
+    const generationBeforeLoad = copies.generation
+    const startedAtMs = time.now()
+
     const values = await source.loadRunner.run(targets, loader)
     return targets.map(({ key, name }, i) => {
       const { payload, tags, ttlMs } = source.prepareLoaded(key, values[i] as Value)
       if (typeof payload !== 'string') return payload
-      const lease = leases[i]
-      if (lease === undefined || epoch === undefined || ttlMs === 0 || this.#writes.has(name)) return payload
-      copies.remove(this.#copies.get(name)?.item)
-      const item = copies.add([name, ...tags.map(tagName)], since, estimateItemBytes(name, payload), () =>
-        this.#copies.delete(name),
+      const lease = leasesBeforeLoad[i]
+      if (lease === undefined || epoch === undefined || ttlMs === 0 || this.#runningWriteCounts.has(name))
+        return payload
+
+      copies.remove(this.#copiesByName.get(name)?.item)
+      const item = copies.add(
+        [name, ...tags.map(tagName)],
+        generationBeforeLoad,
+        estimateItemBytes(name, payload),
+        () => this.#copiesByName.delete(name),
       )
       if (item === undefined) source.stats.discardedLoads++
-      else this.#copies.set(name, { item, lease, epoch, loadedMs: startMs, expiresAtMs: startMs + ttlMs, payload })
+      else
+        this.#copiesByName.set(name, {
+          item,
+          lease,
+          epoch,
+          loadedMs: startedAtMs,
+          expiresAtMs: startedAtMs + ttlMs,
+          payload,
+        })
       return payload
     })
   }
 }
 
-function idOf(key: CacheKey): string {
+function toOwnershipId(key: CacheKey): string {
   if (typeof key !== 'object') return String(key)
   throw new InvalidArgumentError('key', key, 'must be a string or a number with owners: it is the id for owners.run')
 }
