@@ -1,4 +1,8 @@
-// The client checks the arguments of each call, gets the lease from the key's local queue, and runs the work under it.
+// Implements the lock methods that api.ts documents. A call such as `hold` takes three steps:
+//
+// 1. Check the arguments, and merge the call's options with the client's defaults.
+// 2. Wait in this client's queue for the key (local-queue.ts), which requests the lease from the store.
+// 3. Run the caller's function (the work), and release the lease.
 
 import { checkBoolean, checkDuration, checkFunction, splitOptionsAndWork } from '../core/checks.js'
 import { ClosedError, InvalidArgumentError, type Outcome } from '../core/errors.js'
@@ -30,7 +34,7 @@ import { isKeyHeldResult, type KeyHeldResult } from './waiter.js'
 
 export type { Leases, LockClient, TryHeld, Work } from './api.js'
 
-type Keys = string | readonly string[]
+type KeyOrKeys = string | readonly string[]
 
 /** The maximum number of keys in one call. Each key costs a round trip. */
 const KEYS_MAX = 1_000
@@ -45,30 +49,31 @@ export interface ClientInternals {
   settings(options: AcquireOptions | undefined): LeaseSettings
 }
 
-/** The lock client. `createLeases` adds tasks to it, and `inspect` and `list`, which know their records. */
+/** `createLeases` extends this with tasks, such as schedules, and with `inspect` and `list`, which also show those. */
 export class Client implements Omit<LockClient, 'inspect' | 'list'> {
   readonly #context: ClientContext
   readonly #queues: LocalQueues
   readonly #coalescer: Coalescer
-  readonly #heldErrors: HeldErrorFactory
-  readonly #options: ClientOptions
-  readonly #defaults: LeaseSettings
-  readonly #tryDefaults: LeaseSettings
+  readonly #heldErrorFactory: HeldErrorFactory
+  readonly #clientOptions: ClientOptions
+  readonly #defaultSettings: LeaseSettings
+  readonly #defaultTrySettings: LeaseSettings
   readonly #drainMs: number
-  readonly #closeStore: boolean
-  #closed: Promise<void> | undefined
+  readonly #shouldCloseStore: boolean
+  #closePromise: Promise<void> | undefined
 
   constructor(options: ClientOptions) {
     checkOptions(options, CLIENT_OPTION_NAMES)
     const { store, drainMs = DEFAULT_DRAIN_MS, closeStore = true } = options
     this.#context = new ClientContext(options)
-    this.#options = { ...options }
-    this.#defaults = resolveLeaseSettings(options, undefined, store)
-    this.#tryDefaults = { ...this.#defaults, waitMs: 0 }
+    this.#clientOptions = { ...options }
+    this.#defaultSettings = resolveLeaseSettings(options, undefined, store)
+    this.#defaultTrySettings = { ...this.#defaultSettings, waitMs: 0 }
     this.#drainMs = checkDuration('drainMs', drainMs)
-    this.#closeStore = checkBoolean('closeStore', closeStore)
+    this.#shouldCloseStore = checkBoolean('closeStore', closeStore)
+
     this.#queues = new LocalQueues(this.#context)
-    this.#heldErrors = new HeldErrorFactory(this.#context)
+    this.#heldErrorFactory = new HeldErrorFactory(this.#context)
     this.#coalescer = new Coalescer(this.#context.aborts)
   }
 
@@ -77,84 +82,85 @@ export class Client implements Omit<LockClient, 'inspect' | 'list'> {
       context: this.#context,
       drainMs: this.#drainMs,
       checkKey: (key) => this.#checkKey(key),
-      settings: (options) => this.#settings(options),
+      settings: (options) => this.#resolveSettings(options),
     }
   }
 
   acquire(keys: readonly string[], options?: AcquireOptions): Promise<LeaseSet>
   acquire(key: string, options?: AcquireOptions): Promise<Lease>
-  async acquire(key: Keys, options?: AcquireOptions): Promise<Lease | LeaseSet> {
-    const settings = this.#settings(options)
-    const result = await this.#acquire(key, settings)
-    if (isKeyHeldResult(result)) throw await this.#heldErrors.create(result, settings)
+  async acquire(key: KeyOrKeys, options?: AcquireOptions): Promise<Lease | LeaseSet> {
+    const settings = this.#resolveSettings(options)
+    const result = await this.#acquireKeyOrKeys(key, settings)
+    if (isKeyHeldResult(result)) throw await this.#heldErrorFactory.create(result, settings)
     return result
   }
 
   tryAcquire(keys: readonly string[], options?: TryOptions): Promise<LeaseSet | null>
   tryAcquire(key: string, options?: TryOptions): Promise<Lease | null>
-  async tryAcquire(key: Keys, options?: TryOptions): Promise<Lease | LeaseSet | null> {
-    const result = await this.#acquire(key, this.#trySettings(options))
+  async tryAcquire(key: KeyOrKeys, options?: TryOptions): Promise<Lease | LeaseSet | null> {
+    const result = await this.#acquireKeyOrKeys(key, this.#resolveTrySettings(options))
     return isKeyHeldResult(result) ? null : result
   }
 
   hold<T>(keys: readonly string[], ...rest: WorkArguments<T, LeaseSet>): Promise<T>
   hold<T>(key: string, ...rest: WorkArguments<T, Lease>): Promise<T>
-  async hold<T>(key: Keys, ...rest: WorkArguments<T>): Promise<T> {
-    const [options, work] = split(rest)
-    const settings = this.#settings(options)
-    const result = await this.#acquire(key, settings)
-    if (isKeyHeldResult(result)) throw await this.#heldErrors.create(result, settings)
-    return run(result, work)
+  async hold<T>(key: KeyOrKeys, ...rest: WorkArguments<T>): Promise<T> {
+    const [options, work] = parseWorkArguments(rest)
+    const settings = this.#resolveSettings(options)
+    const result = await this.#acquireKeyOrKeys(key, settings)
+    if (isKeyHeldResult(result)) throw await this.#heldErrorFactory.create(result, settings)
+    return runAndRelease(result, work)
   }
 
   tryHold<T>(keys: readonly string[], ...rest: WorkArguments<T, LeaseSet>): Promise<TryHeld<T>>
   tryHold<T>(key: string, ...rest: WorkArguments<T, Lease>): Promise<TryHeld<T>>
-  async tryHold<T>(key: Keys, ...rest: WorkArguments<T>): Promise<TryHeld<T>> {
-    const [options, work] = split(rest)
-    const result = await this.#acquire(key, this.#trySettings(options))
+  async tryHold<T>(key: KeyOrKeys, ...rest: WorkArguments<T>): Promise<TryHeld<T>> {
+    const [options, work] = parseWorkArguments(rest)
+    const result = await this.#acquireKeyOrKeys(key, this.#resolveTrySettings(options))
     if (isKeyHeldResult(result)) return { held: false, by: result.holder, remainingMs: result.remainingMs }
-    return { held: true, value: await run(result, work) }
+    return { held: true, value: await runAndRelease(result, work) }
   }
 
   async coalesce<T>(key: string, ...rest: WorkArguments<T, Lease>): Promise<T> {
-    const [options, work] = split(rest)
-    const settings = this.#settings(options)
+    const [options, work] = parseWorkArguments(rest)
+    const settings = this.#resolveSettings(options)
     this.#checkKey(key)
     if (settings.limit > 1)
       throw new InvalidArgumentError('limit', options?.limit, 'must be 1 for coalesce, which runs one call at a time')
     if (this.#context.closing) throw new ClosedError()
-    const wait: WaitForLease = (signal, onGrant, reject) => {
+
+    const waitForLease: WaitForLease = (signal, onGrant, reject) => {
       const resolve = (result: LeaseHandle | KeyHeldResult) =>
-        isKeyHeldResult(result) ? void this.#heldErrors.create(result, settings).then(reject) : onGrant(result)
+        isKeyHeldResult(result) ? void this.#heldErrorFactory.create(result, settings).then(reject) : onGrant(result)
       return this.#queues.enqueue(key, { ...settings, signal }, { resolve, reject, isCoalesced: true })
     }
-    return this.#coalescer.join(key, settings.signal, wait, (lease) => run(lease, work))
+    return this.#coalescer.join(key, settings.signal, waitForLease, (lease) => runAndRelease(lease, work))
   }
 
   async adopt(grant: Grant, options?: TryOptions): Promise<Lease> {
-    return adopt(this.#context, grant, this.#settings(options))
+    return adopt(this.#context, grant, this.#resolveSettings(options))
   }
 
   async revoke(key: string, options: RevokeOptions = {}): Promise<readonly Holder[]> {
     this.#checkKey(key)
     if (this.#context.closed) throw new ClosedError()
-    return revoke(this.#context, key, options, this.#defaults)
+    return revoke(this.#context, key, options, this.#defaultSettings)
   }
 
   async close(options: { drainMs?: number | undefined } = {}): Promise<void> {
     checkOptions(options, ['drainMs'])
     const { drainMs = this.#drainMs } = options
-    this.#closed ??= closeClient(
+    this.#closePromise ??= closeClient(
       this.#context,
       this.#queues,
       checkDuration('drainMs', drainMs),
-      this.#closeStore,
+      this.#shouldCloseStore,
       this.finishing(),
     )
-    return this.#closed
+    return this.#closePromise
   }
 
-  /** Defined if `close` has to wait for work that still needs the client. */
+  /** A hook for the subclass: the scheduled runs that `close` should let finish first, if there are any. */
   protected finishing(): FinishingRuns | undefined {
     return undefined
   }
@@ -163,15 +169,23 @@ export class Client implements Omit<LockClient, 'inspect' | 'list'> {
     return this.close()
   }
 
-  #acquire(key: Keys, settings: LeaseSettings): Promise<LeaseHandle | LeaseSetHandle | KeyHeldResult> {
-    if (!Array.isArray(key)) {
-      this.#checkKey(key)
-      return this.#queues.acquire(key, settings)
+  #acquireKeyOrKeys(
+    keyOrKeys: KeyOrKeys,
+    settings: LeaseSettings,
+  ): Promise<LeaseHandle | LeaseSetHandle | KeyHeldResult> {
+    if (!Array.isArray(keyOrKeys)) {
+      this.#checkKey(keyOrKeys)
+      return this.#queues.acquire(keyOrKeys, settings)
     }
-    if (key.length > KEYS_MAX)
-      throw new InvalidArgumentError('keys', key, `must list at most ${KEYS_MAX} keys (it has ${key.length})`)
-    for (const each of key) this.#checkKey(each)
-    return acquireAll(this.#context, this.#queues, key, settings)
+
+    if (keyOrKeys.length > KEYS_MAX)
+      throw new InvalidArgumentError(
+        'keys',
+        keyOrKeys,
+        `must list at most ${KEYS_MAX} keys (it has ${keyOrKeys.length})`,
+      )
+    for (const singleKey of keyOrKeys) this.#checkKey(singleKey)
+    return acquireAll(this.#context, this.#queues, keyOrKeys, settings)
   }
 
   #checkKey(key: unknown): asserts key is string {
@@ -181,28 +195,29 @@ export class Client implements Omit<LockClient, 'inspect' | 'list'> {
     if (prefix !== '') checkKey('key', prefix + key, bytesMax)
   }
 
-  #settings(options: AcquireOptions | undefined): LeaseSettings {
-    if (options === undefined) return this.#defaults
+  #resolveSettings(options: AcquireOptions | undefined): LeaseSettings {
+    if (options === undefined) return this.#defaultSettings
     checkOptions(options, CALL_OPTION_NAMES)
-    return resolveLeaseSettings(options, this.#options, this.#context.store)
+    return resolveLeaseSettings(options, this.#clientOptions, this.#context.store)
   }
 
-  #trySettings(options: TryOptions | undefined): LeaseSettings {
-    if (options === undefined) return this.#tryDefaults
+  #resolveTrySettings(options: TryOptions | undefined): LeaseSettings {
+    if (options === undefined) return this.#defaultTrySettings
     checkOptions(options, CALL_OPTION_NAMES)
-    return resolveLeaseSettings({ ...options, waitMs: 0 }, this.#options, this.#context.store)
+    return resolveLeaseSettings({ ...options, waitMs: 0 }, this.#clientOptions, this.#context.store)
   }
 }
 
-/** Runs the work and releases the lease. A failed release or a lost lease never hides the work's outcome (G10). */
-async function run<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>): Promise<T> {
+/** A failed release never hides the work's outcome. If the lease was lost, the outcome is attached to that error. */
+async function runAndRelease<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>): Promise<T> {
   try {
-    // Grants arrive in batches, and the work of the other callers may have blocked the event loop since.
+    // The store grants leases in batches, so another caller's work may have blocked the event loop past the deadline.
     lease.assertHeld()
-  } catch (lost) {
+  } catch (lostError) {
     await lease.releaseUnused()
-    throw lost
+    throw lostError
   }
+
   let outcome: Outcome
   try {
     outcome = {
@@ -213,10 +228,12 @@ async function run<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>)
     outcome = { is: 'threw', error }
     telemetry.observer?.workFailed('grants' in lease ? lease.grants : [lease.grant], error)
   }
-  const lost = await lease.releaseAndCheck()
-  if (lost !== undefined) {
-    if (outcome.is === 'returned' || outcome.error !== lost) lost.outcome = outcome
-    throw lost
+
+  const lostError = await lease.releaseAndCheck()
+  if (lostError !== undefined) {
+    // The work may have rethrown this very error, which then needs no outcome.
+    if (outcome.is === 'returned' || outcome.error !== lostError) lostError.outcome = outcome
+    throw lostError
   }
   if (outcome.is === 'threw') throw outcome.error
   return outcome.value as T
@@ -228,7 +245,7 @@ async function run<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>)
  */
 type WorkArguments<T, Held = never> = [Work<T, Held>] | [AcquireOptions, Work<T, Held>]
 
-function split<T>(rest: WorkArguments<T>): [AcquireOptions | undefined, Work<T, never>] {
+function parseWorkArguments<T>(rest: WorkArguments<T>): [AcquireOptions | undefined, Work<T, never>] {
   const [options, work] = splitOptionsAndWork(rest)
   checkFunction('work', work)
   return [options, work]

@@ -1,5 +1,5 @@
-// Shuts a client down. The client keeps renewing each lease while it waits for the work under that lease to end.
-// Otherwise another process could take the key while the work is still running (G12).
+// Graceful shutdown of a client. Releasing its leases immediately would let another process take a key while the work
+// under it is still running. So the client asks the work to stop, and keeps renewing the leases for up to `drainMs`.
 
 import { DrainTimeoutError } from '../core/errors.js'
 import { waitAtMost } from '../core/time-limit.js'
@@ -9,19 +9,22 @@ import type { LocalQueues } from './local-queue.js'
 export const DEFAULT_DRAIN_MS = 10_000
 
 /** After `drainMs` is over, the client waits at most this much longer for `store.close()`. */
-const STORE_CLOSE_MS = 2_000
+const STORE_CLOSE_GRACE_MS = 2_000
 
-/** How long `stop` and `close` wait for the record of a term's or a run's end. Without it, the process seems to have died. */
+/**
+ * How long to wait for the write that records the end of a leader's term or of a scheduled run. Without that record,
+ * the process appears to have crashed.
+ */
 export const RECORD_WRITES_WAIT_MS = 1_000
 
 /** With `finishOnShutdown`, a run gets this share of `drainMs`. The rest is for stopping and for recording the end. */
 export const FINISH_FRACTION_OF_DRAIN = 0.9
 
-/** The runs with `finishOnShutdown`. Until they have ended, the client grants leases as usual. */
+/** The scheduled runs that may finish during a shutdown (`finishOnShutdown`). They can still acquire leases. */
 export interface FinishingRuns {
   readonly ended: Promise<unknown>
   /**
-   * When the first of them got its lease. An older lease is none of their inner leases. Any newer one may be, so it
+   * When the first of these runs got its lease. Any newer lease may have been acquired inside one of the runs, so it
    * gets the extra time too, even if it is unrelated.
    */
   readonly sinceMs: number
@@ -31,36 +34,47 @@ export async function closeClient(
   context: ClientContext,
   queues: LocalQueues,
   drainMs: number,
-  closeStore: boolean,
-  finishing: FinishingRuns | undefined,
+  shouldCloseStore: boolean,
+  finishingRuns: FinishingRuns | undefined,
 ): Promise<void> {
   const { held, withdrawals, recordWrites, store, timeline } = context
-  const untilMs = timeline.now() + drainMs
+  const drainEndsAtMs = timeline.now() + drainMs
+
+  // 1. Start no new scheduled work, but let the `finishOnShutdown` runs finish. `lease.close()` only aborts the signal.
   context.stopping = true
-  if (finishing !== undefined) {
-    for (const lease of held.all()) if (lease.receivedMs < finishing.sinceMs) lease.close()
-    await waitUntil(context, timeline.now() + FINISH_FRACTION_OF_DRAIN * drainMs, () => finishing.ended)
+  if (finishingRuns !== undefined) {
+    for (const lease of held.all()) if (lease.receivedMs < finishingRuns.sinceMs) lease.close()
+    await awaitStep(context, timeline.now() + FINISH_FRACTION_OF_DRAIN * drainMs, () => finishingRuns.ended)
   }
+
+  // 2. Reject the waiting callers, ask all work to stop, and wait for it to release its leases.
   context.closing = true
   queues.close()
   for (const lease of held.all()) lease.close()
-  await waitUntil(context, untilMs, () => held.drained())
-  const overdue = held.all().filter((lease) => lease.endError === undefined)
-  for (const lease of overdue) lease.lose('closing')
+  await awaitStep(context, drainEndsAtMs, () => held.drained())
+  const overdueLeases = held.all().filter((lease) => lease.endError === undefined)
+  for (const lease of overdueLeases) lease.lose('closing')
+
+  // 3. Wait for background writes, including withdrawals, which cancel abandoned requests in the store.
   if (recordWrites.size > 0)
-    await waitUntil(context, Math.min(untilMs, timeline.now() + RECORD_WRITES_WAIT_MS), () => Promise.all(recordWrites))
-  await waitUntil(context, untilMs, () => withdrawals.settled())
+    await awaitStep(context, Math.min(drainEndsAtMs, timeline.now() + RECORD_WRITES_WAIT_MS), () =>
+      Promise.all(recordWrites),
+    )
+  await awaitStep(context, drainEndsAtMs, () => withdrawals.settled())
+
+  // 4. Stop retrying, and close the store.
   context.closed = true
-  if (closeStore) await waitUntil(context, untilMs + STORE_CLOSE_MS, () => store.close())
-  const keys = overdue.map((lease) => lease.key)
-  if (keys.length > 0) throw new DrainTimeoutError(keys, drainMs)
+  if (shouldCloseStore) await awaitStep(context, drainEndsAtMs + STORE_CLOSE_GRACE_MS, () => store.close())
+
+  const overdueKeys = overdueLeases.map((lease) => lease.key)
+  if (overdueKeys.length > 0) throw new DrainTimeoutError(overdueKeys, drainMs)
 }
 
-/** Waits for a step, at most until `untilMs`. A step that fails does not stop the shutdown. */
-async function waitUntil(
+/** Ignores a failure of the step, so that the shutdown continues. */
+async function awaitStep(
   { alarms, timeline }: ClientContext,
-  untilMs: number,
+  deadlineMs: number,
   step: () => Promise<unknown>,
 ): Promise<void> {
-  await waitAtMost(alarms, untilMs - timeline.now(), Promise.resolve().then(step)).catch(() => {})
+  await waitAtMost(alarms, deadlineMs - timeline.now(), Promise.resolve().then(step)).catch(() => {})
 }

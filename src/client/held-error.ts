@@ -1,5 +1,6 @@
-// Makes the `LeaseHeldError` of a wait that has ended. The store's refusal names one holder and little else, so the key
-// is inspected for the details.
+// A caller that gives up waiting for a lock gets a `LeaseHeldError`, whose message should explain what was in the way.
+// The store's refusal names one holder and little else, so this file reads (inspects) the key's record for details:
+// how long the key has been held, whether it is a full semaphore, and whether one of Holdfast's own tasks uses it.
 import { LeaseHeldError } from '../core/errors.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import type { ClientContext } from './context.js'
@@ -12,63 +13,73 @@ const INSPECT_TIMEOUT_MS = 250
 
 export class HeldErrorFactory {
   readonly #context: ClientContext
-  /**
-   * The inspections in flight, by key. If several callers stop waiting for a key together, they share one inspection.
-   */
-  readonly #inspections = new Map<string, Promise<LeaseRecord | null>>()
+  /** By key, so that callers that give up together share one inspection. */
+  readonly #inspectionsInFlight = new Map<string, Promise<LeaseRecord | null>>()
 
   constructor(context: ClientContext) {
     this.#context = context
   }
 
-  async create(taken: KeyHeldResult, { limit }: LeaseSettings): Promise<LeaseHeldError> {
-    const isObserved = this.#context.store.capabilities.clock === 'observed'
-    const [details, task] = await Promise.all([this.#detailsOf(taken, limit), this.#taskOf(taken.key)])
-    return new LeaseHeldError(taken.key, { ...taken, ...details, task }, taken.waitedMs, isObserved)
+  async create(refusal: KeyHeldResult, { limit }: LeaseSettings): Promise<LeaseHeldError> {
+    const storeHasNoClock = this.#context.store.capabilities.clock === 'observed'
+    const [details, task] = await Promise.all([
+      this.#fetchHolderDetails(refusal, limit),
+      this.#findOwningTask(refusal.key),
+    ])
+    return new LeaseHeldError(refusal.key, { ...refusal, ...details, task }, refusal.waitedMs, storeHasNoClock)
   }
 
-  async #detailsOf(taken: KeyHeldResult, limit: number): Promise<object> {
-    // A call that has not waited for this client's own lease fails without a request.
-    if (taken.own !== undefined && taken.waitedMs < INSPECT_TIMEOUT_MS) return taken.own
-    const record = await this.#inspect(taken.key)
-    if (taken.own === undefined) return detailsOf(record, taken, limit)
+  async #fetchHolderDetails(refusal: KeyHeldResult, limit: number): Promise<object> {
+    // `own` is set if this client itself holds the key. After little or no waiting, fail without asking the store.
+    if (refusal.own !== undefined && refusal.waitedMs < INSPECT_TIMEOUT_MS) return refusal.own
+
+    const record = await this.#tryInspect(refusal.key)
+    if (refusal.own === undefined) return describeOtherHolder(record, refusal, limit)
+
+    // The store may have ended this client's lease without the client having noticed yet.
     const holders = record?.state === 'held' ? (record.holders ?? [record]) : []
-    return { ...taken.own, hasEnded: record !== null && !holders.some(({ holder }) => holder === taken.holder) }
+    return { ...refusal.own, hasEnded: record !== null && !holders.some(({ holder }) => holder === refusal.holder) }
   }
 
   /**
-   * Names the schedule or the group of partitions that uses this key, if any. For example, `order#42` may be an
-   * ordinary key, or partition 42 of the group `order`. A group stores its number of partitions under the key
-   * `order#plan`, so this method reads that key to decide.
+   * Names the task that uses this key, if any. A schedule uses `NAME#last`, and a group of partitions uses `NAME#plan`,
+   * `NAME#members` and `NAME#0` onwards. But `order#42` may also be an ordinary key, so this method checks the task's
+   * stored state: here, whether `order#plan` lists more than 42 partitions.
    */
-  async #taskOf(key: string): Promise<string | undefined> {
-    const [, name, suffix] = /^(.+)#(last|plan|members|0|[1-9]\d{0,3})$/su.exec(key) ?? []
-    if (name === undefined) return undefined
+  async #findOwningTask(key: string): Promise<string | undefined> {
+    const [, taskName, suffix] = /^(.+)#(last|plan|members|0|[1-9]\d{0,3})$/su.exec(key) ?? []
+    if (taskName === undefined) return undefined
+
     if (suffix === 'last')
-      return readTaskStateNumber(await this.#inspect(key), 'last') === undefined ? undefined : `the schedule "${name}"`
-    const count = readTaskStateNumber(await this.#inspect(`${name}#plan`), 'count')
-    return count === undefined || Number(suffix) >= count ? undefined : `the partitions "${name}"`
+      return readTaskStateNumber(await this.#tryInspect(key), 'last') === undefined
+        ? undefined
+        : `the schedule "${taskName}"`
+
+    const partitionCount = readTaskStateNumber(await this.#tryInspect(`${taskName}#plan`), 'count')
+    return partitionCount === undefined || Number(suffix) >= partitionCount ? undefined : `the partitions "${taskName}"`
   }
 
-  #inspect(key: string): Promise<LeaseRecord | null> {
+  #tryInspect(key: string): Promise<LeaseRecord | null> {
     const { caller, store, prefix } = this.#context
     const inspection =
-      this.#inspections.get(key) ??
+      this.#inspectionsInFlight.get(key) ??
       caller
         .run('an inspection', INSPECT_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
         .catch(() => null)
-        .finally(() => this.#inspections.delete(key))
-    this.#inspections.set(key, inspection)
+        .finally(() => this.#inspectionsInFlight.delete(key))
+    this.#inspectionsInFlight.set(key, inspection)
     return inspection
   }
 }
 
-function detailsOf(
+/** `permits` is set if the key is a full semaphore. Its size is the smallest `limit` of the caller or a holder. */
+function describeOtherHolder(
   record: LeaseRecord | null,
-  taken: KeyHeldResult,
+  refusal: KeyHeldResult,
   limit: number,
 ): { heldMs?: number; permits?: number } {
-  if (record?.state !== 'held' || record.holder !== taken.holder) return {}
+  if (record?.state !== 'held' || record.holder !== refusal.holder) return {}
+
   const holders = record.holders ?? []
   const permits = Math.min(limit, ...holders.map((holder) => holder.limit))
   return { heldMs: record.heldMs, ...(permits > 1 && holders.length >= permits && { permits }) }

@@ -14,6 +14,7 @@ export function withWaitTelemetry(
     onHeld: (holder) => wait.heldBy(holder),
     resolve(result) {
       if (!isKeyHeldResult(result)) wait.granted(result)
+      // A single refused attempt, as in `tryAcquire`, is left out of the wait metrics.
       else if (settings.waitMs === 0) wait.dropped(true)
       else wait.gaveUp('LEASE_HELD')
       callbacks.resolve(result)

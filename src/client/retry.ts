@@ -1,5 +1,6 @@
-// Retry policies decide when a waiting caller asks the store again, and when a failed run of a schedule starts again. A
-// policy is a pure function of the situation: the number of attempts, the time, and the last result.
+// Retry policies decide when a caller that waits for a lock asks the store again (the `retry` option), and when a
+// failed scheduled job runs again (`retryFailed`). A policy is a pure function from the situation to a delay. A
+// wake-up, which is the store's notification that the key may be free, ends the delay early.
 
 import { backoffMs } from '../core/backoff.js'
 import { checkDuration, checkInteger, notAStringHint } from '../core/checks.js'
@@ -29,13 +30,14 @@ export interface Situation {
 /** Returns the delay in ms before the next attempt, or null to stop retrying. */
 export type RetryPolicy = (situation: Situation) => number | null
 
-/** Calls the policy of the option `option`, and checks its result. */
-export function callRetryPolicy(option: string, policy: RetryPolicy, situation: Situation): number | null {
+/** Calls a user's policy, and validates its result. */
+export function callRetryPolicy(optionName: string, policy: RetryPolicy, situation: Situation): number | null {
   const delayMs: unknown = policy(situation)
   if (delayMs === null || (typeof delayMs === 'number' && delayMs >= 0)) return delayMs
-  // An async policy gets the error below. Its own rejection must not end the process.
+
+  // An async policy is invalid too. If its promise rejects, that must not crash the process as an unhandled rejection.
   Promise.resolve(delayMs).catch(() => {})
-  throw new InvalidArgumentError(option, delayMs, 'must return a number of ms (0 or more), or null to stop')
+  throw new InvalidArgumentError(optionName, delayMs, 'must return a number of ms (0 or more), or null to stop')
 }
 
 /** Makes a single attempt. */
@@ -87,6 +89,7 @@ export function exponential(
   if (typeof jitter !== 'number' || !(jitter >= 0 && jitter <= 1))
     throw new InvalidArgumentError('jitter', jitter, `must be a number from 0 to 1${notAStringHint(jitter)}`)
   checkInteger('maxAttempts', maxAttempts, { min: 1, allowsInfinity: true })
+
   return ({ attempt, random }) => (attempt >= maxAttempts ? null : backoffMs(attempt, { minMs, maxMs, jitter }, random))
 }
 
@@ -115,5 +118,6 @@ export const QUEUE_REQUEST: QueueRequest = { pollMs: 1_500 }
 /** Polls are aligned to ticks of this length, so that the store can batch the polls of many keys. */
 const POLL_TICK_MS = 50
 
+/** `QUEUE_POLL_MS`, shortened to end on a tick. For example, at time 1,020 the next poll is at 2,000, in 980 ms. */
 export const nextPollDelayMs = (nowMs: number): number =>
   Math.floor((nowMs + QUEUE_POLL_MS) / POLL_TICK_MS) * POLL_TICK_MS - nowMs

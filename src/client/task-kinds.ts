@@ -1,6 +1,11 @@
-// Records which keys belong to a client's tasks: its elections, schedules and partitions. Monitoring treats these keys
-// differently. A candidate in an election may wait for days and be healthy, whereas a wait of minutes for an ordinary
-// lock is a problem.
+// Tasks (elections, schedules and partitions) are built on leases, but monitoring must tell them from ordinary locks. A
+// candidate in an election may wait for days and be healthy, whereas a wait of minutes for a lock is a problem. So each
+// task registers its name here, and its keys are recognized by their form:
+//
+//   NAME                   an election or a schedule
+//   NAME#7, NAME#members   a partition, and the membership of its group
+//   SET:ID                 an entry of a schedule set, which has one schedule per item, such as a tenant
+//   SET#permits            the semaphore that limits the set's concurrent runs
 import { PERMITS_SUFFIX } from '../core/keys.js'
 import { type LeaseKind, telemetry } from '../core/telemetry.js'
 import { LEADER_CLAIM_SUFFIX, PERMIT_CLAIM_SUFFIX } from '../protocol/claims.js'
@@ -19,59 +24,64 @@ export function readTaskStateNumber(record: LeaseRecord | null | undefined, fiel
 }
 
 export class TaskKinds {
-  readonly #tasks = new Map<string, { readonly kind: LeaseKind; count: number }>()
-  /** The names of the sets of schedules. Their entries are tasks of their own. */
-  readonly #sets: string[] = []
+  /** `count` is a reference count, because several tasks can have the same name. */
+  readonly #tasksByName = new Map<string, { readonly kind: LeaseKind; count: number }>()
+  readonly #scheduleSetNames: string[] = []
+  /** Lets the metrics reader notice a new task. */
   onAdd: (() => void) | undefined
 
-  /** `done` resolves when the task has ended. */
-  add(name: string, kind: LeaseKind, done: Promise<void>): void {
-    const entry = this.#tasks.get(name) ?? { kind, count: 0 }
-    this.#tasks.set(name, entry)
-    entry.count++
-    void done.then(() => --entry.count === 0 && this.#tasks.delete(name))
+  /** Registers a task until `ended` resolves. */
+  add(name: string, kind: LeaseKind, ended: Promise<void>): void {
+    const registration = this.#tasksByName.get(name) ?? { kind, count: 0 }
+    this.#tasksByName.set(name, registration)
+    registration.count++
+
+    void ended.then(() => --registration.count === 0 && this.#tasksByName.delete(name))
     this.onAdd?.()
   }
 
-  /** `done` resolves when the set and its entries have ended. */
-  addSet(name: string, done: Promise<unknown>): void {
+  /** Registers a schedule set, in this client and process-wide, until `ended` resolves. Its entries call `add`. */
+  addSet(name: string, ended: Promise<unknown>): void {
     telemetry.sets ??= []
-    for (const names of [this.#sets, telemetry.sets]) {
-      names.push(name)
-      void done.then(() => names.splice(names.indexOf(name), 1))
+    for (const setNames of [this.#scheduleSetNames, telemetry.sets]) {
+      setNames.push(name)
+      void ended.then(() => setNames.splice(setNames.indexOf(name), 1))
     }
   }
 
-  /** The set that has the schedule `name` as an entry. */
-  setOf(name: string): string | undefined {
-    return this.#sets.find((set) => name.startsWith(`${set}:`))
+  /** The schedule set that this schedule belongs to, if any. */
+  setOf(scheduleName: string): string | undefined {
+    return this.#scheduleSetNames.find((setName) => scheduleName.startsWith(`${setName}:`))
   }
 
-  /** The sets without any entry. */
   emptySets(): string[] {
-    const names = this.#sets.length === 0 ? [] : [...this.#tasks.keys()]
-    return this.#sets.filter((set) => !names.some((name) => name.startsWith(`${set}:`)))
+    const taskNames = this.#scheduleSetNames.length === 0 ? [] : [...this.#tasksByName.keys()]
+    return this.#scheduleSetNames.filter((setName) => !taskNames.some((name) => name.startsWith(`${setName}:`)))
   }
 
   isPermits(key: string): boolean {
-    return this.#sets.length > 0 && this.#sets.some((set) => key === set + PERMITS_SUFFIX)
+    return (
+      this.#scheduleSetNames.length > 0 && this.#scheduleSetNames.some((setName) => key === setName + PERMITS_SUFFIX)
+    )
   }
 
+  /** Returns `lease` for an ordinary lock. */
   kindOf(key: string): LeaseKind {
     if (this.isPermits(key)) return 'schedule'
-    if (this.#tasks.size === 0) return 'lease'
-    const kind = this.#tasks.get(key)?.kind
+    if (this.#tasksByName.size === 0) return 'lease'
+
+    const kind = this.#tasksByName.get(key)?.kind
     if (kind !== undefined) return kind
-    return this.#tasks.get(key.replace(/#(\d+|members)$/, ''))?.kind === 'partition' ? 'partition' : 'lease'
+    return this.#tasksByName.get(key.replace(/#(\d+|members)$/, ''))?.kind === 'partition' ? 'partition' : 'lease'
   }
 
-  /** The text to append to a new claim for this key. */
+  /** The suffix for the id (claim) of a new lease on this key, by which other processes recognize the lease's kind. */
   markOf(key: string): string {
     if (this.isPermits(key)) return PERMIT_CLAIM_SUFFIX
-    return this.#tasks.size > 0 && this.#tasks.get(key)?.kind === 'leader' ? LEADER_CLAIM_SUFFIX : ''
+    return this.#tasksByName.size > 0 && this.#tasksByName.get(key)?.kind === 'leader' ? LEADER_CLAIM_SUFFIX : ''
   }
 
   all(): [name: string, kind: LeaseKind][] {
-    return Array.from(this.#tasks, ([name, { kind }]) => [name, kind])
+    return Array.from(this.#tasksByName, ([name, { kind }]) => [name, kind])
   }
 }

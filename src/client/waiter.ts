@@ -1,4 +1,6 @@
-// One call that waits for a lease: its options, its timeout and abort signal, and the state of its retry policy.
+// A `Waiter` is one call, such as `acquire`, that is waiting for a lease. It may first queue behind other callers of
+// this client (wait-list.ts), and then asks the store (acquire-loop.ts). This object carries its deadline, abort signal
+// and retry count through both stages, until `grant` or `refuse` delivers the result.
 
 import type { Alarm } from '../core/alarms.js'
 import { StoreError } from '../core/errors.js'
@@ -28,7 +30,7 @@ export interface KeyHeldResult {
 
 export const isKeyHeldResult = (result: object): result is KeyHeldResult => 'waitedMs' in result
 
-/** How a waiter gets its result. Exactly one of the functions is called, once. */
+/** How a waiter gets its result. Either `resolve` or `reject` is called, once. */
 export interface WaiterCallbacks {
   resolve(result: LeaseHandle | KeyHeldResult): void
   reject(error: unknown): void
@@ -47,15 +49,16 @@ export class Waiter {
   readonly startedAtMs: number
   /** When `waitMs` ends. */
   readonly deadlineMs: number
-  /** The waiter's place in the local queue, while it is queued. */
+  /** Set while the waiter is in the wait list. */
   queueNode: FifoNode<Waiter> | undefined
+
   readonly #context: ClientContext
   readonly #key: string
-  #attempts = 0
-  #nextAttemptMs = Number.NEGATIVE_INFINITY
-  #isAnnounced = false
+  #attemptCount = 0
+  #nextAttemptAtMs = Number.NEGATIVE_INFINITY
+  #hasEmittedWaiting = false
   #alarm: Alarm | undefined
-  #stopListening: (() => void) | undefined
+  #removeAbortListener: (() => void) | undefined
 
   constructor(context: ClientContext, key: string, settings: LeaseSettings, callbacks: WaiterCallbacks) {
     this.#context = context
@@ -66,48 +69,52 @@ export class Waiter {
     this.deadlineMs = this.startedAtMs + settings.waitMs
   }
 
-  /** Calls `fn` at `atMs`, or at the end of `waitMs` if that is sooner. Replaces the previous timer. */
-  setTimer(atMs: number, fn: () => void): void {
+  /** Calls `callback` at `atMs`, or at the deadline if that is sooner. Replaces the previous timer. */
+  setTimer(atMs: number, callback: () => void): void {
     this.#context.alarms.cancel(this.#alarm)
-    const dueMs = Math.min(atMs, this.deadlineMs)
-    if (dueMs < Number.POSITIVE_INFINITY) this.#alarm = this.#context.alarms.set(dueMs, fn)
+    const dueAtMs = Math.min(atMs, this.deadlineMs)
+    if (dueAtMs < Number.POSITIVE_INFINITY) this.#alarm = this.#context.alarms.set(dueAtMs, callback)
   }
 
-  onAbort(fn: (failure: FailedAttempt) => void): void {
+  onAbort(callback: (failure: FailedAttempt) => void): void {
     const { signal } = this.settings
-    this.#stopListening = signal && this.#context.aborts.on(signal, () => fn({ is: 'failed', error: signal.reason }))
+    this.#removeAbortListener =
+      signal && this.#context.aborts.on(signal, () => callback({ is: 'failed', error: signal.reason }))
   }
 
-  /** Cancels the timer and the abort listener. */
   clearTimerAndListener(): void {
     this.#context.alarms.cancel(this.#alarm)
-    this.#stopListening?.()
+    this.#removeAbortListener?.()
   }
 
-  /** Returns the delay until the next attempt, from the caller's policy or from `byDefault`. Null ends the wait. */
-  planRetryDelayMs(refusal: Refusal, nowMs: number, byDefault: RetryPolicy): number | null {
+  /** Counts a failed attempt, and asks the retry policy for the delay until the next one. Null means to give up. */
+  planRetryDelayMs(refusal: Refusal, nowMs: number, defaultPolicy: RetryPolicy): number | null {
     if (nowMs >= this.deadlineMs) return null
-    // The client may ask the store before the policy's delay is over: after a wake-up, or to keep its place in the
-    // store's queue. Such a request does not count as an attempt, so the rest of the delay is returned.
-    if (this.#nextAttemptMs - nowMs >= 1) return this.#nextAttemptMs - nowMs
-    const held = refusal.is === 'held' ? refusal : undefined
-    const delayMs = callRetryPolicy('retry', this.settings.retry ?? byDefault, {
-      attempt: ++this.#attempts,
+
+    // The client may ask the store before the policy's delay is over: when notified of a release, or to keep its place
+    // in the store's queue. Such a request does not count as an attempt, so the rest of the delay is returned.
+    if (this.#nextAttemptAtMs - nowMs >= 1) return this.#nextAttemptAtMs - nowMs
+
+    const heldRefusal = refusal.is === 'held' ? refusal : undefined
+    const delayMs = callRetryPolicy('retry', this.settings.retry ?? defaultPolicy, {
+      attempt: ++this.#attemptCount,
       elapsedMs: nowMs - this.startedAtMs,
-      holder: held?.holder,
-      remainingMs: held?.remainingMs,
+      holder: heldRefusal?.holder,
+      remainingMs: heldRefusal?.remainingMs,
       error: refusal.is === 'failed' && refusal.error instanceof StoreError ? refusal.error : undefined,
       random: this.#context.random.unit(),
     })
     if (delayMs === null) return null
-    this.#nextAttemptMs = nowMs + delayMs
+
+    this.#nextAttemptAtMs = nowMs + delayMs
     return delayMs
   }
 
   /** Emits the event `waiting` the first time that the store reports the key as taken. */
   emitWaitingOnce(refusal: Refusal): void {
-    if (this.#isAnnounced || refusal.is !== 'held') return
-    this.#isAnnounced = true
+    if (this.#hasEmittedWaiting || refusal.is !== 'held') return
+    this.#hasEmittedWaiting = true
+
     const { holder, remainingMs } = refusal
     this.callbacks.onHeld?.(holder)
     this.#context.events.emit({ type: 'waiting', key: this.#key, holder, remainingMs })
@@ -119,6 +126,7 @@ export class Waiter {
     this.callbacks.resolve(lease)
   }
 
+  /** Ends the wait without a lease. A held key is an ordinary result, whereas a failure rejects. */
   refuse(refusal: Refusal): void {
     if (refusal.is === 'held') {
       const waitedMs = this.#context.timeline.now() - this.startedAtMs

@@ -126,7 +126,7 @@ it('a grant that takes almost half of the ttl is renewed in time', async () => {
   expect(lease?.held).toBe(true)
 })
 
-it('renew() repeats a lost request, and fails after 14 s on a silent store', async () => {
+it('renew() repeats a lost request, and fails after 14 s on an unresponsive store', async () => {
   const { clock, client, net } = setUp()
   const lease = await client().acquire('k', { renew: false })
   net.next('renew', { dropBefore: true })
@@ -152,7 +152,7 @@ it.each([
   [{ waitMs: 0 }, 17_000],
   [{ waitMs: 5_000 }, 5_000],
   [{ waitMs: 0, callTimeoutMs: 2_000 }, 4_000],
-])('an acquire with %j on a silent store fails after %i ms', async (options, afterMs) => {
+])('an acquire with %j on an unresponsive store fails after %i ms', async (options, afterMs) => {
   const { clock, client, net } = setUp({ givesUp: false })
   net.hang()
   const acquiring = track(client().acquire('k', options))
