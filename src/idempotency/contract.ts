@@ -2,8 +2,11 @@
 // idempotency key. One execution of the work is a run. The key's record says whether the work is running, is done, or
 // has an unknown outcome.
 //
-// Each store call is atomic, and the store's clock decides when a run expires. Waiting, renewing and the handling of
-// failures are in `once`.
+// `once` calls `begin`, then `extend` periodically while the work runs, and then `finish` with the outcome (the run's
+// `End`). All three carry the run's random id, its claim, by which the store also recognizes a retry. The store gives
+// each run a `token` that is higher than those of the key's earlier runs.
+//
+// Each store call is atomic, and the store's clock decides when a run expires. `once` handles waiting and failures.
 import type { CallOptions } from '../protocol/contract.js'
 
 /** The stored outcome of a run. The codec produces `text`. */

@@ -10,7 +10,7 @@ import { sha256 } from './sha256.js'
  * Prefixes every fingerprint. Change it whenever the canonical form changes, so that fingerprints of the old form can
  * be recognized.
  */
-const VERSION = 'h1'
+const FORMAT_VERSION = 'h1'
 
 /**
  * Hashes plain data to 67 characters, identically on every platform. It ignores the order of properties, undefined
@@ -26,7 +26,7 @@ const VERSION = 'h1'
  * ```
  */
 export function fingerprintOf(value: unknown): string {
-  return `${VERSION}-${sha256(toPlainJson(value, { rootName: 'value', canonical: true }))}`
+  return `${FORMAT_VERSION}-${sha256(toPlainJson(value, { rootName: 'value', canonical: true }))}`
 }
 
 /**
@@ -41,31 +41,32 @@ export function fingerprintOf(value: unknown): string {
 export function fingerprintOfJson(json: string): string {
   try {
     const value: unknown = JSON.parse(json)
-    if (keepsAllDigits(json)) return fingerprintOf(value)
+    if (areNumbersLossless(json)) return fingerprintOf(value)
   } catch {
-    // The text itself is hashed below.
+    // The JSON is invalid or has no canonical form, so the text itself is hashed, and marked with a `t`.
   }
-  return `${VERSION}t-${sha256(json)}`
+  return `${FORMAT_VERSION}t-${sha256(json)}`
 }
 
 /** A double keeps 15 significant digits exactly. With more digits, two different numbers could parse as equal. */
-const DIGITS_MAX = 15
+const EXACT_DIGITS_MAX = 15
 
 /**
- * Matches an escape, a quote or a number. A pattern that matched a whole string literal would overflow the stack if the
- * literal is long.
+ * Matches an escape, a quote, or a number, whose mantissa it captures (`1.5` in `1.5e3`). A pattern that matched a
+ * whole string literal would overflow the stack if the literal is long.
  */
-const TOKEN = /\\.|"|(\d[\d.]*)(?:[eE][+-]?\d+)?/g
+const ESCAPE_QUOTE_OR_NUMBER = /\\.|"|(\d[\d.]*)(?:[eE][+-]?\d+)?/g
 
-/** `json` must be valid. */
-function keepsAllDigits(json: string): boolean {
+/** False if a number has too many digits, overflows (1e999) or underflows to zero (1e-999). `json` must be valid. */
+function areNumbersLossless(json: string): boolean {
   let isInString = false
-  for (const [token, mantissa] of json.matchAll(TOKEN)) {
+  for (const [token, mantissa] of json.matchAll(ESCAPE_QUOTE_OR_NUMBER)) {
     if (token === '"') isInString = !isInString
     if (isInString || mantissa === undefined) continue
+
     const digits = mantissa.replace('.', '').replace(/^0+/, '')
     const value = Number(token)
-    if (digits !== '' && (digits.length > DIGITS_MAX || !Number.isFinite(value) || value === 0)) return false
+    if (digits !== '' && (digits.length > EXACT_DIGITS_MAX || !Number.isFinite(value) || value === 0)) return false
   }
   return true
 }
@@ -84,8 +85,8 @@ function keepsAllDigits(json: string): boolean {
  */
 export function keyOf(...parts: readonly (string | number | bigint)[]): string {
   for (const [i, part] of parts.entries()) {
-    const isWhole = typeof part === 'bigint' || Number.isSafeInteger(part)
-    if (!isWhole && (typeof part !== 'string' || part === '')) {
+    const isInteger = typeof part === 'bigint' || Number.isSafeInteger(part)
+    if (!isInteger && (typeof part !== 'string' || part === '')) {
       throw new InvalidArgumentError(
         `parts[${i}]`,
         part,
@@ -93,6 +94,7 @@ export function keyOf(...parts: readonly (string | number | bigint)[]): string {
       )
     }
   }
+
   const key = parts.map((part) => String(part).replaceAll('%', '%25').replaceAll(':', '%3A')).join(':')
   checkKey('key', key)
   return key

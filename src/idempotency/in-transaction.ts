@@ -1,6 +1,8 @@
-// Commits the idempotency record and the application's writes in one transaction, so the outcome is never unknown. A
-// concurrent request with the same key waits for the lock on the record's row. If the first transaction commits, the
-// waiting request gets the recorded result. If the first transaction rolls back, the waiting request runs the work.
+// With `once`, a crash between doing the work and recording its result leaves the outcome unknown. `onceInTransaction`
+// closes that gap by committing the idempotency record and the application's writes in one transaction.
+//
+// A concurrent request with the same key waits for the lock on the record's row. It gets the recorded result if the
+// first transaction commits, and runs the work itself if that transaction rolls back.
 
 import { checkFunction, checkMethods, checkWorkIsLast } from '../core/checks.js'
 import { InvalidArgumentError, LeaseLostError } from '../core/errors.js'
@@ -17,10 +19,10 @@ import { encodeResult, replayOutcome } from './stored-outcome.js'
 export type TransactionRun = Omit<RunInfo, 'signal'>
 
 /**
- * The ttl of a run, longer than any transaction. A run records its result before the transaction commits, so other
- * sessions never see the run in progress and never wait for this ttl.
+ * Longer than any transaction. A run (one execution of the work) records its result before the commit, so other
+ * sessions never see it in progress and never wait for this TTL.
  */
-const TTL_MS = 86_400_000
+const RUN_TTL_MS = 86_400_000
 
 /**
  * Runs `work` once for the key inside your transaction, so that its writes and its recorded result commit together. The
@@ -65,12 +67,13 @@ export function onceInTransaction<Transaction, T>(
 ): T | Promise<T> {
   if (typeof records === 'object' && records !== null && 'inSyncTransaction' in records) {
     const isAsynchronous = records.inSyncTransaction.isAsynchronous?.(tx) === true
-    if (!isAsynchronous) return inSync(tx, records, options, work as (run: TransactionRun) => T)
+    if (!isAsynchronous) return runInSyncTransaction(tx, records, options, work as (run: TransactionRun) => T)
   }
-  return inAsync(tx, records as TransactionRecords<Transaction>, options, work)
+  return runInAsyncTransaction(tx, records as TransactionRecords<Transaction>, options, work)
 }
 
-function inSync<Transaction, T>(
+/** The same steps as `runInAsyncTransaction`, for synchronous SQLite drivers. */
+function runInSyncTransaction<Transaction, T>(
   tx: Transaction,
   { inSyncTransaction }: SyncTransactionRecords<Transaction>,
   options: RecordOptions<T>,
@@ -79,10 +82,12 @@ function inSync<Transaction, T>(
   checkWorkIsLast(options, work)
   const settings = resolveRecordSettings(options)
   checkFunction('work', work)
-  const request = requestOf(settings)
-  const begun = inSyncTransaction.begin(tx, request)
-  if (begun.is !== 'run') return replayOrThrow(begun, settings)
-  const value = inOnceSpan(work, infoOf(request.key, begun))
+
+  const request = buildBeginRequest(settings)
+  const response = inSyncTransaction.begin(tx, request)
+  if (response.is !== 'run') return replayOrThrow(response, settings)
+
+  const value = inOnceSpan(work, toTransactionRun(request.key, response))
   if (typeof (value as { then?: unknown } | null)?.then === 'function') {
     throw new InvalidArgumentError(
       'work',
@@ -90,12 +95,13 @@ function inSync<Transaction, T>(
       'must not be async: a synchronous driver would finish the transaction at the first await',
     )
   }
-  const end: StoredEnd = { is: 'returned', text: encodeResult(value, settings) }
-  checkRecorded(inSyncTransaction.finish(tx, request, end, settings.retentionMs), request.key, begun.token)
+
+  const outcome: StoredEnd = { is: 'returned', text: encodeResult(value, settings) }
+  throwIfLost(inSyncTransaction.finish(tx, request, outcome, settings.retentionMs), request.key, response.token)
   return value
 }
 
-async function inAsync<Transaction, T>(
+async function runInAsyncTransaction<Transaction, T>(
   tx: Transaction,
   records: TransactionRecords<Transaction>,
   options: RecordOptions<T>,
@@ -111,44 +117,51 @@ async function inAsync<Transaction, T>(
   checkWorkIsLast(options, work)
   const settings = resolveRecordSettings(options)
   checkFunction('work', work)
-  const request = requestOf(settings)
-  const begun = await records.inTransaction.begin(tx, request)
-  if (begun.is !== 'run') return replayOrThrow(begun, settings)
-  const value = await inOnceSpan(work, infoOf(request.key, begun))
-  const end: StoredEnd = { is: 'returned', text: encodeResult(value, settings) }
-  checkRecorded(await records.inTransaction.finish(tx, request, end, settings.retentionMs), request.key, begun.token)
+
+  const request = buildBeginRequest(settings)
+  const response = await records.inTransaction.begin(tx, request)
+  if (response.is !== 'run') return replayOrThrow(response, settings)
+
+  const value = await inOnceSpan(work, toTransactionRun(request.key, response))
+  const outcome: StoredEnd = { is: 'returned', text: encodeResult(value, settings) }
+  throwIfLost(
+    await records.inTransaction.finish(tx, request, outcome, settings.retentionMs),
+    request.key,
+    response.token,
+  )
   return value
 }
 
-const requestOf = <T>({ key, fingerprint, holder, retentionMs }: RecordSettings<T>): BeginRequest => ({
+const buildBeginRequest = <T>({ key, fingerprint, holder, retentionMs }: RecordSettings<T>): BeginRequest => ({
   key,
   fingerprint,
   claim: systemRandom.claim(),
   holder,
-  ttlMs: TTL_MS,
+  ttlMs: RUN_TTL_MS,
   retentionMs,
   takeOver: false,
 })
 
-const infoOf = (key: string, { token, attempt, afterUnknown }: Begun & { is: 'run' }): TransactionRun => ({
+const toTransactionRun = (key: string, { token, attempt, afterUnknown }: Begun & { is: 'run' }): TransactionRun => ({
   key,
   token,
   attempt,
   afterUnknown,
 })
 
-function replayOrThrow<T>(begun: Exclude<Begun, { is: 'run' }>, settings: RecordSettings<T>): T {
+/** Handles each response to `begin` that does not allow the work to run. */
+function replayOrThrow<T>(response: Exclude<Begun, { is: 'run' }>, settings: RecordSettings<T>): T {
   const { key, codec } = settings
-  if (begun.is === 'done') return replayOutcome(begun.end, { codec, failureCodec })
-  if (begun.is === 'reused') throw new KeyReusedError(key, begun.state)
-  if (begun.is === 'unknown') throw new UnknownOutcomeError(key, begun)
-  throw new InProgressError(key, begun.is === 'running' ? begun : { holder: 'another', remainingMs: 0 }, 0)
+  if (response.is === 'done') return replayOutcome(response.end, { codec, failureCodec })
+  if (response.is === 'reused') throw new KeyReusedError(key, response.state)
+  if (response.is === 'unknown') throw new UnknownOutcomeError(key, response)
+  throw new InProgressError(key, response.is === 'running' ? response : { holder: 'another', remainingMs: 0 }, 0)
 }
 
 /**
- * Throws if the run was lost. An open transaction keeps the record's row locked, so no other run can take over. The
- * answer `lost` therefore means that `tx` was not an open transaction.
+ * `lost` means that another run has taken over the key. An open transaction prevents that by keeping the record's row
+ * locked, so `tx` cannot have been one.
  */
-function checkRecorded(answer: 'recorded' | 'lost', key: string, token: number): void {
-  if (answer === 'lost') throw new LeaseLostError(key, token, 'taken')
+function throwIfLost(response: 'recorded' | 'lost', key: string, token: number): void {
+  if (response === 'lost') throw new LeaseLostError(key, token, 'taken')
 }

@@ -1,4 +1,6 @@
-// The options of `once`, their defaults and their checks, which run before any command is sent.
+// The options of `once`, which runs a function (the work) once per idempotency key and records its outcome. One
+// execution of the work is a run. `resolveOnceSettings` validates the options and fills in the defaults before any
+// store call.
 
 import { resolveHolderName } from '../client/options.js'
 import { checkDuration, checkFunction, checkInteger, checkMethods } from '../core/checks.js'
@@ -102,7 +104,7 @@ export interface OnceOptions<T> extends RecordOptions<T> {
  * The allowed option names. `onceInTransaction` ignores the options that only `once` uses, so that an application can
  * pass the same options object to both functions.
  */
-const ONCE_OPTIONS = [
+const ONCE_OPTION_NAMES = [
   'key',
   'fingerprint',
   'retentionMs',
@@ -125,9 +127,10 @@ export interface OnceSettings<T> extends RecordSettings<T> {
   readonly waitMs: number
   readonly signal: AbortSignal | undefined
   readonly ttlMs: number
+  /** The work's signal aborts this long before an unrenewed run expires in the store. */
   readonly marginMs: number
   readonly callTimeoutMs: number
-  /** How long after `callTimeoutMs` a late answer is still accepted. */
+  /** How long after `callTimeoutMs` a late response is still accepted. */
   readonly lateMs: number
   readonly onUnknown: NonNullable<OnceOptions<T>['onUnknown']>
   readonly onFailure: NonNullable<OnceOptions<T>['onFailure']>
@@ -145,8 +148,8 @@ export interface RecordSettings<T> {
   readonly holder: string
 }
 
-const DAY_MS = 86_400_000
-const RESULT_BYTES_MAX = 2 ** 20
+const DEFAULT_RETENTION_MS = 86_400_000
+const DEFAULT_RESULT_BYTES_MAX = 2 ** 20
 
 /** A shorter ttl leaves no time for a renewal. */
 const TTL_MS_MIN = 100
@@ -154,28 +157,37 @@ const TTL_MS_MIN = 100
 const forgetUnlessInterrupted = (_: unknown, { interrupted }: FailureInfo): FailureDecision =>
   interrupted ? 'unknown' : 'forget'
 
-let label: string | undefined
+let cachedHolderName: string | undefined
 
-function thisProcess(): string {
-  label ??= resolveHolderName(undefined)
-  return label
+function defaultHolderName(): string {
+  cachedHolderName ??= resolveHolderName(undefined)
+  return cachedHolderName
 }
 
 export function resolveRecordSettings<T>(options: RecordOptions<T>): RecordSettings<T> {
-  checkOptions(options, ONCE_OPTIONS)
-  const { key, fingerprint, retentionMs = DAY_MS, codec, resultBytesMax = RESULT_BYTES_MAX, holder } = options
+  checkOptions(options, ONCE_OPTION_NAMES)
+  const {
+    key,
+    fingerprint,
+    retentionMs = DEFAULT_RETENTION_MS,
+    codec,
+    resultBytesMax = DEFAULT_RESULT_BYTES_MAX,
+    holder,
+  } = options
+
   checkKey('key', key)
   checkFingerprint(fingerprint)
   if (codec !== undefined) checkMethods('codec', codec, ['encode', 'decode'], 'must have encode and decode methods')
   checkInteger('resultBytesMax', resultBytesMax, { min: 1 })
   if (holder !== undefined) checkHolder(holder)
+
   return {
     key,
     fingerprint,
-    retentionMs: wholeMs('retentionMs', retentionMs, 1),
+    retentionMs: checkAndRoundUpMs('retentionMs', retentionMs, 1),
     codec: codec ?? (plainCodec as Codec<T>),
     resultBytesMax,
-    holder: holder ?? thisProcess(),
+    holder: holder ?? defaultHolderName(),
   }
 }
 
@@ -185,9 +197,10 @@ export function resolveOnceSettings<T>(options: OnceOptions<T>): OnceSettings<T>
     signal,
     onUnknown = 'stop',
     onFailure = forgetUnlessInterrupted,
-    failureCodec: failures = failureCodec,
+    failureCodec: chosenFailureCodec = failureCodec,
   } = options
-  const ttlMs = wholeMs('ttlMs', options.ttlMs ?? DEFAULT_TTL_MS, TTL_MS_MIN)
+
+  const ttlMs = checkAndRoundUpMs('ttlMs', options.ttlMs ?? DEFAULT_TTL_MS, TTL_MS_MIN)
   const marginMs = defaultMarginMs(ttlMs)
   const callTimeoutMs = checkDuration('callTimeoutMs', options.callTimeoutMs ?? defaultCallTimeoutMs(ttlMs))
   if (callTimeoutMs <= 0 || ttlMs / 2 + callTimeoutMs >= ttlMs - marginMs) {
@@ -197,12 +210,14 @@ export function resolveOnceSettings<T>(options: OnceOptions<T>): OnceSettings<T>
       `must be above 0 and below ${ttlMs / 2 - marginMs}: a run is renewed at half of ttlMs (${ttlMs}), and the response must arrive before its deadline`,
     )
   }
+
   if (signal !== undefined) checkMethods('signal', signal, ['addEventListener'], 'must be an AbortSignal')
   if (onUnknown !== 'stop' && onUnknown !== 'run' && typeof onUnknown !== 'function') {
     throw new InvalidArgumentError('onUnknown', onUnknown, "must be 'stop', 'run' or a function")
   }
   checkFunction('onFailure', onFailure)
-  checkMethods('failureCodec', failures, ['encode', 'decode'], 'must have encode and decode methods')
+  checkMethods('failureCodec', chosenFailureCodec, ['encode', 'decode'], 'must have encode and decode methods')
+
   // The fields are copied one by one, because an object that is built with `...` is slower to read.
   return {
     key,
@@ -219,7 +234,7 @@ export function resolveOnceSettings<T>(options: OnceOptions<T>): OnceSettings<T>
     lateMs: options.callTimeoutMs === undefined ? defaultLateMs(ttlMs, callTimeoutMs) : 0,
     onUnknown,
     onFailure,
-    failureCodec: failures,
+    failureCodec: chosenFailureCodec,
     clock: options.clock ?? systemClock,
     random: options.random ?? systemRandom,
   }
@@ -237,6 +252,7 @@ export function checkRecords(records: unknown): asserts records is Records {
 
 function checkFingerprint(fingerprint: unknown): void {
   if (typeof fingerprint === 'string' && fingerprint !== '' && fingerprint.length <= FINGERPRINT_LENGTH_MAX) {
+    // `checkKey` counts bytes of UTF-8, of which a character has at most four.
     checkKey('fingerprint', fingerprint, 4 * FINGERPRINT_LENGTH_MAX)
     return
   }
@@ -247,8 +263,7 @@ function checkFingerprint(fingerprint: unknown): void {
   )
 }
 
-/** Checks a duration, and rounds a fraction up. */
-function wholeMs(option: string, value: unknown, min: number): number {
+function checkAndRoundUpMs(option: string, value: unknown, min: number): number {
   return checkDuration(option, Math.ceil(checkDuration(option, value)), {
     min,
     max: TEN_YEARS_MS,

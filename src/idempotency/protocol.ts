@@ -1,11 +1,15 @@
-// The rules of idempotency records, as pure functions over (record, request, now). Memory and SQLite run them directly.
-// The other stores implement them in SQL or Lua, and the same test cases run on all.
+// The state machine of an idempotency key, as pure functions over (record, request, now). The memory and SQLite stores
+// run them directly. The other stores implement them in SQL or Lua, and the same test cases run on all.
 //
-// `begin` turns a free key into a running one. `finish` stores the result or the error, and the key is then done until
-// its retention ends. `finish` can also report that the run had no effect (`forgotten`), which frees the key again.
+// A run is one execution of the key's work. Its random id is its claim, and its fingerprint is a hash of its payload.
 //
-// If a run expires before `finish`, its outcome is unknown. While that record is kept, only a `begin` with `takeOver`
-// can start another run.
+//   free     → running   `begin`
+//   running  → done      `finish` with a result or an error, which is replayed until the record expires
+//   running  → free      `finish` with `forgotten` (the run had no effect), or `withdraw`
+//   running  → unknown   the run expires, or `finish` with `unknown`: its effect may or may not have happened
+//   unknown  → running   `begin` with `takeOver`
+//
+// `unknown` is not stored as a state. It is a `running` record whose `runEndsMs` has passed.
 import type { BeginRequest, Begun, End, RecordView, StoredEnd } from './contract.js'
 
 /** The record of one key. Times are ms of the store's clock. */
@@ -23,13 +27,13 @@ export interface RecordState {
   readonly runEndsMs: number
   /** When the record expires. */
   readonly keepMs: number
+  /** The outcome to replay; null unless the state is `done`. */
   readonly end: StoredEnd | null
 }
 
 /**
- * A claim is withdrawn or its run is forgotten, and the key becomes free. A delayed `begin` with that claim may still
- * arrive and must be refused. So the record is kept until the run would have expired, and then for this many ms more.
- * If there is no unexpired run, these ms start at once.
+ * After a key is freed, a delayed `begin` with the ended claim may still arrive and must be refused. So the record is
+ * kept for this long, counted from when the run would have expired, or from now if that is later.
  */
 export const ENDED_RETENTION_MS = 60_000
 
@@ -41,15 +45,15 @@ export interface RecordTransition<Answer> {
 
 /** Starts a run, or says why the claim must not run. `nextToken` returns a token above its argument. */
 export function begin(
-  before: RecordState | undefined,
+  current: RecordState | undefined,
   request: BeginRequest,
   nowMs: number,
   nextToken: (previous: number) => number,
 ): RecordTransition<Begun> {
-  const { key: _, takeOver, ttlMs, retentionMs, ...asked } = request
-  const run = (attempt: number, token: number, afterUnknown: boolean): RecordTransition<Begun> => ({
+  const { key: _, takeOver, ttlMs, retentionMs, ...requester } = request
+  const startRun = (attempt: number, token: number, afterUnknown: boolean): RecordTransition<Begun> => ({
     record: {
-      ...asked,
+      ...requester,
       state: 'running',
       token,
       attempt,
@@ -60,97 +64,109 @@ export function begin(
     },
     answer: { is: 'run', token, attempt, afterUnknown },
   })
-  const unchanged = (answer: Begun): RecordTransition<Begun> => ({ record: before, answer })
+  const unchanged = (answer: Begun): RecordTransition<Begun> => ({ record: current, answer })
 
-  if (before === undefined || nowMs >= before.keepMs) return run(1, nextToken(before?.token ?? 0), false)
-  const { state, token, attempt, holder } = before
+  if (current === undefined || nowMs >= current.keepMs) return startRun(1, nextToken(current?.token ?? 0), false)
+
+  const { state, token, attempt, holder } = current
   if (state === 'free') {
-    return before.claim === asked.claim ? unchanged({ is: 'ended' }) : run(attempt + 1, nextToken(token), false)
+    return current.claim === requester.claim
+      ? unchanged({ is: 'ended' })
+      : startRun(attempt + 1, nextToken(token), false)
   }
-  const hasExpired = state === 'running' && nowMs >= before.runEndsMs
-  if (before.fingerprint !== asked.fingerprint)
-    return unchanged({ is: 'reused', state: hasExpired ? 'unknown' : state })
-  if (before.end !== null) return unchanged({ is: 'done', end: before.end, token, attempt })
-  if (hasExpired) {
+
+  const hasRunExpired = state === 'running' && nowMs >= current.runEndsMs
+  if (current.fingerprint !== requester.fingerprint)
+    return unchanged({ is: 'reused', state: hasRunExpired ? 'unknown' : state })
+  if (current.end !== null) return unchanged({ is: 'done', end: current.end, token, attempt })
+  if (hasRunExpired) {
     return takeOver
-      ? run(attempt + 1, nextToken(token), true)
-      : unchanged({ is: 'unknown', holder, token, attempt, forMs: nowMs - before.runEndsMs })
+      ? startRun(attempt + 1, nextToken(token), true)
+      : unchanged({ is: 'unknown', holder, token, attempt, forMs: nowMs - current.runEndsMs })
   }
-  if (before.claim !== asked.claim)
-    return unchanged({ is: 'running', holder, token, remainingMs: before.runEndsMs - nowMs })
-  const runEndsMs = Math.max(before.runEndsMs, nowMs + ttlMs)
+  if (current.claim !== requester.claim)
+    return unchanged({ is: 'running', holder, token, remainingMs: current.runEndsMs - nowMs })
+
+  // The running claim has retried its `begin`, and gets the same answer again.
+  const runEndsMs = Math.max(current.runEndsMs, nowMs + ttlMs)
   return {
-    record: { ...before, runEndsMs, keepMs: runEndsMs + retentionMs },
-    answer: { is: 'run', token, attempt, afterUnknown: before.afterUnknown },
+    record: { ...current, runEndsMs, keepMs: runEndsMs + retentionMs },
+    answer: { is: 'run', token, attempt, afterUnknown: current.afterUnknown },
   }
 }
 
 export function extend(
-  before: RecordState | undefined,
+  current: RecordState | undefined,
   claim: string,
   ttlMs: number,
   retentionMs: number,
   nowMs: number,
 ): RecordTransition<'extended' | 'lost'> {
-  if (before?.state !== 'running' || before.claim !== claim || nowMs >= before.runEndsMs) {
-    return { record: before, answer: 'lost' }
+  if (current?.state !== 'running' || current.claim !== claim || nowMs >= current.runEndsMs) {
+    return { record: current, answer: 'lost' }
   }
-  const runEndsMs = Math.max(before.runEndsMs, nowMs + ttlMs)
-  return { record: { ...before, runEndsMs, keepMs: runEndsMs + retentionMs }, answer: 'extended' }
+
+  const runEndsMs = Math.max(current.runEndsMs, nowMs + ttlMs)
+  return { record: { ...current, runEndsMs, keepMs: runEndsMs + retentionMs }, answer: 'extended' }
 }
 
 /** Records an outcome. Repeating the request is harmless, and a recorded outcome never changes. */
 export function finish(
-  before: RecordState | undefined,
+  current: RecordState | undefined,
   claim: string,
   end: End,
   retentionMs: number,
   nowMs: number,
 ): RecordTransition<'recorded' | 'lost'> {
-  if (before === undefined || before.claim !== claim || nowMs >= before.keepMs)
-    return { record: before, answer: 'lost' }
-  if (before.state !== 'running') {
-    const same = before.state === 'free' ? end.is === 'forgotten' : end.is === before.end?.is
-    return { record: before, answer: same ? 'recorded' : 'lost' }
+  if (current === undefined || current.claim !== claim || nowMs >= current.keepMs)
+    return { record: current, answer: 'lost' }
+
+  if (current.state !== 'running') {
+    const isSameOutcome = current.state === 'free' ? end.is === 'forgotten' : end.is === current.end?.is
+    return { record: current, answer: isSameOutcome ? 'recorded' : 'lost' }
   }
-  return { record: ended(before, end, retentionMs, nowMs), answer: 'recorded' }
+
+  return { record: applyOutcome(current, end, retentionMs, nowMs), answer: 'recorded' }
 }
 
-function ended(before: RecordState, end: End, retentionMs: number, nowMs: number): RecordState {
-  if (end.is === 'unknown') return unknown(before, retentionMs, nowMs)
+function applyOutcome(current: RecordState, end: End, retentionMs: number, nowMs: number): RecordState {
+  if (end.is === 'unknown') return markUnknown(current, retentionMs, nowMs)
   // `forgotten` means that this run had no effect. If this run took over from a run with an unknown outcome, that
   // earlier run may have had its effect. The key then goes back to unknown instead of becoming free.
-  if (end.is === 'forgotten') return before.afterUnknown ? unknown(before, retentionMs, nowMs) : free(before, nowMs)
-  return { ...before, state: 'done', runEndsMs: 0, keepMs: nowMs + retentionMs, end }
+  if (end.is === 'forgotten')
+    return current.afterUnknown ? markUnknown(current, retentionMs, nowMs) : markFree(current, nowMs)
+  return { ...current, state: 'done', runEndsMs: 0, keepMs: nowMs + retentionMs, end }
 }
 
-const unknown = (before: RecordState, retentionMs: number, nowMs: number): RecordState => ({
-  ...before,
-  runEndsMs: Math.min(before.runEndsMs, nowMs),
+const markUnknown = (current: RecordState, retentionMs: number, nowMs: number): RecordState => ({
+  ...current,
+  runEndsMs: Math.min(current.runEndsMs, nowMs),
   keepMs: nowMs + retentionMs,
 })
 
-/** Frees the key. The token, the attempts and the ended claim are remembered for a while. */
-const free = (before: RecordState, nowMs: number): RecordState => ({
-  ...before,
+const markFree = (current: RecordState, nowMs: number): RecordState => ({
+  ...current,
   state: 'free',
   fingerprint: '',
   holder: '',
   afterUnknown: false,
   runEndsMs: 0,
-  keepMs: Math.max(before.runEndsMs, nowMs) + ENDED_RETENTION_MS,
+  keepMs: Math.max(current.runEndsMs, nowMs) + ENDED_RETENTION_MS,
 })
 
-export function withdraw(before: RecordState | undefined, claim: string, nowMs: number): RecordState | undefined {
-  if (before === undefined || nowMs >= before.keepMs) {
-    const token = before?.token ?? 0
-    return free({ ...NOTHING, claim, token }, nowMs)
+/** Cancels a claim whose work never started. Its `begin` may still be in flight. */
+export function withdraw(current: RecordState | undefined, claim: string, nowMs: number): RecordState | undefined {
+  if (current === undefined || nowMs >= current.keepMs) {
+    // Leave a tombstone, so that the `begin` is refused if it arrives later.
+    const token = current?.token ?? 0
+    return markFree({ ...EMPTY_RECORD, claim, token }, nowMs)
   }
-  if (before.state !== 'running' || before.claim !== claim) return before
-  return before.afterUnknown ? { ...before, runEndsMs: Math.min(before.runEndsMs, nowMs) } : free(before, nowMs)
+
+  if (current.state !== 'running' || current.claim !== claim) return current
+  return current.afterUnknown ? { ...current, runEndsMs: Math.min(current.runEndsMs, nowMs) } : markFree(current, nowMs)
 }
 
-const NOTHING: RecordState = {
+const EMPTY_RECORD: RecordState = {
   state: 'free',
   fingerprint: '',
   claim: '',
@@ -166,16 +182,17 @@ const NOTHING: RecordState = {
 /** The record as `inspect` returns it. Null if it has expired or never had a run. */
 export function toRecordView(key: string, record: RecordState | undefined, nowMs: number): RecordView | null {
   if (record === undefined || nowMs >= record.keepMs || record.attempt === 0) return null
+
   const { state, fingerprint, holder, token, attempt, runEndsMs, keepMs, end } = record
-  const hasExpired = state === 'running' && nowMs >= runEndsMs
+  const hasRunExpired = state === 'running' && nowMs >= runEndsMs
   return {
     key,
-    state: hasExpired ? 'unknown' : state,
+    state: hasRunExpired ? 'unknown' : state,
     fingerprint,
     holder,
     token,
     attempt,
-    remainingMs: (state === 'running' && !hasExpired ? runEndsMs : keepMs) - nowMs,
+    remainingMs: (state === 'running' && !hasRunExpired ? runEndsMs : keepMs) - nowMs,
     end,
   }
 }

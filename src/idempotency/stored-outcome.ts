@@ -1,5 +1,5 @@
-// Encodes and decodes stored outcomes. If a result cannot be stored, the call that produced the result gets the error,
-// rather than a later call that tries to replay it.
+// `once` stores the result or error of its work as text, and replays it when a request is repeated. The text is checked
+// before it is stored, so that a bad result fails the call that produced it, rather than a later replay.
 
 import { messageOf } from '../core/causes.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../core/errors.js'
@@ -7,7 +7,7 @@ import { exceedsBytes } from '../core/keys.js'
 import type { Codec } from './codec.js'
 import type { StoredEnd } from './contract.js'
 
-/** Encodes a result. Throws if the codec refuses it or it is too large. */
+/** Throws if the codec rejects the result, or the text cannot be stored. */
 export function encodeResult<T>(
   value: T,
   { codec, resultBytesMax }: { codec: Codec<T>; resultBytesMax: number },
@@ -26,11 +26,11 @@ export function encodeResult<T>(
 }
 
 /** Returns the stored result of an earlier run, or throws its stored error. */
-export function replayOutcome<T>(end: StoredEnd, codecs: { codec: Codec<T>; failureCodec: Codec<unknown> }): T {
-  let failure: unknown
+export function replayOutcome<T>(outcome: StoredEnd, codecs: { codec: Codec<T>; failureCodec: Codec<unknown> }): T {
+  let recordedError: unknown
   try {
-    if (end.is === 'returned') return codecs.codec.decode(end.text)
-    failure = codecs.failureCodec.decode(end.text)
+    if (outcome.is === 'returned') return codecs.codec.decode(outcome.text)
+    recordedError = codecs.failureCodec.decode(outcome.text)
   } catch (cause) {
     if (cause instanceof HoldfastError) throw cause
     throw new StoreError(
@@ -41,5 +41,7 @@ export function replayOutcome<T>(end: StoredEnd, codecs: { codec: Codec<T>; fail
       },
     )
   }
-  throw failure
+
+  // Thrown outside the `try`, so that it is not mistaken for an error of the codec.
+  throw recordedError
 }
