@@ -1,6 +1,10 @@
-// Batches the concurrent operations of a process. While a statement runs, further operations of the same kind are
-// collected for the next statement. They then share one round trip and one commit. When no statement is running, an
-// operation is sent in the same turn of the event loop.
+// Sending each operation as its own statement costs a round trip and a commit each time. `Batcher` lets concurrent
+// operations of one kind, such as acquires, share a statement:
+//
+// 1. `run` queues the operation.
+// 2. Each running statement occupies a slot, of which there is one by default. If a slot is free, the queue is flushed
+//    in a microtask. Otherwise operations collect until a statement finishes.
+// 3. A slow statement gives up its slot early, so that it does not hold up the queue.
 import { type Clock, systemClock } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import type { CallOptions } from '../../protocol/contract.js'
@@ -8,11 +12,11 @@ import { explicitSignalOf, extraConnectMs, statementTimeoutMs } from './call-opt
 
 const BATCH_MAX = 500
 
-/** A statement that has run for this long counts as slow. The next statement may then start without waiting for it. */
-const SLOW_MS = 50
+/** A statement that has run for this long gives up its slot. */
+const SLOW_AFTER_MS = 50
 const SLOW_STATEMENTS_MAX = 4
-/** `END_OF_TURN.then(…)` queues a microtask. In Node, it takes less than half the time of `queueMicrotask`. */
-const END_OF_TURN = Promise.resolve()
+/** `RESOLVED.then(…)` queues a microtask. In Node, it takes less than half the time of `queueMicrotask`. */
+const RESOLVED = Promise.resolve()
 
 export interface BatcherOptions<Op, Answer> {
   /**
@@ -34,9 +38,9 @@ export interface BatcherOptions<Op, Answer> {
    * alone.
    */
   isPerKeyError(error: StoreError): boolean
-  /** How many statements may run at the same time. Default 1. */
+  /** The number of slots: how many statements may run at the same time. Default 1. */
   readonly statements?: number
-  /** How many slow statements (see `SLOW_MS`) may run in addition to `statements`. Default 4. */
+  /** How many slow statements may run in addition to `statements`. Default 4. */
   readonly slowStatements?: number
   /** How many operations share a statement at most. Default 500. */
   readonly batchMax?: number
@@ -44,97 +48,102 @@ export interface BatcherOptions<Op, Answer> {
   readonly clock?: Clock
 }
 
-interface Pending<Op, Answer> {
+interface PendingOperation<Op, Answer> {
   readonly op: Op
-  readonly giveUpMonoMs: number
+  readonly deadlineMonoMs: number
   readonly call: CallOptions | undefined
-  read(answer: Answer): unknown
+  parse(answer: Answer): unknown
   resolve(value: unknown): void
   reject(error: unknown): void
 }
 
-interface Running {
+interface RunningStatement {
   readonly sentMonoMs: number
-  /** Whether the statement counts towards the limit `statements`. A slow statement stops counting. */
-  takesPlace: boolean
+  holdsSlot: boolean
 }
 
 export class Batcher<Op, Answer> {
   readonly #options: BatcherOptions<Op, Answer>
   readonly #clock: Clock
-  #pending: Pending<Op, Answer>[] = []
-  readonly #running = new Set<Running>()
-  #freePlaces: number
+  #pending: PendingOperation<Op, Answer>[] = []
+  readonly #runningStatements = new Set<RunningStatement>()
+  #freeSlots: number
   #isFlushScheduled = false
-  #isWatchingSlow = false
+  #isSlowCheckScheduled = false
 
   constructor(options: BatcherOptions<Op, Answer>) {
     this.#options = options
     this.#clock = options.clock ?? systemClock
-    this.#freePlaces = options.statements ?? 1
+    this.#freeSlots = options.statements ?? 1
   }
 
   /**
-   * Resolves to the operation's answer, converted by `read` if given. Passing `read` needs one promise fewer than
+   * Resolves to the operation's answer, converted by `parse` if given. Passing `parse` needs one promise fewer than
    * calling `then` on the result. If the statement fails, rejects with the statement's error. If the call times out or
    * is aborted before it is sent, rejects with a StoreError of outcome `none`.
    */
   run(op: Op, call?: CallOptions): Promise<Answer>
-  run<Value>(op: Op, call: CallOptions | undefined, read: (answer: Answer) => Value | Promise<Value>): Promise<Value>
-  run(op: Op, call?: CallOptions, read: (answer: Answer) => unknown = unchanged): Promise<unknown> {
+  run<Value>(op: Op, call: CallOptions | undefined, parse: (answer: Answer) => Value | Promise<Value>): Promise<Value>
+  run(op: Op, call?: CallOptions, parse: (answer: Answer) => unknown = identity): Promise<unknown> {
     return new Promise((resolve, reject) => {
       const timeoutMs = statementTimeoutMs(call)
-      const giveUpMonoMs = timeoutMs === undefined ? Infinity : this.#clock.monoMs() + timeoutMs
-      this.#pending.push({ op, giveUpMonoMs, call, read, resolve, reject })
+      const deadlineMonoMs = timeoutMs === undefined ? Infinity : this.#clock.monoMs() + timeoutMs
+      this.#pending.push({ op, deadlineMonoMs, call, parse, resolve, reject })
       this.#scheduleFlush()
     })
   }
 
   #scheduleFlush(): void {
     if (this.#isFlushScheduled) return
-    if (this.#freePlaces <= 0) this.#watchSlow()
+    if (this.#freeSlots <= 0) this.#scheduleSlowCheck()
     else {
       this.#isFlushScheduled = true
-      void END_OF_TURN.then(this.#flush)
+      void RESOLVED.then(this.#flush)
     }
   }
 
   readonly #flush = (): void => {
     this.#isFlushScheduled = false
-    while (this.#pending.length > 0 && this.#freePlaces > 0) {
+    while (this.#pending.length > 0 && this.#freeSlots > 0) {
       const batch = this.#takeBatch()
-      if (batch.length > 0) this.#start(batch)
+      if (batch.length > 0) this.#sendInSlot(batch)
     }
-    if (this.#pending.length > 0) this.#watchSlow()
+    if (this.#pending.length > 0) this.#scheduleSlowCheck()
   }
 
   /** Removes the oldest pending operations, at most one for each key. */
-  #takeBatch(): Pending<Op, Answer>[] {
+  #takeBatch(): PendingOperation<Op, Answer>[] {
     const pending = this.#pending
     const nowMonoMs = this.#clock.monoMs()
     const [first] = pending
     if (pending.length === 1 && first !== undefined) {
       this.#pending = []
-      return this.#rejectIfGivenUp(first, nowMonoMs) ? [] : pending
+      return this.#rejectIfTimedOutOrAborted(first, nowMonoMs) ? [] : pending
     }
-    const batch: Pending<Op, Answer>[] = []
-    const left: Pending<Op, Answer>[] = []
-    const keys = new Set<string>()
+
+    const batch: PendingOperation<Op, Answer>[] = []
+    const postponed: PendingOperation<Op, Answer>[] = []
+    const seenKeys = new Set<string>()
     const { keyOf, groupOf, batchMax = BATCH_MAX } = this.#options
-    for (const one of pending) {
-      if (this.#rejectIfGivenUp(one, nowMonoMs)) continue
-      const key = keyOf(one.op)
-      const isOtherGroup = groupOf?.(one.op) !== groupOf?.((batch[0] ?? one).op)
-      if (batch.length === batchMax || keys.has(key) || isOtherGroup) left.push(one)
-      else batch.push(one)
-      keys.add(key)
+    for (const entry of pending) {
+      if (this.#rejectIfTimedOutOrAborted(entry, nowMonoMs)) continue
+      const key = keyOf(entry.op)
+      const isOtherGroup = groupOf?.(entry.op) !== groupOf?.((batch[0] ?? entry).op)
+      if (batch.length === batchMax || seenKeys.has(key) || isOtherGroup) postponed.push(entry)
+      else batch.push(entry)
+      // A postponed operation marks its key too, so that later operations on that key cannot overtake it.
+      seenKeys.add(key)
     }
-    this.#pending = left
+
+    this.#pending = postponed
     return batch
   }
 
-  #rejectIfGivenUp({ giveUpMonoMs, call, reject }: Pending<Op, Answer>, nowMonoMs: number): boolean {
-    if (giveUpMonoMs > nowMonoMs && explicitSignalOf(call)?.aborted !== true) return false
+  #rejectIfTimedOutOrAborted(
+    { deadlineMonoMs, call, reject }: PendingOperation<Op, Answer>,
+    nowMonoMs: number,
+  ): boolean {
+    if (deadlineMonoMs > nowMonoMs && explicitSignalOf(call)?.aborted !== true) return false
     reject(
       new StoreError(
         'not sent: the call timed out or was aborted while queued behind other calls; check whether the store is slow',
@@ -144,66 +153,72 @@ export class Batcher<Op, Answer> {
     return true
   }
 
-  #start(batch: readonly Pending<Op, Answer>[]): void {
-    const running: Running = { sentMonoMs: this.#clock.monoMs(), takesPlace: true }
-    this.#running.add(running)
-    this.#freePlaces--
-    this.#send(batch, running.sentMonoMs, () => {
-      this.#running.delete(running)
-      if (running.takesPlace) this.#freePlaces++
+  #sendInSlot(batch: readonly PendingOperation<Op, Answer>[]): void {
+    const statement: RunningStatement = { sentMonoMs: this.#clock.monoMs(), holdsSlot: true }
+    this.#runningStatements.add(statement)
+    this.#freeSlots--
+
+    this.#sendAndSettle(batch, statement.sentMonoMs, () => {
+      this.#runningStatements.delete(statement)
+      if (statement.holdsSlot) this.#freeSlots++
       if (this.#pending.length > 0) this.#scheduleFlush()
     })
   }
 
   /**
-   * Calls `done` when all operations of the batch are settled. Uses callbacks, because an async function would allocate
-   * more for each statement.
+   * Calls `onSettled` when all operations of the batch are settled. Uses callbacks, because an async function would
+   * allocate more for each statement.
    */
-  #send(batch: readonly Pending<Op, Answer>[], nowMonoMs: number, done: () => void): void {
-    const failed = (error: unknown) => {
+  #sendAndSettle(batch: readonly PendingOperation<Op, Answer>[], nowMonoMs: number, onSettled: () => void): void {
+    const onFailure = (error: unknown) => {
       const mayBePerKey = error instanceof StoreError && error.outcome === 'none' && this.#options.isPerKeyError(error)
       if (batch.length > 1 && mayBePerKey) {
+        // Bisect the batch to isolate the bad operation.
         const half = Math.ceil(batch.length / 2)
-        this.#send(batch.slice(0, half), this.#clock.monoMs(), () =>
-          this.#send(batch.slice(half), this.#clock.monoMs(), done),
+        this.#sendAndSettle(batch.slice(0, half), this.#clock.monoMs(), () =>
+          this.#sendAndSettle(batch.slice(half), this.#clock.monoMs(), onSettled),
         )
         return
       }
       for (const { reject } of batch) reject(error)
-      done()
+      onSettled()
     }
-    let latestMonoMs = 0
+
+    let latestDeadlineMonoMs = 0
     let spareMs = 0
-    for (const { giveUpMonoMs, call } of batch) {
-      latestMonoMs = Math.max(latestMonoMs, giveUpMonoMs)
+    for (const { deadlineMonoMs, call } of batch) {
+      latestDeadlineMonoMs = Math.max(latestDeadlineMonoMs, deadlineMonoMs)
       spareMs = Math.max(spareMs, extraConnectMs(call))
     }
     const ops = batch.map(({ op }) => op)
-    const timeoutMs = latestMonoMs === Infinity ? undefined : latestMonoMs - nowMonoMs
+    const timeoutMs = latestDeadlineMonoMs === Infinity ? undefined : latestDeadlineMonoMs - nowMonoMs
+
     try {
       this.#options.send(ops, timeoutMs, spareMs).then((answers) => {
-        for (let i = 0; i < batch.length; i++) settle(batch[i] as Pending<Op, Answer>, answers[i] as Answer)
-        done()
-      }, failed)
+        for (let i = 0; i < batch.length; i++) settle(batch[i] as PendingOperation<Op, Answer>, answers[i] as Answer)
+        onSettled()
+      }, onFailure)
     } catch (error) {
-      failed(error)
+      onFailure(error)
     }
   }
 
-  /** Starts another statement for the pending operations if the running statement becomes slow. */
-  #watchSlow(): void {
-    if (this.#isWatchingSlow) return
-    this.#isWatchingSlow = true
-    const timer = this.#clock.setTimer(SLOW_MS, () => {
-      this.#isWatchingSlow = false
+  /** While operations are queued, takes the slots away from statements that have become slow. */
+  #scheduleSlowCheck(): void {
+    if (this.#isSlowCheckScheduled) return
+    this.#isSlowCheckScheduled = true
+
+    const timer = this.#clock.setTimer(SLOW_AFTER_MS, () => {
+      this.#isSlowCheckScheduled = false
       if (this.#pending.length === 0) return
+
       const nowMonoMs = this.#clock.monoMs()
       const slowMax = this.#options.slowStatements ?? SLOW_STATEMENTS_MAX
-      for (const running of this.#running) {
-        const isSlow = running.takesPlace && nowMonoMs - running.sentMonoMs >= SLOW_MS
-        if (!isSlow || [...this.#running].filter(({ takesPlace }) => !takesPlace).length >= slowMax) continue
-        running.takesPlace = false
-        this.#freePlaces++
+      for (const statement of this.#runningStatements) {
+        const isSlow = statement.holdsSlot && nowMonoMs - statement.sentMonoMs >= SLOW_AFTER_MS
+        if (!isSlow || [...this.#runningStatements].filter(({ holdsSlot }) => !holdsSlot).length >= slowMax) continue
+        statement.holdsSlot = false
+        this.#freeSlots++
       }
       this.#scheduleFlush()
     })
@@ -212,17 +227,17 @@ export class Batcher<Op, Answer> {
 }
 
 /**
- * A `keyOf` for renewals and releases. A key can have several holders. If `keyOf` returned the key alone, each holder's
- * operation would need a separate statement. So this function adds the claim.
+ * A `keyOf` for renewals and releases. It includes the claim, which identifies one lease, so that the holders of a key
+ * with several holders can share a statement.
  */
 export const keyAndClaim = ({ key, claim }: { readonly key: string; readonly claim: string }): string => claim + key
 
-const unchanged = (answer: unknown) => answer
+const identity = (answer: unknown) => answer
 
-/** If `read` throws, only this operation is rejected, and the rest of the batch is unaffected. */
-function settle<Answer>({ read, resolve, reject }: Pending<unknown, Answer>, answer: Answer): void {
+/** If `parse` throws, only this operation is rejected, and the rest of the batch is unaffected. */
+function settle<Answer>({ parse, resolve, reject }: PendingOperation<unknown, Answer>, answer: Answer): void {
   try {
-    resolve(read(answer))
+    resolve(parse(answer))
   } catch (error) {
     reject(error)
   }

@@ -1,21 +1,23 @@
-// Reads the time limits and the signal from the options of a store call. Also checks the options of `list`, `revoke`
-// and `prune`, because applications call these methods directly and may misspell an option.
+// Derives a store's time limits from the options of a call. After `timeoutMs` the caller may send a retry, but it still
+// accepts a late reply for another `lateMs`. With a `timeoutMs` of 2 s and a `lateMs` of 10 s:
+//
+//    2 s  the caller may retry
+//    7 s  the statement times out (`statementTimeoutMs`)
+//   11 s  a wait for a connection times out (plus `extraConnectMs`)
+//   12 s  the caller stops accepting replies
 import { checkOptions } from '../../core/options.js'
 import type { CallOptions, LeaseStore } from '../../protocol/contract.js'
 
 /**
- * How long a statement of this call may occupy a pooled connection. After `timeoutMs`, the caller may send a retry, but
- * still accepts an answer for another `lateMs`. Suppose that the statement hangs on a broken connection, and the retry
- * waits for a free connection in the same pool. The statement is given up halfway through `lateMs`, so that the retry
- * still has time to run.
+ * How long a statement may occupy a pooled connection. If it hangs on a broken connection, the retry may be waiting for
+ * a free connection in the same pool. Giving up halfway through `lateMs` leaves the retry time to run.
  */
 export const statementTimeoutMs = (call: CallOptions | undefined): number | undefined =>
   call?.timeoutMs === undefined ? undefined : call.timeoutMs + (call.lateMs ?? 0) / 2
 
 /**
- * The extra time, on top of `statementMsOf`, for which a call may wait for a connection. Opening a connection takes
- * several round trips. The whole wait ends after `timeoutMs + 0.9 * lateMs`, shortly before the caller stops accepting
- * answers. If the pool is full, the caller therefore receives the error that says so.
+ * The extra time for getting a connection, because opening one takes several round trips. The wait ends shortly before
+ * the caller stops accepting replies, so that the caller still receives the error that reports a full pool.
  */
 export const extraConnectMs = (call: CallOptions | undefined): number => 0.4 * (call?.lateMs ?? 0)
 
@@ -37,10 +39,13 @@ interface Prunable {
   prune?(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>
 }
 
-/** Makes `list`, `revoke` and `prune` of the store reject with InvalidArgumentError for an unknown option. */
+/**
+ * Makes `list`, `revoke` and `prune` reject with InvalidArgumentError for an unknown option, because applications call
+ * these methods directly and may misspell one.
+ */
 export function withOptionChecks<Store extends LeaseStore & Prunable>(store: Store): Store {
   const { list, revoke, prune } = store
-  const checked: Pick<LeaseStore, 'list' | 'revoke'> & Prunable = {
+  const checkedMethods: Pick<LeaseStore, 'list' | 'revoke'> & Prunable = {
     async *list(options = {}) {
       checkOptions(options, ['prefix', 'free'])
       yield* list(options)
@@ -51,10 +56,10 @@ export function withOptionChecks<Store extends LeaseStore & Prunable>(store: Sto
     },
   }
   if (prune !== undefined) {
-    checked.prune = async (options = {}, call) => {
+    checkedMethods.prune = async (options = {}, call) => {
       checkOptions(options, ['olderThanMs'])
       return await prune(options, call)
     }
   }
-  return Object.assign(store, checked)
+  return Object.assign(store, checkedMethods)
 }

@@ -31,8 +31,10 @@ export const foreignValueError = (key: string, where: string, remedy: string): S
  */
 export function renewEach(
   leases: readonly RenewRequest[],
-  renew: (lease: RenewRequest) => Promise<RenewOutcome>,
+  renewOne: (lease: RenewRequest) => Promise<RenewOutcome>,
 ): Promise<RenewOutcome[]> {
-  const unknown = (cause: unknown): RenewOutcome => ({ is: 'unknown', cause })
-  return Promise.all(leases.map((lease) => (leases.length === 1 ? renew(lease) : renew(lease).catch(unknown))))
+  const toUnknownOutcome = (cause: unknown): RenewOutcome => ({ is: 'unknown', cause })
+  return Promise.all(
+    leases.map((lease) => (leases.length === 1 ? renewOne(lease) : renewOne(lease).catch(toUnknownOutcome))),
+  )
 }

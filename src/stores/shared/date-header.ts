@@ -8,6 +8,6 @@ const ROUNDING_MS = 500
  * object with lower-case names.
  */
 export function parseDateHeaderMs(headers: unknown): number {
-  const found: { get?(name: string): unknown; readonly date?: unknown } = Object(headers)
-  return Date.parse(String(typeof found.get === 'function' ? found.get('date') : found.date)) + ROUNDING_MS
+  const source: { get?(name: string): unknown; readonly date?: unknown } = Object(headers)
+  return Date.parse(String(typeof source.get === 'function' ? source.get('date') : source.date)) + ROUNDING_MS
 }

@@ -9,11 +9,11 @@ const decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
  */
 export function unescapeKey(text: string, marker: string): string | undefined {
   const bytes: number[] = []
-  for (let place = 0; place < text.length; place++) {
-    if (text[place] !== marker) bytes.push(text.charCodeAt(place))
+  for (let index = 0; index < text.length; index++) {
+    if (text[index] !== marker) bytes.push(text.charCodeAt(index))
     else {
-      bytes.push(Number.parseInt(text.slice(place + 1, place + 3), 16))
-      place += 2
+      bytes.push(Number.parseInt(text.slice(index + 1, index + 3), 16))
+      index += 2
     }
   }
   try {

@@ -3,10 +3,10 @@
 /** Yields each complete line. A chunk of the body may end within a line or within a character. */
 export async function* readLines(body: AsyncIterable<Uint8Array>): AsyncGenerator<string> {
   const decoder = new TextDecoder()
-  let rest = ''
+  let partialLine = ''
   for await (const chunk of body) {
-    const lines = (rest + decoder.decode(chunk, { stream: true })).split('\n')
-    rest = lines.pop() ?? ''
+    const lines = (partialLine + decoder.decode(chunk, { stream: true })).split('\n')
+    partialLine = lines.pop() ?? ''
     yield* lines
   }
 }

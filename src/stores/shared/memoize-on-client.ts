@@ -7,12 +7,14 @@
  * file changes. The object is stored on the client, so that all copies share it. The copies may be different versions,
  * so change `name` whenever the object's interface changes.
  */
-export function memoizeOnClient<Value extends object>(client: object, name: string, make: () => Value): Value {
+export function memoizeOnClient<Value extends object>(client: object, name: string, create: () => Value): Value {
   const key = Symbol.for(`holdfast.${name}`)
-  // A Proxy that forwards only its reads to the real client keeps the property itself, and throws if it is read.
-  const known: Value | undefined = Object.getOwnPropertyDescriptor(client, key)?.value ?? Reflect.get(client, key)
-  if (known !== undefined) return known
-  const made = make()
-  Object.defineProperty(client, key, { value: made })
-  return made
+  // `client` may be a Proxy that forwards only reads to the real client. The property is then defined on the Proxy's
+  // target, and an ordinary read of it would throw. So the descriptor is tried first.
+  const existing: Value | undefined = Object.getOwnPropertyDescriptor(client, key)?.value ?? Reflect.get(client, key)
+  if (existing !== undefined) return existing
+
+  const created = create()
+  Object.defineProperty(client, key, { value: created })
+  return created
 }

@@ -1,4 +1,5 @@
-// Names the result codes of the Redis scripts and SQL routines, and converts them to outcomes.
+// The Redis scripts and SQL routines report the result of a lease operation as a number. This file names those numbers,
+// and converts them to the outcomes that a `LeaseStore` returns.
 import { StoreError } from '../../core/errors.js'
 import type { Granted, Refused, ReleaseOutcome, RenewOutcome, StoreLostReason } from '../../protocol/contract.js'
 
@@ -9,65 +10,66 @@ import type { Granted, Refused, ReleaseOutcome, RenewOutcome, StoreLostReason } 
 export const RESULT_CODE = {
   /** The lease was granted, renewed, released, withdrawn or revoked, as requested. */
   ok: 1,
-  /** Why an acquire was refused: `because` of `Refused`. */
+  /** Why an acquire was refused. The names are the values of `Refused.because`. */
   refused: { held: -1, reserved: -2, ended: -3, revoked: -4 },
-  /** Why a renewal or a release found no lease: `whyLost` of protocol.ts. */
+  /** Why a renewal or a release found no lease. The names are the values of `StoreLostReason`. */
   lost: { expired: 0, taken: -1, revoked: -2, released: -3 },
   /** A revocation found no holder. */
   notHeld: 0,
   /** SQL only: another transaction has locked the row of the key, and nothing was changed. */
   locked: -7,
-  /** The next token would exceed 2^53 - 1. */
+  /** The next fencing token would exceed 2^53 - 1. */
   noTokenLeft: -8,
   /** Redis only: the key has a value that Holdfast did not write. */
   foreign: -9,
-  /** Whether the claim that an acquire `replaces` held the key. */
+  /** An acquire can name an earlier lease that it `replaces`. This code says whether that lease held the key. */
   replaced: { yes: 1, no: 0, notRequested: -1 },
 } as const
 
 const namesByCode = <Name extends string>(codes: Readonly<Record<Name, number>>): ReadonlyMap<number, Name> =>
   new Map((Object.keys(codes) as Name[]).map((name) => [codes[name], name]))
 
-const REFUSED: ReadonlyMap<number, Refused['because']> = namesByCode(RESULT_CODE.refused)
-const LOST: ReadonlyMap<number, StoreLostReason> = namesByCode(RESULT_CODE.lost)
+const REFUSAL_BY_CODE: ReadonlyMap<number, Refused['because']> = namesByCode(RESULT_CODE.refused)
+const LOST_REASON_BY_CODE: ReadonlyMap<number, StoreLostReason> = namesByCode(RESULT_CODE.lost)
 
 export interface AcquireReplyFields {
-  /** `CODE.ok`, `CODE.noTokenLeft`, or one of `CODE.refused`. */
+  /** `ok`, `noTokenLeft`, or one of `refused` in `RESULT_CODE`. */
   readonly code: number
   readonly token: number
-  /**
-   * For a refusal: the name of the holder, or of the waiter for which the key is reserved. `remainingMs` is the time
-   * until that lease or reservation ends.
-   */
+  /** For a refusal: the name of the holder, or of the waiter for which the key is reserved. */
   readonly holder: string
+  /** For a refusal: the time until that lease or reservation ends. */
   readonly remainingMs: number
-  /** One of `CODE.replaced`. */
+  /** One of `RESULT_CODE.replaced`. */
   readonly replaced: number
 }
 
-export function toAcquireOutcome(answer: AcquireReplyFields, key: string, ttlMs: number): Granted | Refused {
-  const { code, holder, remainingMs } = answer
+export function toAcquireOutcome(reply: AcquireReplyFields, key: string, ttlMs: number): Granted | Refused {
+  const { code, holder, remainingMs } = reply
   if (code === RESULT_CODE.noTokenLeft) {
     throw new StoreError(`the next token of "${key}" would exceed 2^53 - 1: use a different key`, {
       outcome: 'none',
     })
   }
-  const token = checkSafeToken(answer.token, key)
-  const replaced =
-    answer.replaced === RESULT_CODE.replaced.notRequested
+
+  const token = checkSafeToken(reply.token, key)
+  const replacedField =
+    reply.replaced === RESULT_CODE.replaced.notRequested
       ? {}
-      : { replaced: answer.replaced === RESULT_CODE.replaced.yes }
-  if (code === RESULT_CODE.ok) return { is: 'granted', token, ttlMs, ...replaced }
-  return { is: 'held', because: REFUSED.get(code) ?? 'held', holder, token, remainingMs, ...replaced }
+      : { replaced: reply.replaced === RESULT_CODE.replaced.yes }
+  if (code === RESULT_CODE.ok) return { is: 'granted', token, ttlMs, ...replacedField }
+  return { is: 'held', because: REFUSAL_BY_CODE.get(code) ?? 'held', holder, token, remainingMs, ...replacedField }
 }
 
 export const toRenewOutcome = (code: number, ttlMs: number): RenewOutcome =>
-  code === RESULT_CODE.ok ? { is: 'renewed', ttlMs } : { is: 'lost', reason: LOST.get(code) ?? 'expired' }
+  code === RESULT_CODE.ok
+    ? { is: 'renewed', ttlMs }
+    : { is: 'lost', reason: LOST_REASON_BY_CODE.get(code) ?? 'expired' }
 
 export const toReleaseOutcome = (code: number): ReleaseOutcome =>
-  code === RESULT_CODE.ok ? { is: 'released' } : { is: 'lost', reason: LOST.get(code) ?? 'expired' }
+  code === RESULT_CODE.ok ? { is: 'released' } : { is: 'lost', reason: LOST_REASON_BY_CODE.get(code) ?? 'expired' }
 
-/** Refuses a token that a JavaScript number would round. */
+/** Returns the token, or throws if it is too large for a JavaScript number to represent exactly. */
 export function checkSafeToken(token: unknown, key: string): number {
   if (Number.isSafeInteger(token)) return token as number
   throw new StoreError(

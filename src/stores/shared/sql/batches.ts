@@ -1,5 +1,7 @@
-// Sends lease operations in batches or alone. The server skips a row that another transaction has locked, and that
-// operation is sent again until the call's time is nearly over. So a locked row delays no other key.
+// Sends lease operations to an SQL server, and retries those whose row is locked by another transaction.
+//
+// If a batch waited for one locked row, it would delay all its other keys. So the server skips that row and reports it
+// as locked, and only that operation is sent again, until shortly before its deadline.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
@@ -8,11 +10,10 @@ import { extraConnectMs, statementTimeoutMs } from '../call-options.js'
 import { DEFAULT_TIMEOUT_MS } from './driver.js'
 
 /**
- * If a retry is sent just before the call times out, its answer may come too late, and the outcome is then unknown. So
- * the end of the call's time is reserved, and no retry starts in it. The reserve is `RESERVED_SHARE` of the time that
- * is left before the first retry, kept between `RESERVED_MS_MIN` and `RESERVED_MS_MAX`.
+ * The reply to a retry just before the deadline may come too late, which would leave the outcome unknown. So no retry
+ * starts in this final fraction of the remaining time, clamped to the two bounds below.
  */
-const RESERVED_SHARE = 0.25
+const RESERVED_FRACTION = 0.25
 const RESERVED_MS_MIN = 100
 const RESERVED_MS_MAX = 1_000
 
@@ -20,16 +21,17 @@ const RESERVED_MS_MAX = 1_000
  * For how long a renewal is retried while its row is locked. A call with several renewals answers only when all of them
  * are done. One locked row would delay the other renewals, so such a call stops retrying early.
  */
-export const renewalLockRetryMs = (renewals: number): number => (renewals === 1 ? Number.POSITIVE_INFINITY : 250)
+export const renewalLockRetryMs = (renewalCount: number): number =>
+  renewalCount === 1 ? Number.POSITIVE_INFINITY : 250
 
 /** How an engine reports locked rows. */
 export interface RowLockPolicy<Reply> {
   readonly clock: Clock
-  /** The view in which the server shows its row locks. */
+  /** For error messages: the system view that lists row locks. */
   readonly seeLocks: string
   isLocked(reply: Reply): boolean
   /** Waits before a retry, for a server that does not wait for the lock itself. `attempt` counts from 1. */
-  pause?(attempt: number, leftMs: number): Promise<void>
+  pause?(attempt: number, remainingMs: number): Promise<void>
 }
 
 export interface LeaseBatcherOptions<Op, Reply> {
@@ -40,68 +42,74 @@ export interface LeaseBatcherOptions<Op, Reply> {
   resend(op: Op, timeoutMs: number): Promise<Reply>
 }
 
-/** The operations of one kind: acquire, renew or release. */
+/** Batches the operations of one kind: acquire, renew or release. */
 export class LeaseBatcher<Op, Reply> {
-  readonly #locks: RowLockPolicy<Reply>
+  readonly #lockPolicy: RowLockPolicy<Reply>
   readonly #options: LeaseBatcherOptions<Op, Reply>
 
-  constructor(locks: RowLockPolicy<Reply>, options: LeaseBatcherOptions<Op, Reply>) {
-    this.#locks = locks
+  constructor(lockPolicy: RowLockPolicy<Reply>, options: LeaseBatcherOptions<Op, Reply>) {
+    this.#lockPolicy = lockPolicy
     this.#options = options
   }
 
   /**
-   * Sends the operation, and resolves to `read(reply)`. While the row is locked, the operation is sent again, for at
-   * most `lockedMs`. The method is not async, which saves a promise for each operation.
+   * Sends the operation, and resolves to `parse(reply)`. While the row is locked, the operation is sent again, for at
+   * most `lockRetryMs`. The method is not async, which saves a promise for each operation.
    */
   run<Answer>(
     op: Op,
     call: CallOptions | undefined,
-    read: (reply: Reply) => Answer,
-    lockedMs = Number.POSITIVE_INFINITY,
+    parse: (reply: Reply) => Answer,
+    lockRetryMs = Number.POSITIVE_INFINITY,
   ): Promise<Answer> {
-    const { clock, isLocked } = this.#locks
+    const { clock, isLocked } = this.#lockPolicy
     const { label, batcher, resend } = this.#options
     const startMonoMs = clock.monoMs()
+
     return batcher.run(op, call, (reply) => {
-      if (!isLocked(reply)) return read(reply)
-      const endMonoMs = Math.min(startMonoMs + (call?.timeoutMs ?? DEFAULT_TIMEOUT_MS), clock.monoMs() + lockedMs)
-      return retryLocked(this.#locks, label, endMonoMs, (timeoutMs) => resend(op, timeoutMs)).then(read)
+      if (!isLocked(reply)) return parse(reply)
+      const deadlineMonoMs = Math.min(
+        startMonoMs + (call?.timeoutMs ?? DEFAULT_TIMEOUT_MS),
+        clock.monoMs() + lockRetryMs,
+      )
+      return retryWhileLocked(this.#lockPolicy, label, deadlineMonoMs, (timeoutMs) => resend(op, timeoutMs)).then(parse)
     })
   }
 }
 
 /** Sends an operation outside of any batch, and again while its row is locked. */
 export async function runUnbatched<Reply>(
-  locks: RowLockPolicy<Reply>,
+  lockPolicy: RowLockPolicy<Reply>,
   label: string,
   call: CallOptions | undefined,
   send: (timeoutMs: number, spareMs?: number) => Promise<Reply>,
 ): Promise<Reply> {
   const timeoutMs = call?.timeoutMs ?? DEFAULT_TIMEOUT_MS
-  const endMonoMs = locks.clock.monoMs() + timeoutMs
+  const deadlineMonoMs = lockPolicy.clock.monoMs() + timeoutMs
   const reply = await send(statementTimeoutMs(call) ?? timeoutMs, extraConnectMs(call))
-  return locks.isLocked(reply) ? retryLocked(locks, label, endMonoMs, send) : reply
+  return lockPolicy.isLocked(reply) ? retryWhileLocked(lockPolicy, label, deadlineMonoMs, send) : reply
 }
 
-async function retryLocked<Reply>(
+async function retryWhileLocked<Reply>(
   { clock, seeLocks, isLocked, pause }: RowLockPolicy<Reply>,
   label: string,
-  endMonoMs: number,
+  deadlineMonoMs: number,
   send: (timeoutMs: number) => Promise<Reply>,
 ): Promise<Reply> {
-  const share = RESERVED_SHARE * (endMonoMs - clock.monoMs())
-  const reservedMs = Math.max(RESERVED_MS_MIN, Math.min(RESERVED_MS_MAX, share))
+  const fractionMs = RESERVED_FRACTION * (deadlineMonoMs - clock.monoMs())
+  const reservedMs = Math.max(RESERVED_MS_MIN, Math.min(RESERVED_MS_MAX, fractionMs))
+
   for (let attempt = 1; ; attempt++) {
-    await pause?.(attempt, endMonoMs - clock.monoMs())
-    const leftMs = endMonoMs - clock.monoMs()
-    if (leftMs <= reservedMs) {
+    await pause?.(attempt, deadlineMonoMs - clock.monoMs())
+    const remainingMs = deadlineMonoMs - clock.monoMs()
+    if (remainingMs <= reservedMs) {
       throw new StoreError(
         `${label} timed out, because another transaction has kept the row of this key locked: see ${seeLocks}`,
         { outcome: 'none' },
       )
     }
-    const reply = await send(leftMs)
+
+    const reply = await send(remainingMs)
     if (!isLocked(reply)) return reply
   }
 }

@@ -3,16 +3,16 @@
 import { systemRandom } from '../../../core/random.js'
 
 /** How many calls share one random string, because generating a string is slow. Each call appends a counter. */
-const CALLS_PER_DRAW = 64
+const CALLS_PER_PREFIX = 64
 
-let drawn = ''
-let left = 0
+let randomPrefix = ''
+let remainingCalls = 0
 
 /** Appends a parameter that is unique to this call. */
 export function withCacheBuster<Value>(values: readonly Value[]): (Value | string)[] {
-  if (left === 0) {
-    drawn = systemRandom.claim()
-    left = CALLS_PER_DRAW
+  if (remainingCalls === 0) {
+    randomPrefix = systemRandom.claim()
+    remainingCalls = CALLS_PER_PREFIX
   }
-  return [...values, `${drawn}.${left--}`]
+  return [...values, `${randomPrefix}.${remainingCalls--}`]
 }

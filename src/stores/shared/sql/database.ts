@@ -1,5 +1,9 @@
-// Runs the statements of one feature, such as leases, on its tables. It creates the tables at the first use, repairs
-// them after a drop, and repeats statements that the server rolled back because of other transactions.
+// Runs the statements of one feature, such as leases, and recovers from two kinds of failure:
+//
+// - A conflict: the server rolled the statement back because of another transaction. It is retried with backoff.
+// - A missing table or routine, at first use or after a drop. It is created (a repair), and the statement is resent.
+//
+// Tables are also missing while a backup is being restored, so a repair first waits for any restore (see installer.ts).
 import { backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -33,10 +37,13 @@ export interface ManagedDatabaseOptions {
 type RepairState = 'forbidden' | 'allowed' | 'done'
 
 /** Decides how a call continues after its statement has failed. */
-function nextStep(failure: FailureKind, repair: RepairState): 'retry' | 'repair' | 'report missing' | 'fail' {
+function chooseRecovery(
+  failure: FailureKind,
+  repairState: RepairState,
+): 'retry' | 'repair' | 'report missing' | 'fail' {
   if (failure === 'conflict') return 'retry'
-  if (failure !== 'missing' || repair === 'done') return 'fail'
-  return repair === 'allowed' ? 'repair' : 'report missing'
+  if (failure !== 'missing' || repairState === 'done') return 'fail'
+  return repairState === 'allowed' ? 'repair' : 'report missing'
 }
 
 export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
@@ -56,7 +63,7 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
     this.#installer = new Installer(driver, schema, options.clock)
   }
 
-  /** For a caller that has used the tables without `attempt`. */
+  /** Records that the tables exist, for a caller that has used them without `withRetryAndRepair`. */
   noteTablesSeen(): void {
     this.#installer.hasSeenTables = true
   }
@@ -80,28 +87,32 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
    * Calls `send`, and calls it again after a conflict or after creating missing tables. `send` gets the time that is
    * left. It may run a whole transaction, provided that a failure rolls it back.
    *
-   * Success counts as proof that the tables exist. So send a statement that needs none of them through the driver, or
-   * the first installation would be reported as a loss of data.
+   * `send` must use the feature's tables, because its success counts as proof that they exist. Otherwise the first
+   * installation would be reported as a loss of data. Send other statements directly through the driver.
    */
   async withRetryAndRepair<T>(call: SqlCall, send: (timeoutMs: number) => Promise<T>): Promise<T> {
     const { clock, migrate } = this.#options
-    let endMonoMs = clock.monoMs() + (call.timeoutMs ?? DEFAULT_TIMEOUT_MS)
-    let repair: RepairState = migrate ? 'allowed' : 'forbidden'
-    // A restore of MySQL creates each table empty, and stops if a new row collides with a row that it then loads.
-    if (this.#repairEnded !== undefined) endMonoMs = await this.#awaitRepair(this.#repairEnded, call, endMonoMs)
+    let deadlineMonoMs = clock.monoMs() + (call.timeoutMs ?? DEFAULT_TIMEOUT_MS)
+    let repairState: RepairState = migrate ? 'allowed' : 'forbidden'
+
+    // A running repair may be waiting for a restore, so do not write yet. A MySQL restore creates each table empty, and
+    // stops if one of our rows collides with a row that it then loads.
+    if (this.#repairEnded !== undefined)
+      deadlineMonoMs = await this.#awaitRepair(this.#repairEnded, call, deadlineMonoMs)
+
     for (let attempt = 1; ; attempt++) {
       try {
-        const answer = await send(Math.max(1, endMonoMs - clock.monoMs()))
+        const result = await send(Math.max(1, deadlineMonoMs - clock.monoMs()))
         this.#installer.hasSeenTables = true
-        return answer
+        return result
       } catch (error) {
-        switch (nextStep(this.#driver.classify(error), repair)) {
+        switch (chooseRecovery(this.#driver.classify(error), repairState)) {
           case 'retry':
-            if (!(await this.#pauseBefore(endMonoMs, attempt))) throw error
+            if (!(await this.#backOffAndCheckDeadline(deadlineMonoMs, attempt))) throw error
             break
           case 'repair':
-            repair = 'done'
-            endMonoMs = await this.#awaitRepair(this.#repair(), call, endMonoMs, error)
+            repairState = 'done'
+            deadlineMonoMs = await this.#awaitRepair(this.#repairAndBlockCalls(), call, deadlineMonoMs, error)
             break
           case 'report missing':
             throw missingTablesError(this.#schema, error)
@@ -113,17 +124,18 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
   }
 
   /**
-   * Like `attempt`, for a call that only reads. If the tables were never installed, returns undefined instead of
-   * creating them.
+   * Like `withRetryAndRepair`, for a call that only reads. If the tables were never installed, returns undefined
+   * instead of creating them.
    */
   readIfInstalled<T>(call: SqlCall, send: (timeoutMs: number) => Promise<T>): Promise<T | undefined> {
     const sendOrSkip = (timeoutMs: number): Promise<T> =>
       send(timeoutMs).catch(async (error: unknown) => {
-        const mayBeNew = this.#options.migrate && !this.#installer.hasSeenTables
-        if (!mayBeNew || this.#driver.classify(error) !== 'missing') throw error
+        const mayBeFirstUse = this.#options.migrate && !this.#installer.hasSeenTables
+        if (!mayBeFirstUse || this.#driver.classify(error) !== 'missing') throw error
         const { wasInstalled } = await this.#schema.inspect(this.catalogExecutor(timeoutMs))
         throw wasInstalled ? error : NOT_INSTALLED
       })
+
     return this.withRetryAndRepair(call, sendOrSkip).catch((error) =>
       error === NOT_INSTALLED ? undefined : Promise.reject(error),
     )
@@ -131,7 +143,7 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
 
   /** Creates missing objects and updates outdated ones, even if `migrate` is false. Concurrent calls share one run. */
   install(): Promise<void> {
-    return this.#startOrJoin('install').catch(rethrowWithPrivilegeAdvice(this.#schema, this.#driver.classify))
+    return this.#runSingleFlight('install').catch(rethrowWithPrivilegeAdvice(this.#schema, this.#driver.classify))
   }
 
   /**
@@ -140,11 +152,11 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
    */
   async repair(tx?: Executor): Promise<void> {
     if (!this.#options.migrate) throw missingTablesError(this.#schema)
-    if (tx === undefined) return this.#repair()
+    if (tx === undefined) return this.#repairAndBlockCalls()
     await this.#installer.repairInTransaction(tx).catch(rethrowWithPrivilegeAdvice(this.#schema, this.#driver.classify))
   }
 
-  /** Waits for a restore to end. Returns whether it may still be running. */
+  /** Waits for a restore, and returns whether it may still be running. restore.ts explains `isSuspected`. */
   async awaitRestore(isSuspected: boolean): Promise<boolean> {
     return (await this.#installer.awaitRestore(isSuspected)).isBusy
   }
@@ -160,24 +172,28 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
     return createExecutor(this.#driver, { label: 'a check of the tables', timeoutMs, spareMs })
   }
 
-  /** Pauses, and returns whether time is left for another attempt. */
-  async #pauseBefore(endMonoMs: number, attempt: number): Promise<boolean> {
+  /** Backs off, and returns whether time is left for another attempt. */
+  async #backOffAndCheckDeadline(deadlineMonoMs: number, attempt: number): Promise<boolean> {
     await this.backOff(attempt)
-    return this.#options.clock.monoMs() < endMonoMs
+    return this.#options.clock.monoMs() < deadlineMonoMs
   }
 
   async #retryConflicts(install: () => Promise<void>): Promise<void> {
-    const endMonoMs = this.#options.clock.monoMs() + INSTALL_TIMEOUT_MS
+    const deadlineMonoMs = this.#options.clock.monoMs() + INSTALL_TIMEOUT_MS
     for (let attempt = 1; ; attempt++) {
       try {
         return await install()
       } catch (error) {
-        if (this.#driver.classify(error) !== 'conflict' || !(await this.#pauseBefore(endMonoMs, attempt))) throw error
+        if (
+          this.#driver.classify(error) !== 'conflict' ||
+          !(await this.#backOffAndCheckDeadline(deadlineMonoMs, attempt))
+        )
+          throw error
       }
     }
   }
 
-  #startOrJoin(task: 'install' | 'repair'): Promise<void> {
+  #runSingleFlight(task: 'install' | 'repair'): Promise<void> {
     this.#installing ??= this.#retryConflicts(() => this.#installer[task]()).finally(() => {
       this.#installing = undefined
       this.#repairEnded = undefined
@@ -186,25 +202,32 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
   }
 
   /** Repairs the tables, and makes new calls wait for that. */
-  #repair(): Promise<void> {
-    const repairing = this.#startOrJoin('repair')
+  #repairAndBlockCalls(): Promise<void> {
+    const repairing = this.#runSingleFlight('repair')
     this.#repairEnded ??= repairing.catch(() => {})
     return repairing
   }
 
   /** Returns the call's new deadline. The first second of a wait for a restore does not count towards its timeout. */
-  async #awaitRepair(repairing: Promise<void>, call: SqlCall, endMonoMs: number, cause?: unknown): Promise<number> {
-    const waitsBefore = this.#installer.restoreWaitCount
+  async #awaitRepair(
+    repairing: Promise<void>,
+    call: SqlCall,
+    deadlineMonoMs: number,
+    cause?: unknown,
+  ): Promise<number> {
+    const restoreWaitsBefore = this.#installer.restoreWaitCount
     await repairing
-    const extendedMonoMs = endMonoMs + (this.#installer.restoreWaitCount > waitsBefore ? RESTORE_POLL_MS : 0)
-    if (this.#options.clock.monoMs() >= extendedMonoMs) throw installedTooLate(call, cause)
-    return extendedMonoMs
+
+    const newDeadlineMonoMs =
+      deadlineMonoMs + (this.#installer.restoreWaitCount > restoreWaitsBefore ? RESTORE_POLL_MS : 0)
+    if (this.#options.clock.monoMs() >= newDeadlineMonoMs) throw installTimeoutError(call, cause)
+    return newDeadlineMonoMs
   }
 }
 
-/** Ends the attempts of `read`. It never reaches a caller. */
+/** Thrown by `readIfInstalled` to leave the retry loop without a repair. It never reaches a caller. */
 const NOT_INSTALLED = new Error('the tables were never installed')
 
 /** The error is transient: the tables exist, so the next call succeeds. */
-const installedTooLate = ({ label }: SqlCall, cause: unknown): StoreError =>
+const installTimeoutError = ({ label }: SqlCall, cause: unknown): StoreError =>
   new StoreError(`${label} timed out while its tables were being created: try again`, { outcome: 'none', cause })

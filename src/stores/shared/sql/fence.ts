@@ -1,5 +1,6 @@
-// The code that the fences of all SQL engines share. It checks the arguments of `fence.predicate`, reads from the result
-// of a statement whether the fence refused a token, and has the common parts of `fence.prune`.
+// A fence stops a previous lock holder from writing: the database remembers the highest fencing token of each resource,
+// and admits a grant (a lease's key and token) only if its token is not lower. This file has the helpers that all SQL
+// engines share, for reading the result of that check, for `fence.predicate` and for `fence.prune`.
 
 import { backoffMs } from '../../../core/backoff.js'
 import { hasMethods } from '../../../core/checks.js'
@@ -14,34 +15,45 @@ import type { Grant } from '../../../protocol/contract.js'
 import type { FailureKind, RowValues } from './driver.js'
 import { detectOrm } from './orms.js'
 
-const COLUMNS = ['resource', 'admitted', 'asked', 'ok']
+/** The result of the check: the resource, its highest admitted token, the grant's token, and whether that passed. */
+const CHECK_COLUMNS = ['resource', 'admitted', 'asked', 'ok']
 
 /** The forms in which engines and client libraries return a boolean. */
-const BOOLEANS: Readonly<Record<string, boolean>> = { true: true, t: true, 1: true, false: false, f: false, 0: false }
+const BOOLEAN_BY_TEXT: Readonly<Record<string, boolean>> = {
+  true: true,
+  t: true,
+  1: true,
+  false: false,
+  f: false,
+  0: false,
+}
 
 const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
-const textOf = (cell: unknown): string => (cell instanceof Uint8Array ? decoder.decode(cell) : String(cell))
+const toText = (cell: unknown): string => (cell instanceof Uint8Array ? decoder.decode(cell) : String(cell))
 
 /**
- * Takes the rows that the fence's statement returned, and throws StaleTokenError if the grant was refused. If the rows
- * are not such a result, throws InvalidArgumentError with the message `expected`. `cellsOf` reads a row whose columns
- * the client has renamed.
+ * Takes the rows that the fence's check returned, and throws StaleTokenError if the grant was rejected. If the rows
+ * are not such a result, throws InvalidArgumentError with `invalidRowsMessage`. `toCells` reads a row whose columns the
+ * client has renamed.
  */
 export function verifyAdmission(
   rows: readonly unknown[],
-  expected: string,
-  cellsOf: (row: object) => RowValues = Object.values,
+  invalidRowsMessage: string,
+  toCells: (row: object) => RowValues = Object.values,
 ): void {
   const row: unknown = Array.isArray(rows) && rows.length === 1 ? rows[0] : undefined
-  if (typeof row !== 'object' || row === null) throw new InvalidArgumentError('rows', rows, expected)
-  const [resource, admitted, asked, ok] = 'ok' in row ? COLUMNS.map((name) => Reflect.get(row, name)) : cellsOf(row)
-  const isAdmitted = BOOLEANS[textOf(ok)]
+  if (typeof row !== 'object' || row === null) throw new InvalidArgumentError('rows', rows, invalidRowsMessage)
+
+  const [resource, highestToken, grantToken, ok] =
+    'ok' in row ? CHECK_COLUMNS.map((name) => Reflect.get(row, name)) : toCells(row)
+  const isAdmitted = BOOLEAN_BY_TEXT[toText(ok)]
   const hasResource = typeof resource === 'string' || resource instanceof Uint8Array
-  if (!hasResource || typeof isAdmitted !== 'boolean') throw new InvalidArgumentError('rows', rows, expected)
-  if (!isAdmitted) throw new StaleTokenError(textOf(resource), Number(textOf(asked)), Number(textOf(admitted)))
+  if (!hasResource || typeof isAdmitted !== 'boolean') throw new InvalidArgumentError('rows', rows, invalidRowsMessage)
+
+  if (!isAdmitted) throw new StaleTokenError(toText(resource), Number(toText(grantToken)), Number(toText(highestToken)))
 }
 
-/** Checks the arguments of `predicate`, and returns the name of the column with the token. */
+/** Checks the arguments of `fence.predicate`, and returns the name of the column that stores a row's token. */
 export function resolveFenceColumn(grant: Grant, options: { readonly column?: string } = {}): string {
   checkOptions(options, ['column'])
   checkGrant(grant)
@@ -49,19 +61,19 @@ export function resolveFenceColumn(grant: Grant, options: { readonly column?: st
 }
 
 /**
- * Returns the reason why a fenced UPDATE changed no row. `seen` is the token in the row's fence column, or undefined if
- * the row does not exist. Throws StaleTokenError if `seen` is higher than the grant's token.
+ * Returns the reason why a fenced UPDATE changed no row. `rowToken` is the value of the row's fence column, or
+ * undefined if the row does not exist. Throws StaleTokenError if it is higher than the grant's token.
  */
 export function diagnoseUnchangedRow(
   { key, token }: Grant,
-  seen: number | bigint | string | null | undefined,
+  rowToken: number | bigint | string | null | undefined,
 ): 'no such row' | 'not matched' {
-  if (seen === undefined) return 'no such row'
-  if (seen !== null && Number(seen) > token) throw new StaleTokenError(key, token, Number(seen))
+  if (rowToken === undefined) return 'no such row'
+  if (rowToken !== null && Number(rowToken) > token) throw new StaleTokenError(key, token, Number(rowToken))
   return 'not matched'
 }
 
-/** Throws unless `db` is an ORM or has one of these methods. On Redis and MongoDB, `prune` takes no such argument. */
+/** Checks the `db` argument of `fence.prune`, which only SQL fences take: an ORM, or a client with one of `methods`. */
 export function checkPruneDb(db: unknown, methods: readonly string[]): void {
   if (detectOrm(db) !== undefined || methods.some((method) => hasMethods(Object(db), method))) return
   const expected = "must be a client of the fence's database or a supported ORM, as in fence.prune(db, { olderThanMs })"
@@ -85,20 +97,20 @@ const CONFLICT_RETRIES = 10
 const CONFLICT_BACKOFF = { minMs: 10, maxMs: 2_000 }
 
 /**
- * Repeats a batch of `prune`, which can fail because a new holder has just changed one of its rows. That happens above
- * READ COMMITTED, and on a node of a cluster for as long as it has yet to apply the change.
+ * Retries a batch of `fence.prune`, which can fail because a new holder has just changed one of its rows. That happens
+ * at isolation levels above READ COMMITTED, and on a cluster node that has not applied the change yet.
  */
 export async function retryOnConflict<T>(
   classify: (error: unknown) => FailureKind,
-  batch: () => Promise<T>,
+  runBatch: () => Promise<T>,
   attempt = 1,
 ): Promise<T> {
   try {
-    return await batch()
+    return await runBatch()
   } catch (error) {
     if (attempt > CONFLICT_RETRIES || classify(error) !== 'conflict') throw error
     await sleep(systemClock, backoffMs(attempt, CONFLICT_BACKOFF, systemRandom.unit()))
-    // If the conflict has aborted a transaction of the application, only the first error names the cause.
-    return retryOnConflict(classify, batch, attempt + 1).catch(() => Promise.reject(error))
+    // Report the first error. If it aborted the application's transaction, later errors no longer name the cause.
+    return retryOnConflict(classify, runBatch, attempt + 1).catch(() => Promise.reject(error))
   }
 }

@@ -1,5 +1,5 @@
-// Refuses an ORM object that was passed in place of a transaction or a pool. The error shows the correct code for that
-// ORM.
+// It is easy to pass an ORM's main object where Holdfast needs a transaction or a driver's pool. These checks reject
+// it, with an error that shows the correct code for that ORM.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { detectOrm, type OrmAdapter, type SqlEngine } from './orms.js'
 
@@ -9,11 +9,11 @@ export const SINGLE_TRANSACTION_ADVICE =
 
 /** The error for a `tx` that is the ORM's main object, or whose statements do not share an open transaction. */
 export function notInOrmTransactionError(orm: OrmAdapter, tx: unknown): InvalidArgumentError {
-  const { name, transactionExample: opening, ambientTransactionHint: ambient } = orm
+  const { name, transactionExample, ambientTransactionHint: hint } = orm
   return new InvalidArgumentError(
     'tx',
     tx,
-    `must be an open transaction of ${name}, the tx of ${opening}${ambient ? ` (${ambient})` : ''}: outside a transaction the check and your writes are separate steps, so the check protects nothing${orm.isTransaction(tx) ? `. ${SINGLE_TRANSACTION_ADVICE}` : ''}`,
+    `must be an open transaction of ${name}, the tx of ${transactionExample}${hint ? ` (${hint})` : ''}: outside a transaction the check and your writes are separate steps, so the check protects nothing${orm.isTransaction(tx) ? `. ${SINGLE_TRANSACTION_ADVICE}` : ''}`,
   )
 }
 
@@ -24,7 +24,7 @@ export function detectTransactionOrm(tx: unknown): OrmAdapter | undefined {
   return orm
 }
 
-const NEW_CLIENT: Readonly<Record<SqlEngine, string>> = {
+const NEW_CLIENT_EXAMPLE: Readonly<Record<SqlEngine, string>> = {
   postgres: 'new pg.Pool({ connectionString, connectionTimeoutMillis: 5_000 })',
   mysql: "createPool({ uri }) of 'mysql2/promise'",
   sqlite: "{ path: 'leases.db' }",
@@ -34,11 +34,12 @@ const NEW_CLIENT: Readonly<Record<SqlEngine, string>> = {
 export function checkPoolIsNotOrm(option: string, value: unknown, engine: SqlEngine): void {
   const orm = detectOrm(value)
   if (orm === undefined) return
-  const shared = engine === 'sqlite' ? undefined : orm.poolExpression?.[engine]
+
+  const ormPool = engine === 'sqlite' ? undefined : orm.poolExpression?.[engine]
   const expected =
     engine === 'sqlite' ? 'must be the path of a separate file for Holdfast' : 'must be a pool of the driver'
-  const line = shared === undefined ? NEW_CLIENT[engine] : `${shared}, or ${NEW_CLIENT[engine]}`
-  throw new InvalidArgumentError(option, value, `${expected}, not ${orm.name}: pass ${line}`)
+  const suggestion = ormPool === undefined ? NEW_CLIENT_EXAMPLE[engine] : `${ormPool}, or ${NEW_CLIENT_EXAMPLE[engine]}`
+  throw new InvalidArgumentError(option, value, `${expected}, not ${orm.name}: pass ${suggestion}`)
 }
 
 /** Throws InvalidArgumentError if `fence.transaction` was given an ORM. */

@@ -1,13 +1,14 @@
-// `guardPrisma` keeps three rules in each of Prisma's transactions, with or without a fence:
+// Prisma checks that its transaction is open only when a call begins. A call of several statements, such as a nested
+// write, therefore continues after a rollback. Each remaining statement then commits by itself, and so bypasses the
+// fence: the check in the transaction that rejects a previous lock holder.
+//
+// `guardPrisma` wraps Prisma's driver adapter to enforce three rules in every transaction, with or without a fence:
 //
 // 1. A statement is sent once the previous one has settled, so that the driver cannot queue it behind a deadlock.
-// 2. After the transaction's end, every statement rejects. That includes the application's own ROLLBACK in a dry run,
-//    so it must restore the session's settings first, or the pool inherits them.
+// 2. After COMMIT or ROLLBACK, every statement rejects. An application that sends its own ROLLBACK, as in a dry run,
+//    must therefore restore the session's settings first, or the pool inherits them.
 // 3. After MySQL has rolled the transaction back, writes and the commit reject with the error that caused it. Other
 //    statements pass, so that a `finally` can restore settings and release named locks before the pool inherits them.
-//
-// Prisma itself checks its transaction only when a call begins. A call of several statements, such as a nested write,
-// continues after a rollback, and each remaining statement then commits by itself, outside the fence.
 import { hasMethods } from '../../../core/checks.js'
 import { systemClock } from '../../../core/clock.js'
 import { deferred } from '../../../core/deferred.js'
@@ -48,8 +49,11 @@ interface Transaction extends Partial<Record<(typeof SAVEPOINT_METHODS)[number],
 /** A registered symbol is also found by another copy of Holdfast. */
 const IS_GUARDED = Symbol.for('holdfast.prisma.guard')
 
-/** `ROLLBACK TO` and `COMMIT AND CHAIN` leave a transaction open. Prisma's option `comments` appends a comment. */
-const END = /^\s*(?:commit|rollback)(?:\s+(?:work|transaction))?(?:[\s;]|\/\*[^*]*\*\/)*$/i
+/**
+ * Matches a COMMIT or ROLLBACK, also with the trailing comment that Prisma's `comments` option adds. It does not match
+ * `ROLLBACK TO` or `COMMIT AND CHAIN`, which leave a transaction open.
+ */
+const TRANSACTION_END = /^\s*(?:commit|rollback)(?:\s+(?:work|transaction))?(?:[\s;]|\/\*[^*]*\*\/)*$/i
 
 const isAdapter = (value: unknown): boolean =>
   hasMethods(Object(value), 'connect') && typeof Object(value).provider === 'string'
@@ -72,11 +76,12 @@ export function guardPrisma<Adapter extends PrismaAdapter>(adapter: Adapter): Ad
       'must be a driver adapter of Prisma 6.6 or newer, such as new PrismaPg(options) or new PrismaMariaDb(options)'
     throw new InvalidArgumentError('adapter', adapter, expected)
   }
-  return overriding(adapter, {
+
+  return withOverrides(adapter, {
     [IS_GUARDED]: true,
     async connect(): Promise<ConnectedAdapter> {
       const connected = (await adapter.connect()) as ConnectedAdapter
-      return overriding(connected, {
+      return withOverrides(connected, {
         startTransaction: async (...values: unknown[]) => guardTransaction(await connected.startTransaction(...values)),
       })
     },
@@ -88,29 +93,32 @@ function guardTransaction(tx: Transaction): Transaction {
   let state: 'open' | 'ended' | 'released' = 'open'
   /** The error with which MySQL has rolled the transaction back. */
   let rollbackCause: unknown
-  let lastTurn = Promise.resolve()
+  let lastStepFinished = Promise.resolve()
 
-  /** A chain of `then` would remove the application's frames from the stacks of errors, so this uses `await`. */
-  async function inTurn<T>(step: () => Promise<T>): Promise<T> {
-    const [previous, turn] = [lastTurn, deferred()]
-    lastTurn = turn.promise
+  /** A mutex for rule 1. Unlike `await`, a `then` chain would drop the application's frames from error stacks. */
+  async function runExclusive<T>(step: () => Promise<T>): Promise<T> {
+    const [previous, finished] = [lastStepFinished, deferred()]
+    lastStepFinished = finished.promise
     await previous
     try {
       return await step()
     } finally {
-      turn.resolve()
+      finished.resolve()
     }
   }
 
-  async function send(method: 'queryRaw' | 'executeRaw', query: Query): Promise<unknown> {
-    // A second end passes, because Prisma still sends its COMMIT after the ROLLBACK of an application's dry run.
-    if (END.test(query.sql) && state !== 'released') {
+  async function sendGuarded(method: 'queryRaw' | 'executeRaw', query: Query): Promise<unknown> {
+    // This is allowed in the state `ended` too, because Prisma still sends its COMMIT after an application's ROLLBACK.
+    if (TRANSACTION_END.test(query.sql) && state !== 'released') {
       state = 'ended'
-      // Prisma 6 leaks the connection if its COMMIT statement fails. So that seems to succeed, and `commit` rejects.
+      // Prisma 6 leaks the connection if its COMMIT statement fails. So after MySQL's rollback, send a ROLLBACK in its
+      // place, and let `releaseConnection` throw the error.
       return await tx[method](rollbackCause === undefined ? query : { ...query, sql: 'ROLLBACK' })
     }
-    if (state !== 'open') throw transactionClosed()
+
+    if (state !== 'open') throw transactionClosedError()
     if (rollbackCause !== undefined && isWriteStatement(query.sql)) throw rollbackCause
+
     try {
       return await tx[method](query)
     } catch (error) {
@@ -119,7 +127,7 @@ function guardTransaction(tx: Transaction): Transaction {
     }
   }
 
-  async function release(method: 'commit' | 'rollback'): Promise<void> {
+  async function releaseConnection(method: 'commit' | 'rollback'): Promise<void> {
     state = 'released'
     if (method === 'rollback' || rollbackCause === undefined) return await tx[method]()
     await tx.rollback()
@@ -127,23 +135,23 @@ function guardTransaction(tx: Transaction): Transaction {
   }
 
   const guarded: Transaction = {
-    queryRaw: (query) => inTurn(() => send('queryRaw', query)),
-    executeRaw: (query) => inTurn(() => send('executeRaw', query)),
-    commit: () => inTurn(() => release('commit')),
-    rollback: () => inTurn(() => release('rollback')),
+    queryRaw: (query) => runExclusive(() => sendGuarded('queryRaw', query)),
+    executeRaw: (query) => runExclusive(() => sendGuarded('executeRaw', query)),
+    commit: () => runExclusive(() => releaseConnection('commit')),
+    rollback: () => runExclusive(() => releaseConnection('rollback')),
   }
   for (const method of SAVEPOINT_METHODS.filter((name) => hasMethods(tx, name))) {
     guarded[method] = (name) =>
-      inTurn(async () => {
-        if (state !== 'open') throw transactionClosed()
+      runExclusive(async () => {
+        if (state !== 'open') throw transactionClosedError()
         return await tx[method]?.(name)
       })
   }
-  return overriding(tx, guarded)
+  return withOverrides(tx, guarded)
 }
 
 /** Prisma turns this into its own error with the same code, which programs already handle for a closed transaction. */
-const transactionClosed = (): Error =>
+const transactionClosedError = (): Error =>
   Object.assign(
     new Error(
       "Transaction already closed: guardPrisma did not send this statement, because its transaction has ended. The usual causes are Prisma's timeout, $disconnect(), and a call that was not awaited",
@@ -152,7 +160,7 @@ const transactionClosed = (): Error =>
   )
 
 /** Returns a view of `original` with some members replaced. Other methods are bound, because of private fields. */
-function overriding<Original extends object>(original: Original, overrides: object): Original {
+function withOverrides<Original extends object>(original: Original, overrides: object): Original {
   const ownerOf = (name: string | symbol): object => (Object.hasOwn(overrides, name) ? overrides : original)
   return new Proxy(original, {
     get(_, name) {
@@ -160,7 +168,8 @@ function overriding<Original extends object>(original: Original, overrides: obje
       const member: unknown = Reflect.get(owner, name)
       return owner === original && typeof member === 'function' && name !== 'constructor' ? member.bind(owner) : member
     },
-    // A tracer can patch a replaced method. Stored on `original`, its patch and that method would call each other.
+    // A tracer may patch an overridden method. If the patch were stored on `original`, it and the override would call
+    // each other forever.
     defineProperty: (_, name, descriptor) => Reflect.defineProperty(ownerOf(name), name, descriptor),
   })
 }
@@ -173,6 +182,7 @@ export function warnIfUnguardedPrisma(tx: unknown): void {
   // Private API of @prisma/client: _engineConfig.adapter, to see whether the adapter has the guard.
   const adapter = Object(tx)._engineConfig?.adapter
   if (!isAdapter(adapter) || adapter[IS_GUARDED] === true) return
+
   hasWarned = true
   warn(systemClock, {
     code: 'HOLDFAST_UNGUARDED_PRISMA',

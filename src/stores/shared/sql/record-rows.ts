@@ -6,9 +6,9 @@ import type { RecordState } from '../../../idempotency/protocol.js'
 export const RECORD_COLUMNS =
   'state, fingerprint, claim, holder, token, attempt, after_unknown, term_us, keep_us, end_text'
 
-/** The values of the column `state`. */
+/** The values of the `state` column. A finished operation has either returned (2) or thrown (3). */
 export const STATE_CODE = { free: 0, running: 1, done: 2, returned: 2, threw: 3 } as const
-const STATES = ['free', 'running', 'done', 'done'] as const
+const STATE_BY_CODE = ['free', 'running', 'done', 'done'] as const
 
 /** The record of a key, and the server's time when it was read. */
 export interface RecordRowSnapshot {
@@ -19,29 +19,29 @@ export interface RecordRowSnapshot {
 export const NO_RECORD: RecordRowSnapshot = { record: undefined, nowMs: 0 }
 
 /**
- * Decodes a row that has the `COLUMNS` and one more column, `us`, with the server's time. The caller reads the token
- * from the row, checks it and passes it in.
+ * Parses a row that has the `RECORD_COLUMNS` and one more column, `us`, with the server's time. The caller reads the
+ * token from the row, checks it and passes it in.
  */
 export function parseRecordRow(
   row: Readonly<Record<string, unknown>>,
   token: number,
-  textOf: (cell: unknown) => string,
+  toText: (cell: unknown) => string,
 ): RecordRowSnapshot {
-  const state = Number(row.state)
-  const msOf = (us: unknown): number => Number(textOf(us)) / 1000
+  const stateCode = Number(row.state)
+  const usToMs = (us: unknown): number => Number(toText(us)) / 1000
   const record: RecordState = {
-    state: STATES[state] ?? 'free',
-    fingerprint: textOf(row.fingerprint),
-    claim: textOf(row.claim),
-    holder: textOf(row.holder),
+    state: STATE_BY_CODE[stateCode] ?? 'free',
+    fingerprint: toText(row.fingerprint),
+    claim: toText(row.claim),
+    holder: toText(row.holder),
     token,
     attempt: Number(row.attempt),
     afterUnknown: Number(row.after_unknown) === 1,
-    runEndsMs: msOf(row.term_us),
-    keepMs: msOf(row.keep_us),
-    end: state < 2 ? null : { is: state === 3 ? 'threw' : 'returned', text: textOf(row.end_text) },
+    runEndsMs: usToMs(row.term_us),
+    keepMs: usToMs(row.keep_us),
+    end: stateCode < 2 ? null : { is: stateCode === 3 ? 'threw' : 'returned', text: toText(row.end_text) },
   }
-  return { record, nowMs: msOf(row.us) }
+  return { record, nowMs: usToMs(row.us) }
 }
 
 /** Rounds the remaining time up to whole ms. */

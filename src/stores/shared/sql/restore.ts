@@ -19,24 +19,27 @@ const REPAIR_WAIT_MS = 60_000
 const INSTALL_WAIT_MS = 10_000
 
 /**
- * Waits until no restore is running, and returns whether one may still be running when the time is over. With
- * `isSuspected`, the database has to stay unchanged for a second. Otherwise only a certain or a hidden restore
- * causes a wait.
+ * Polls until the database shows no restore and has stayed unchanged for one interval. `isBusy` means that the wait
+ * timed out first.
+ *
+ * Pass `isSuspected` if something already points to a restore, such as dropped tables. Without it, the function waits
+ * only if the first reading shows a restore or a hidden session.
  */
 export async function awaitRestore(
   clock: Clock,
-  read: () => Promise<RestoreActivity>,
+  readActivity: () => Promise<RestoreActivity>,
   isSuspected: boolean,
 ): Promise<{ hasWaited: boolean; isBusy: boolean }> {
-  let before = await read()
-  if (!isSuspected && !before.isRestoring && before.hasHiddenSession !== true)
+  let previous = await readActivity()
+  if (!isSuspected && !previous.isRestoring && previous.hasHiddenSession !== true)
     return { hasWaited: false, isBusy: false }
-  const endMonoMs = clock.monoMs() + (isSuspected ? REPAIR_WAIT_MS : INSTALL_WAIT_MS)
+
+  const deadlineMonoMs = clock.monoMs() + (isSuspected ? REPAIR_WAIT_MS : INSTALL_WAIT_MS)
   for (;;) {
     await sleep(clock, RESTORE_POLL_MS)
-    const now = await read()
-    const isBusy = now.isRestoring || now.fingerprint !== before.fingerprint
-    if (!isBusy || clock.monoMs() >= endMonoMs) return { hasWaited: true, isBusy }
-    before = now
+    const current = await readActivity()
+    const isBusy = current.isRestoring || current.fingerprint !== previous.fingerprint
+    if (!isBusy || clock.monoMs() >= deadlineMonoMs) return { hasWaited: true, isBusy }
+    previous = current
   }
 }

@@ -19,7 +19,7 @@ export function sql(texts: TemplateStringsArray, ...fragments: readonly (string 
 /** A number in SQL, followed by its meaning. */
 export const commentedNumber = (value: number, meaning: string): string => `${value} /* ${meaning} */`
 
-function labelledByName<Name extends string>(codes: Readonly<Record<Name, number>>): Readonly<Record<Name, string>> {
+function toCommentedCodes<Name extends string>(codes: Readonly<Record<Name, number>>): Readonly<Record<Name, string>> {
   const entries = Object.entries<number>(codes).map(([name, code]) => [name, commentedNumber(code, name)])
   return Object.fromEntries(entries)
 }
@@ -31,8 +31,8 @@ export const NOT_HELD: string = commentedNumber(RESULT_CODE.notHeld, 'not held')
 export const NO_TOKEN_LEFT: string = commentedNumber(RESULT_CODE.noTokenLeft, 'no token left')
 export const REPLACED: string = commentedNumber(RESULT_CODE.replaced.yes, 'replaced')
 export const REPLACES_NOTHING: string = commentedNumber(RESULT_CODE.replaced.notRequested, 'replaces nothing')
-export const REFUSED = labelledByName(RESULT_CODE.refused)
-export const LOST = labelledByName(RESULT_CODE.lost)
+export const REFUSED = toCommentedCodes(RESULT_CODE.refused)
+export const LOST = toCommentedCodes(RESULT_CODE.lost)
 
 /** JavaScript would round a higher token. */
 export const TOKEN_MAX: string = commentedNumber(Number.MAX_SAFE_INTEGER, '2^53 - 1')

@@ -1,7 +1,10 @@
-// Chooses which version of its routines (functions or procedures) an SQL store calls. Version 2 adds the option
-// `limit`, which lets a key have several holders. Both versions work side by side on the same tables. The store
-// upgrades a database of version 1 only when a request has a `limit` above 1. So users can update the library without a
-// migration and without new rights.
+// Lets users update the library without a database migration or new privileges. An SQL store calls stored routines,
+// which exist in two versions that work side by side on the same tables. Version 2 adds the `limit` option, which lets
+// a key have several holders. `VersionedDatabase` chooses which version to call:
+//
+// 1. It assumes version 2. If a routine is missing and the database has version 1, it falls back to that.
+// 2. It returns to version 2 when it notices that another process has upgraded the database.
+// 3. When a request has a `limit` above 1, it upgrades the database itself, and pins version 2 for good.
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { extraConnectMs, statementTimeoutMs } from '../call-options.js'
@@ -41,17 +44,18 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
   readonly #driver: SqlDriver<Answer>
   readonly #schema: VersionedSchema
   readonly #options: ManagedDatabaseOptions
-  #inUse = SCHEMA_VERSION
+  #activeVersion = SCHEMA_VERSION
   /** Once true, the store never falls back to version 1. Version 1 would ignore the `limit` of a request. */
   #isPinned = false
 
   constructor(driver: SqlDriver<Answer>, schema: VersionedSchema, options: ManagedDatabaseOptions) {
+    // Wrap the schema, so that a successful installation pins the latest version.
     super(
       driver,
       {
         ...schema,
-        create: () => schema.create().then(() => this.#pin()),
-        update: (executor) => this.#update(executor),
+        create: () => schema.create().then(() => this.#pinLatestVersion()),
+        update: (executor) => this.#updateAndPin(executor),
       },
       options,
     )
@@ -62,12 +66,12 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
 
   /** Like `run`, but builds the statement for the version that this store uses. */
   runVersioned(statement: VersionedStatement, call: SqlCall): Promise<Answer> {
-    return this.withRetryAndRepair(call, (timeoutMs) => this.#send(statement, { ...call, timeoutMs }))
+    return this.withRetryAndRepair(call, (timeoutMs) => this.#runWithFallback(statement, { ...call, timeoutMs }))
   }
 
   /** Runs a statement that only reads. Before the first installation it returns undefined, and creates nothing. */
   readVersioned(statement: VersionedStatement, call: SqlCall): Promise<Answer | undefined> {
-    return this.readIfInstalled(call, (timeoutMs) => this.#send(statement, { ...call, timeoutMs }))
+    return this.readIfInstalled(call, (timeoutMs) => this.#runWithFallback(statement, { ...call, timeoutMs }))
   }
 
   /**
@@ -75,7 +79,7 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
    * holders of a key that is held with a `limit`. Call this method before any operation that needs those holders.
    */
   async refreshVersion(call?: CallOptions): Promise<void> {
-    if (this.#inUse !== SCHEMA_VERSION) await this.#differsFrom(this.#inUse, call?.timeoutMs)
+    if (this.#activeVersion !== SCHEMA_VERSION) await this.#resyncVersion(this.#activeVersion, call?.timeoutMs)
   }
 
   /** Sends a request that has a limit, after upgrading the database if necessary. */
@@ -84,6 +88,7 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
     send: (call: CallOptions | undefined) => Promise<T>,
   ): Promise<T> {
     if (this.#isPinned) return send(call)
+
     const { clock, migrate } = this.#options
     const startMonoMs = clock.monoMs()
     if ((await this.readStoredVersion(statementTimeoutMs(call), extraConnectMs(call))) === 1) {
@@ -93,12 +98,13 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
         throw new StoreError(`${advice} (${cause.message})`, { outcome: 'none', permanent: cause.permanent, cause })
       })
     }
-    this.#pin()
-    const spentMs = clock.monoMs() - startMonoMs
-    // The version check and any upgrade have used `spentMs` of the call's time. The client still accepts an answer up
-    // to `lateMs` after the timeout. So `spentMs` is subtracted from the timeout only if it has reached `lateMs`.
-    if (call?.timeoutMs === undefined || spentMs < (call.lateMs ?? 0)) return send(call)
-    return send({ ...call, timeoutMs: call.timeoutMs - spentMs })
+    this.#pinLatestVersion()
+
+    const elapsedMs = clock.monoMs() - startMonoMs
+    // The client still accepts a reply up to `lateMs` after the timeout. So the time for the version check and any
+    // upgrade is subtracted from the timeout only if it has used up that allowance.
+    if (call?.timeoutMs === undefined || elapsedMs < (call.lateMs ?? 0)) return send(call)
+    return send({ ...call, timeoutMs: call.timeoutMs - elapsedMs })
   }
 
   /**
@@ -107,23 +113,22 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
    * the database's version. If the database has been upgraded, the call is repeated with version 2.
    */
   retryIfUpgraded<T extends object>(call: CallOptions | undefined, send: () => Promise<T>): Promise<T> {
-    if (this.#inUse === SCHEMA_VERSION) return send()
+    if (this.#activeVersion === SCHEMA_VERSION) return send()
     return send().then(async (outcome) => {
       const isTaken = 'reason' in outcome && outcome.reason === 'taken'
-      return isTaken && (await this.#differsFrom(1, call?.timeoutMs)) ? send() : outcome
+      return isTaken && (await this.#resyncVersion(1, call?.timeoutMs)) ? send() : outcome
     })
   }
 
   /**
-   * Calls a routine of the version in use. If the call fails with an error that suggests a missing routine, the
-   * database may have the other version. This method then reads the database's version. If the store has to switch
-   * versions, the call is repeated.
+   * Calls a routine of the active version. If the routine seems to be missing and the database turns out to have the
+   * other version, repeats the call with that version.
    */
   protected withVersionFallback<T>(timeoutMs: number | undefined, send: (version: number) => Promise<T>): Promise<T> {
-    const version = this.#inUse
+    const version = this.#activeVersion
     return send(version).catch(async (error: unknown) => {
-      if (this.#schema.mayBeMissingRoutine(error) && (await this.#differsFrom(version, timeoutMs)))
-        return send(this.#inUse)
+      if (this.#schema.mayBeMissingRoutine(error) && (await this.#resyncVersion(version, timeoutMs)))
+        return send(this.#activeVersion)
       throw error
     })
   }
@@ -132,27 +137,26 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
     return readSchemaVersion(this.catalogExecutor(timeoutMs, spareMs), this.#schema.versionSql, this.#driver.classify)
   }
 
-  #send(statement: VersionedStatement, call: SqlCall): Promise<Answer> {
+  #runWithFallback(statement: VersionedStatement, call: SqlCall): Promise<Answer> {
     return this.withVersionFallback(call.timeoutMs, (version) => this.#driver.run(statement(version), call))
   }
 
-  async #update(executor: Executor): Promise<SchemaUpdateResult> {
-    const stored = await readSchemaVersion(executor, this.#schema.versionSql, this.#driver.classify)
-    if (stored === 1 || (await this.#schema.update?.(executor)) !== 'usable') return 'incomplete'
-    this.#pin()
+  async #updateAndPin(executor: Executor): Promise<SchemaUpdateResult> {
+    const storedVersion = await readSchemaVersion(executor, this.#schema.versionSql, this.#driver.classify)
+    if (storedVersion === 1 || (await this.#schema.update?.(executor)) !== 'usable') return 'incomplete'
+    this.#pinLatestVersion()
     return 'usable'
   }
 
-  /** Uses the current version from now on. */
-  #pin(): void {
+  #pinLatestVersion(): void {
     this.#isPinned = true
-    this.#inUse = SCHEMA_VERSION
+    this.#activeVersion = SCHEMA_VERSION
   }
 
-  /** Reads the version of the database. Returns true if further calls will use a version other than `sent`. */
-  async #differsFrom(sent: number, timeoutMs?: number): Promise<boolean> {
-    const stored = await this.readStoredVersion(timeoutMs)
-    this.#inUse = stored === 1 && !this.#isPinned ? 1 : SCHEMA_VERSION
-    return this.#inUse !== sent
+  /** Sets the active version from the database, and returns whether it now differs from `usedVersion`. */
+  async #resyncVersion(usedVersion: number, timeoutMs?: number): Promise<boolean> {
+    const storedVersion = await this.readStoredVersion(timeoutMs)
+    this.#activeVersion = storedVersion === 1 && !this.#isPinned ? 1 : SCHEMA_VERSION
+    return this.#activeVersion !== usedVersion
   }
 }

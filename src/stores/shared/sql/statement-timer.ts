@@ -1,12 +1,12 @@
-// The timeout of a statement that has to get a connection from a pool first.
+// The timeout of a pooled statement, which has two phases: waiting for a connection, and running.
 import type { Clock, Timer } from '../../../core/clock.js'
 
 export class StatementTimer {
   readonly #clock: Clock
-  readonly #hasSpare: boolean
-  #limitMs: number
+  readonly #hasSeparatePhases: boolean
+  #phaseLimitMs: number
   readonly #timeoutMs: number
-  #sinceMonoMs: number
+  #phaseStartMonoMs: number
   #timer: Timer
 
   /**
@@ -16,25 +16,26 @@ export class StatementTimer {
    */
   constructor(clock: Clock, timeoutMs: number, spareMs: number, onTimeout: (limitMs: number) => void) {
     this.#clock = clock
-    this.#hasSpare = spareMs > 0
+    this.#hasSeparatePhases = spareMs > 0
     this.#timeoutMs = timeoutMs
-    this.#limitMs = timeoutMs + spareMs
-    this.#sinceMonoMs = this.#hasSpare ? clock.monoMs() : 0
-    // `connected` moves the deadline but leaves the timer alone, so that a quick statement needs just one timer. If the
-    // timer fires before the deadline, `check` sets another timer.
-    const check = (): void => {
-      const leftMs = this.#hasSpare ? this.#sinceMonoMs + this.#limitMs - clock.monoMs() : 0
-      if (leftMs > 0) this.#timer = clock.setTimer(Math.min(leftMs, timeoutMs), check)
-      else onTimeout(this.#limitMs)
+    this.#phaseLimitMs = timeoutMs + spareMs
+    this.#phaseStartMonoMs = this.#hasSeparatePhases ? clock.monoMs() : 0
+
+    // `markConnected` moves the deadline but leaves the timer alone, so that a quick statement needs just one timer. A
+    // timer that fires before the deadline is therefore set again.
+    const checkDeadline = (): void => {
+      const remainingMs = this.#hasSeparatePhases ? this.#phaseStartMonoMs + this.#phaseLimitMs - clock.monoMs() : 0
+      if (remainingMs > 0) this.#timer = clock.setTimer(Math.min(remainingMs, timeoutMs), checkDeadline)
+      else onTimeout(this.#phaseLimitMs)
     }
-    this.#timer = clock.setTimer(timeoutMs, check)
+    this.#timer = clock.setTimer(timeoutMs, checkDeadline)
   }
 
   /** The statement has got its connection. */
   markConnected(): void {
-    if (!this.#hasSpare) return
-    this.#sinceMonoMs = this.#clock.monoMs()
-    this.#limitMs = this.#timeoutMs
+    if (!this.#hasSeparatePhases) return
+    this.#phaseStartMonoMs = this.#clock.monoMs()
+    this.#phaseLimitMs = this.#timeoutMs
   }
 
   cancel(): void {

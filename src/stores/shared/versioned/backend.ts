@@ -1,20 +1,20 @@
-// The interface of a backend that offers compare-and-set on versioned records, but no server clock. store.ts builds
-// leases and their expiry on it.
+// What NATS and Kubernetes implement to become a lease store: one record per key, written with compare-and-set. The
+// server does not expire records, so store.ts builds leases and their expiry on top of this interface.
 import type { CallOptions, Json } from '../../../protocol/contract.js'
 
 /** The stored record of one key. */
 export interface StoredRecord {
-  /** The holder's claim. An expired lease leaves its claim in this field. A release empties the field. */
+  /** The id of the request that was granted the lease. It stays after the lease expires, and is '' after a release. */
   readonly claim: string
   readonly holder: string
   readonly ttlMs: number
-  /** The biggest token granted so far. */
+  /** The highest fencing token granted so far. */
   readonly token: number
   /** Counts grants. */
   readonly changes: number
   /** The time of the grant by the holder's wall clock. For display only. */
   readonly grantedAtMs: number
-  /** Counts grants and renewals. */
+  /** Counts heartbeats: grants and renewals. */
   readonly beats: number
   readonly revoked: boolean
   readonly meta: Json | null
@@ -26,7 +26,7 @@ export interface StoredRecord {
    * key early. That cannot cause two holders, because the previous holder has already stopped.
    */
   readonly keptUntilMs?: number
-  /** Claims that were withdrawn, oldest first. */
+  /** Claims that were withdrawn (cancelled), oldest first. An acquire that arrives late with one of them is refused. */
   readonly ended: readonly { readonly claim: string; readonly revoked: boolean }[]
 }
 
@@ -51,8 +51,8 @@ export interface RecordSnapshot {
   /** Changes with every write. */
   readonly version: string
   /**
-   * Changes with every heartbeat: a grant or a renewal. A waiter counts the ttl from when it first saw this value.
-   * A withdrawal or a revocation leaves the value unchanged, and so does not extend the lease.
+   * Changes with every heartbeat: a grant or a renewal. A waiter counts the TTL from when it first saw this value.
+   * Other writes leave the value unchanged, and so do not extend the lease.
    */
   readonly beat: string
   /**
@@ -64,15 +64,15 @@ export interface RecordSnapshot {
 
 /**
  * A backend's answer when it cannot grant a key yet, because the key's record was created only a moment ago. Kubernetes
- * has such a delay. The acquire can be retried after `leftMs`.
+ * has such a delay. The acquire can be retried after `remainingMs`.
  */
-export class GrantDelay<Read extends RecordSnapshot = RecordSnapshot> {
-  readonly snapshot: Read
+export class GrantDelay<Snapshot extends RecordSnapshot = RecordSnapshot> {
+  readonly snapshot: Snapshot
   readonly remainingMs: number
 
-  constructor(read: Read, leftMs: number) {
-    this.snapshot = read
-    this.remainingMs = leftMs
+  constructor(snapshot: Snapshot, remainingMs: number) {
+    this.snapshot = snapshot
+    this.remainingMs = remainingMs
   }
 }
 
@@ -83,29 +83,29 @@ export class GrantDelay<Read extends RecordSnapshot = RecordSnapshot> {
 export type WriteKind = 'grant' | 'renewal' | 'last renewal' | 'other'
 
 /** A backend's records. Each method throws StoreError, whose `outcome` says whether a write may have been applied. */
-export interface VersionedBackend<Read extends RecordSnapshot = RecordSnapshot> {
+export interface VersionedBackend<Snapshot extends RecordSnapshot = RecordSnapshot> {
   /** Reads the latest record, or null if there is none. */
-  read(key: string, call?: CallOptions): Promise<Read | null>
+  read(key: string, call?: CallOptions): Promise<Snapshot | null>
   /**
-   * Replaces the stored record with `record`. `over` is the record that the caller last read, or null to create the
-   * record. Returns the new record, or undefined if another client has written since that read. For a grant, the
-   * backend chooses a token above all earlier tokens of the key. Only a grant may return NotYet.
+   * Compare-and-set: stores `record` if the key is still at `expected`, which is null to create the record. Returns the
+   * new snapshot, or undefined if another client has written in between. For a grant, the backend chooses a token above
+   * all earlier tokens of the key. Only a grant may return a `GrantDelay`.
    */
   write(
     key: string,
     record: StoredRecord,
-    over: Read | null,
+    expected: Snapshot | null,
     kind: WriteKind,
     call?: CallOptions,
-  ): Promise<Read | GrantDelay<Read> | undefined>
+  ): Promise<Snapshot | GrantDelay<Snapshot> | undefined>
   /** The server's wall clock, or undefined if the server does not report it. */
   serverTimeMs?(): Promise<number | undefined>
   /** Yields all records whose key has this prefix, in any order. */
-  list(prefix: string): AsyncIterable<{ readonly key: string; readonly read: Read }>
+  list(prefix: string): AsyncIterable<{ readonly key: string; readonly read: Snapshot }>
   /**
    * Yields the record when the watch starts and after each write. The value undefined means that the record may have
    * changed, and that the caller has to fetch it with `read`.
    */
-  watch?(key: string, signal: AbortSignal): AsyncIterable<Read | null | undefined>
+  watch?(key: string, signal: AbortSignal): AsyncIterable<Snapshot | null | undefined>
   close(): Promise<void>
 }

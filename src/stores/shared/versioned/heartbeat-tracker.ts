@@ -1,27 +1,27 @@
 // Remembers when this process first saw the latest heartbeat of each key, by the process's monotonic clock. A heartbeat
-// is a write that grants or renews a lease. The process counts a lease as expired one ttl after it first saw the
-// heartbeat. So a process that has just started waits a whole ttl, even if the holder died long ago.
+// is a write that grants or renews a lease. The process counts a lease as expired one TTL after it first saw the
+// heartbeat. So a process that has just started waits a whole TTL, even if the holder died long ago.
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock } from '../../../core/clock.js'
 
-/** Evicting a key is safe: its ttl is then counted from the next read. */
+/** Evicting a key is safe: its TTL is then counted from the next read. */
 const KEYS_MAX = 20_000
 
-interface FirstSeen {
+interface KeyObservation {
+  /** An opaque value that changes with every heartbeat. */
   readonly beat: string
-  readonly sinceMs: number
-  /** When the record was last read. */
-  readonly readMs: number
+  readonly firstSeenAtMs: number
+  readonly lastReadAtMs: number
   /** The time of the last read that still showed an earlier heartbeat. `beat` was written after this time. */
-  readonly afterMs: number
-  /** When each withdrawn claim was first seen. */
-  readonly ended: Map<string, number>
+  readonly writtenAfterMs: number
+  /** When each withdrawn claim (a cancelled request for the lease) was first seen. */
+  readonly endedSeenAtMs: Map<string, number>
 }
 
 export class HeartbeatTracker {
   readonly #clock: Clock
-  readonly #keys = new BoundedMap<FirstSeen>(KEYS_MAX)
+  readonly #observations = new BoundedMap<KeyObservation>(KEYS_MAX)
 
   constructor(clock: Clock) {
     this.#clock = clock
@@ -29,19 +29,22 @@ export class HeartbeatTracker {
 
   /** Whether this process has seen the key's heartbeat change within the last `ms`. */
   hasHeartbeatWithin(key: string, ms: number): boolean {
-    return this.#clock.monoMs() - (this.#keys.get(key)?.afterMs ?? Number.NEGATIVE_INFINITY) <= ms
+    return this.#clock.monoMs() - (this.#observations.get(key)?.writtenAfterMs ?? Number.NEGATIVE_INFINITY) <= ms
   }
 
   /** Takes a record that was just read, and returns when its heartbeat and withdrawn claims were first seen. */
-  observe(key: string, beat: string, ended: readonly { readonly claim: string }[]): FirstSeen {
-    const known = this.#keys.get(key)
+  observe(key: string, beat: string, ended: readonly { readonly claim: string }[]): KeyObservation {
+    const previous = this.#observations.get(key)
     const nowMs = this.#clock.monoMs()
-    const seen = new Map<string, number>()
-    for (const { claim } of ended) seen.set(claim, known?.ended.get(claim) ?? nowMs)
-    const afterMs = (known?.beat === beat ? known.afterMs : known?.readMs) ?? Number.NEGATIVE_INFINITY
-    const sinceMs = known?.beat === beat ? known.sinceMs : nowMs
-    const firstSeen = { beat, sinceMs, readMs: nowMs, afterMs, ended: seen }
-    this.#keys.set(key, firstSeen)
-    return firstSeen
+
+    const endedSeenAtMs = new Map<string, number>()
+    for (const { claim } of ended) endedSeenAtMs.set(claim, previous?.endedSeenAtMs.get(claim) ?? nowMs)
+
+    const writtenAfterMs =
+      (previous?.beat === beat ? previous.writtenAfterMs : previous?.lastReadAtMs) ?? Number.NEGATIVE_INFINITY
+    const firstSeenAtMs = previous?.beat === beat ? previous.firstSeenAtMs : nowMs
+    const observation = { beat, firstSeenAtMs, lastReadAtMs: nowMs, writtenAfterMs, endedSeenAtMs }
+    this.#observations.set(key, observation)
+    return observation
   }
 }

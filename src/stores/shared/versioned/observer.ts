@@ -1,4 +1,5 @@
-// This process's view of the keys: the latest record that it has read, and the time since each key's last heartbeat.
+// This process's view of the keys in a compare-and-set store. It caches the latest snapshot of each record, and tracks
+// the last heartbeat (grant or renewal) of each key, from which the lease's expiry is counted.
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock } from '../../../core/clock.js'
 import type { KeyState } from '../../../protocol/protocol.js'
@@ -9,10 +10,10 @@ import { type ClockReading, toKeyState } from './state.js'
 /** The size of the record cache. With a cached record, a write needs no read before it. */
 const KEYS_MAX = 20_000
 
-export class KeyObserver<Read extends RecordSnapshot> {
+export class KeyObserver<Snapshot extends RecordSnapshot> {
   readonly #clock: Clock
   readonly #heartbeats: HeartbeatTracker
-  readonly #cache = new BoundedMap<Read | null>(KEYS_MAX)
+  readonly #cache = new BoundedMap<Snapshot | null>(KEYS_MAX)
 
   constructor(clock: Clock) {
     this.#clock = clock
@@ -24,14 +25,14 @@ export class KeyObserver<Read extends RecordSnapshot> {
   }
 
   /** The cached record, which may be stale. Null if the key had no record, and undefined if nothing is cached. */
-  getCached(key: string): Read | null | undefined {
+  getCached(key: string): Snapshot | null | undefined {
     return this.#cache.get(key)
   }
 
   /** Caches a record, and returns it. */
-  remember(key: string, read: Read | null): Read | null {
-    this.#cache.set(key, read)
-    return read
+  remember(key: string, snapshot: Snapshot | null): Snapshot | null {
+    this.#cache.set(key, snapshot)
+    return snapshot
   }
 
   /** Makes the key's next operation read from the backend. */
@@ -40,20 +41,25 @@ export class KeyObserver<Read extends RecordSnapshot> {
   }
 
   /** Returns the key's current state. If the record shows a new heartbeat, the countdown of its TTL starts. */
-  observe(key: string, read: Read | null): KeyState {
-    return toKeyState(key, read, this.#heartbeats, this.now())
+  observe(key: string, snapshot: Snapshot | null): KeyState {
+    return toKeyState(key, snapshot, this.#heartbeats, this.now())
   }
 
   /**
    * Guesses from wall clocks whether the holder has stopped renewing. A record looks abandoned if its write time is
-   * more than a ttl away from the current time, in either direction. This machine's clock is checked first. If the
+   * more than a TTL away from the current time, in either direction. This machine's clock is checked first. If the
    * record looks abandoned by that clock, the check is repeated with the server's clock.
    */
-  async looksAbandoned(key: string, read: RecordSnapshot, serverTimeMs: () => Promise<number>): Promise<boolean> {
-    const { record, writtenAtMs } = read
+  async looksAbandoned(
+    key: string,
+    snapshot: RecordSnapshot,
+    readServerTimeMs: () => Promise<number>,
+  ): Promise<boolean> {
+    const { record, writtenAtMs } = snapshot
     if (writtenAtMs === undefined || record.keptUntilMs !== undefined) return false
     if (this.#heartbeats.hasHeartbeatWithin(key, record.ttlMs)) return false
+
     const isOldAt = (wallMs: number): boolean => Math.abs(wallMs - writtenAtMs) > record.ttlMs
-    return isOldAt(this.#clock.wallMs()) && isOldAt(await serverTimeMs())
+    return isOldAt(this.#clock.wallMs()) && isOldAt(await readServerTimeMs())
   }
 }

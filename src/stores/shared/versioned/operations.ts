@@ -1,5 +1,8 @@
-// The operations that change a key. Each applies the function of the same name in protocol.ts, and says which kind of
-// write stores the result. update.ts does the reading and writing.
+// The lease operations of a compare-and-set store. Each wraps the pure function of the same name in protocol.ts as a
+// `KeyOperation`, which update.ts runs in a loop of read, decide and write.
+//
+// The kind of write matters because waiters measure expiry themselves. A grant or renewal is a heartbeat, which
+// restarts their countdown of the TTL. Any `other` write does not.
 import type {
   AcquireRequest,
   Granted,
@@ -13,32 +16,32 @@ import * as protocol from '../../../protocol/protocol.js'
 import type { KeyOperation } from './update.js'
 
 const RULES: protocol.StoreRules = {
-  nextToken: protocol.counterToken, // The backend replaces this token.
+  nextToken: protocol.counterToken, // A placeholder: the backend chooses the real fencing token when it writes.
   endedRetentionMs: protocol.ENDED_RETENTION_MS,
 }
 
 /** `ttlMs` is the request's TTL, rounded up to the backend's resolution. */
 export function acquire(request: AcquireRequest, ttlMs: number): KeyOperation<Granted | Refused> {
   return {
-    // A record has room for one holder, so these stores lack the capability `limit`.
+    // A record has room for only one holder, so `limit` is always 1.
     decide: (state, nowMs) => protocol.acquire(state, { ...request, ttlMs, limit: 1 }, nowMs, RULES),
     classifyWrite(answer, before, after) {
       if (answer.is === 'held') return 'other'
-      // When the answer to a grant is lost, the client repeats its acquire and counts the ttl from the repeated request.
-      // Waiters have been counting since the original grant, and would take the key too early. So the repeated acquire
-      // is written as a renewal, which makes the waiters count anew.
+      // `changes` counts grants. If it is unchanged, the client is retrying an acquire whose reply was lost, and counts
+      // its TTL from the retry. Writing a renewal makes waiters do the same, or they would take the key too early.
       return after.changes > before.changes ? 'grant' : 'renewal'
     },
-    onGrantDelay: (leftMs, { token }) => ({ is: 'held', because: 'new', holder: '', token, remainingMs: leftMs }),
+    onGrantDelay: (remainingMs, { token }) => ({ is: 'held', because: 'new', holder: '', token, remainingMs }),
   }
 }
 
-/** A renewal is a heartbeat even if it does not extend the lease. A lost renewal writes nothing. */
+/** A renewal is a heartbeat even if it does not extend the lease. */
 export function renew({ claim, last = false }: RenewRequest, ttlMs: number): KeyOperation<RenewOutcome> {
   return {
     decide(state, nowMs) {
-      const renewed = protocol.renew(state, { claim, ttlMs, last }, nowMs)
-      return renewed.answer.is === 'lost' ? { ...renewed, state } : renewed
+      const transition = protocol.renew(state, { claim, ttlMs, last }, nowMs)
+      // If the lease is lost, return the original state, so that nothing is written.
+      return transition.answer.is === 'lost' ? { ...transition, state } : transition
     },
     classifyWrite: () => (last ? 'last renewal' : 'renewal'),
   }
@@ -48,23 +51,25 @@ export function release(claim: string): KeyOperation<ReleaseOutcome> {
   return { decide: (state, nowMs) => protocol.release(state, claim, nowMs) }
 }
 
+/** Cancels the request for a lease that has the id `claim`, so that it cannot be granted later. */
 export function withdraw(claim: string): KeyOperation<unknown> {
   return { decide: (state, nowMs) => protocol.withdraw(state, claim, nowMs, RULES) }
 }
 
 /**
- * Answers with the record from before the revocation, or null if the key was free. Only the holder that the first try
- * has found is revoked. The response to that try may be lost, and the key may have its next holder before the retry.
+ * Answers with the record from before the revocation, or null if the key was free. If the reply to a write is lost, the
+ * key may have a new holder before the retry. So only the holder that the first attempt found is revoked.
  */
 export function revoke(key: string, force: boolean): KeyOperation<LeaseRecord | null> {
-  let found: LeaseRecord | null = null
+  let targetLease: LeaseRecord | null = null
   return {
     skipsCache: true,
     decide(state, nowMs) {
-      if (found !== null && state.claim !== found.claim) return { state, answer: found }
-      const next = protocol.revoke(state, force, nowMs, RULES)
-      if (next.answer) found ??= protocol.record(key, state, nowMs)
-      return { ...next, answer: found }
+      if (targetLease !== null && state.claim !== targetLease.claim) return { state, answer: targetLease }
+
+      const transition = protocol.revoke(state, force, nowMs, RULES)
+      if (transition.answer) targetLease ??= protocol.record(key, state, nowMs)
+      return { ...transition, answer: targetLease }
     },
   }
 }

@@ -1,40 +1,41 @@
-// Converts between a key's stored record and the state that protocol.ts works on. The times in that state are on this
-// process's monotonic clock.
+// Converts between a key's stored record and the `KeyState` that the lease rules in protocol.ts work on.
+//
+// The rules need an expiry time, but processes share no clock, so a record stores a TTL instead. Each process counts it
+// on its own monotonic clock, from when it first saw the latest heartbeat (a grant or renewal).
 import { ENDED_RETENTION_MS, emptyKeyState, type KeyState } from '../../../protocol/protocol.js'
 import type { RecordSnapshot, StoredRecord, WriteKind } from './backend.js'
 import type { HeartbeatTracker } from './heartbeat-tracker.js'
 
-/** A record keeps at most this many withdrawn claims, so that it stays small. */
-const ENDED_MAX = 64
+/** A record keeps at most this many withdrawn claims (cancelled requests) in `ended`, so that it stays small. */
+const ENDED_CLAIMS_MAX = 64
 
 /**
- * Returns the state of a key as this process sees it.
+ * Returns the state of a key as this process sees it. An empty `claim` means that the key has no holder.
  *
- * `beat` is an opaque value that changes with every grant and renewal. The lease expires one TTL after this process
- * first saw the current value.
- *
- * `keptUntilMs` is set only by a final renewal, which keeps the key locked for the rest of `minHoldMs`. It is the
- * wall-clock time at which the key becomes free, so a new process need not wait a full TTL.
+ * If a holder finishes before its `minHoldMs` is over, its last renewal sets `keptUntilMs`. That is the wall-clock time
+ * at which the key becomes free, so a new process need not wait a full TTL.
  */
 export function toKeyState(
   key: string,
-  read: RecordSnapshot | null,
+  snapshot: RecordSnapshot | null,
   heartbeats: HeartbeatTracker,
-  at: ClockReading,
+  now: ClockReading,
 ): KeyState {
-  if (read === null) return emptyKeyState()
-  const { record, beat } = read
+  if (snapshot === null) return emptyKeyState()
+
+  const { record, beat } = snapshot
   const { keptUntilMs = Number.POSITIVE_INFINITY } = record
-  const { sinceMs, ended } = heartbeats.observe(key, beat, record.ended)
+  const { firstSeenAtMs, endedSeenAtMs } = heartbeats.observe(key, beat, record.ended)
   const retentionMs = Math.max(ENDED_RETENTION_MS, 2 * record.ttlMs)
+
   return {
     ...emptyKeyState(record.token),
     claim: record.claim,
     holder: record.holder,
     ttlMs: record.ttlMs,
     // For display only: the holder's wall clock may differ from ours.
-    grantedMs: Math.min(sinceMs, sinceMs - (at.wallMs - record.grantedAtMs)),
-    expiresMs: record.claim === '' ? 0 : Math.min(sinceMs + record.ttlMs, at.monoMs + keptUntilMs - at.wallMs),
+    grantedMs: Math.min(firstSeenAtMs, firstSeenAtMs - (now.wallMs - record.grantedAtMs)),
+    expiresMs: record.claim === '' ? 0 : Math.min(firstSeenAtMs + record.ttlMs, now.monoMs + keptUntilMs - now.wallMs),
     revoked: record.revoked,
     changes: record.changes,
     meta: record.meta,
@@ -42,7 +43,7 @@ export function toKeyState(
     ended: record.ended.map(({ claim, revoked }) => ({
       claim,
       revoked,
-      untilMs: (ended.get(claim) ?? sinceMs) + retentionMs,
+      untilMs: (endedSeenAtMs.get(claim) ?? firstSeenAtMs) + retentionMs,
     })),
   }
 }
@@ -54,26 +55,29 @@ export function toKeyState(
  */
 export function toStoredRecord(
   state: KeyState,
-  before: StoredRecord | undefined,
+  previous: StoredRecord | undefined,
   kind: WriteKind,
-  at: ClockReading,
+  now: ClockReading,
 ): StoredRecord {
-  const isBeat = kind !== 'other'
-  const leftMs = Math.ceil(Math.round((state.expiresMs - at.monoMs) * 1e3) / 1e3)
-  const keptUntilMs = kind === 'last renewal' ? at.wallMs + leftMs : isBeat ? undefined : before?.keptUntilMs
+  const isHeartbeat = kind !== 'other'
+  // Round to µs first, so that a floating-point error is not rounded up to a whole ms.
+  const remainingMs = Math.ceil(Math.round((state.expiresMs - now.monoMs) * 1e3) / 1e3)
+  const keptUntilMs =
+    kind === 'last renewal' ? now.wallMs + remainingMs : isHeartbeat ? undefined : previous?.keptUntilMs
+
   return {
     claim: state.claim,
     holder: state.holder,
-    ttlMs: isBeat ? leftMs : (before?.ttlMs ?? 0),
+    ttlMs: isHeartbeat ? remainingMs : (previous?.ttlMs ?? 0),
     token: state.token,
     changes: state.changes,
-    grantedAtMs: kind === 'grant' ? at.wallMs : (before?.grantedAtMs ?? 0),
-    beats: (before?.beats ?? 0) + (isBeat ? 1 : 0),
+    grantedAtMs: kind === 'grant' ? now.wallMs : (previous?.grantedAtMs ?? 0),
+    beats: (previous?.beats ?? 0) + (isHeartbeat ? 1 : 0),
     revoked: state.revoked,
     meta: state.meta,
     lastEnded: state.lastEnded,
     ...(keptUntilMs === undefined || state.claim === '' ? {} : { keptUntilMs }),
-    ended: state.ended.slice(-ENDED_MAX).map(({ claim, revoked }) => ({ claim, revoked })),
+    ended: state.ended.slice(-ENDED_CLAIMS_MAX).map(({ claim, revoked }) => ({ claim, revoked })),
   }
 }
 

@@ -1,7 +1,10 @@
-// A lease store for backends with compare-and-set but no server clock (NATS, Kubernetes).
+// A lease store for servers that offer compare-and-set but do not expire leases (NATS, Kubernetes).
 //
-// A waiter takes a key over when it has seen no heartbeat (a grant or renewal) for the record's ttl. The waiter
-// measures that time on its own monotonic clock.
+// Every change is an optimistic update of the key's record (update.ts). Expiry is up to the waiters: one takes a key
+// over when it has seen no heartbeat (a grant or renewal) for a full TTL, by its own monotonic clock.
+//
+// A process that reads a key only once therefore never sees its lease expire. For such callers, results carry the hint
+// `looksAbandoned`, a guess from wall clocks that the holder has stopped renewing.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { compareUtf8 } from '../../../core/keys.js'
@@ -24,43 +27,41 @@ import { mapConcurrently } from './parallel.js'
 import { type KeyOperation, OptimisticUpdate, type UpdateContext, type UpdateResult } from './update.js'
 import { watchForWakeUps } from './watch.js'
 
-/** The arguments of `observedStore`. */
-export interface VersionedStoreOptions<Read extends RecordSnapshot> {
+export interface VersionedStoreOptions<Snapshot extends RecordSnapshot> {
   readonly name: string
   readonly capabilities: StoreCapabilities
-  readonly records: VersionedBackend<Read>
+  readonly records: VersionedBackend<Snapshot>
   readonly clock?: Clock | undefined
   readonly random?: Random | undefined
 }
 
 /** The most renewals in flight per call. */
-const RENEWED_AT_ONCE = 32
+const RENEW_CONCURRENCY = 32
 
-/** A lease store on versioned records. */
-export interface VersionedStore<Read extends RecordSnapshot> extends LeaseStore {
+export interface VersionedStore<Snapshot extends RecordSnapshot> extends LeaseStore {
   /**
    * Whether the record may be deleted. Expiry is judged by the heartbeats that this process has seen. A caller that
    * deletes the record must ensure that the key's future tokens are higher than the token in the record.
    */
-  isForgettable(key: string, read: Read): boolean
+  isForgettable(key: string, snapshot: Snapshot): boolean
 }
 
 /** Creates a lease store on versioned records, with the capability `clock: 'observed'`. */
-export function createVersionedStore<Read extends RecordSnapshot>(
-  parts: VersionedStoreOptions<Read>,
-): VersionedStore<Read> {
-  const { name, capabilities, records, clock = systemClock, random = systemRandom } = parts
-  const observer = new KeyObserver<Read>(clock)
-  const context: UpdateContext<Read> = { records, observer, clock, random }
-  const closing = new WatchScope()
-  const grainMs = capabilities.ttlMsGrain
-  const rounded = (ttlMs: number) => Math.ceil(ttlMs / grainMs) * grainMs
+export function createVersionedStore<Snapshot extends RecordSnapshot>(
+  options: VersionedStoreOptions<Snapshot>,
+): VersionedStore<Snapshot> {
+  const { name, capabilities, records: backend, clock = systemClock, random = systemRandom } = options
+  const observer = new KeyObserver<Snapshot>(clock)
+  const context: UpdateContext<Snapshot> = { records: backend, observer, clock, random }
+  const watchScope = new WatchScope()
+  const ttlResolutionMs = capabilities.ttlMsGrain
+  const roundUpTtl = (ttlMs: number) => Math.ceil(ttlMs / ttlResolutionMs) * ttlResolutionMs
 
   function checkOpen(): void {
-    if (closing.isClosed) throw closedError(name)
+    if (watchScope.isClosed) throw closedError(name)
   }
 
-  function update<Answer>(
+  function runUpdate<Answer>(
     key: string,
     call: CallOptions | undefined,
     operation: KeyOperation<Answer>,
@@ -69,15 +70,19 @@ export function createVersionedStore<Read extends RecordSnapshot>(
     return new OptimisticUpdate(context, key, call, operation).run()
   }
 
-  async function serverTimeMs(): Promise<number> {
-    return (await records.serverTimeMs?.().catch(() => undefined)) ?? clock.wallMs()
+  /** Falls back to the local wall clock if the server's time is unavailable. */
+  async function readServerTimeMs(): Promise<number> {
+    return (await backend.serverTimeMs?.().catch(() => undefined)) ?? clock.wallMs()
   }
 
-  /** A process that reads only once never sees a lease expire, so the record says if its holder seems to be gone. */
-  async function shown(key: string, read: Read | null, timeMs = serverTimeMs): Promise<LeaseRecord | null> {
-    const record = protocol.record(key, observer.observe(key, read), clock.monoMs())
-    if (read === null || record?.state !== 'held') return record
-    return (await observer.looksAbandoned(key, read, timeMs)) ? { ...record, looksAbandoned: true } : record
+  async function describeLease(
+    key: string,
+    snapshot: Snapshot | null,
+    readTimeMs = readServerTimeMs,
+  ): Promise<LeaseRecord | null> {
+    const record = protocol.record(key, observer.observe(key, snapshot), clock.monoMs())
+    if (snapshot === null || record?.state !== 'held') return record
+    return (await observer.looksAbandoned(key, snapshot, readTimeMs)) ? { ...record, looksAbandoned: true } : record
   }
 
   return withOptionChecks({
@@ -87,22 +92,26 @@ export function createVersionedStore<Read extends RecordSnapshot>(
 
     async acquire(request, call) {
       const { key, ttlMs } = request
-      const {
-        answer,
-        token,
-        unchangedSnapshot: unchanged,
-      } = await update(key, call, operations.acquire(request, rounded(ttlMs)))
+      const { answer, token, unchangedSnapshot } = await runUpdate(
+        key,
+        call,
+        operations.acquire(request, roundUpTtl(ttlMs)),
+      )
+      // The backend chooses the fencing token when it writes, so the one in `answer` is only a placeholder.
       if (answer.is === 'granted') return { ...answer, token }
-      const isWorthWatching =
-        answer.because === 'held' && unchanged && (await observer.looksAbandoned(key, unchanged, serverTimeMs))
-      return isWorthWatching ? { ...answer, looksAbandoned: true } : answer
+
+      const looksAbandoned =
+        answer.because === 'held' &&
+        unchangedSnapshot &&
+        (await observer.looksAbandoned(key, unchangedSnapshot, readServerTimeMs))
+      return looksAbandoned ? { ...answer, looksAbandoned: true } : answer
     },
 
     async renew(leases, call) {
       checkOpen()
-      return mapConcurrently(leases, RENEWED_AT_ONCE, async (lease): Promise<RenewOutcome> => {
+      return mapConcurrently(leases, RENEW_CONCURRENCY, async (lease): Promise<RenewOutcome> => {
         try {
-          return (await update(lease.key, call, operations.renew(lease, rounded(lease.ttlMs)))).answer
+          return (await runUpdate(lease.key, call, operations.renew(lease, roundUpTtl(lease.ttlMs)))).answer
         } catch (cause) {
           if (leases.length === 1) throw cause
           return { is: 'unknown', cause }
@@ -111,47 +120,49 @@ export function createVersionedStore<Read extends RecordSnapshot>(
     },
 
     async release({ key, claim }, call) {
-      return (await update(key, call, operations.release(claim))).answer
+      return (await runUpdate(key, call, operations.release(claim))).answer
     },
 
     async withdraw(key, claim, call) {
-      await update(key, call, operations.withdraw(claim))
+      await runUpdate(key, call, operations.withdraw(claim))
     },
 
     async inspect(key, call) {
       checkOpen()
-      return shown(key, observer.remember(key, await records.read(key, call)))
+      return describeLease(key, observer.remember(key, await backend.read(key, call)))
     },
 
     async *list({ prefix = '', free = false } = {}) {
       checkOpen()
-      const found: LeaseRecord[] = []
+      const leases: LeaseRecord[] = []
+      // Read the server's time at most once for the whole list.
       let listedAtMs: Promise<number> | undefined
-      const timeMs = () => (listedAtMs ??= serverTimeMs())
-      for await (const { key, read } of records.list(prefix)) {
-        const record = await shown(key, read, timeMs)
-        if (record !== null && (free || record.state === 'held')) found.push(record)
+      const readTimeMs = () => (listedAtMs ??= readServerTimeMs())
+
+      for await (const { key, read: snapshot } of backend.list(prefix)) {
+        const record = await describeLease(key, snapshot, readTimeMs)
+        if (record !== null && (free || record.state === 'held')) leases.push(record)
       }
-      yield* found.sort((a, b) => compareUtf8(a.key, b.key))
+      yield* leases.sort((a, b) => compareUtf8(a.key, b.key))
     },
 
     async revoke(key, { force = false } = {}, call) {
-      return (await update(key, call, operations.revoke(key, force))).answer
+      return (await runUpdate(key, call, operations.revoke(key, force))).answer
     },
 
-    ...(records.watch === undefined
+    ...(backend.watch === undefined
       ? {}
       : {
           watch: (key, { claim, signal }) =>
-            closing.runUntilClosed(signal, (ended) =>
+            watchScope.runUntilClosed(signal, (scopedSignal) =>
               watchForWakeUps({
                 clock,
                 claim,
-                signal: ended,
-                records: (ending) => records.watch?.(key, ending) ?? [],
-                read: () => records.read(key),
-                availabilityOf: (read: Read | null) => {
-                  const state = observer.observe(key, observer.remember(key, read))
+                signal: scopedSignal,
+                records: (watchSignal) => backend.watch?.(key, watchSignal) ?? [],
+                read: () => backend.read(key),
+                availabilityOf: (snapshot: Snapshot | null) => {
+                  const state = observer.observe(key, observer.remember(key, snapshot))
                   const nowMs = clock.monoMs()
                   return { mayBeFree: protocol.mayBeFree(state, claim, nowMs), leftMs: state.expiresMs - nowMs }
                 },
@@ -159,12 +170,12 @@ export function createVersionedStore<Read extends RecordSnapshot>(
             ),
         }),
 
-    isForgettable: (key, read) => protocol.isForgettable(observer.observe(key, read), clock.monoMs()),
+    isForgettable: (key, snapshot) => protocol.isForgettable(observer.observe(key, snapshot), clock.monoMs()),
 
     async close() {
-      if (closing.isClosed) return
-      closing.close()
-      await records.close()
+      if (watchScope.isClosed) return
+      watchScope.close()
+      await backend.close()
     },
   })
 }

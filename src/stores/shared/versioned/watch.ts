@@ -1,5 +1,5 @@
-// Wakes a waiter when a write frees the key. Expiry causes no write, so a timer also wakes the waiter one ttl after
-// the holder's last heartbeat.
+// Tells a caller that is waiting for a lease when to try again. A release is a write, which the backend's watch
+// reports. Expiry causes no write, so a timer also wakes the waiter one TTL after the last grant or renewal.
 import type { Clock, Timer } from '../../../core/clock.js'
 import { Watcher } from '../watches/watcher.js'
 
@@ -10,8 +10,9 @@ export interface KeyAvailability {
   readonly leftMs: number
 }
 
-export interface KeyWatchOptions<Read> {
+export interface KeyWatchOptions<Snapshot> {
   readonly clock: Clock
+  /** The id of the waiter's request for the lease. */
   readonly claim: string
   /** Ends the watch. */
   readonly signal: AbortSignal
@@ -19,39 +20,43 @@ export interface KeyWatchOptions<Read> {
    * Yields the record when the watch starts and after each write. The value undefined means that the record may have
    * changed, and has to be fetched with `read`.
    */
-  records(signal: AbortSignal): AsyncIterable<Read | null | undefined> | Iterable<never>
-  read(): Promise<Read | null>
-  availabilityOf(read: Read | null): KeyAvailability
+  records(signal: AbortSignal): AsyncIterable<Snapshot | null | undefined> | Iterable<never>
+  read(): Promise<Snapshot | null>
+  availabilityOf(snapshot: Snapshot | null): KeyAvailability
 }
 
 /** Yields wake-ups until the signal aborts. Pending wake-ups are merged. Throws if the backend's watch fails. */
-export async function* watchForWakeUps<Read>(parts: KeyWatchOptions<Read>): AsyncGenerator<void> {
-  const { clock, claim, signal, records, read, availabilityOf } = parts
+export async function* watchForWakeUps<Snapshot>(options: KeyWatchOptions<Snapshot>): AsyncGenerator<void> {
+  const { clock, claim, signal, records: watchRecord, read, availabilityOf } = options
   if (signal.aborted) return
-  const ending = new AbortController()
-  let timer: Timer | undefined
+
+  const stopWatch = new AbortController()
+  let expiryTimer: Timer | undefined
   const watcher = new Watcher(claim, signal, () => {
-    ending.abort()
-    timer?.cancel()
+    stopWatch.abort()
+    expiryTimer?.cancel()
   })
 
-  function onRecord(record: Read | null): void {
-    if (ending.signal.aborted) return
-    timer?.cancel()
-    timer = undefined
-    const { mayBeFree, leftMs } = availabilityOf(record)
+  function onSnapshot(snapshot: Snapshot | null): void {
+    if (stopWatch.signal.aborted) return
+    expiryTimer?.cancel()
+    expiryTimer = undefined
+
+    const { mayBeFree, leftMs: remainingMs } = availabilityOf(snapshot)
     if (mayBeFree) {
       watcher.wake()
       return
     }
+
     // When the timer fires, the key may still be held, because the watch may have missed a renewal. That is harmless:
     // the woken waiter reads the record before it takes the key.
-    timer = clock.setTimer(leftMs, () => watcher.wake())
-    timer.keepAlive(false)
+    expiryTimer = clock.setTimer(remainingMs, () => watcher.wake())
+    expiryTimer.keepAlive(false)
   }
 
   async function listen(): Promise<never> {
-    for await (const record of records(ending.signal)) onRecord(record === undefined ? await read() : record)
+    for await (const snapshot of watchRecord(stopWatch.signal))
+      onSnapshot(snapshot === undefined ? await read() : snapshot)
     throw new Error('the watch was closed unexpectedly: if this recurs, check the server and any proxy')
   }
 

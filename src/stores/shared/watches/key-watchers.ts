@@ -1,4 +1,5 @@
-// The open watches of a store, by key and by claim.
+// The registry of a store's watchers, each of which wakes one caller that is waiting for a lease. A wake-up addresses
+// either all waiters of a key or one claim (the id of a waiter's request), so the watchers are indexed by both.
 import { SetMap } from '../set-map.js'
 import { Watcher } from './watcher.js'
 
@@ -30,6 +31,7 @@ export class KeyWatchers {
       this.#byClaim.remove(claim, watcher)
       this.#onEnd(watcher)
     })
+
     if (this.#isClosed) watcher.end()
     else if (!signal.aborted) {
       this.all.add(watcher)

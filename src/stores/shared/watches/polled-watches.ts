@@ -1,6 +1,6 @@
-// Wake-ups for databases without notifications. While clients of this process wait for keys, this class polls all those
-// keys in one read, at short intervals. Each waiter also repeats its acquire, at longer intervals. So a missed wake-up
-// only delays the waiter.
+// Wakes callers that are waiting for a lease, on databases without notifications. Each waiter has a watcher with its
+// key and its claim (the id of its request). At short intervals, one read polls the keys of all watchers in this
+// process. Waiters also retry their acquires, at longer intervals, so a missed wake-up only causes a delay.
 import type { Clock, Timer } from '../../../core/clock.js'
 import { isLeaderClaim } from '../../../protocol/claims.js'
 import { type KeyWatcher, KeyWatchers } from './key-watchers.js'
@@ -14,8 +14,8 @@ export interface PolledWatchesOptions {
   /** The most watchers in one poll. The remaining watchers go first in the next poll. Default: no limit. */
   readonly batchMax?: number
   /**
-   * Set this if a poll is a request to a server. A standby of an election may wait for months, so it is then left out
-   * of the polls. It finds a free key with its next acquire, within a second.
+   * Leaves the standbys of leader elections out of the polls, because they may wait for months. Set this if a poll is a
+   * request to a server. A standby finds a free key with its next acquire, within a second.
    */
   readonly skipsStandbys?: boolean
   /**
@@ -29,13 +29,13 @@ export interface PolledWatchesOptions {
 
 export class PolledWatches {
   readonly #options: PolledWatchesOptions
-  readonly #watchers = new KeyWatchers((watcher) => this.#ended(watcher))
-  /** The watchers that take part in polls. */
-  readonly #polled = new Set<KeyWatcher>()
+  readonly #watchers = new KeyWatchers((watcher) => this.#onWatcherEnded(watcher))
+  /** All watchers except skipped standbys. */
+  readonly #polledWatchers = new Set<KeyWatcher>()
   /** The watchers that have to be polled, longest waiting first. */
-  readonly #due = new Set<KeyWatcher>()
-  #version: unknown
-  #timer: Timer | undefined
+  readonly #dueWatchers = new Set<KeyWatcher>()
+  #lastVersion: unknown
+  #pollTimer: Timer | undefined
   #isPolling = false
 
   constructor(options: PolledWatchesOptions) {
@@ -44,10 +44,12 @@ export class PolledWatches {
 
   watch(key: string, claim: string, signal: AbortSignal): AsyncIterableIterator<void> {
     const watcher = this.#watchers.add(key, claim, signal)
+    // A watcher that is not in `all` has already ended.
     if (!this.#watchers.all.has(watcher) || (this.#options.skipsStandbys && isLeaderClaim(claim))) return watcher
-    this.#polled.add(watcher)
-    this.#due.add(watcher)
-    this.#schedule(0)
+
+    this.#polledWatchers.add(watcher)
+    this.#dueWatchers.add(watcher)
+    this.#schedulePoll(0)
     return watcher
   }
 
@@ -63,42 +65,47 @@ export class PolledWatches {
     this.#watchers.close()
   }
 
-  #ended(watcher: KeyWatcher): void {
-    this.#due.delete(watcher)
-    this.#polled.delete(watcher)
-    if (this.#polled.size > 0) return
-    this.#timer?.cancel()
-    this.#timer = undefined
+  #onWatcherEnded(watcher: KeyWatcher): void {
+    this.#dueWatchers.delete(watcher)
+    this.#polledWatchers.delete(watcher)
+    if (this.#polledWatchers.size > 0) return
+    this.#pollTimer?.cancel()
+    this.#pollTimer = undefined
   }
 
-  #schedule(delayMs: number): void {
-    if (this.#timer !== undefined || this.#isPolling || this.#polled.size === 0) return
-    this.#timer = this.#options.clock.setTimer(delayMs, () => void this.#poll())
+  #schedulePoll(delayMs: number): void {
+    if (this.#pollTimer !== undefined || this.#isPolling || this.#polledWatchers.size === 0) return
+    this.#pollTimer = this.#options.clock.setTimer(delayMs, () => void this.#pollAndWake())
   }
 
-  async #poll(): Promise<void> {
-    this.#timer = undefined
+  async #pollAndWake(): Promise<void> {
+    this.#pollTimer = undefined
     this.#isPolling = true
+
     let delayMs = this.#options.intervalMs
     try {
-      const batch = this.#nextBatch()
-      const free = batch.length === 0 ? [] : await this.#options.poll(batch)
-      for (const [i, watcher] of batch.entries()) if (free[i] === true) watcher.wake()
+      const batch = this.#takeDueBatch()
+      const mayBeFree = batch.length === 0 ? [] : await this.#options.poll(batch)
+      for (const [i, watcher] of batch.entries()) if (mayBeFree[i] === true) watcher.wake()
     } catch {
-      // If the error lasts, the waiter's next acquire reports it.
-      this.#version = undefined
+      // Ignore the error, because the waiter's next acquire reports it if it lasts. Forget the version, so that all
+      // watchers are polled again.
+      this.#lastVersion = undefined
       delayMs *= INTERVALS_AFTER_ERROR
     }
+
     this.#isPolling = false
-    this.#schedule(delayMs)
+    this.#schedulePoll(delayMs)
   }
 
-  #nextBatch(): KeyWatcher[] {
+  #takeDueBatch(): KeyWatcher[] {
     const version = this.#options.version?.()
-    if (version === undefined || version !== this.#version) for (const watcher of this.#polled) this.#due.add(watcher)
-    this.#version = version
-    const batch = [...this.#due].slice(0, this.#options.batchMax)
-    for (const watcher of batch) this.#due.delete(watcher)
+    if (version === undefined || version !== this.#lastVersion)
+      for (const watcher of this.#polledWatchers) this.#dueWatchers.add(watcher)
+    this.#lastVersion = version
+
+    const batch = [...this.#dueWatchers].slice(0, this.#options.batchMax)
+    for (const watcher of batch) this.#dueWatchers.delete(watcher)
     return batch
   }
 }

@@ -1,12 +1,13 @@
-// Wake-ups for databases with notifications. One connection listens for all waiters of this process. That connection
-// can become half-open, so this class regularly sends itself a test message, called a probe. Each waiter also polls, so
-// a lost message only delays the waiter (G8).
+// Wakes callers that are waiting for a lease, on databases with publish/subscribe. One connection listens for all
+// waiters of this process. Each waiter has a watcher with its key and its claim (the id of its request).
 //
-// The server keeps a queue of waiting claims for each key, but not every waiter is in that queue. The first character
-// of a message gives its kind:
-// - `!<claim>` says that this claim may acquire its key.
-// - `*<key>` says that the key is free. This message is for waiters that are not in the queue.
-// - `?<id>` is a probe.
+// The server keeps a queue of waiting claims for each key, but not every waiter joins it. There are three messages:
+// - `!<claim>`: this claim may acquire its key.
+// - `*<key>`: the key is free. This message is for waiters that are not in the queue.
+// - `?<id>`: a probe, which this class regularly sends to itself to detect a half-open connection.
+//
+// Messages are lost while a channel is not subscribed, so its watchers are woken after each subscription. Waiters also
+// poll, so any other lost message only causes a delay.
 
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import { BoundedMap } from '../../../core/bounded-map.js'
@@ -16,14 +17,13 @@ import type { AcquireRequest, Granted, Refused } from '../../../protocol/contrac
 import { type KeyWatcher, KeyWatchers } from './key-watchers.js'
 
 /** How long a channel stays open without watchers, so that the next waiter for a busy key need not subscribe. */
-const IDLE_MS = 10_000
-const TICK_MS = 2_500
+const CHANNEL_IDLE_TIMEOUT_MS = 10_000
+const MAINTENANCE_INTERVAL_MS = 2_500
 const PROBE_INTERVAL_MS = 5_000
 const PROBE_TIMEOUT_MS = 2_000
-/** The pauses before a failed subscription is repeated. */
-const RETRY: Backoff = { minMs: 50, maxMs: 2_000 }
-const EARLY_MAX = 1_024
-const QUEUED_MAX = 20_000
+const RESUBSCRIBE_BACKOFF: Backoff = { minMs: 50, maxMs: 2_000 }
+const EARLY_WAKE_UPS_MAX = 1_024
+const QUEUED_CLAIMS_MAX = 20_000
 
 export interface PushConnection {
   /** Resolves when the subscription is in place. Omit it if the connection has one fixed channel. */
@@ -79,26 +79,22 @@ class Channel {
 
 export class PushedWatches {
   readonly #options: PushedWatchesOptions
-  readonly #watchers = new KeyWatchers((watcher) => this.#ended(watcher))
+  readonly #watchers = new KeyWatchers((watcher) => this.#onWatcherEnded(watcher))
   readonly #channels = new Map<string, Channel>()
   /**
-   * The claims that are queued on the server. Each claim maps to the value that `generation` had when its acquire was
-   * sent. If the claim's channel has a higher generation, the channel was subscribed after the acquire was sent. A
-   * wake-up may have been missed in between.
+   * For each claim that is queued on the server, the `generation` at which its acquire was sent. If its channel has a
+   * higher one, the channel was subscribed later, and a wake-up may have been missed in between.
    */
-  readonly #queued = new BoundedMap<number>(QUEUED_MAX)
-  /**
-   * Claims whose wake-up arrived before the answer to their acquire. That can happen because wake-ups and answers use
-   * different connections.
-   */
-  readonly #early = new BoundedMap<true>(EARLY_MAX)
+  readonly #queuedClaims = new BoundedMap<number>(QUEUED_CLAIMS_MAX)
+  /** Claims whose wake-up overtook the reply to their acquire, which arrives on a different connection. */
+  readonly #earlyWakeUps = new BoundedMap<true>(EARLY_WAKE_UPS_MAX)
   #connection: Promise<PushConnection> | undefined
-  #hasReceived = false
-  #generations = 0
-  #timer: Timer | undefined
-  #probe: string | undefined
-  #probedMonoMs = 0
-  #probes = 0
+  #hasReceivedMessage = false
+  #latestGeneration = 0
+  #maintenanceTimer: Timer | undefined
+  #pendingProbe: string | undefined
+  #lastProbeMonoMs = 0
+  #probeCount = 0
 
   constructor(options: PushedWatchesOptions) {
     this.#options = options
@@ -106,62 +102,65 @@ export class PushedWatches {
 
   watch(key: string, claim: string, signal: AbortSignal): AsyncIterableIterator<void> {
     const watcher = this.#watchers.add(key, claim, signal)
-    if (this.#watchers.all.has(watcher)) this.#listen(watcher)
+    if (this.#watchers.all.has(watcher)) this.#joinChannel(watcher)
     return watcher
   }
 
-  /** The number of the latest subscription. Read it before sending an acquire, and pass it to `answered`. */
+  /** The number of the latest subscription. Read it before sending an acquire, and pass it to `recordAcquire`. */
   get generation(): number {
-    return this.#generations
+    return this.#latestGeneration
   }
 
-  /** Notes whether an acquire has left its claim in the key's queue. */
-  recordAcquire({ key, claim, queue }: AcquireRequest, answer: Granted | Refused, generation: number): void {
+  /** Records whether an acquire has queued its claim. A claim that is granted or withdrawn (`ended`) is not queued. */
+  recordAcquire({ key, claim, queue }: AcquireRequest, outcome: Granted | Refused, generation: number): void {
     if (queue === undefined) return
-    if (answer.is === 'granted') this.markDequeued(claim)
-    if (answer.is === 'granted' || answer.because === 'ended') return
-    this.#queued.set(claim, generation)
+    if (outcome.is === 'granted') this.markDequeued(claim)
+    if (outcome.is === 'granted' || outcome.because === 'ended') return
+
+    this.#queuedClaims.set(claim, generation)
     // Queued claims can have a different channel than other claims. A watch that began before its claim joined the
     // queue must listen on that channel too.
-    for (const watcher of this.#watchers.findByClaim(claim)) if (watcher.key === key) this.#listen(watcher)
+    for (const watcher of this.#watchers.findByClaim(claim)) if (watcher.key === key) this.#joinChannel(watcher)
   }
 
   /** The claim has left the queue. */
   markDequeued(claim: string): void {
-    if (this.#queued.size > 0) this.#queued.delete(claim)
+    if (this.#queuedClaims.size > 0) this.#queuedClaims.delete(claim)
   }
 
   close(): void {
-    this.#timer?.cancel()
+    this.#maintenanceTimer?.cancel()
     this.#watchers.close()
     this.#channels.clear()
     this.#disconnect()
   }
 
-  #channelOf(key: string, isQueued: boolean): string {
+  #channelName(key: string, isQueued: boolean): string {
     return this.#options.channelOf?.(key, isQueued) ?? ''
   }
 
-  #listen(watcher: KeyWatcher): void {
-    const queuedSince = this.#queued.get(watcher.claim)
-    const name = this.#channelOf(watcher.key, queuedSince !== undefined)
+  #joinChannel(watcher: KeyWatcher): void {
+    const queuedAtGeneration = this.#queuedClaims.get(watcher.claim)
+    const name = this.#channelName(watcher.key, queuedAtGeneration !== undefined)
     const channel = this.#channels.get(name) ?? new Channel()
     if (channel.watchers.has(watcher)) return
     this.#channels.set(name, channel)
     channel.watchers.add(watcher)
-    if (this.#timer === undefined) {
-      this.#probedMonoMs = this.#options.clock.monoMs()
-      this.#timer = this.#after(TICK_MS, () => this.#tick())
+
+    if (this.#maintenanceTimer === undefined) {
+      this.#lastProbeMonoMs = this.#options.clock.monoMs()
+      this.#maintenanceTimer = this.#setBackgroundTimer(MAINTENANCE_INTERVAL_MS, () => this.#runMaintenance())
     }
-    const wasWoken = this.#early.delete(watcher.claim)
+
+    const hadEarlyWakeUp = this.#earlyWakeUps.delete(watcher.claim)
     if (channel.generation === 0) void this.#subscribe(name, channel)
-    else if (wasWoken || (queuedSince ?? 0) < channel.generation) this.#catchUp(watcher)
+    else if (hadEarlyWakeUp || (queuedAtGeneration ?? 0) < channel.generation) this.#catchUp(watcher)
   }
 
-  #ended(watcher: KeyWatcher): void {
-    this.#queued.delete(watcher.claim)
+  #onWatcherEnded(watcher: KeyWatcher): void {
+    this.#queuedClaims.delete(watcher.claim)
     for (const isQueued of [true, false]) {
-      const channel = this.#channels.get(this.#channelOf(watcher.key, isQueued))
+      const channel = this.#channels.get(this.#channelName(watcher.key, isQueued))
       if (channel?.watchers.delete(watcher)) channel.idleSinceMonoMs = this.#options.clock.monoMs()
     }
   }
@@ -169,18 +168,21 @@ export class PushedWatches {
   async #subscribe(name: string, channel: Channel): Promise<void> {
     if (channel.isSubscribing || channel.generation !== 0 || channel.watchers.size === 0) return
     channel.isSubscribing = true
+
     const connection = this.#connection ?? this.#connect()
     try {
       await (await connection).subscribe?.(name)
+      // The connection was lost or replaced in the meantime.
       if (connection !== this.#connection) return this.#subscribeLater(name, channel)
+
       channel.failures = 0
-      channel.generation = ++this.#generations
+      channel.generation = ++this.#latestGeneration
       if (this.#options.silenceError !== undefined) this.#sendProbe()
       for (const watcher of channel.watchers) this.#catchUp(watcher)
     } catch (error) {
-      const permanent = this.#options.permanentError?.(error)
-      if (permanent === undefined) this.#subscribeLater(name, channel)
-      else for (const watcher of channel.watchers) watcher.fail(permanent)
+      const permanentError = this.#options.permanentError?.(error)
+      if (permanentError === undefined) this.#subscribeLater(name, channel)
+      else for (const watcher of channel.watchers) watcher.fail(permanentError)
     } finally {
       channel.isSubscribing = false
     }
@@ -188,8 +190,8 @@ export class PushedWatches {
 
   #subscribeLater(name: string, channel: Channel): void {
     if (channel.watchers.size === 0) return
-    const delayMs = backoffMs(++channel.failures, RETRY, this.#options.random.unit())
-    this.#after(delayMs, () => void this.#subscribe(name, channel))
+    const delayMs = backoffMs(++channel.failures, RESUBSCRIBE_BACKOFF, this.#options.random.unit())
+    this.#setBackgroundTimer(delayMs, () => void this.#subscribe(name, channel))
   }
 
   /**
@@ -199,31 +201,33 @@ export class PushedWatches {
    */
   #catchUp(watcher: KeyWatcher): void {
     const wake = () => watcher.wake()
-    if (this.#queued.has(watcher.claim)) wake()
+    if (this.#queuedClaims.has(watcher.claim)) wake()
     else this.#options.watchKey(watcher.key, watcher.claim).then(wake, wake)
   }
 
   #connect(): Promise<PushConnection> {
+    // The comparisons ignore late events from a connection that has since been replaced.
     const connection: Promise<PushConnection> = this.#options.open({
-      onMessage: (message) => this.#connection === connection && this.#received(message),
-      onLost: (reconnected) => this.#connection === connection && this.#lost(reconnected),
+      onMessage: (message) => this.#connection === connection && this.#onMessage(message),
+      onLost: (reconnected) => this.#connection === connection && this.#onConnectionLost(reconnected),
     })
     connection.catch(() => this.#connection === connection && this.#disconnect())
     this.#connection = connection
-    this.#hasReceived = false
+    this.#hasReceivedMessage = false
     return connection
   }
 
   #disconnect(halfOpen = false): void {
     this.#connection?.then((connection) => connection.close(halfOpen)).catch(() => {})
     this.#connection = undefined
-    this.#probe = undefined
+    this.#pendingProbe = undefined
   }
 
-  #lost(reconnected: boolean, halfOpen = false): void {
+  #onConnectionLost(reconnected: boolean, halfOpen = false): void {
     if (!reconnected) this.#disconnect(halfOpen)
-    this.#probe = undefined
-    this.#early.clear()
+    this.#pendingProbe = undefined
+    this.#earlyWakeUps.clear()
+
     for (const [name, channel] of this.#channels) {
       channel.generation = 0
       if (reconnected || halfOpen) void this.#subscribe(name, channel)
@@ -231,53 +235,58 @@ export class PushedWatches {
     }
   }
 
-  #received(message: string): void {
-    this.#hasReceived = true
-    const subject = message.slice(1)
-    if (message === this.#probe) this.#probe = undefined
-    else if (message.startsWith('*')) for (const watcher of this.#watchers.findByKey(subject)) this.#catchUp(watcher)
+  #onMessage(message: string): void {
+    this.#hasReceivedMessage = true
+    const keyOrClaim = message.slice(1)
+    if (message === this.#pendingProbe) this.#pendingProbe = undefined
+    else if (message.startsWith('*')) for (const watcher of this.#watchers.findByKey(keyOrClaim)) this.#catchUp(watcher)
     else if (message.startsWith('!')) {
-      const watchers = this.#watchers.findByClaim(subject)
-      if (watchers.length === 0) this.#early.set(subject, true)
+      const watchers = this.#watchers.findByClaim(keyOrClaim)
+      if (watchers.length === 0) this.#earlyWakeUps.set(keyOrClaim, true)
       for (const watcher of watchers) watcher.wake()
     }
   }
 
   /** Closes idle channels and probes the connection. Runs while any channel is open. */
-  #tick(): void {
+  #runMaintenance(): void {
     const nowMonoMs = this.#options.clock.monoMs()
     for (const [name, channel] of this.#channels) {
-      if (channel.watchers.size > 0 || nowMonoMs - channel.idleSinceMonoMs < IDLE_MS) continue
+      if (channel.watchers.size > 0 || nowMonoMs - channel.idleSinceMonoMs < CHANNEL_IDLE_TIMEOUT_MS) continue
       this.#channels.delete(name)
       this.#connection?.then((connection) => connection.unsubscribe?.(name)).catch(() => {})
     }
-    this.#timer = this.#channels.size === 0 ? undefined : this.#after(TICK_MS, () => this.#tick())
-    const sinceProbeMs = nowMonoMs - this.#probedMonoMs
+
+    this.#maintenanceTimer =
+      this.#channels.size === 0
+        ? undefined
+        : this.#setBackgroundTimer(MAINTENANCE_INTERVAL_MS, () => this.#runMaintenance())
+    const sinceProbeMs = nowMonoMs - this.#lastProbeMonoMs
     if (this.#channels.size === 0) this.#disconnect()
-    else if (this.#probe !== undefined && sinceProbeMs >= PROBE_TIMEOUT_MS) this.#probeTimedOut()
+    else if (this.#pendingProbe !== undefined && sinceProbeMs >= PROBE_TIMEOUT_MS) this.#onProbeTimeout()
     else if (sinceProbeMs >= PROBE_INTERVAL_MS) this.#sendProbe()
   }
 
   /** Probes the channels in turn, since they may be on different servers. */
   #sendProbe(): void {
     const subscribed = [...this.#channels].filter(([, { generation }]) => generation !== 0)
-    const [name] = subscribed[this.#probes++ % subscribed.length] ?? []
+    const [name] = subscribed[this.#probeCount++ % subscribed.length] ?? []
     if (name === undefined) return
+
     const probe = `?${this.#options.random.claim()}`
-    this.#probe = probe
-    this.#probedMonoMs = this.#options.clock.monoMs()
+    this.#pendingProbe = probe
+    this.#lastProbeMonoMs = this.#options.clock.monoMs()
     this.#options.probe(probe, name).catch(() => {
-      if (this.#probe === probe) this.#probe = undefined // Sending failed, so stop waiting for this probe.
+      if (this.#pendingProbe === probe) this.#pendingProbe = undefined // Sending failed, so stop waiting for this probe.
     })
   }
 
-  #probeTimedOut(): void {
-    const error = this.#hasReceived ? undefined : this.#options.silenceError?.()
+  #onProbeTimeout(): void {
+    const error = this.#hasReceivedMessage ? undefined : this.#options.silenceError?.()
     if (error !== undefined) for (const watcher of this.#watchers.all) watcher.fail(error)
-    this.#lost(false, true)
+    this.#onConnectionLost(false, true)
   }
 
-  #after(delayMs: number, run: () => void): Timer {
+  #setBackgroundTimer(delayMs: number, run: () => void): Timer {
     const timer = this.#options.clock.setTimer(delayMs, run)
     timer.keepAlive(false)
     return timer

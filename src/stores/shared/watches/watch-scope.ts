@@ -2,7 +2,7 @@
 // key, and Node warns about a signal with more than ten listeners.
 
 export class WatchScope {
-  readonly #ends = new Set<() => void>()
+  readonly #abortCallbacks = new Set<() => void>()
   #isClosed = false
 
   get isClosed(): boolean {
@@ -11,28 +11,29 @@ export class WatchScope {
 
   close(): void {
     this.#isClosed = true
-    for (const end of this.#ends) end()
-    this.#ends.clear()
+    for (const abort of this.#abortCallbacks) abort()
+    this.#abortCallbacks.clear()
   }
 
   /**
-   * Runs one watch, and yields its values. `begin` starts the watch. The signal that `begin` receives aborts when the
-   * store closes or when the caller's `signal` aborts.
+   * Runs one watch, and yields its values. The signal that `startWatch` receives aborts when the store closes or when
+   * the caller's `signal` aborts.
    */
   async *runUntilClosed<Value>(
     signal: AbortSignal,
-    begin: (signal: AbortSignal) => AsyncIterable<Value>,
+    startWatch: (signal: AbortSignal) => AsyncIterable<Value>,
   ): AsyncGenerator<Value> {
     if (this.#isClosed || signal.aborted) return
-    const ending = new AbortController()
-    const end = () => ending.abort()
-    this.#ends.add(end)
-    signal.addEventListener('abort', end)
+
+    const controller = new AbortController()
+    const abort = () => controller.abort()
+    this.#abortCallbacks.add(abort)
+    signal.addEventListener('abort', abort)
     try {
-      yield* begin(ending.signal)
+      yield* startWatch(controller.signal)
     } finally {
-      this.#ends.delete(end)
-      signal.removeEventListener('abort', end)
+      this.#abortCallbacks.delete(abort)
+      signal.removeEventListener('abort', abort)
     }
   }
 }

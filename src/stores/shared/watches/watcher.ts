@@ -1,71 +1,75 @@
-// The watch of one waiter, as an async iterator. Wake-ups that arrive while the waiter is busy are merged.
+// Delivers wake-ups to one caller that is waiting for a lease. The store calls `wake` when the key may be free, and the
+// waiter consumes the wake-ups as an async iterator. Those that arrive while the waiter is busy are merged into one.
 
-type Result = IteratorResult<undefined, undefined>
+type WakeUpResult = IteratorResult<undefined, undefined>
 
 export class Watcher implements AsyncIterableIterator<undefined> {
+  /** The id of the waiter's request for the lease. */
   readonly claim: string
   readonly #signal: AbortSignal
   readonly #onEnd: () => void
-  #woken = false
-  #ended: boolean
-  #error: unknown
-  #next: { resolve(result: Result): void; reject(error: unknown): void } | undefined
+  #hasUndeliveredWakeUp = false
+  #isEnded: boolean
+  #undeliveredError: unknown
+  /** Settles the call of `next` that the waiter is awaiting, if there is one. */
+  #pendingNext: { resolve(result: WakeUpResult): void; reject(error: unknown): void } | undefined
 
   constructor(claim: string, signal: AbortSignal, onEnd: () => void) {
     this.claim = claim
     this.#signal = signal
     this.#onEnd = onEnd
-    this.#ended = signal.aborted
-    if (!this.#ended) signal.addEventListener('abort', this.end, { once: true })
+    this.#isEnded = signal.aborted
+    if (!this.#isEnded) signal.addEventListener('abort', this.end, { once: true })
   }
 
   wake(): void {
-    if (this.#ended) return
-    const next = this.#take()
-    if (next === undefined) this.#woken = true
-    else next.resolve({ done: false, value: undefined })
+    if (this.#isEnded) return
+    const pendingNext = this.#takePendingNext()
+    if (pendingNext === undefined) this.#hasUndeliveredWakeUp = true
+    else pendingNext.resolve({ done: false, value: undefined })
   }
 
   readonly end = (): void => {
-    if (this.#ended) return
-    this.#ended = true
+    if (this.#isEnded) return
+    this.#isEnded = true
     this.#signal.removeEventListener('abort', this.end)
     this.#onEnd()
-    this.#take()?.resolve({ done: true, value: undefined })
+    this.#takePendingNext()?.resolve({ done: true, value: undefined })
   }
 
   /** Ends the watch. One call of `next` rejects with the error, and later calls report the end. */
   fail(error: unknown): void {
-    if (this.#ended) return
-    const next = this.#take()
+    if (this.#isEnded) return
+    const pendingNext = this.#takePendingNext()
     this.end()
-    if (next === undefined) this.#error = error
-    else next.reject(error)
+    if (pendingNext === undefined) this.#undeliveredError = error
+    else pendingNext.reject(error)
   }
 
-  #take() {
-    const next = this.#next
-    this.#next = undefined
-    return next
+  #takePendingNext() {
+    const pendingNext = this.#pendingNext
+    this.#pendingNext = undefined
+    return pendingNext
   }
 
-  next(): Promise<Result> {
-    if (this.#error !== undefined) {
-      const error = this.#error
-      this.#error = undefined
+  next(): Promise<WakeUpResult> {
+    if (this.#undeliveredError !== undefined) {
+      const error = this.#undeliveredError
+      this.#undeliveredError = undefined
       return Promise.reject(error)
     }
-    if (this.#ended) return Promise.resolve({ done: true, value: undefined })
-    if (this.#woken) {
-      this.#woken = false
+    if (this.#isEnded) return Promise.resolve({ done: true, value: undefined })
+    if (this.#hasUndeliveredWakeUp) {
+      this.#hasUndeliveredWakeUp = false
       return Promise.resolve({ done: false, value: undefined })
     }
+
     return new Promise((resolve, reject) => {
-      this.#next = { resolve, reject }
+      this.#pendingNext = { resolve, reject }
     })
   }
 
-  async return(): Promise<Result> {
+  async return(): Promise<WakeUpResult> {
     this.end()
     return { done: true, value: undefined }
   }
