@@ -1,4 +1,5 @@
-// Checks the settings of a bucket at its first use, and refuses settings that would break a guarantee.
+// The application creates the NATS key-value bucket, and some of its settings could lose a held lease or grant one
+// twice. This file checks the settings at the bucket's first use, and rejects the unsafe ones.
 
 import { StoreError } from '../../../core/errors.js'
 import { singleFlight } from '../../../core/single-flight.js'
@@ -22,8 +23,9 @@ export function isReplicationSafe(version = ''): boolean {
 /** Returns why the bucket is unsafe for leases, or undefined if it is safe. */
 export function whyUnsafe({ bucket, streamInfo: { config } }: NatsStatus): string | undefined {
   const { max_age = 0, max_msg_size = -1, num_replicas = 1, storage, mirror, discard } = config
-  const isLimited = (config.max_bytes ?? -1) > 0 || (config.max_msgs ?? -1) > 0
+  const hasSizeLimit = (config.max_bytes ?? -1) > 0 || (config.max_msgs ?? -1) > 0
   const maxAgeMs = max_age * MS_PER_NS
+
   if (mirror !== undefined && mirror !== null)
     return `bucket "${bucket}" is a mirror, which is read-only: pass the bucket that it mirrors`
   if (maxAgeMs > 0 && maxAgeMs < DAY_MS)
@@ -32,7 +34,7 @@ export function whyUnsafe({ bucket, streamInfo: { config } }: NatsStatus): strin
     return `bucket "${bucket}" has ${num_replicas} replicas, and before nats-server 2.11 two clients can both be granted the same lease: upgrade all servers to 2.11 or newer, or use a bucket with one replica`
   if (storage === 'memory')
     return `bucket "${bucket}" keeps its entries in memory: a restart would lose the held leases and reset the tokens; use file storage`
-  if (discard === 'old' && isLimited)
+  if (discard === 'old' && hasSizeLimit)
     return `bucket "${bucket}" discards its oldest entries when it is full, including held leases: set discard to new, or remove the size limit`
   if (max_msg_size > 0 && max_msg_size < RECORD_BYTES_MAX)
     return `bucket "${bucket}" limits values to ${max_msg_size} bytes (maxValueSize), but a record can need ${RECORD_BYTES_MAX}: raise it`
@@ -41,19 +43,20 @@ export function whyUnsafe({ bucket, streamInfo: { config } }: NatsStatus): strin
 
 /** Checks the bucket once, before the first command. */
 export class BucketChecker {
-  readonly #status: () => Promise<NatsStatus>
-  #passed = false
+  readonly #readStatus: () => Promise<NatsStatus>
+  #hasPassed = false
+  /** 0 means that entries never expire. */
   #maxAgeMs = 0
   #replicas = 1
-  readonly #checkOnce = singleFlight(() => this.#check())
+  readonly #sharedCheck = singleFlight(() => this.#checkSettings())
 
-  constructor(status: () => Promise<NatsStatus>) {
-    this.#status = status
+  constructor(readStatus: () => Promise<NatsStatus>) {
+    this.#readStatus = readStatus
   }
 
   /** Returns the pending check, or undefined once the bucket has passed. */
   ensureChecked(): Promise<void> | undefined {
-    return this.#passed ? undefined : this.#checkOnce()
+    return this.#hasPassed ? undefined : this.#sharedCheck()
   }
 
   /** The number of replicas; 1 until the bucket has been checked. */
@@ -63,7 +66,7 @@ export class BucketChecker {
 
   /**
    * A bucket with `max_age` drops each entry at that age. A key's entry must last until the lease expires, and must
-   * also remember withdrawn claims for some time. So this method throws if the ttl is more than half of `max_age`.
+   * also remember cancelled requests for some time. So this method throws if the TTL is more than half of `max_age`.
    */
   checkTtl(ttlMs: number): void {
     if (this.#maxAgeMs === 0 || 2 * ttlMs <= this.#maxAgeMs) return
@@ -73,12 +76,13 @@ export class BucketChecker {
     )
   }
 
-  async #check(): Promise<void> {
-    const status = await this.#status()
-    const why = whyUnsafe(status)
-    if (why !== undefined) throw new StoreError(why, { outcome: 'none', permanent: true })
+  async #checkSettings(): Promise<void> {
+    const status = await this.#readStatus()
+    const unsafeReason = whyUnsafe(status)
+    if (unsafeReason !== undefined) throw new StoreError(unsafeReason, { outcome: 'none', permanent: true })
+
     this.#maxAgeMs = (status.streamInfo.config.max_age ?? 0) * MS_PER_NS
     this.#replicas = status.streamInfo.config.num_replicas ?? 1
-    this.#passed = true
+    this.#hasPassed = true
   }
 }

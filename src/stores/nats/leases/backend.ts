@@ -1,4 +1,5 @@
-// Stores each key's record as JSON in a bucket, with compare-and-set on the entry's revision.
+// The storage behind the NATS lease store. It keeps each key's record as JSON in a key-value bucket, and writes it with
+// compare-and-set on the entry's revision. A write returns undefined if another client has written first.
 //
 // The fencing token is the revision of the write that granted the lease. The client learns that revision only from the
 // server's answer, so the granting write stores 0 as the token. A read replaces the 0 with the entry's revision. Later
@@ -17,21 +18,21 @@ import { listBucketKeys } from '../driver/keys.js'
 import { fromBucketKey, toBucketKey } from './names.js'
 
 /** Marks a value as Holdfast's, and gives the version of its format. */
-const FORMAT = 1
+const FORMAT_VERSION = 1
 
-interface Stored extends StoredRecord {
-  readonly holdfast: typeof FORMAT
+interface BucketValue extends StoredRecord {
+  readonly holdfast: typeof FORMAT_VERSION
 }
 
 const encoder = new TextEncoder()
 const decoder = new TextDecoder()
 
-export function createNatsBackend(kv: NatsKv, bucket: BucketChecker, clock: Clock): VersionedBackend {
+export function createNatsBackend(kv: NatsKv, bucketChecker: BucketChecker, clock: Clock): VersionedBackend {
   async function read(key: string): Promise<RecordSnapshot | null> {
     try {
-      await bucket.ensureChecked()
+      await bucketChecker.ensureChecked()
       const entry = await kv.get(toBucketKey(key))
-      return entry === null ? null : readEntry(entry, key)
+      return entry === null ? null : parseEntry(entry, key)
     } catch (error) {
       if (isKeyMissing(error)) return null
       throw toStoreError(error, 'a read')
@@ -41,19 +42,21 @@ export function createNatsBackend(kv: NatsKv, bucket: BucketChecker, clock: Cloc
   return {
     read,
 
-    async write(key, record, over, kind) {
-      const stored: Stored = { ...record, token: kind === 'grant' ? 0 : record.token, holdfast: FORMAT }
+    async write(key, record, expected, kind) {
+      const value: BucketValue = { ...record, token: kind === 'grant' ? 0 : record.token, holdfast: FORMAT_VERSION }
       let revision: number
       try {
-        await bucket.ensureChecked()
-        bucket.checkTtl(record.ttlMs)
-        const data = encoder.encode(JSON.stringify(stored))
-        revision = await kv.put(toBucketKey(key), data, { previousSeq: over === null ? 0 : Number(over.version) })
+        await bucketChecker.ensureChecked()
+        bucketChecker.checkTtl(record.ttlMs)
+        const data = encoder.encode(JSON.stringify(value))
+        revision = await kv.put(toBucketKey(key), data, {
+          previousSeq: expected === null ? 0 : Number(expected.version),
+        })
       } catch (error) {
         if (isConflict(error)) return undefined
         throw toStoreError(error, `a write (${kind})`)
       }
-      return versioned(stored, revision)
+      return toSnapshot(value, revision)
     },
 
     async serverTimeMs() {
@@ -62,35 +65,37 @@ export function createNatsBackend(kv: NatsKv, bucket: BucketChecker, clock: Cloc
     },
 
     async *list(prefix) {
-      let names: Set<string>
+      let bucketKeys: Set<string>
       try {
-        await bucket.ensureChecked()
-        names = await listBucketKeys(kv, clock)
+        await bucketChecker.ensureChecked()
+        bucketKeys = await listBucketKeys(kv, clock)
       } catch (error) {
         throw toStoreError(error, 'a list of keys')
       }
-      for (const name of names) {
-        const key = fromBucketKey(name)
+
+      for (const bucketKey of bucketKeys) {
+        const key = fromBucketKey(bucketKey)
         if (key?.startsWith(prefix) !== true) continue
-        const found = await read(key)
-        if (found !== null) yield { key, read: found }
+        const snapshot = await read(key)
+        if (snapshot !== null) yield { key, read: snapshot }
       }
     },
 
     async *watch(key, signal) {
       let entries: Awaited<ReturnType<NatsKv['watch']>>
       try {
-        await bucket.ensureChecked()
+        await bucketChecker.ensureChecked()
         entries = await kv.watch({ key: toBucketKey(key) })
       } catch (error) {
         throw toStoreError(error, 'a watch')
       }
+
       const stop = () => entries.stop()
       signal.addEventListener('abort', stop)
       try {
         if (signal.aborted) return
         yield undefined // Tells the caller that the watch has started, and that it must read the current record.
-        for await (const entry of entries) yield readEntry(entry, key)
+        for await (const entry of entries) yield parseEntry(entry, key)
       } finally {
         signal.removeEventListener('abort', stop)
         entries.stop()
@@ -102,21 +107,26 @@ export function createNatsBackend(kv: NatsKv, bucket: BucketChecker, clock: Cloc
   }
 }
 
-function readEntry(entry: NatsEntry, key: string): RecordSnapshot {
+function parseEntry(entry: NatsEntry, key: string): RecordSnapshot {
+  // A deleted key leaves a marker, whose revision the next compare-and-set needs.
   if (entry.operation !== 'PUT') return { record: EMPTY_RECORD, version: String(entry.revision), beat: '' }
-  let stored: Partial<Stored> | null
+
+  let value: Partial<BucketValue> | null
   try {
-    stored = JSON.parse(decoder.decode(entry.value))
+    value = JSON.parse(decoder.decode(entry.value))
   } catch {
-    stored = null
+    value = null
   }
-  if (stored?.holdfast !== FORMAT) throw foreignValueError(key, 'the bucket', 'use a separate bucket for leases')
-  return { ...versioned(stored as Stored, entry.revision), writtenAtMs: entry.created?.getTime() }
+  if (value?.holdfast !== FORMAT_VERSION) throw foreignValueError(key, 'the bucket', 'use a separate bucket for leases')
+  return { ...toSnapshot(value as BucketValue, entry.revision), writtenAtMs: entry.created?.getTime() }
 }
 
-function versioned({ holdfast: _, ...record }: Stored, revision: number): RecordSnapshot {
+function toSnapshot({ holdfast: _, ...record }: BucketValue, revision: number): RecordSnapshot {
+  // A record that has a holder (a non-empty `claim`) but no token was written by a grant.
   const token = record.token === 0 && record.claim !== '' ? revision : record.token
   if (!Number.isSafeInteger(token))
     throw new StoreError(`the token ${token} exceeds 2^53 - 1: use a new bucket and new keys`, { outcome: 'none' })
+
+  // `beat` changes with each grant and renewal, which makes waiters restart their countdown of the TTL.
   return { record: { ...record, token }, version: String(revision), beat: `${record.claim} ${record.beats}` }
 }

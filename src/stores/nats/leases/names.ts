@@ -4,14 +4,14 @@
 
 import { unescapeKey } from '../../shared/escaped-keys.js'
 
-const PLAIN = /^[A-Za-z0-9_/-]$/
+const SAFE_CHARACTER = /^[A-Za-z0-9_/-]$/
 const encoder = new TextEncoder()
 
 /** The key in the bucket. */
 export function toBucketKey(key: string): string {
   let name = ''
   for (const character of key) {
-    if (PLAIN.test(character)) name += character
+    if (SAFE_CHARACTER.test(character)) name += character
     else for (const byte of encoder.encode(character)) name += `=${byte.toString(16).toUpperCase().padStart(2, '0')}`
   }
   return name

@@ -6,7 +6,7 @@ import { isConflict, toStoreError } from '../driver/failure.js'
 
 /** Removes a key unless it was written after `revision`. Returns whether it was removed. */
 export async function removeKeyIfUnchanged(kv: NatsKv, key: string, revision: number): Promise<boolean> {
-  if (await purge(kv, key, revision)) return true
+  if (await tryPurge(kv, key, revision)) return true
   try {
     await kv.delete(key, { previousSeq: revision })
     return true
@@ -20,7 +20,7 @@ export async function removeKeyIfUnchanged(kv: NatsKv, key: string, revision: nu
  * Returns false if nothing was purged. For example, the NATS user may lack the permission to purge, or a subject
  * mapping may have stored the key under another subject.
  */
-async function purge(kv: NatsKv, key: string, revision: number): Promise<boolean> {
+async function tryPurge(kv: NatsKv, key: string, revision: number): Promise<boolean> {
   const { jsm, stream } = kv
   if (jsm === undefined || stream === undefined || kv.subjectForKey === undefined) return false
   const { purged } = await jsm.streams
