@@ -33,13 +33,16 @@ export interface InClusterLeases extends KubernetesLeases, KubernetesWatch {
   close(): void
 }
 
-const FOLDER = '/var/run/secrets/kubernetes.io/serviceaccount'
+const DEFAULT_MOUNT_FOLDER = '/var/run/secrets/kubernetes.io/serviceaccount'
 /** The kubelet rotates tokens long before they expire. The token file is read at this interval, as in client-go. */
-const RELOAD_MS = 60_000
-/** A request fails when its connection has been silent for this long. Watches are exempt. */
-const REQUEST_MS_MAX = 60_000
-/** Shorter than the default `callTimeoutMs`, so that the retry of an unanswered request gets a new connection. */
-const OVERDUE_MS = 1_500
+const RELOAD_INTERVAL_MS = 60_000
+/** A request fails when its connection has been inactive for this long. Watches are exempt. */
+const SOCKET_TIMEOUT_MS = 60_000
+/**
+ * If a response takes this long, the idle connections are closed. It is shorter than the default `callTimeoutMs`, so
+ * that the retry of an unanswered request gets a new connection.
+ */
+const OVERDUE_AFTER_MS = 1_500
 
 /**
  * Creates a Lease client for the cluster in which this pod runs. It uses the mounted service account and reads the
@@ -61,16 +64,16 @@ const OVERDUE_MS = 1_500
 export function inClusterLeases(options: InClusterOptions = {}): InClusterLeases {
   checkOptions(options, ['folder', 'host', 'port', 'clock'])
   const clock = options.clock ?? systemClock
-  const mount = new Mount(options.folder ?? FOLDER, clock)
-  return new InCluster(addressOf(options), mount, clock)
+  const account = new ServiceAccountFiles(options.folder ?? DEFAULT_MOUNT_FOLDER, clock)
+  return new InClusterClient(resolveAddress(options), account, clock)
 }
 
-interface Address {
+interface ServerAddress {
   readonly host: string
   readonly port: number
 }
 
-function addressOf(options: InClusterOptions): Address {
+function resolveAddress(options: InClusterOptions): ServerAddress {
   const { KUBERNETES_SERVICE_HOST, KUBERNETES_SERVICE_PORT } = process.env
   const host = options.host ?? KUBERNETES_SERVICE_HOST ?? ''
   if (typeof host !== 'string' || host === '')
@@ -79,25 +82,28 @@ function addressOf(options: InClusterOptions): Address {
       host,
       'must be set, as it is in every pod: outside a cluster, use @kubernetes/client-node with a kubeconfig',
     )
-  const given = options.port ?? KUBERNETES_SERVICE_PORT
-  const port = Number(given)
+
+  const rawPort = options.port ?? KUBERNETES_SERVICE_PORT
+  const port = Number(rawPort)
   if (!Number.isInteger(port) || port < 1 || port > 65_535)
     throw new InvalidArgumentError(
       options.port === undefined ? 'KUBERNETES_SERVICE_PORT' : 'port',
-      given,
+      rawPort,
       'must be a port, as it is in every pod',
     )
+
+  // Strip the brackets of an IPv6 address, as in `[::1]`.
   return { host: host.replace(/^\[(.*)\]$/, '$1'), port }
 }
 
-/** The files of the service account. */
-class Mount {
+/** The credentials that Kubernetes mounts into the pod. */
+class ServiceAccountFiles {
   readonly namespace: string
   readonly #folder: string
   readonly #clock: Clock
   #token: string
   #ca: string
-  #readMs: number
+  #loadedAtMonoMs: number
 
   constructor(folder: string, clock: Clock) {
     this.#folder = folder
@@ -105,25 +111,25 @@ class Mount {
     this.#token = this.#readOrThrow('token')
     this.#ca = this.#readOrThrow('ca.crt')
     this.namespace = this.#readOrThrow('namespace')
-    this.#readMs = clock.monoMs()
+    this.#loadedAtMonoMs = clock.monoMs()
   }
 
   /** Returns the token and CA certificates, cached for a minute. If a file is unreadable, its last value is used. */
   async current(): Promise<{ token: string; ca: string }> {
-    if (this.#clock.monoMs() - this.#readMs >= RELOAD_MS) await this.reload()
+    if (this.#clock.monoMs() - this.#loadedAtMonoMs >= RELOAD_INTERVAL_MS) await this.reload()
     return { token: this.#token, ca: this.#ca }
   }
 
   /** Reads both files again and returns whether the token has changed. */
   async reload(): Promise<boolean> {
-    const before = this.#token
-    const read = async (name: string, fallback: string) => {
+    const previousToken = this.#token
+    const readOrKeep = async (name: string, fallback: string) => {
       const text = await readFile(join(this.#folder, name), 'utf8').catch(() => '')
       return text.trim() === '' ? fallback : text.trim()
     }
-    ;[this.#token, this.#ca] = await Promise.all([read('token', this.#token), read('ca.crt', this.#ca)])
-    this.#readMs = this.#clock.monoMs()
-    return this.#token !== before
+    ;[this.#token, this.#ca] = await Promise.all([readOrKeep('token', this.#token), readOrKeep('ca.crt', this.#ca)])
+    this.#loadedAtMonoMs = this.#clock.monoMs()
+    return this.#token !== previousToken
   }
 
   #readOrThrow(name: string): string {
@@ -142,31 +148,31 @@ class Mount {
   }
 }
 
-class InCluster implements InClusterLeases {
+class InClusterClient implements InClusterLeases {
   readonly namespace: string
   serverTimeMs: number | undefined
-  readonly #address: Address
-  readonly #mount: Mount
+  readonly #address: ServerAddress
+  readonly #account: ServiceAccountFiles
   readonly #clock: Clock
   readonly #agent = new Agent({ keepAlive: true })
 
-  constructor(address: Address, mount: Mount, clock: Clock) {
+  constructor(address: ServerAddress, account: ServiceAccountFiles, clock: Clock) {
     this.#clock = clock
     this.#address = address
-    this.#mount = mount
-    this.namespace = mount.namespace
+    this.#account = account
+    this.namespace = account.namespace
   }
 
   readNamespacedLease({ name, namespace, signal }: Parameters<KubernetesLeases['readNamespacedLease']>[0]) {
-    return this.#ask<KubernetesLease>('GET', pathOf(namespace, name), { signal })
+    return this.#requestJson<KubernetesLease>('GET', buildLeasePath(namespace, name), { signal })
   }
 
   createNamespacedLease({ namespace, body, signal }: Parameters<KubernetesLeases['createNamespacedLease']>[0]) {
-    return this.#ask<KubernetesLease>('POST', pathOf(namespace), { body, signal })
+    return this.#requestJson<KubernetesLease>('POST', buildLeasePath(namespace), { body, signal })
   }
 
   replaceNamespacedLease({ name, namespace, body, signal }: Parameters<KubernetesLeases['replaceNamespacedLease']>[0]) {
-    return this.#ask<KubernetesLease>('PUT', pathOf(namespace, name), { body, signal })
+    return this.#requestJson<KubernetesLease>('PUT', buildLeasePath(namespace, name), { body, signal })
   }
 
   async listNamespacedLease({
@@ -175,8 +181,8 @@ class InCluster implements InClusterLeases {
     _continue,
     signal,
   }: Parameters<KubernetesLeases['listNamespacedLease']>[0]): Promise<KubernetesLeaseList> {
-    const path = `${pathOf(namespace)}${queryOf({ limit, continue: _continue })}`
-    const { items, metadata } = await this.#ask<{ items: KubernetesLease[]; metadata?: { continue?: string } }>(
+    const path = `${buildLeasePath(namespace)}${encodeQuery({ limit, continue: _continue })}`
+    const { items, metadata } = await this.#requestJson<{ items: KubernetesLease[]; metadata?: { continue?: string } }>(
       'GET',
       path,
       { signal },
@@ -185,25 +191,26 @@ class InCluster implements InClusterLeases {
   }
 
   async watch(...[path, query, callback, done]: Parameters<KubernetesWatch['watch']>): Promise<{ abort(): void }> {
-    const ending = new AbortController()
-    const end = (error: unknown) => {
-      if (ending.signal.aborted) return
-      ending.abort()
+    const controller = new AbortController()
+    const endWatch = (error: unknown) => {
+      if (controller.signal.aborted) return
+      controller.abort()
       done(error)
     }
-    const url = `${path}${queryOf({ ...query, watch: true })}`
-    void this.#send('GET', url, { signal: ending.signal }, async (body) => {
+
+    const url = `${path}${encodeQuery({ ...query, watch: true })}`
+    void this.#sendOnce('GET', url, { signal: controller.signal }, async (body) => {
       for await (const line of readLines(body)) {
         if (line.trim() === '') continue
         const { type, object } = JSON.parse(line) as { type: string; object: KubernetesLease }
         callback(type, object)
       }
-    }).then(() => end(null), end)
-    return ending
+    }).then(() => endWatch(null), endWatch)
+    return controller
   }
 
   ask(method: string, path: string, body?: unknown): Promise<unknown> {
-    return this.#ask(method, path, body === undefined ? {} : { body })
+    return this.#requestJson(method, path, body === undefined ? {} : { body })
   }
 
   close(): void {
@@ -217,27 +224,27 @@ class InCluster implements InClusterLeases {
    * A write on such a connection is not retried, because the server may have applied the write. The store reads the
    * Lease to find out.
    */
-  async #ask<Answer>(method: string, path: string, call: Call): Promise<Answer> {
-    const limited = { ...call, timeoutMs: REQUEST_MS_MAX }
-    const read = async (body: ResponseBody) => JSON.parse(await readText(body)) as Answer
+  async #requestJson<Answer>(method: string, path: string, call: HttpCall): Promise<Answer> {
+    const callWithTimeout = { ...call, timeoutMs: SOCKET_TIMEOUT_MS }
+    const readJson = async (body: ResponseBody) => JSON.parse(await readText(body)) as Answer
     try {
-      return await this.#send(method, path, limited, read)
+      return await this.#sendOnce(method, path, callWithTimeout, readJson)
     } catch (error) {
-      const hasNewToken = error instanceof ApiError && error.code === 401 && (await this.#mount.reload())
+      const hasNewToken = error instanceof ApiError && error.code === 401 && (await this.#account.reload())
       if (!hasNewToken && !(method === 'GET' && error instanceof IdleConnectionClosed)) throw error
-      return this.#send(method, path, limited, read)
+      return this.#sendOnce(method, path, callWithTimeout, readJson)
     }
   }
 
-  async #send<Answer>(
+  async #sendOnce<Answer>(
     method: string,
     path: string,
-    call: Call,
-    read: (body: ResponseBody) => Promise<Answer>,
+    call: HttpCall,
+    readBody: (body: ResponseBody) => Promise<Answer>,
   ): Promise<Answer> {
-    const { token, ca } = await this.#mount.current()
+    const { token, ca } = await this.#account.current()
     const { host, port } = this.#address
-    const text = call.body === undefined ? undefined : JSON.stringify(call.body)
+    const bodyJson = call.body === undefined ? undefined : JSON.stringify(call.body)
     const options: RequestOptions = {
       agent: this.#agent,
       host,
@@ -249,39 +256,45 @@ class InCluster implements InClusterLeases {
         Accept: 'application/json',
         Authorization: `Bearer ${token}`,
         'User-Agent': 'holdfast',
-        ...(text === undefined
+        ...(bodyJson === undefined
           ? {}
-          : { 'Content-Type': 'application/json', 'Content-Length': String(new TextEncoder().encode(text).length) }),
+          : {
+              'Content-Type': 'application/json',
+              'Content-Length': String(new TextEncoder().encode(bodyJson).length),
+            }),
       },
       ...(call.signal === undefined ? {} : { signal: call.signal }),
       ...(call.timeoutMs === undefined ? {} : { timeout: call.timeoutMs }),
     }
+
     return new Promise<Answer>((resolve, reject) => {
-      const sent = request(options, (response) => {
+      const clientRequest = request(options, (response) => {
         const { statusCode = 0, headers } = response
         this.serverTimeMs = Date.parse(headers.date ?? '') || undefined
         response.on('error', reject)
-        const answer =
+        const result =
           statusCode >= 200 && statusCode < 300
-            ? read(response)
+            ? readBody(response)
             : readText(response).then((body) => {
                 throw new ApiError(statusCode, body, headers)
               })
-        answer.then(resolve, reject)
+        result.then(resolve, reject)
       })
-      const overdue = this.#clock.setTimer(OVERDUE_MS, () => this.#closeIdle())
-      overdue.keepAlive(false)
-      sent.on('response', () => overdue.cancel())
-      sent.on('timeout', () => sent.destroy(new Error('the API server did not respond')))
-      sent.on('error', (error: Error & { code?: unknown }) =>
-        reject(sent.reusedSocket && error.code === 'ECONNRESET' ? new IdleConnectionClosed(error) : error),
+
+      const overdueTimer = this.#clock.setTimer(OVERDUE_AFTER_MS, () => this.#closeIdleConnections())
+      overdueTimer.keepAlive(false)
+      clientRequest.on('response', () => overdueTimer.cancel())
+
+      clientRequest.on('timeout', () => clientRequest.destroy(new Error('the API server did not respond')))
+      clientRequest.on('error', (error: Error & { code?: unknown }) =>
+        reject(clientRequest.reusedSocket && error.code === 'ECONNRESET' ? new IdleConnectionClosed(error) : error),
       )
-      sent.end(text)
+      clientRequest.end(bodyJson)
     })
   }
 
-  /** If one connection has gone silent, the idle ones probably have too. Each of them would cost a further timeout. */
-  #closeIdle(): void {
+  /** If one connection is half-open, the idle ones probably are too. Each of them would cost another timeout. */
+  #closeIdleConnections(): void {
     for (const socket of Object.values(this.#agent.freeSockets).flat()) socket?.destroy()
   }
 }
@@ -292,18 +305,18 @@ class IdleConnectionClosed extends Error {
   }
 }
 
-interface Call {
+interface HttpCall {
   readonly body?: unknown
   readonly signal?: AbortSignal | undefined
   readonly timeoutMs?: number
 }
 
-const pathOf = (namespace: string, name?: string): string =>
+const buildLeasePath = (namespace: string, name?: string): string =>
   `/apis/coordination.k8s.io/v1/namespaces/${encodeURIComponent(namespace)}/leases${name === undefined ? '' : `/${encodeURIComponent(name)}`}`
 
-function queryOf(query: Record<string, string | number | boolean | undefined>): string {
-  const given = Object.entries(query).filter(([, value]) => value !== undefined)
-  return given.length === 0
+function encodeQuery(query: Record<string, string | number | boolean | undefined>): string {
+  const parameters = Object.entries(query).filter(([, value]) => value !== undefined)
+  return parameters.length === 0
     ? ''
-    : `?${given.map(([name, value]) => `${name}=${encodeURIComponent(String(value))}`).join('&')}`
+    : `?${parameters.map(([name, value]) => `${name}=${encodeURIComponent(String(value))}`).join('&')}`
 }

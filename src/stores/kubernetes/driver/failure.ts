@@ -1,4 +1,5 @@
-// Turns a failed API request into a StoreError that says whether it may have been applied, and what to do.
+// Classifies the errors of Kubernetes API requests, and converts them to StoreErrors with advice for the operator. The
+// `outcome` of a StoreError is `unknown` if a write may have been applied, and `none` if nothing was changed.
 import { messageOf } from '../../../core/causes.js'
 import { StoreError } from '../../../core/errors.js'
 import { wasNeverSent } from '../../../core/socket-errors.js'
@@ -12,14 +13,15 @@ export interface ApiRequest {
 }
 
 /** Statuses of permanent errors: wrong credentials, permissions or namespace, or an invalid Lease. */
-const PERMANENT = new Set([400, 401, 403, 404, 413, 422])
+const PERMANENT_STATUSES = new Set([400, 401, 403, 404, 413, 422])
 
-/** An error response of the API server. */
-interface Refusal {
+/** The HTTP status (`code`) of an error response, and the fields of the Kubernetes `Status` object in its body. */
+interface ErrorResponse {
   readonly code: number
   readonly reason: string
   readonly message: string
   readonly causes: readonly string[]
+  /** The kind of resource that the error is about, such as `namespaces`. */
   readonly kind: string
   readonly retryAfterMs: number | undefined
 }
@@ -28,7 +30,7 @@ interface Refusal {
  * Matches a refusal by a quota or an admission rule. Such a refusal often has status 403, like a missing permission, so
  * only the message tells them apart.
  */
-const CLUSTER_RULE = /exceeded quota|admission (webhook|policy)|ValidatingAdmissionPolicy/i
+const QUOTA_OR_ADMISSION_RULE = /exceeded quota|admission (webhook|policy)|ValidatingAdmissionPolicy/i
 
 /**
  * After a quota is added to a namespace, Kubernetes must first count the existing objects. Until then, the API server
@@ -44,39 +46,41 @@ const UNCOUNTED_QUOTA = /status unknown for quota/
 const BROKEN_CONNECTION = /\b(read|write) E[A-Z]+\b/
 
 /** Parses the HTTP response in an error, if any. The status is in `code`, or in `statusCode` for a watch. */
-function refusalOf(error: unknown): Refusal | undefined {
+function parseErrorResponse(error: unknown): ErrorResponse | undefined {
   if (typeof error !== 'object' || error === null) return undefined
   const { statusCode, body, headers, ...rest } = error as Partial<Record<'code' | 'statusCode' | 'body', unknown>> & {
     headers?: Record<string, unknown>
   }
   const code = rest.code ?? statusCode
   if (typeof code !== 'number' || code < 300) return undefined
-  let status: unknown = body
+
+  let statusObject: unknown = body
   if (typeof body === 'string') {
     try {
-      status = JSON.parse(body)
+      statusObject = JSON.parse(body)
     } catch {
-      status = { message: body.slice(0, 500) }
+      statusObject = { message: body.slice(0, 500) }
     }
   }
-  const { reason, message, details } = (status ?? {}) as {
+
+  const { reason, message, details } = (statusObject ?? {}) as {
     reason?: string
     message?: string
     details?: { kind?: string; retryAfterSeconds?: number; causes?: { reason?: string }[] }
   }
-  const after = Number(headers?.['retry-after'] ?? details?.retryAfterSeconds ?? Number.NaN)
+  const retryAfterSeconds = Number(headers?.['retry-after'] ?? details?.retryAfterSeconds ?? Number.NaN)
   return {
     code,
     reason: reason ?? '',
     message: message ?? (error instanceof Error && body === undefined ? error.message : ''),
     causes: (details?.causes ?? []).map((cause) => cause.reason ?? ''),
     kind: details?.kind ?? '',
-    retryAfterMs: Number.isFinite(after) && after >= 0 ? after * 1_000 : undefined,
+    retryAfterMs: Number.isFinite(retryAfterSeconds) && retryAfterSeconds >= 0 ? retryAfterSeconds * 1_000 : undefined,
   }
 }
 
 /** Whether another client has written, created or deleted the Lease since it was read. */
-export const isConflict = (error: unknown): boolean => refusalOf(error)?.code === 409
+export const isConflict = (error: unknown): boolean => parseErrorResponse(error)?.code === 409
 
 /**
  * Whether the server refused the credentials or denied a permission. This can be temporary, because a server that has
@@ -84,27 +88,32 @@ export const isConflict = (error: unknown): boolean => refusalOf(error)?.code ==
  * a namespace that is being deleted.
  */
 export function isAuthFailure(error: unknown): boolean {
-  const { code = 0, message = '', causes = [] } = refusalOf(error) ?? {}
-  return code === 401 || (code === 403 && !CLUSTER_RULE.test(message) && !causes.includes('NamespaceTerminating'))
+  const { code = 0, message = '', causes = [] } = parseErrorResponse(error) ?? {}
+  return (
+    code === 401 || (code === 403 && !QUOTA_OR_ADMISSION_RULE.test(message) && !causes.includes('NamespaceTerminating'))
+  )
 }
 
 /** Whether the Lease is missing. */
-export const isNotFound = (error: unknown): boolean => refusalOf(error)?.code === 404
+export const isNotFound = (error: unknown): boolean => parseErrorResponse(error)?.code === 404
 
 /** Returns the delay that a 429 asks for, or undefined for other errors. A 429 means that nothing was applied. */
 export const parseRetryAfterMs = (error: unknown): number | undefined => {
-  const refusal = refusalOf(error)
-  return refusal?.code === 429 ? (refusal.retryAfterMs ?? 1_000) : undefined
+  const response = parseErrorResponse(error)
+  return response?.code === 429 ? (response.retryAfterMs ?? 1_000) : undefined
 }
 
-/** Builds the StoreError. With `isTemporary`, the error is temporary even if its status is in PERMANENT. */
+/** With `isTemporary`, the error is temporary even if its status is in `PERMANENT_STATUSES`. */
 export function toStoreError(error: unknown, request: ApiRequest, isTemporary = false): StoreError {
   if (error instanceof StoreError) return error
+
   const { verb, namespace, name } = request
   const operation = `${verb} of ${name === undefined ? 'leases' : `lease "${name}"`} in namespace "${namespace}"`
   const isWrite = verb === 'create' || verb === 'update'
-  const refusal = refusalOf(error)
-  if (refusal === undefined) {
+  const response = parseErrorResponse(error)
+
+  // Without a response, a write may have been applied, unless it provably never left this process.
+  if (response === undefined) {
     const detail = messageOf(error)
     if (!isWrite)
       return new StoreError(`${operation} got no response (${detail}): check the API server and the network`, {
@@ -124,16 +133,20 @@ export function toStoreError(error: unknown, request: ApiRequest, isTemporary = 
           },
         )
   }
-  const { code, reason, message } = refusal
-  return new StoreError(`${operation}: ${advice(refusal, request)} (${[code, reason].join(' ').trim()}: ${message})`, {
-    outcome: isWrite && code >= 500 ? 'unknown' : 'none',
-    permanent: PERMANENT.has(code) && !isTemporary,
-    cause: error,
-  })
+
+  const { code, reason, message } = response
+  return new StoreError(
+    `${operation}: ${responseAdvice(response, request)} (${[code, reason].join(' ').trim()}: ${message})`,
+    {
+      outcome: isWrite && code >= 500 ? 'unknown' : 'none',
+      permanent: PERMANENT_STATUSES.has(code) && !isTemporary,
+      cause: error,
+    },
+  )
 }
 
-function advice({ code, causes, kind, message }: Refusal, { verb, namespace }: ApiRequest): string {
-  if (code < 500 && CLUSTER_RULE.test(message))
+function responseAdvice({ code, causes, kind, message }: ErrorResponse, { verb, namespace }: ApiRequest): string {
+  if (code < 500 && QUOTA_OR_ADMISSION_RULE.test(message))
     return 'a quota or an admission rule forbids it: ask the cluster administrator to allow Leases'
   if (code === 401)
     return 'the API server rejected the credentials: check that the token is valid and that its account exists'

@@ -2,7 +2,7 @@
 // the resourceVersion and the uid from the last read. Without the uid, a PUT would recreate a deleted Lease.
 //
 // The first grant of a key takes two writes. The first write creates the Lease without a holder. A second later,
-// another write sets the holder. The pause keeps fencing tokens unique: see SECOND_MS.
+// another write sets the holder. The delay keeps fencing tokens unique: see `FIRST_GRANT_DELAY_MS`.
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock } from '../../../core/clock.js'
@@ -20,48 +20,46 @@ import { toLeaseName } from './names.js'
 import type { SharedWatch } from './watch.js'
 
 /** A request times out after this long, even if the caller allows more time. */
-const REQUEST_MS_MAX = 30_000
+const REQUEST_TIMEOUT_MS = 30_000
 /**
  * How long a new Lease must exist before its first grant. A fencing token is computed from the Lease's creation time,
  * which has whole seconds only. Suppose a Lease were created, granted, deleted and created again within one second. The
  * new Lease would then repeat the tokens of the old Lease. Tokens can still repeat if a Lease is deleted and recreated
  * twice within a second.
  */
-const SECOND_MS = 1_000
+const FIRST_GRANT_DELAY_MS = 1_000
 const PAGE_SIZE = 500
-const UNGRANTED_MAX = 10_000
+const UNGRANTED_LEASES_MAX = 10_000
 
 export function createKubernetesBackend(
   api: KubernetesLeases,
   namespace: string,
   clock: Clock,
-  hub: SharedWatch | undefined,
+  sharedWatch: SharedWatch | undefined,
 ): VersionedBackend<LeaseSnapshot> & Required<Pick<LeaseStore, 'timeMs'>> {
-  /**
-   * For each Lease that has had no grant yet, the time at which this process first saw it. The map's key is the uid.
-   */
-  const ungrantedSinceMs = new BoundedMap<number>(UNGRANTED_MAX)
-  const refusals = new AuthFailureTracker(clock)
+  /** When this process first saw each Lease that has had no grant yet, by the Lease's uid. */
+  const ungrantedSeenAtMs = new BoundedMap<number>(UNGRANTED_LEASES_MAX)
+  const authFailures = new AuthFailureTracker(clock)
 
   /** Sends a request with a timeout. Retries after a 429 if the timeout allows it. */
-  async function ask<T>(
+  async function sendRequest<T>(
     request: ApiRequest,
     call: CallOptions | undefined,
     send: (signal: AbortSignal) => Promise<T>,
   ): Promise<T> {
-    const untilMs = clock.monoMs() + Math.min(totalTimeoutMs(call) ?? REQUEST_MS_MAX, REQUEST_MS_MAX)
+    const deadlineMonoMs = clock.monoMs() + Math.min(totalTimeoutMs(call) ?? REQUEST_TIMEOUT_MS, REQUEST_TIMEOUT_MS)
     for (;;) {
       try {
-        const leftMs = untilMs - clock.monoMs()
-        const timedOut = () => new Error(`no response within ${Math.round(leftMs)} ms`)
-        const answer = await withTimeLimit(clock, { ms: Math.max(0, leftMs), timedOut }, send)
-        refusals.recordResponse(request)
-        return answer
+        const remainingMs = deadlineMonoMs - clock.monoMs()
+        const timedOut = () => new Error(`no response within ${Math.round(remainingMs)} ms`)
+        const response = await withTimeLimit(clock, { ms: Math.max(0, remainingMs), timedOut }, send)
+        authFailures.recordResponse(request)
+        return response
       } catch (error) {
-        refusals.recordResponse(request, error)
-        const afterMs = parseRetryAfterMs(error)
-        if (afterMs === undefined || clock.monoMs() + afterMs >= untilMs) throw error
-        await sleep(clock, afterMs)
+        authFailures.recordResponse(request, error)
+        const retryAfterMs = parseRetryAfterMs(error)
+        if (retryAfterMs === undefined || clock.monoMs() + retryAfterMs >= deadlineMonoMs) throw error
+        await sleep(clock, retryAfterMs)
       }
     }
   }
@@ -71,7 +69,7 @@ export function createKubernetesBackend(
    * returns undefined. For a read, the expected error is a missing Lease. For a write, it is a conflict: another client
    * has created, written or deleted the Lease in the meantime.
    */
-  async function askForLease(
+  async function requestLease(
     verb: ApiRequest['verb'],
     key: string,
     call: CallOptions | undefined,
@@ -81,36 +79,39 @@ export function createKubernetesBackend(
     const name = toLeaseName(key)
     const request: ApiRequest = { verb, namespace, name }
     try {
-      return parseLease(key, await ask(request, call, (signal) => send(name, signal)))
+      return parseLease(key, await sendRequest(request, call, (signal) => send(name, signal)))
     } catch (error) {
       if (isExpected(error)) return undefined
-      throw refusals.toStoreError(error, request)
+      throw authFailures.toStoreError(error, request)
     }
   }
 
   /**
-   * Waits until the Lease is at least a second old, and returns 0. The wait may use at most half of the time that is
-   * left until the call's deadline `untilMs`. If a longer wait is needed, the function returns at once with the length
-   * of that wait in ms.
+   * Waits until the Lease is old enough for its first grant, and returns 0. If that would take more than half of the
+   * time until the deadline, returns the remaining delay in ms instead of waiting.
    */
-  async function waitOutCreation({ lease }: LeaseSnapshot, untilMs: number): Promise<number> {
+  async function awaitFirstGrantDelay({ lease }: LeaseSnapshot, deadlineMonoMs: number): Promise<number> {
     const uid = lease.metadata?.uid ?? ''
     const nowMs = clock.monoMs()
-    const sinceMs = ungrantedSinceMs.get(uid) ?? nowMs
-    ungrantedSinceMs.set(uid, sinceMs)
-    const endMs = sinceMs + SECOND_MS
-    if (endMs - nowMs > (untilMs - nowMs) / 2) return endMs - nowMs
+    const seenAtMs = ungrantedSeenAtMs.get(uid) ?? nowMs
+    ungrantedSeenAtMs.set(uid, seenAtMs)
+
+    const grantableAtMs = seenAtMs + FIRST_GRANT_DELAY_MS
+    if (grantableAtMs - nowMs > (deadlineMonoMs - nowMs) / 2) return grantableAtMs - nowMs
+
     // A timer may fire a moment early.
-    for (let leftMs = endMs - nowMs; leftMs > 0; leftMs = endMs - clock.monoMs()) await sleep(clock, Math.ceil(leftMs))
+    for (let remainingMs = grantableAtMs - nowMs; remainingMs > 0; remainingMs = grantableAtMs - clock.monoMs())
+      await sleep(clock, Math.ceil(remainingMs))
     return 0
   }
 
   return {
     async read(key, call) {
       const get = (name: string, signal: AbortSignal) => api.readNamespacedLease({ name, namespace, signal })
-      return (await askForLease('get', key, call, isNotFound, get)) ?? null
+      return (await requestLease('get', key, call, isNotFound, get)) ?? null
     },
 
+    /** The server's time in its latest response, if the client records it. Unlike `timeMs`, this sends no request. */
     serverTimeMs: async () => api.serverTimeMs,
 
     /** Reads the server's clock from the Date header of a GET. If the Lease is missing, the 404 has that header too. */
@@ -119,61 +120,71 @@ export function createKubernetesBackend(
       const request: ApiRequest = { verb: 'get', namespace, name }
       const get: (at: KubernetesCall & { name: string }) => Promise<unknown> =
         api.readNamespacedLeaseWithHttpInfo ?? api.readNamespacedLease
-      const response = await ask(request, call, (signal) => get.call(api, { name, namespace, signal })).catch(
-        (error: unknown) => (isNotFound(error) ? error : Promise.reject(refusals.toStoreError(error, request))),
+      const response = await sendRequest(request, call, (signal) => get.call(api, { name, namespace, signal })).catch(
+        (error: unknown) => (isNotFound(error) ? error : Promise.reject(authFailures.toStoreError(error, request))),
       )
       return api.serverTimeMs ?? parseDateHeaderMs(Object(response).headers)
     },
 
-    async write(key, record, over, kind, call) {
-      const untilMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
-      let base = over
-      if (base === null) {
+    async write(key, record, expected, kind, call) {
+      const deadlineMonoMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
+
+      // Create the Lease if it is missing. For a grant, it starts without a holder.
+      let current = expected
+      if (current === null) {
         const isGrant = kind === 'grant'
         const body = encodeLease(key, namespace, isGrant ? EMPTY_RECORD : record, null, 'other', clock.wallMs())
-        const created = await askForLease('create', key, call, isConflict, (_, signal) =>
+        const created = await requestLease('create', key, call, isConflict, (_, signal) =>
           api.createNamespacedLease({ namespace, body, signal }),
         )
         if (created === undefined || !isGrant) return created
-        base = created
+        current = created
       }
-      const leftMs = kind === 'grant' && base.transitions === 0 ? await waitOutCreation(base, untilMs) : 0
-      if (leftMs > 0) return new GrantDelay(base, leftMs)
-      const body = encodeLease(key, namespace, record, base, kind, clock.wallMs())
-      const written = await askForLease('update', key, call, isConflict, (name, signal) =>
+
+      // `transitions` counts grants, so 0 means that this is the first.
+      const delayMs =
+        kind === 'grant' && current.transitions === 0 ? await awaitFirstGrantDelay(current, deadlineMonoMs) : 0
+      if (delayMs > 0) return new GrantDelay(current, delayMs)
+
+      const body = encodeLease(key, namespace, record, current, kind, clock.wallMs())
+      const written = await requestLease('update', key, call, isConflict, (name, signal) =>
         api.replaceNamespacedLease({ name, namespace, body, signal }),
       )
-      if (written !== undefined) ungrantedSinceMs.delete(written.lease.metadata?.uid ?? '')
+      if (written !== undefined) ungrantedSeenAtMs.delete(written.lease.metadata?.uid ?? '')
       return written
     },
 
     async *list(prefix) {
       const request: ApiRequest = { verb: 'list', namespace }
-      let next: string | undefined
+      let continueToken: string | undefined
       do {
-        const query = { namespace, limit: PAGE_SIZE, ...(next === undefined ? {} : { _continue: next }) }
-        const page = await ask(request, undefined, (signal) => api.listNamespacedLease({ ...query, signal })).catch(
-          (error: unknown) => Promise.reject(refusals.toStoreError(error, request)),
-        )
+        const query = {
+          namespace,
+          limit: PAGE_SIZE,
+          ...(continueToken === undefined ? {} : { _continue: continueToken }),
+        }
+        const page = await sendRequest(request, undefined, (signal) =>
+          api.listNamespacedLease({ ...query, signal }),
+        ).catch((error: unknown) => Promise.reject(authFailures.toStoreError(error, request)))
         for (const lease of page.items) {
           const key = parseLeaseKey(lease)
           if (key?.startsWith(prefix)) yield { key, read: parseLease(key, lease) }
         }
-        next = page.metadata?._continue
-      } while (next !== undefined && next !== '')
+        continueToken = page.metadata?._continue
+      } while (continueToken !== undefined && continueToken !== '')
     },
 
-    ...(hub === undefined
+    ...(sharedWatch === undefined
       ? {}
       : {
           async *watch(key: string, signal: AbortSignal) {
-            for await (const lease of hub.watchLease(toLeaseName(key), signal))
+            for await (const lease of sharedWatch.watchLease(toLeaseName(key), signal))
               yield lease === undefined || lease === null ? lease : parseLease(key, lease)
           },
         }),
 
     async close() {
-      hub?.close()
+      sharedWatch?.close()
     },
   }
 }

@@ -1,6 +1,7 @@
 // Converts between the state of a key (its record) and a Lease object. Other leader election clients (electors), such
 // as client-go, may use the same Lease. Holder and expiry are in `spec`, which all electors read. The rest of the
-// record is in one annotation.
+// record is in one annotation. `spec.holderIdentity` is `<holder>_<claim>`, where the claim is the id of the request
+// that was granted the lease. Both the identity and the claim are empty after a release.
 //
 // When client-go takes over a Lease, it leaves the annotation unchanged. The annotation then still describes the
 // previous holder. So each field that describes a holder is stored with that holder's `holderIdentity`. The field is
@@ -19,47 +20,48 @@ export interface LeaseSnapshot extends RecordSnapshot {
   readonly transitions: number
 }
 
-const RECORD = 'holdfast/record'
-const KEY = 'holdfast/key'
+const RECORD_ANNOTATION = 'holdfast/record'
+/** Stores the key if it differs from the Lease's name. */
+const KEY_ANNOTATION = 'holdfast/key'
 /**
  * `leaseTransitions` counts grants. Before that count overflows, the store lowers it and adds the difference to this
  * annotation. The true number of grants is the sum of the annotation and `leaseTransitions`.
  */
-const CARRIED = 'holdfast/carried-transitions'
+const CARRIED_ANNOTATION = 'holdfast/carried-transitions'
 /**
  * A fencing token is `creation time in seconds * TOKENS_PER_SECOND + number of grants`. If a Lease is deleted and
- * created again, the number of grants restarts, but the creation time is later. A creation time that is one second
- * later adds about two million to the token. No API server can make that many grants in a second. So the new Lease has
- * higher tokens than the old Lease.
+ * recreated, its count of grants restarts. Its tokens are still higher, because each second adds about two million,
+ * and no API server can make that many grants in a second.
  */
 const TOKENS_PER_SECOND = 2 ** 21
 /** `leaseTransitions` is an int32. */
 const TRANSITIONS_MAX = 2 ** 31 - 1
 /**
- * When `leaseTransitions` would overflow, it is set back to this value. The value is not 0 because a process with
- * Holdfast 0.1.0 may use the same Lease. That version ignores CARRIED, so at 0 it would repeat old tokens. At this
- * value it refuses to grant, which is safe.
+ * When `leaseTransitions` would overflow, it is set back to this value. Holdfast 0.1.0 may use the same Lease and
+ * ignores `CARRIED_ANNOTATION`, so at 0 it would repeat old tokens. At this value it refuses to grant, which is safe.
  *
- * The store could avoid the overflow by deleting the Lease instead. But the store would need the right to delete, and
- * the holder's `meta` and the list of withdrawn claims would be lost.
+ * Deleting the Lease would also avoid the overflow, but would need the permission to delete, and would lose the
+ * holder's `meta` and the withdrawn claims.
  */
-const TRANSITIONS_RESTART = 2 ** 21
+const TRANSITIONS_AFTER_OVERFLOW = 2 ** 21
 /** The duration of a Lease without `leaseDurationSeconds`. It is the default of client-go. */
-const DEFAULT_SECONDS = 15
+const DEFAULT_DURATION_SECONDS = 15
 const SECOND_US = 1e6
 /**
  * Each renewal advances `renewTime` by at least a second. With several renewals per second, `renewTime` therefore runs
  * ahead of the clock. When its lead exceeds this limit, `renewTime` is set back to the current time.
  */
-const AHEAD_US_MAX = 3_600e6
+const RENEW_TIME_LEAD_US_MAX = 3_600e6
 /** Marks an error that an operator must fix. An acquire that gets such an error fails instead of waiting. */
 const PERMANENT = { outcome: 'none', permanent: true } as const
 
-/** The JSON in the annotation RECORD. */
-interface Annotation {
+/** The JSON in `RECORD_ANNOTATION`. Each `of` is the `holderIdentity` that its field describes. */
+interface RecordAnnotation {
   /** The name of the last holder, while the Lease is free. */
   readonly last?: string
+  /** The last claim that released the key. */
   readonly lastEnded?: string
+  /** The claims that were withdrawn (cancelled). */
   readonly ended?: readonly { claim: string; revoked: boolean }[]
   /** The `holderIdentity` of the revoked holder. */
   readonly revoked?: string
@@ -69,7 +71,7 @@ interface Annotation {
 }
 
 /** Builds `holderIdentity`. `_` separates holder and claim, so a `_` in the claim is escaped. */
-const identityOf = (holder: string, claim: string) =>
+const encodeIdentity = (holder: string, claim: string) =>
   claim === '' ? '' : `${holder}_${claim.replaceAll(/[%_]/g, (character) => (character === '%' ? '%25' : '%5F'))}`
 
 function parseIdentity(identity: string): { holder: string; claim: string } {
@@ -85,20 +87,22 @@ function parseIdentity(identity: string): { holder: string; claim: string } {
 export function parseLease(key: string, lease: KubernetesLease): LeaseSnapshot {
   const { name = '', uid = '', resourceVersion = '', creationTimestamp, annotations } = lease.metadata ?? {}
   const spec = lease.spec ?? {}
-  if (isHashedName(name) && annotations?.[KEY] !== key)
+  if (isHashedName(name) && annotations?.[KEY_ANNOTATION] !== key)
     throw new StoreError(
-      `lease "${name}" belongs to another key ("${annotations?.[KEY]}") with the same digest as "${key}", or its annotation ${KEY} was removed: rename the key`,
+      `lease "${name}" belongs to another key ("${annotations?.[KEY_ANNOTATION]}") with the same digest as "${key}", or its annotation ${KEY_ANNOTATION} was removed: rename the key`,
       PERMANENT,
     )
-  const annotation = parseAnnotation(name, annotations?.[RECORD])
+
+  const annotation = parseAnnotation(name, annotations?.[RECORD_ANNOTATION])
   const { holderIdentity: identity = '', leaseTransitions = 0 } = spec
-  const carried = annotations?.[CARRIED] ?? '0'
-  if (!/^\d{1,15}$/.test(carried))
+  const carriedTransitions = annotations?.[CARRIED_ANNOTATION] ?? '0'
+  if (!/^\d{1,15}$/.test(carriedTransitions))
     throw new StoreError(
-      `the annotation ${CARRIED} of lease "${name}" is not a count: delete the Lease while it is free`,
+      `the annotation ${CARRIED_ANNOTATION} of lease "${name}" is not a count: delete the Lease while it is free`,
       PERMANENT,
     )
-  const transitions = Number(carried) + leaseTransitions
+  const transitions = Number(carriedTransitions) + leaseTransitions
+
   const { holder, claim } = parseIdentity(identity)
   const createdUs = fromMicroTime(creationTimestamp)
   if (createdUs === undefined)
@@ -106,13 +110,14 @@ export function parseLease(key: string, lease: KubernetesLease): LeaseSnapshot {
       `lease "${name}" has no creationTimestamp: check that the client points to a Kubernetes API server`,
       PERMANENT,
     )
+
   return {
     lease,
     transitions,
     record: {
       claim,
       holder: claim === '' ? (annotation.last ?? '') : holder,
-      ttlMs: (spec.leaseDurationSeconds ?? DEFAULT_SECONDS) * 1_000,
+      ttlMs: (spec.leaseDurationSeconds ?? DEFAULT_DURATION_SECONDS) * 1_000,
       token: transitions === 0 ? 0 : Math.floor(createdUs / 1e6) * TOKENS_PER_SECOND + transitions,
       // client-go leaves `leaseTransitions` at 0 when it creates a Lease for itself. That is a grant too.
       changes: claim === '' ? transitions : Math.max(1, transitions),
@@ -125,7 +130,8 @@ export function parseLease(key: string, lease: KubernetesLease): LeaseSnapshot {
       ended: annotation.ended ?? [],
     },
     version: `${uid} ${resourceVersion}`,
-    writtenAtMs: writtenAtMsOf(lease),
+    writtenAtMs: parseWrittenAtMs(lease),
+    // Waiters restart their countdown of the TTL when this value changes, as it does with any elector's renewal.
     beat: JSON.stringify([
       uid,
       identity,
@@ -141,7 +147,7 @@ export function parseLease(key: string, lease: KubernetesLease): LeaseSnapshot {
  * The time of the last write, as the API server noted it in `managedFields`. If the server noted none, `renewTime` is
  * used. `renewTime` is the second choice because it comes from the holder's clock, which may be wrong.
  */
-function writtenAtMsOf({ metadata, spec }: KubernetesLease): number {
+function parseWrittenAtMs({ metadata, spec }: KubernetesLease): number {
   const managers: readonly { time?: unknown }[] = Array.isArray(metadata?.managedFields) ? metadata.managedFields : []
   return Math.max(0, ...managers.map(({ time }) => toWholeMs(time) ?? 0)) || (toWholeMs(spec?.renewTime) ?? 0)
 }
@@ -156,7 +162,7 @@ const toWholeMs = (time: unknown): number | null => {
   return us === undefined ? null : Math.floor(us / 1e3)
 }
 
-function parseAnnotation(name: string, text: string | undefined): Annotation {
+function parseAnnotation(name: string, text: string | undefined): RecordAnnotation {
   if (text === undefined) return {}
   let annotation: unknown
   try {
@@ -164,13 +170,13 @@ function parseAnnotation(name: string, text: string | undefined): Annotation {
   } catch {}
   if (isAnnotation(annotation)) return annotation
   throw new StoreError(
-    `the annotation ${RECORD} of lease "${name}" was not written by Holdfast: remove the annotation (${text.slice(0, 100)})`,
+    `the annotation ${RECORD_ANNOTATION} of lease "${name}" was not written by Holdfast: remove the annotation (${text.slice(0, 100)})`,
     PERMANENT,
   )
 }
 
 /** Validates the annotation, which may have been edited by hand. */
-function isAnnotation(annotation: unknown): annotation is Annotation {
+function isAnnotation(annotation: unknown): annotation is RecordAnnotation {
   if (typeof annotation !== 'object' || annotation === null) return false
   const { ended = [] } = annotation as { ended?: unknown }
   return Array.isArray(ended) && ended.every((entry) => typeof entry?.claim === 'string')
@@ -179,29 +185,30 @@ function isAnnotation(annotation: unknown): annotation is Annotation {
 /** Returns the key of a Lease, or undefined if Holdfast has never written that Lease. */
 export function parseLeaseKey({ metadata }: KubernetesLease): string | undefined {
   const { name = '', annotations } = metadata ?? {}
-  if (annotations?.[RECORD] === undefined) return undefined
-  const key = isHashedName(name) ? annotations[KEY] : fromLeaseName(name)
+  if (annotations?.[RECORD_ANNOTATION] === undefined) return undefined
+  const key = isHashedName(name) ? annotations[KEY_ANNOTATION] : fromLeaseName(name)
   return key !== undefined && toLeaseName(key) === name ? key : undefined
 }
 
 /**
- * Builds the Lease to write. `over` is the Lease as it was last read, or null to create a Lease. The result keeps the
- * uid and resourceVersion of `over`, so the server refuses the write if the Lease has changed since that read.
+ * Builds the Lease to write. `previous` is the Lease as it was last read, or null to create a Lease. The result keeps
+ * its uid and resourceVersion, so the server rejects the write if the Lease has changed since that read.
  */
 export function encodeLease(
   key: string,
   namespace: string,
   record: StoredRecord,
-  over: LeaseSnapshot | null,
+  previous: LeaseSnapshot | null,
   kind: WriteKind,
   wallMs: number,
 ): KubernetesLease {
-  const { managedFields: _, creationTimestamp: __, ...before } = over?.lease.metadata ?? {}
+  const { managedFields: _, creationTimestamp: __, ...previousMetadata } = previous?.lease.metadata ?? {}
   const name = toLeaseName(key)
-  const spec = specOf(record, over, kind, wallMs)
+  const spec = encodeSpec(record, previous, kind, wallMs)
   const identity = spec.holderIdentity ?? ''
-  const isRestart = (spec.leaseTransitions ?? 0) > TRANSITIONS_MAX
-  const annotation: Annotation = {
+  const wouldOverflow = (spec.leaseTransitions ?? 0) > TRANSITIONS_MAX
+
+  const annotation: RecordAnnotation = {
     ...(record.claim === '' && record.holder !== '' ? { last: record.holder } : {}),
     ...(record.lastEnded === '' ? {} : { lastEnded: record.lastEnded }),
     ...(record.ended.length === 0 ? {} : { ended: record.ended }),
@@ -209,53 +216,57 @@ export function encodeLease(
     ...(record.meta === null ? {} : { meta: { of: identity, value: record.meta } }),
     ...(record.keptUntilMs === undefined ? {} : { kept: { of: identity, untilMs: record.keptUntilMs } }),
   }
+
   return {
     apiVersion: 'coordination.k8s.io/v1',
     kind: 'Lease',
     metadata: {
-      ...before,
+      ...previousMetadata,
       name,
       namespace,
       annotations: {
-        ...before.annotations,
-        ...(name === key ? {} : { [KEY]: key }),
-        ...(isRestart ? { [CARRIED]: String((over?.transitions ?? 0) + 1 - TRANSITIONS_RESTART) } : {}),
-        [RECORD]: JSON.stringify(annotation),
+        ...previousMetadata.annotations,
+        ...(name === key ? {} : { [KEY_ANNOTATION]: key }),
+        ...(wouldOverflow
+          ? { [CARRIED_ANNOTATION]: String((previous?.transitions ?? 0) + 1 - TRANSITIONS_AFTER_OVERFLOW) }
+          : {}),
+        [RECORD_ANNOTATION]: JSON.stringify(annotation),
       },
     },
-    spec: isRestart ? { ...spec, leaseTransitions: TRANSITIONS_RESTART } : spec,
+    spec: wouldOverflow ? { ...spec, leaseTransitions: TRANSITIONS_AFTER_OVERFLOW } : spec,
   }
 }
 
-function specOf(
+function encodeSpec(
   record: StoredRecord,
-  over: LeaseSnapshot | null,
+  previous: LeaseSnapshot | null,
   kind: WriteKind,
   wallMs: number,
 ): KubernetesLeaseSpec {
   const nowUs = Math.floor(wallMs * 1e3)
-  const before = over?.lease.spec ?? unheldSpec(toMicroTime(nowUs))
+  const previousSpec = previous?.lease.spec ?? buildUnheldSpec(toMicroTime(nowUs))
   if (kind === 'other') {
     // This write is neither a grant nor a renewal. Other electors treat any change of `spec` as a renewal, and would
     // wait longer for the Lease. So `spec` stays unchanged unless the claim changes, as it does in a release.
-    if (record.claim === (over?.record.claim ?? '')) return before
-    return { ...before, holderIdentity: identityOf(record.holder, record.claim) }
+    if (record.claim === (previous?.record.claim ?? '')) return previousSpec
+    return { ...previousSpec, holderIdentity: encodeIdentity(record.holder, record.claim) }
   }
+
   const isGrant = kind === 'grant'
-  const transitions = (before.leaseTransitions ?? 0) + (isGrant ? 1 : 0)
-  const renewTime = toMicroTime(isGrant ? nowUs : renewedUs(nowUs, fromMicroTime(before.renewTime)))
+  const transitions = (previousSpec.leaseTransitions ?? 0) + (isGrant ? 1 : 0)
+  const renewTime = toMicroTime(isGrant ? nowUs : nextRenewTimeUs(nowUs, fromMicroTime(previousSpec.renewTime)))
   return {
-    ...before,
-    holderIdentity: identityOf(record.holder, record.claim),
+    ...previousSpec,
+    holderIdentity: encodeIdentity(record.holder, record.claim),
     leaseDurationSeconds: Math.max(1, Math.ceil(record.ttlMs / 1_000)),
     leaseTransitions: transitions,
-    acquireTime: isGrant ? renewTime : before.acquireTime,
+    acquireTime: isGrant ? renewTime : previousSpec.acquireTime,
     renewTime,
   }
 }
 
 /** The spec of a Lease without a holder. client-go before 0.17 crashes if `acquireTime` or `renewTime` is missing. */
-const unheldSpec = (now: string): KubernetesLeaseSpec => ({
+const buildUnheldSpec = (now: string): KubernetesLeaseSpec => ({
   holderIdentity: '',
   leaseDurationSeconds: 1,
   leaseTransitions: 0,
@@ -268,7 +279,7 @@ const unheldSpec = (now: string): KubernetesLeaseSpec => ({
  * only whole seconds, so it would miss a renewal that stays within the same second. If client-go sees no renewal for
  * `leaseDurationSeconds`, it takes over the Lease.
  */
-function renewedUs(nowUs: number, lastUs = 0): number {
+function nextRenewTimeUs(nowUs: number, lastUs = 0): number {
   const us = Math.max(nowUs, lastUs + SECOND_US)
-  return us > nowUs + AHEAD_US_MAX ? nowUs : us
+  return us > nowUs + RENEW_TIME_LEAD_US_MAX ? nowUs : us
 }

@@ -10,8 +10,9 @@ export function toMicroTime(us: number): string {
 /** Converts a MicroTime string or a Date to microseconds since 1970. Returns undefined for any other value. */
 export function fromMicroTime(time: unknown): number | undefined {
   if (typeof time === 'string') {
-    const [, second, fraction = '', zone] = /^(.{19})(?:\.(\d+))?(Z|[+-]\d\d:\d\d)$/i.exec(time) ?? []
-    const ms = Date.parse(`${second}${zone}`)
+    // Splits `2025-01-31T12:00:00.123456Z` at the fraction, of which `Date.parse` would keep only three digits.
+    const [, dateTime, fraction = '', zone] = /^(.{19})(?:\.(\d+))?(Z|[+-]\d\d:\d\d)$/i.exec(time) ?? []
+    const ms = Date.parse(`${dateTime}${zone}`)
     return Number.isNaN(ms) ? undefined : ms * 1e3 + Number(fraction.padEnd(6, '0').slice(0, 6))
   }
   const ms = time instanceof Date ? time.getTime() : Number.NaN

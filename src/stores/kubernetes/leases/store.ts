@@ -1,5 +1,9 @@
-// The lease store for Kubernetes Lease objects, which it can share with the leader election of client-go. The protocol,
-// including expiry, is in stores/shared/versioned.
+// The lease store for Kubernetes. The lease logic, including expiry, is in stores/shared/versioned.
+//
+// - Each key is a Lease object, which can be shared with the leader election of client-go (lease.ts).
+// - An acquire is atomic because each write is a compare-and-set on the Lease's resourceVersion (backend.ts).
+// - A fencing token combines the Lease's creation time with its number of grants.
+// - Waiters are woken through one watch of the namespace (watch.ts). Without a watch, they poll.
 //
 // With `@kubernetes/client-node`, a wrong local clock can make a live Lease look abandoned. `tryHold` then waits for
 // the holder's next renewal.
@@ -46,7 +50,7 @@ export const kubernetesCapabilities: StoreCapabilities = {
   keyBytesMax: KEY_BYTES_MAX,
 }
 
-const METHODS = [
+const REQUIRED_METHODS = [
   'readNamespacedLease',
   'createNamespacedLease',
   'replaceNamespacedLease',
@@ -77,21 +81,24 @@ const METHODS = [
 export function kubernetesStore(api: KubernetesLeases, options: KubernetesStoreOptions): LeaseStore {
   checkOptions(options, ['namespace', 'watch', 'clock', 'random'])
   const expected = 'must be a CoordinationV1Api of @kubernetes/client-node: config.makeApiClient(CoordinationV1Api)'
-  checkMethods('api', api, METHODS, expected)
+  checkMethods('api', api, REQUIRED_METHODS, expected)
   const { namespace, clock = systemClock, random } = options
   checkNamespace(namespace)
-  const ownWatch = hasMethods(api, 'watch') ? (api as KubernetesLeases & KubernetesWatch) : false
-  const watch = options.watch ?? ownWatch
+
+  const builtInWatch = hasMethods(api, 'watch') ? (api as KubernetesLeases & KubernetesWatch) : false
+  const watch = options.watch ?? builtInWatch
   if (watch !== false)
     checkMethods('watch', watch, ['watch'], 'must be a Watch of @kubernetes/client-node: new Watch(config)')
-  const hub = watch === false ? undefined : new SharedWatch(watch, namespace, clock)
-  const records = createKubernetesBackend(api, namespace, clock, hub)
+  const sharedWatch = watch === false ? undefined : new SharedWatch(watch, namespace, clock)
+
+  const backend = createKubernetesBackend(api, namespace, clock, sharedWatch)
+  // `isForgettable` is only for pruning, and this store never deletes a Lease.
   const { isForgettable: _, ...store } = createVersionedStore({
     name: 'kubernetes',
-    capabilities: { ...kubernetesCapabilities, wakeUp: hub === undefined ? 'poll' : 'push' },
-    records,
+    capabilities: { ...kubernetesCapabilities, wakeUp: sharedWatch === undefined ? 'poll' : 'push' },
+    records: backend,
     clock,
     random,
   })
-  return { ...store, timeMs: records.timeMs }
+  return { ...store, timeMs: backend.timeMs }
 }

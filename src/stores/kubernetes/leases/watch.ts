@@ -1,139 +1,147 @@
-// Shares one watch of the namespace among all waiters of a store. A half-open connection delivers neither events nor an
-// error, so each watch is ended after a fixed time and then reopened. Changes can be missed between two watches, so
-// every waiter reads its Lease again when a watch opens.
+// Reports changes of Lease objects to the callers that are waiting for them. All waiters of a store share one watch of
+// the namespace, which opens with the first waiter and closes with the last.
+//
+// A half-open connection delivers neither events nor an error, so each watch is ended after a fixed time and then
+// reopened. Changes can be missed between two watches, so every waiter reads its Lease again when a watch opens.
 import type { Clock, Timer } from '../../../core/clock.js'
 import { SetMap } from '../../shared/set-map.js'
 import type { KubernetesLease, KubernetesWatch } from '../driver/client.js'
 import { toStoreError } from '../driver/failure.js'
 
-/** The server ends the watch after this long. The client aborts it GRACE_MS later. */
-const WATCH_MS = 240_000
-const GRACE_MS = 15_000
-/** The pause before an ended watch is reopened. */
-const PAUSE_MS = 1_000
+/** The server ends the watch after this long. If it does not, the client aborts it `ABORT_GRACE_MS` later. */
+const WATCH_TIMEOUT_MS = 240_000
+const ABORT_GRACE_MS = 15_000
+const REOPEN_DELAY_MS = 1_000
 
 /** The new state of a Lease. Null means deleted. Undefined means unknown: the waiter must read the Lease. */
-type Change = KubernetesLease | null | undefined
+type LeaseChange = KubernetesLease | null | undefined
 
-interface Listener {
-  changed(change: Change): void
+interface LeaseListener {
+  changed(change: LeaseChange): void
   failed(error: unknown): void
 }
 
 export class SharedWatch {
-  readonly #watch: KubernetesWatch
+  readonly #client: KubernetesWatch
   readonly #namespace: string
   readonly #clock: Clock
-  readonly #listeners = new SetMap<Listener>()
-  #running: { abort(): void } | undefined
+  readonly #listenersByName = new SetMap<LeaseListener>()
+  #request: { abort(): void } | undefined
+  /** Increases whenever a watch opens or closes, so that late callbacks of an earlier watch are ignored. */
   #generation = 0
-  #open = false
+  #isOpen = false
+  /** Aborts the current watch, or opens the next one. */
   #timer: Timer | undefined
 
   constructor(watch: KubernetesWatch, namespace: string, clock: Clock) {
-    this.#watch = watch
+    this.#client = watch
     this.#namespace = namespace
     this.#clock = clock
   }
 
   /** Yields the changes of one Lease until the signal aborts. Throws if the watch fails. */
-  async *watchLease(name: string, signal: AbortSignal): AsyncGenerator<Change> {
-    const pending: Change[] = []
-    let failed: { error: unknown } | undefined
-    let wake: (() => void) | undefined
-    const listener: Listener = {
+  async *watchLease(name: string, signal: AbortSignal): AsyncGenerator<LeaseChange> {
+    const pendingChanges: LeaseChange[] = []
+    let failure: { error: unknown } | undefined
+    let resumeLoop: (() => void) | undefined
+    const listener: LeaseListener = {
       changed(change) {
-        pending.push(change)
-        wake?.()
+        pendingChanges.push(change)
+        resumeLoop?.()
       },
       failed(error) {
-        failed = { error }
-        wake?.()
+        failure = { error }
+        resumeLoop?.()
       },
     }
-    const stop = () => wake?.()
-    this.#listeners.add(name, listener)
-    signal.addEventListener('abort', stop)
-    if (this.#open) pending.push(undefined)
-    else if (this.#running === undefined) this.#begin()
+    const onAbort = () => resumeLoop?.()
+
+    this.#listenersByName.add(name, listener)
+    signal.addEventListener('abort', onAbort)
+    if (this.#isOpen) pendingChanges.push(undefined)
+    else if (this.#request === undefined) this.#openWatch()
+
     try {
       while (!signal.aborted) {
-        if (failed !== undefined) throw failed.error
-        if (pending.length > 0) {
-          yield pending.shift()
+        if (failure !== undefined) throw failure.error
+        if (pendingChanges.length > 0) {
+          yield pendingChanges.shift()
           continue
         }
         await new Promise<void>((resolve) => {
-          wake = resolve
+          resumeLoop = resolve
         })
       }
     } finally {
-      signal.removeEventListener('abort', stop)
-      this.#listeners.remove(name, listener)
-      if (this.#listeners.size === 0) this.close()
+      signal.removeEventListener('abort', onAbort)
+      this.#listenersByName.remove(name, listener)
+      if (this.#listenersByName.size === 0) this.close()
     }
   }
 
   close(): void {
     this.#generation++
     this.#timer?.cancel()
-    this.#open = false
-    const running = this.#running
-    this.#running = undefined
-    running?.abort()
+    this.#isOpen = false
+    const request = this.#request
+    this.#request = undefined
+    request?.abort()
   }
 
-  #begin(): void {
+  #openWatch(): void {
     const generation = ++this.#generation
-    const isOver = () => generation !== this.#generation
-    this.#running = { abort: () => {} }
+    const isStale = () => generation !== this.#generation
+    // A placeholder until the watch has opened, so that another waiter does not open a second one.
+    this.#request = { abort: () => {} }
     const path = `/apis/coordination.k8s.io/v1/namespaces/${this.#namespace}/leases`
-    const ended = (error?: unknown) => {
-      if (isOver()) return
+
+    const onWatchEnded = (error?: unknown) => {
+      if (isStale()) return
       this.close()
       if (error !== undefined && error !== null) {
         for (const listener of this.#allListeners())
           listener.failed(toStoreError(error, { verb: 'watch', namespace: this.#namespace }))
         return
       }
-      if (this.#listeners.size > 0) this.#setTimer(PAUSE_MS, () => this.#begin())
+      if (this.#listenersByName.size > 0) this.#replaceTimer(REOPEN_DELAY_MS, () => this.#openWatch())
     }
-    this.#setTimer(WATCH_MS + GRACE_MS, () => ended())
+    this.#replaceTimer(WATCH_TIMEOUT_MS + ABORT_GRACE_MS, () => onWatchEnded())
+
     // `async` turns a synchronous exception into a rejection.
-    const begin = async () =>
-      this.#watch.watch(
+    const sendRequest = async () =>
+      this.#client.watch(
         path,
-        { timeoutSeconds: WATCH_MS / 1_000 },
-        (type, object) => {
-          if (isOver()) return
+        { timeoutSeconds: WATCH_TIMEOUT_MS / 1_000 },
+        (type, lease) => {
+          if (isStale()) return
           // The server sends an ERROR event (410) when it has discarded the history that this watch needs. Reopening is
           // enough, because a new watch starts from the current state.
-          if (type === 'ERROR') ended()
-          else this.#dispatch(type, object)
+          if (type === 'ERROR') onWatchEnded()
+          else this.#dispatchEvent(type, lease)
         },
-        (error) => ended(isEndOfStream(error) ? undefined : error),
+        (error) => onWatchEnded(isEndOfStream(error) ? undefined : error),
       )
-    begin().then(
-      (running) => {
-        if (isOver()) return running.abort()
-        this.#running = running
-        this.#open = true
+    sendRequest().then(
+      (request) => {
+        if (isStale()) return request.abort()
+        this.#request = request
+        this.#isOpen = true
         for (const listener of this.#allListeners()) listener.changed(undefined)
       },
-      (error) => ended(error),
+      (error) => onWatchEnded(error),
     )
   }
 
-  #dispatch(type: string, object: KubernetesLease): void {
-    const change = type === 'DELETED' ? null : object
-    for (const listener of this.#listeners.get(object.metadata?.name ?? '') ?? []) listener.changed(change)
+  #dispatchEvent(type: string, lease: KubernetesLease): void {
+    const change = type === 'DELETED' ? null : lease
+    for (const listener of this.#listenersByName.get(lease.metadata?.name ?? '') ?? []) listener.changed(change)
   }
 
-  #allListeners(): Listener[] {
-    return [...this.#listeners.values()].flatMap((listeners) => [...listeners])
+  #allListeners(): LeaseListener[] {
+    return [...this.#listenersByName.values()].flatMap((listeners) => [...listeners])
   }
 
-  #setTimer(ms: number, fn: () => void): void {
+  #replaceTimer(ms: number, fn: () => void): void {
     this.#timer?.cancel()
     this.#timer = this.#clock.setTimer(ms, fn)
     this.#timer.keepAlive(false)
