@@ -1,4 +1,6 @@
-// Idempotency records in a Map: for tests, for one process, and as the reference for the other stores.
+// Keeps idempotency records in a Map. A record says whether the operation with a given key is running or has finished,
+// and stores its result. The rules are pure functions in idempotency/protocol.ts, so this file only stores their
+// results. It serves tests and single processes, and is the reference for the other stores.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -23,7 +25,7 @@ export const memoryRecordsCapabilities: RecordsCapabilities = {
 }
 
 /** Expired records are deleted at least once in this many calls of `begin`, so no timer is needed. */
-const RUNS_PER_PRUNE = 1_000
+const BEGINS_PER_PRUNE = 1_000
 
 /**
  * Keeps the records of `once` in memory, for tests and single-process programs. They are lost when the process exits.
@@ -37,9 +39,10 @@ const RUNS_PER_PRUNE = 1_000
 export function memoryRecords(options: MemoryRecordsOptions = {}): Records {
   checkOptions(options, ['clock'])
   const { clock = systemClock } = options
+
   const records = new Map<string, protocol.RecordState>()
-  let closed = false
-  const countWrite = createPruneTrigger(records, RUNS_PER_PRUNE, pruneNow)
+  let isClosed = false
+  const countWrite = createPruneTrigger(records, BEGINS_PER_PRUNE, pruneExpired)
   let lastToken = reserveInitialTokenFloor(clock)
 
   /** All keys share one counter. So a key gets a higher token than before even if its record has been deleted. */
@@ -48,25 +51,26 @@ export function memoryRecords(options: MemoryRecordsOptions = {}): Records {
     return lastToken
   }
 
-  function step<Answer>(
+  /** Applies one rule to a key's record, and stores the result. It is atomic because it is synchronous. */
+  function runStep<Answer>(
     key: string,
-    run: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordTransition<Answer>,
+    decide: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordTransition<Answer>,
   ): Answer {
-    if (closed) throw recordsClosedError()
-    const { record, answer } = run(records.get(key), clock.monoMs())
+    if (isClosed) throw recordsClosedError()
+    const { record, answer } = decide(records.get(key), clock.monoMs())
     if (record !== undefined) records.set(key, record)
     return answer
   }
 
-  function pruneNow(): number {
+  function pruneExpired(): number {
     const nowMs = clock.monoMs()
-    let forgotten = 0
-    for (const [key, { keepMs }] of records) {
-      if (nowMs < keepMs) continue
+    let deletedCount = 0
+    for (const [key, { keepMs: keepUntilMs }] of records) {
+      if (nowMs < keepUntilMs) continue
       records.delete(key)
-      forgotten++
+      deletedCount++
     }
-    return forgotten
+    return deletedCount
   }
 
   return {
@@ -75,19 +79,19 @@ export function memoryRecords(options: MemoryRecordsOptions = {}): Records {
     capabilities: memoryRecordsCapabilities,
     async begin(request) {
       countWrite()
-      return step(request.key, (record, nowMs) => protocol.begin(record, request, nowMs, nextToken))
+      return runStep(request.key, (record, nowMs) => protocol.begin(record, request, nowMs, nextToken))
     },
     extend: async ({ key, claim }, ttlMs, retentionMs) =>
-      step(key, (record, nowMs) => protocol.extend(record, claim, ttlMs, retentionMs, nowMs)),
+      runStep(key, (record, nowMs) => protocol.extend(record, claim, ttlMs, retentionMs, nowMs)),
     finish: async ({ key, claim }, end, retentionMs) =>
-      step(key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs)),
+      runStep(key, (record, nowMs) => protocol.finish(record, claim, end, retentionMs, nowMs)),
     withdraw: async ({ key, claim }) =>
-      step<void>(key, (record, nowMs) => ({ record: protocol.withdraw(record, claim, nowMs), answer: undefined })),
+      runStep<void>(key, (record, nowMs) => ({ record: protocol.withdraw(record, claim, nowMs), answer: undefined })),
     inspect: async (key) =>
-      step(key, (record, nowMs) => ({ record, answer: protocol.toRecordView(key, record, nowMs) })),
-    prune: async () => pruneNow(),
+      runStep(key, (record, nowMs) => ({ record, answer: protocol.toRecordView(key, record, nowMs) })),
+    prune: async () => pruneExpired(),
     async close() {
-      closed = true
+      isClosed = true
     },
   }
 }

@@ -5,18 +5,18 @@ const GROWTH_FACTOR = 1.5
 /** A smaller map is not worth pruning for its growth. */
 const ENTRIES_MIN = 100
 
-/** Returns the function to call before each write. It also prunes after `writesMax` writes, for a map that stops growing. */
+/** Returns the function to call before each write. Even if the map stops growing, it prunes every `writesMax` calls. */
 export function createPruneTrigger(
   map: ReadonlyMap<string, unknown>,
   writesMax: number,
   prune: () => unknown,
 ): () => void {
-  let writes = 0
-  let dueSize = ENTRIES_MIN
+  let writesSincePrune = 0
+  let pruneAtSize = ENTRIES_MIN
   return () => {
-    if (++writes < writesMax && map.size < dueSize) return
+    if (++writesSincePrune < writesMax && map.size < pruneAtSize) return
     prune()
-    writes = 0
-    dueSize = Math.max(ENTRIES_MIN, GROWTH_FACTOR * map.size)
+    writesSincePrune = 0
+    pruneAtSize = Math.max(ENTRIES_MIN, GROWTH_FACTOR * map.size)
   }
 }

@@ -1,5 +1,9 @@
-// A store for one process, which keeps the protocol's states in a Map. It is used in unit tests and in the simulation,
-// and is the reference for the other stores.
+// The lease store for one process. It is used in unit tests and in the simulation, and is the reference for the other
+// stores, because it applies the pure functions of protocol.ts directly.
+//
+// Each key's state is an entry in a Map, and an operation is atomic because it runs synchronously. Fencing tokens
+// follow the time in µs, so that they keep increasing after a restart (token-floor.ts). An operation that frees a key
+// directly wakes its waiters, each of which is identified by its claim: the id of its request for the lease.
 
 import { checkDuration } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
@@ -60,7 +64,7 @@ export const memoryCapabilities: StoreCapabilities = {
 }
 
 /** Free keys are pruned at least once in this many acquires, so no timer is needed. */
-const GRANTS_PER_PRUNE = 10_000
+const ACQUIRES_PER_PRUNE = 10_000
 
 /**
  * Creates a store that keeps leases in memory, for tests and for locks within one process.
@@ -75,20 +79,21 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
   checkOptions(options, ['clock', 'endedRetentionMs', 'retentionMs', 'localHandover', 'successors'])
   const clock = options.clock ?? systemClock
   const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { allowsInfinity: true })
-  const givenHandover = options.localHandover ?? options.successors
-  warnUnlessBoolean(clock, 'localHandover', givenHandover)
-  const localHandover = Boolean(givenHandover)
+  const handoverOption = options.localHandover ?? options.successors
+  warnUnlessBoolean(clock, 'localHandover', handoverOption)
+  const localHandover = Boolean(handoverOption)
+
   const states = new Map<string, protocol.KeyState>()
-  const lastUseMs = new Map<string, number>()
+  const changedAtMs = new Map<string, number>()
   const watchers = new KeyWatchers()
   const id = `memory ${systemRandom.claim()}`
-  let closed = false
+  let isClosed = false
   /**
-   * Pruning forgets the token of a key, but the key's next token must still be higher. So `prune` raises this value to
-   * the highest token that it forgets, and the tokens of an unknown key start above this value.
+   * The tokens of an unknown key start above this value. `prune` raises it to the highest token that it deletes, so
+   * that a key's tokens keep increasing after it has been pruned.
    */
-  let prunedToken = reserveInitialTokenFloor(clock)
-  const countWrite = createPruneTrigger(states, GRANTS_PER_PRUNE, prune)
+  let unknownKeyTokenFloor = reserveInitialTokenFloor(clock)
+  const countWrite = createPruneTrigger(states, ACQUIRES_PER_PRUNE, prune)
 
   const rules: protocol.StoreRules = {
     nextToken: (previous, floor) => protocol.microsecondToken(previous, floor, currentTokenFloor(clock)),
@@ -98,42 +103,44 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
     localHandover,
   }
 
-  const stateOf = (key: string) => states.get(key) ?? protocol.emptyKeyState(prunedToken)
+  const getState = (key: string) => states.get(key) ?? protocol.emptyKeyState(unknownKeyTokenFloor)
 
   function checkOpen(): void {
-    if (closed) throw closedError('memory')
+    if (isClosed) throw closedError('memory')
   }
 
-  /** One atomic step on one key. */
-  function step<Answer>(
+  /** Applies one rule of the protocol to a key, stores the new state, and wakes the waiters that the rule names. */
+  function runStep<Answer>(
     key: string,
-    run: (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>,
+    decide: (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>,
   ): Answer {
     checkOpen()
-    const before = stateOf(key)
+    const previousState = getState(key)
     const nowMs = clock.monoMs()
-    const { state, answer, wake = [] } = run(before, nowMs)
-    if (state !== before) {
+    const { state, answer, wake: claimsToWake = [] } = decide(previousState, nowMs)
+
+    if (state !== previousState) {
       states.set(key, state)
-      lastUseMs.set(key, nowMs)
+      changedAtMs.set(key, nowMs)
     }
-    for (const claim of wake) watchers.wake(key, claim)
+    for (const claim of claimsToWake) watchers.wake(key, claim)
     return answer
   }
 
   function prune(pruneOptions: { olderThanMs?: number } = {}): number {
     checkOptions(pruneOptions, ['olderThanMs'])
     const olderThanMs = checkDuration('olderThanMs', pruneOptions.olderThanMs ?? retentionMs, { allowsInfinity: true })
+
     const nowMs = clock.monoMs()
-    let count = 0
+    let deletedCount = 0
     for (const [key, state] of states) {
-      if (nowMs - (lastUseMs.get(key) ?? 0) < olderThanMs || !protocol.isForgettable(state, nowMs)) continue
-      prunedToken = Math.max(prunedToken, state.token)
+      if (nowMs - (changedAtMs.get(key) ?? 0) < olderThanMs || !protocol.isForgettable(state, nowMs)) continue
+      unknownKeyTokenFloor = Math.max(unknownKeyTokenFloor, state.token)
       states.delete(key)
-      lastUseMs.delete(key)
-      count++
+      changedAtMs.delete(key)
+      deletedCount++
     }
-    return count
+    return deletedCount
   }
 
   return {
@@ -144,55 +151,55 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
 
     async acquire(request) {
       countWrite()
-      return step(request.key, (state, nowMs) => protocol.acquire(state, request, nowMs, rules))
+      return runStep(request.key, (state, nowMs) => protocol.acquire(state, request, nowMs, rules))
     },
 
     async renew(leases) {
-      return leases.map((lease) => step(lease.key, (state, nowMs) => protocol.renew(state, lease, nowMs)))
+      return leases.map((lease) => runStep(lease.key, (state, nowMs) => protocol.renew(state, lease, nowMs)))
     },
 
     async release({ key, claim }) {
-      return step(key, (state, nowMs) => protocol.release(state, claim, nowMs))
+      return runStep(key, (state, nowMs) => protocol.release(state, claim, nowMs))
     },
 
     async withdraw(key, claim) {
-      step(key, (state, nowMs) => protocol.withdraw(state, claim, nowMs, rules))
+      runStep(key, (state, nowMs) => protocol.withdraw(state, claim, nowMs, rules))
     },
 
     async inspect(key) {
-      return step(key, (state, nowMs) => ({ state, answer: protocol.record(key, state, nowMs) }))
+      return runStep(key, (state, nowMs) => ({ state, answer: protocol.record(key, state, nowMs) }))
     },
 
     async *list(listOptions = {}) {
       checkOptions(listOptions, ['prefix', 'free'])
-      const { prefix = '', free = false } = listOptions
+      const { prefix = '', free: includesFree = false } = listOptions
       checkOpen()
       for (const key of [...states.keys()].filter((name) => name.startsWith(prefix)).sort(compareUtf8)) {
-        const record = protocol.record(key, stateOf(key), clock.monoMs())
-        if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
+        const record = protocol.record(key, getState(key), clock.monoMs())
+        if (record !== null && (includesFree || record.state === 'held' || record.waiters.length > 0)) yield record
       }
     },
 
     async revoke(key, revokeOptions = {}) {
       checkOptions(revokeOptions, ['force'])
       const { force = false } = revokeOptions
-      return step<LeaseRecord | null>(key, (state, nowMs) => {
-        const before = protocol.record(key, state, nowMs)
-        const next = protocol.revoke(state, force, nowMs, rules)
-        return { ...next, answer: next.answer ? before : null }
+      return runStep<LeaseRecord | null>(key, (state, nowMs) => {
+        const previousRecord = protocol.record(key, state, nowMs)
+        const transition = protocol.revoke(state, force, nowMs, rules)
+        return { ...transition, answer: transition.answer ? previousRecord : null }
       })
     },
 
     watch(key, { claim, signal }) {
       const watcher = watchers.add(key, claim, signal)
-      if (protocol.mayBeFree(stateOf(key), claim, clock.monoMs())) watcher.wake()
+      if (protocol.mayBeFree(getState(key), claim, clock.monoMs())) watcher.wake()
       return watcher
     },
 
     serverId: async () => id,
 
     async close() {
-      closed = true
+      isClosed = true
       watchers.close()
     },
   }

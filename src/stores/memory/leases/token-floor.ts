@@ -3,10 +3,10 @@
 import { type Clock, systemClock } from '../../../core/clock.js'
 
 /**
- * The highest value that `tokenBeforeFirst` or `leastToken` has returned. A new store starts at least 1,000 above this
- * value. So two stores start at different tokens even if they are created in the same millisecond.
+ * The highest value that either function below has returned. A new store starts at least 1,000 above it, so two stores
+ * start at different tokens even if they are created in the same millisecond.
  */
-let latest = 0
+let highestFloor = 0
 
 /**
  * The value from which a new store counts its tokens. It is the time in µs, and so exceeds every token of an earlier
@@ -14,8 +14,8 @@ let latest = 0
  */
 export function reserveInitialTokenFloor(clock: Clock): number {
   if (clock !== systemClock) return 0
-  latest = Math.max(latest + 1_000, Math.floor(clock.wallMs() * 1_000))
-  return latest
+  highestFloor = Math.max(highestFloor + 1_000, Math.floor(clock.wallMs() * 1_000))
+  return highestFloor
 }
 
 /**
@@ -27,7 +27,7 @@ export function reserveInitialTokenFloor(clock: Clock): number {
  */
 export function currentTokenFloor(clock: Clock): number {
   if (clock !== systemClock) return 0
-  const time = Math.floor(clock.wallMs() * 1_000)
-  latest = Math.max(latest, time)
-  return time
+  const nowUs = Math.floor(clock.wallMs() * 1_000)
+  highestFloor = Math.max(highestFloor, nowUs)
+  return nowUs
 }
