@@ -200,7 +200,7 @@ describe('the server', () => {
     await expect(store.inspect(key)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
   })
 
-  it('after an overdue response, the next request avoids the idle connections, which may be silent too', async () => {
+  it('after an overdue response, the next request avoids the idle connections, which may be half-open too', async () => {
     const [address, clock] = [await Address.of(server), new VirtualClock()]
     const { api, remove } = mount(server, jobs, { port: address.port, clock })
     onTestFinished(() => address.stop().finally(remove))

@@ -256,7 +256,7 @@ it.concurrent(
   }),
 )
 
-// 401 and 403 may pass, and end a wait later: refusals.test.ts
+// 401 and 403 may pass, and end a wait later: auth-failures.test.ts
 const PERMANENT: readonly [code: number, reason: string, says: RegExp][] = [
   [413, 'RequestEntityTooLarge', /the Lease is too large/],
   [422, 'Invalid', /rejected the Lease as invalid/],

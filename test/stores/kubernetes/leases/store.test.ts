@@ -472,7 +472,7 @@ describe('the watch', () => {
       return begun(from) === 1 && proxy.watches === 1
     })
 
-  it('a silent watch is replaced at its deadline', async () => {
+  it('a half-open watch is replaced at its deadline', async () => {
     const watching = await watched()
     const from = proxy.requests.length
     proxy.silent = true

@@ -81,7 +81,7 @@ it('a client that has given up after an outage fails each acquire at once, with 
   await end()
 })
 
-it('a call on a silent connection fails with the option that replaces such connections', async () => {
+it('a call on a half-open connection fails with the option that replaces such connections', async () => {
   const proxy = await bench.proxy()
   const store = await bench.store('silent', proxy.port)
   proxy.halfOpen('server')
