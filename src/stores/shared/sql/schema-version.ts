@@ -33,7 +33,9 @@ export async function readSchemaVersion(
 ): Promise<number | undefined> {
   try {
     const [row] = (await query(versionSql)).rows
-    return row && Number(row[0])
+    if (row === undefined) return undefined
+    const [version] = row
+    return Number(version)
   } catch (error) {
     if (classify(error) === 'missing') return undefined
     throw error

@@ -14,9 +14,10 @@ export interface HolderRow extends HolderRecord {
 /** Completes the record of a key's row with its unexpired holders, which are given oldest first. */
 export function withHolders(record: LeaseRecord, rows: readonly HolderRow[]): LeaseRecord {
   if (record.claim !== SHARED_CLAIM) return record
-  if (rows[0] === undefined) return { ...record, claim: '' }
+  const [oldestHolder] = rows
+  if (oldestHolder === undefined) return { ...record, claim: '' }
 
-  const { holder, claim, heldMs, meta, revoked } = rows[0]
+  const { holder, claim, heldMs, meta, revoked } = oldestHolder
   const holders = rows.map(({ revoked: _, ...holderRecord }) => holderRecord)
   return { ...record, holder, claim, heldMs, meta, revoked: revoked || record.revoked, holders }
 }
