@@ -8,37 +8,39 @@ import { hasHttpStatus } from './node-request.js'
 /** An Express route. It also has functions that append a handler: one for each HTTP method, and `all`. */
 type Route = { readonly methods?: Readonly<Record<string, boolean>> } & Readonly<Record<string, unknown>>
 
-const listeners = new WeakMap<object, () => void>()
+const listenersByRequest = new WeakMap<object, () => void>()
 const watchedMethods = new WeakMap<Route, Set<string>>()
 
 /** Calls `listener` if a route that handles this request ends with an error that has no HTTP status. */
 export function onRouteError(req: ExpressRequest & { route?: Route }, listener: () => void): void {
-  listeners.set(req, listener)
-  let current: Route | undefined
+  listenersByRequest.set(req, listener)
+
+  let currentRoute: Route | undefined
   const set = (route: Route | undefined) => {
-    current = route
-    if (route) watch(route, req.method.toLowerCase())
+    currentRoute = route
+    if (route) appendErrorHandlerOnce(route, req.method.toLowerCase())
   }
   set(req.route)
   // If the middleware was added with `app.use`, the route is not chosen yet. Express assigns `req.route` before it runs
   // the route's handlers, so a setter catches the route in time.
-  Object.defineProperty(req, 'route', { configurable: true, enumerable: true, get: () => current, set })
+  Object.defineProperty(req, 'route', { configurable: true, enumerable: true, get: () => currentRoute, set })
 }
 
-function watch(route: Route, requested: string): void {
+function appendErrorHandlerOnce(route: Route, requestMethod: string): void {
   // Appending a handler for an HTTP method makes the route match that method. For example, `route.all(...)` would make
   // a POST route match GET too. So the error handler is appended only for a method that the route already has.
   // Private API of express: route.methods._all, the only sign that a route matches every method.
-  const method = route.methods?._all ? 'all' : route.methods?.[requested] ? requested : undefined
+  const method = route.methods?._all ? 'all' : route.methods?.[requestMethod] ? requestMethod : undefined
   const watched = watchedMethods.get(route) ?? new Set()
   if (method === undefined || watched.has(method)) return
+
   watchedMethods.set(route, watched.add(method))
-  const append = route[method]
-  if (typeof append === 'function') append.call(route, notifyListener)
+  const appendHandler = route[method]
+  if (typeof appendHandler === 'function') appendHandler.call(route, notifyListener)
 }
 
 /** Express recognizes an error handler by its four parameters. */
 function notifyListener(error: unknown, req: object, _res: unknown, next: (error: unknown) => void): void {
-  if (!hasHttpStatus(error)) listeners.get(req)?.()
+  if (!hasHttpStatus(error)) listenersByRequest.get(req)?.()
   next(error)
 }

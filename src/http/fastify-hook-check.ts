@@ -1,5 +1,6 @@
-// Warns of a Fastify route that has only one of the two idempotency hooks. In `{ ...idempotent, preHandler: login }`,
-// the login replaces a hook. Fastify does not expose a route's hooks, so each hook checks that the other one runs.
+// Warns if a Fastify route has only one of the two idempotency hooks, `preHandler` and `onSend`. That is an easy
+// mistake: in `{ ...idempotent, preHandler: login }`, the login replaces a hook. Fastify does not expose a route's
+// hooks, so each hook checks that the other one runs.
 import type { Clock } from '../core/clock.js'
 import { warnUnprotected } from './unprotected.js'
 
@@ -17,38 +18,39 @@ interface RawResponse {
 
 const routesWithPreHandler = new WeakSet<object>()
 
-const routeOf = (request: RoutedRequest): object => request.routeOptions?.config ?? request
+const routeIdentity = (request: RoutedRequest): object => request.routeOptions?.config ?? request
 
 /** Uses the route's pattern, because the URL of a request can contain secrets. */
-const nameOf = ({ method, routeOptions }: RoutedRequest): string => `${method} ${routeOptions?.url ?? '(no route)'}`
+const describeRoute = ({ method, routeOptions }: RoutedRequest): string =>
+  `${method} ${routeOptions?.url ?? '(no route)'}`
 
 export function markPreHandlerRan(request: RoutedRequest): void {
-  routesWithPreHandler.add(routeOf(request))
+  routesWithPreHandler.add(routeIdentity(request))
 }
 
-/** Only a 2xx counts: on a correct route, a login or a validator can redirect or reject before `preHandler` runs. */
+/** Called from `onSend`. Only a 2xx counts, because a login or validator can redirect or reject before `preHandler`. */
 export function warnIfPreHandlerMissing(clock: Clock, request: RoutedRequest, status: number): void {
-  if (status >= 300 || routesWithPreHandler.has(routeOf(request))) return
+  if (status >= 300 || routesWithPreHandler.has(routeIdentity(request))) return
   warnUnprotected(
     clock,
-    `${nameOf(request)} responded without the preHandler hook of fastifyIdempotent, so a retry runs the handler again, unless an earlier hook responded`,
+    `${describeRoute(request)} responded without the preHandler hook of fastifyIdempotent, so a retry runs the handler again, unless an earlier hook responded`,
     'If the route has its own preHandler, list both: { ...idempotent, preHandler: [login, idempotent.preHandler] }',
   )
 }
 
-/** An error response does not count: if an earlier `onSend` hook throws, Fastify skips the later hooks. */
+/** Called from `preHandler`. Errors do not count, because Fastify skips the remaining `onSend` hooks if one throws. */
 export function watchForMissingOnSend(
   clock: Clock,
   request: RoutedRequest,
   raw: RawResponse,
-  hasRun: () => boolean,
+  hasOnSendRun: () => boolean,
 ): void {
   raw.once('close', () => {
     const { writableEnded, statusCode = 200 } = raw
-    if (hasRun() || !writableEnded || statusCode >= 400) return
+    if (hasOnSendRun() || !writableEnded || statusCode >= 400) return
     warnUnprotected(
       clock,
-      `${nameOf(request)} responded without the onSend hook of fastifyIdempotent, so a retry gets an error instead of the response`,
+      `${describeRoute(request)} responded without the onSend hook of fastifyIdempotent, so a retry gets an error instead of the response`,
       'Give the route both hooks, as in { ...idempotent, onSend: [yours, idempotent.onSend] }, and respond without reply.hijack() or reply.raw',
     )
   })

@@ -1,4 +1,6 @@
-// `fenced` checks the grant of a request against a fence before the handler runs, and answers a former holder with 412.
+// The server side of fencing over HTTP. A request carries the grant of its sender's lease, which includes a fencing
+// token. `fenced` responds with 412 if the application's fence has already seen a higher token.
+//
 // This check alone is not enough: a newer holder can write after the check has passed and before the handler writes. So
 // the handler's own write must check the fence again.
 
@@ -63,8 +65,8 @@ export function fenced(options: FencedOptions): {
   <Req extends Request = Request, Further extends unknown[] = []>(
     handler: FencedHandler<Req, Further>,
   ): (request: Req, ...further: Further) => Promise<Response>
-  // A function of this type, such as a test double, gets types for its parameters only if all signatures have the same
-  // type parameters. This signature cannot be called, and makes `handler` in such a function `any`.
+  // This overload cannot be called. It makes `handler` `any` in a test double of this type. TypeScript infers a
+  // double's parameter types only if all overloads have the same type parameters, hence the unused ones.
   <_Req extends Request = Request, _Further extends unknown[] = []>(
     // biome-ignore lint/suspicious/noExplicitAny: a double must be able to call it without further arguments
     handler: any,
@@ -84,36 +86,39 @@ export function fenced(options: FencedOptions): {
     throw new InvalidArgumentError('missing', missing, "must be 428, 400, 401, 403 or 'pass'")
   }
 
-  async function guard(request: Request, respond: (grant: Grant | undefined) => Response | Promise<Response>) {
-    const value = request.headers.get(header)
-    if (value === null) {
-      if (missing === 'pass') return await respond(undefined)
-      return refusal(request, {
+  async function guard(request: Request, runHandler: (grant: Grant | undefined) => Response | Promise<Response>) {
+    const headerValue = request.headers.get(header)
+    if (headerValue === null) {
+      if (missing === 'pass') return await runHandler(undefined)
+      return rejectRequest(request, {
         status: missing,
         code: 'GRANT_MISSING',
         title: 'A grant is required',
         detail: `Writing to this resource requires a lease: send its grant in ${header}.`,
       })
     }
+
     let grant: Grant
     try {
-      grant = parseGrant(value)
+      grant = parseGrant(headerValue)
     } catch {
-      return refusal(request, {
+      return rejectRequest(request, {
         status: 400,
         code: 'GRANT_MALFORMED',
         title: 'The grant cannot be read',
         detail: `${header} must have the form token="7", key="invoice%3A42", claim="sha256-...".`,
       })
     }
+
     if (grant.key !== (await options.key(request))) {
-      return refusal(request, {
+      return rejectRequest(request, {
         status: 403,
         code: 'GRANT_OF_ANOTHER_KEY',
         title: 'The grant is for another key',
         detail: 'This resource is protected by another key: acquire that key, and send its grant.',
       })
     }
+
     try {
       if ((await options.admit(grant, request)) === false) {
         warnUnprotected(
@@ -122,10 +127,10 @@ export function fenced(options: FencedOptions): {
           'Throw a StaleTokenError in admit to reject a grant',
         )
       }
-      return await respond(grant)
+      return await runHandler(grant)
     } catch (error) {
       if (!(error instanceof StaleTokenError)) throw error
-      return refusal(request, {
+      return rejectRequest(request, {
         status: 412,
         code: 'STALE_TOKEN',
         title: 'The token is stale',
@@ -139,5 +144,5 @@ export function fenced(options: FencedOptions): {
       guard(request, (grant) => handler(request, grant, ...further))
 }
 
-const refusal = (request: Request, problem: ProblemDetails): Response =>
+const rejectRequest = (request: Request, problem: ProblemDetails): Response =>
   rejectAndDrainBody(request, buildProblemResponse(problem), systemClock)

@@ -1,12 +1,13 @@
-// Writes a grant into an HTTP header and reads it back. The value is a structured-field dictionary (RFC 9651):
+// Writes a grant (the proof of holding a lease) into an HTTP header, and reads it back. The value is a structured-field
+// dictionary (RFC 9651):
 //
 //   Fencing-Grant: token="1764543210123456", key="invoice%3A42", claim="sha256-N3t…"
 //
 // The token is a string, because RFC 9651 allows only 15 digits in an integer. The key is percent-encoded, because RFC
 // 9651 allows only ASCII in a string.
 //
-// Headers end up in logs, and the claim is enough to renew or release the lease. So the header carries only a digest of
-// the claim. A fence only compares claims for equality, and a digest serves that purpose.
+// The claim is the random id of the holder's request, and is enough to renew or release the lease. Headers end up in
+// logs, so by default only its digest is sent. That suffices for a fence, which only compares claims for equality.
 
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkGrant } from '../fence/fence.js'
@@ -37,8 +38,8 @@ export type ClaimForm = 'digest' | 'full'
  */
 export function formatGrant(grant: Grant, claim: ClaimForm = 'digest'): string {
   checkGrant(grant)
-  const sent = claim === 'full' ? `full-${grant.claim}` : `sha256-${sha256(grant.claim)}`
-  return `token="${grant.token}", key="${encode(grant.key)}", claim="${encode(sent)}"`
+  const claimText = claim === 'full' ? `full-${grant.claim}` : `sha256-${sha256(grant.claim)}`
+  return `token="${grant.token}", key="${percentEncode(grant.key)}", claim="${percentEncode(claimText)}"`
 }
 
 /**
@@ -54,43 +55,45 @@ export function formatGrant(grant: Grant, claim: ClaimForm = 'digest'): string {
  */
 export function parseGrant(value: string): Grant {
   const members = new Map<string, string>()
-  let rest = value.trim()
-  while (rest !== '') {
+  let unparsed = value.trim()
+  while (unparsed !== '') {
+    // Matches one `name="text"` and its comma. Unquoted values, as in `n=5` or `flag=?1`, are accepted but ignored.
     const member =
       /^([a-z*][a-z0-9_.*-]*)=(?:"([\x20\x21\x23-\x5b\x5d-\x7e]*)"|(\?[01]|[\w.:/+-]+))[\t ]*(?:,[\t ]*(?=\S)|$)/.exec(
-        rest,
+        unparsed,
       )
-    if (member === null) throw malformed(value)
-    const [all, name = '', text] = member
-    if (members.has(name)) throw malformed(value) // a repeated member is ambiguous
-    if (text !== undefined) members.set(name, text)
-    rest = rest.slice(all.length)
+    if (member === null) throw malformedGrantError(value)
+    const [matchedText, name = '', quotedText] = member
+    if (members.has(name)) throw malformedGrantError(value) // a repeated member is ambiguous
+    if (quotedText !== undefined) members.set(name, quotedText)
+    unparsed = unparsed.slice(matchedText.length)
   }
+
   const token = members.get('token') ?? ''
   const grant = {
-    key: decode(members.get('key'), value),
+    key: percentDecodeOrThrow(members.get('key'), value),
     token: Number(token),
-    claim: decode(members.get('claim'), value),
+    claim: percentDecodeOrThrow(members.get('claim'), value),
   }
-  if (!/^[1-9]\d{0,15}$/.test(token)) throw malformed(value)
+  if (!/^[1-9]\d{0,15}$/.test(token)) throw malformedGrantError(value)
   const claim = grant.claim.startsWith('full-') ? grant.claim.slice(5) : grant.claim
   const received: Grant = { ...grant, claim, holder: '' }
   checkGrant(received)
   return received
 }
 
-const malformed = (value: string) =>
-  new InvalidArgumentError('grant', value, 'must have the form token="7", key="invoice%3A42", claim="sha256-..."')
+const malformedGrantError = (headerValue: string) =>
+  new InvalidArgumentError('grant', headerValue, 'must have the form token="7", key="invoice%3A42", claim="sha256-..."')
 
 /** Percent-encodes everything except letters, digits and -._~ */
-const encode = (text: string): string =>
+const percentEncode = (text: string): string =>
   encodeURIComponent(text).replaceAll(/[!'()*]/g, (char) => `%${char.charCodeAt(0).toString(16).toUpperCase()}`)
 
-function decode(text: string | undefined, value: string): string {
-  if (text === undefined) throw malformed(value)
+function percentDecodeOrThrow(text: string | undefined, headerValue: string): string {
+  if (text === undefined) throw malformedGrantError(headerValue)
   try {
     return decodeURIComponent(text)
   } catch {
-    throw malformed(value)
+    throw malformedGrantError(headerValue)
   }
 }

@@ -1,5 +1,9 @@
-// The handling of `Idempotency-Key` that all frameworks share. It runs the handler through `once`, which runs a
-// function once per idempotency key and records its result. The errors of `once` become problem documents (RFC 9457).
+// A client that retries a request with the same `Idempotency-Key` must get the first response, without the handler
+// running again. `IdempotencyGate` implements that for all framework adapters:
+//
+// 1. It validates the header, and fingerprints the request to detect a key that is reused for a different request.
+// 2. It runs the handler through `once`, which runs a function once per key, records its result and replays it.
+// 3. It turns the errors of `once` into problem documents (RFC 9457).
 
 import { checkFunction, checkInteger } from '../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
@@ -81,7 +85,7 @@ export interface IdempotentOptions<Incoming> {
   clock?: Clock | undefined
 }
 
-const OPTIONS = [
+const OPTION_NAMES = [
   'scope',
   'required',
   'methods',
@@ -101,7 +105,7 @@ const OPTIONS = [
 /** A request in a form that is independent of the framework. */
 export interface IncomingRequest extends RequestHead {
   header(name: string): string | undefined
-  /** Returns bytes, text or a parser's result, or `TOO_LARGE` for a body above the limit. */
+  /** Returns bytes, text or a parser's result, or `BODY_TOO_LARGE` for a body above the limit. */
   body(bytesMax: number): Promise<unknown>
   /** The files that an upload middleware has taken out of the body. */
   files?(): readonly UploadedFile[]
@@ -113,7 +117,6 @@ export interface IncomingRequest extends RequestHead {
 /** The body is longer than `bodyBytesMax`. */
 export const BODY_TOO_LARGE = Symbol('too large')
 
-/** The header that marks a replayed response. */
 const REPLAYED_HEADER = ['idempotency-replayed', 'true'] as const
 
 const MIB = 2 ** 20
@@ -141,7 +144,7 @@ export class NoResponse extends Error {}
 export class HandlerSkipped extends Error {}
 
 /** After a client disconnects, the handler has this long to respond. Then its outcome counts as unknown. */
-const AFTER_DISCONNECT_MS = 60_000
+const DISCONNECT_GRACE_MS = 60_000
 
 /** Wraps an error of the handler, to distinguish it from the errors of `once`. */
 class HandlerFailed extends Error {
@@ -158,14 +161,14 @@ export class IdempotencyGate<Request> {
   readonly clock: Clock
   readonly #records: Records
   readonly #options: IdempotentOptions<Request>
-  readonly #header: string
+  readonly #headerName: string
   readonly #methods: ReadonlySet<string>
-  /** PUT and DELETE, until each has had its warning about an ignored key. */
+  /** By default, keys on PUT and DELETE are ignored. Each method is removed from this set after one warning. */
   readonly #methodsToWarnOf: Set<string>
 
   constructor(records: Records, options: IdempotentOptions<Request>) {
     checkRecords(records)
-    checkOptions(options, OPTIONS)
+    checkOptions(options, OPTION_NAMES)
     checkFunction('scope', options.scope)
     for (const name of ['decide', 'keepHeader', 'onError'] as const) {
       if (options[name] !== undefined) checkFunction(name, options[name])
@@ -177,73 +180,78 @@ export class IdempotencyGate<Request> {
     if (!Array.isArray(methods) || !methods.every((method) => /^[A-Z][A-Z-]*$/.test(method))) {
       throw new InvalidArgumentError('methods', methods, "must be a list of methods, such as ['POST', 'PATCH']")
     }
+
     this.#records = records
     this.#options = options
-    this.#header = header
+    this.#headerName = header
     this.#methods = new Set(methods)
     this.#methodsToWarnOf = new Set(options.methods === undefined ? ['PUT', 'DELETE'] : [])
     this.clock = options.clock ?? systemClock
+
     warnUnlessBoolean(this.clock, 'required', options.required, true)
-    resolveOnceSettings(this.#onceOptions('key', 'fingerprint')) // reports bad options before the first request
+    resolveOnceSettings(this.#buildOnceOptions('key', 'fingerprint')) // reports bad options before the first request
   }
 
   /** Whether the request has an idempotency key and one of the handled methods. */
   protects({ method, header }: Pick<IncomingRequest, 'method' | 'header'>): boolean {
-    return this.#methods.has(method) && header(this.#header.toLowerCase()) !== undefined
+    return this.#methods.has(method) && header(this.#headerName.toLowerCase()) !== undefined
   }
 
   /**
-   * Returns the response to send, or undefined if the request needs no key. `work` must run the handler and return the
-   * handler's response. When a recorded response is replayed, `work` is not called.
+   * Returns the response to send, or undefined if the request needs no key. `runHandler` is not called for a replay.
    */
   async handle(
     incoming: IncomingRequest,
-    work: (run: RunInfo) => Promise<CapturedResponse>,
+    runHandler: (run: RunInfo) => Promise<CapturedResponse>,
   ): Promise<CapturedResponse | undefined> {
-    const value = incoming.header(this.#header.toLowerCase())
+    const headerValue = incoming.header(this.#headerName.toLowerCase())
     if (!this.#methods.has(incoming.method)) {
-      if (value !== undefined) this.#warnOfIgnoredKey(incoming.method)
+      if (headerValue !== undefined) this.#warnOfIgnoredKey(incoming.method)
       return undefined
     }
-    if (value === undefined) {
+    if (headerValue === undefined) {
       if (this.#options.required === false) return undefined
-      return rejection({
+      return rejectWithUnreadBody({
         status: 400,
         code: 'KEY_MISSING',
-        title: `${this.#header} is missing`,
-        detail: `Send the header ${this.#header} with a unique value, such as a UUID, and reuse that value for retries.`,
+        title: `${this.#headerName} is missing`,
+        detail: `Send the header ${this.#headerName} with a unique value, such as a UUID, and reuse that value for retries.`,
       })
     }
-    const sent = parseIdempotencyKey(value)
-    if (sent === undefined) {
-      return rejection({
+
+    const idempotencyKey = parseIdempotencyKey(headerValue)
+    if (idempotencyKey === undefined) {
+      return rejectWithUnreadBody({
         status: 400,
         code: 'KEY_MALFORMED',
-        title: `${this.#header} is malformed`,
-        detail: `${this.#header} must be one string of 1 to 255 printable ASCII characters, as in "8e03978e-40d5-43dd-bc93-6894a57f9324". A key with a space, comma or semicolon must be in double quotes.`,
+        title: `${this.#headerName} is malformed`,
+        detail: `${this.#headerName} must be one string of 1 to 255 printable ASCII characters, as in "8e03978e-40d5-43dd-bc93-6894a57f9324". A key with a space, comma or semicolon must be in double quotes.`,
       })
     }
+
     const body = await incoming.body(this.#options.bodyBytesMax ?? MIB)
     if (body === BODY_TOO_LARGE) {
-      return rejection({
+      return rejectWithUnreadBody({
         status: 413,
         code: 'BODY_TOO_LARGE',
         title: 'The body is too large',
-        detail: `Requests with ${this.#header} may have at most ${this.#options.bodyBytesMax ?? MIB} bytes: send a smaller body.`,
+        detail: `Requests with ${this.#headerName} may have at most ${this.#options.bodyBytesMax ?? MIB} bytes: send a smaller body.`,
       })
     }
+
     const scope = await incoming.scope()
-    const key = buildRecordKey(scope, sent)
+    const recordKey = buildRecordKey(scope, idempotencyKey)
     warnIfScopeLacksId(this.clock, scope)
     const fingerprint = await fingerprintOfRequest(incoming, body, incoming.files?.())
-    const options = this.#onceOptions(key, fingerprint)
+    const options = this.#buildOnceOptions(recordKey, fingerprint)
+
     try {
-      const { value, replayed } = await onceResult(this.#records, options, (run) =>
-        this.#run(incoming, () => work(run)),
+      const { value: response, replayed } = await onceResult(this.#records, options, (run) =>
+        this.#produceResponseToRecord(incoming, () => runHandler(run)),
       )
-      return replayed ? { ...value, headers: [...value.headers, REPLAYED_HEADER] } : value
+      return replayed ? { ...response, headers: [...response.headers, REPLAYED_HEADER] } : response
     } catch (error) {
-      return this.#respondTo(error)
+      return this.#errorToResponse(error)
     }
   }
 
@@ -251,12 +259,12 @@ export class IdempotencyGate<Request> {
     if (!this.#methodsToWarnOf.delete(method)) return
     warnUnprotected(
       this.clock,
-      `the ${this.#header} of a ${method} request was ignored, so a retry runs the handler again`,
+      `the ${this.#headerName} of a ${method} request was ignored, so a retry runs the handler again`,
       `Pass methods: ['POST', 'PATCH', '${method}'], or methods: ['POST', 'PATCH'] if that is intended`,
     )
   }
 
-  #onceOptions(key: string, fingerprint: string): OnceOptions<CapturedResponse> {
+  #buildOnceOptions(key: string, fingerprint: string): OnceOptions<CapturedResponse> {
     const { keepHeader = isHeaderKeptByDefault, retentionMs, waitMs = 0, ttlMs, onUnknown } = this.#options
     return {
       key,
@@ -278,47 +286,57 @@ export class IdempotencyGate<Request> {
     }
   }
 
-  async #run(incoming: IncomingRequest, work: () => Promise<CapturedResponse>): Promise<CapturedResponse> {
+  async #produceResponseToRecord(
+    incoming: IncomingRequest,
+    runHandler: () => Promise<CapturedResponse>,
+  ): Promise<CapturedResponse> {
     let response: CapturedResponse
     try {
-      response = await this.#awaitResponse(incoming, work)
+      response = await this.#awaitResponse(incoming, runHandler)
     } catch (error) {
       throw new HandlerFailed(error)
     }
-    const decision = this.#decide(response)
+
+    const decision = this.#decideWhetherToRecord(response)
     if (decision !== 'record') throw new UnrecordedResponse(response, decision)
     return response
   }
 
-  /** Waits for the handler's response, for at most `AFTER_DISCONNECT_MS` after the client has disconnected. */
-  async #awaitResponse(incoming: IncomingRequest, work: () => Promise<CapturedResponse>): Promise<CapturedResponse> {
+  /** Waits for the handler's response, for at most `DISCONNECT_GRACE_MS` after the client has disconnected. */
+  async #awaitResponse(
+    incoming: IncomingRequest,
+    runHandler: () => Promise<CapturedResponse>,
+  ): Promise<CapturedResponse> {
     let timer: Timer | undefined
-    let answered = false
+    let hasFinished = false
     const noResponse = new Promise<never>((_, reject) => {
       incoming.onDisconnect(() => {
-        if (answered) return
+        if (hasFinished) return
         const giveUp = () =>
           reject(
             new NoResponse(
               'the client disconnected, and the handler never responded; make sure that it always sends a response',
             ),
           )
-        timer = this.clock.setTimer(AFTER_DISCONNECT_MS, giveUp)
+        timer = this.clock.setTimer(DISCONNECT_GRACE_MS, giveUp)
         timer.keepAlive(false)
       })
     })
+
     try {
-      return await Promise.race([work(), noResponse])
+      return await Promise.race([runHandler(), noResponse])
     } finally {
-      answered = true
+      hasFinished = true
       timer?.cancel()
     }
   }
 
-  #decide({ status, failed = false }: CapturedResponse): ResponseDecision {
+  #decideWhetherToRecord({ status, failed = false }: CapturedResponse): ResponseDecision {
     const { decide } = this.#options
     if (decide !== undefined) return decide({ status })
-    // A timeout middleware's 408 looks like a handler's own, after which the retry has to run. So it is not recorded.
+
+    // A timeout middleware's 408 cannot be told from the handler's own, after which a retry must run. So it is not
+    // recorded, although the handler may still be running.
     if (status === 408) {
       warnUnprotected(
         this.clock,
@@ -331,17 +349,18 @@ export class IdempotencyGate<Request> {
   }
 
   /** Turns an error of `once` into a response. The handler's own errors are rethrown. */
-  #respondTo(error: unknown): CapturedResponse {
+  #errorToResponse(error: unknown): CapturedResponse {
     if (error instanceof HandlerFailed) throw error.error
     if (error instanceof UnrecordedResponse) return error.response
     if (error instanceof NotRecordedError && error.outcome.is === 'returned') {
       this.reportError(error)
       return error.outcome.value as CapturedResponse
     }
-    if (error instanceof KeyReusedError) return buildProblemResponse(REUSED)
+
+    if (error instanceof KeyReusedError) return buildProblemResponse(KEY_REUSED)
     if (error instanceof UnknownOutcomeError) {
       this.reportError(error)
-      return buildProblemResponse(UNKNOWN)
+      return buildProblemResponse(UNKNOWN_OUTCOME)
     }
     if (error instanceof InProgressError) {
       const seconds = Math.ceil(error.remainingMs / 1000)
@@ -350,11 +369,12 @@ export class IdempotencyGate<Request> {
     }
     if (error instanceof LeaseLostError && error.outcome !== undefined) {
       this.reportError(error)
-      return buildProblemResponse({ ...IN_PROGRESS, retryAfterSeconds: 1 }) // the process that took over records its response
+      // Another process has taken over the key, and will record its own response.
+      return buildProblemResponse({ ...IN_PROGRESS, retryAfterSeconds: 1 })
     }
     if (error instanceof StoreError) {
       this.reportError(error)
-      return buildProblemResponse({ ...UNAVAILABLE, retryAfterSeconds: 1 })
+      return buildProblemResponse({ ...STORE_UNAVAILABLE, retryAfterSeconds: 1 })
     }
     throw error
   }
@@ -367,12 +387,12 @@ export class IdempotencyGate<Request> {
   }
 }
 
-const rejection = (problem: ProblemDetails): CapturedResponse => ({
+const rejectWithUnreadBody = (problem: ProblemDetails): CapturedResponse => ({
   ...buildProblemResponse(problem),
   leavesBodyUnread: true,
 })
 
-const REUSED: ProblemDetails = {
+const KEY_REUSED: ProblemDetails = {
   status: 422,
   code: 'KEY_REUSED',
   title: 'The idempotency key was used for another request',
@@ -384,14 +404,14 @@ const IN_PROGRESS: ProblemDetails = {
   title: 'The same request is being worked on',
   detail: 'A request with this key is still in progress: retry later with the same key.',
 }
-const UNKNOWN: ProblemDetails = {
+const UNKNOWN_OUTCOME: ProblemDetails = {
   status: 500,
   code: 'UNKNOWN_OUTCOME',
   title: 'The outcome of this request is not known',
   detail:
     'An earlier attempt with this key did not record its outcome, and may have taken effect. Check whether it did before you retry with a new key.',
 }
-const UNAVAILABLE: ProblemDetails = {
+const STORE_UNAVAILABLE: ProblemDetails = {
   status: 503,
   code: 'STORE_ERROR',
   title: 'Requests cannot be recorded at the moment',

@@ -1,4 +1,5 @@
-// `Idempotency-Key` for web-standard handlers: Request in, Response out.
+// `Idempotency-Key` for web-standard handlers (Request in, Response out). `IdempotencyGate` decides whether to run the
+// handler or to replay a stored response. This file converts requests and responses for it, also on behalf of hono.ts.
 
 import type { Clock } from '../core/clock.js'
 import { InvalidArgumentError } from '../core/errors.js'
@@ -56,8 +57,8 @@ export function idempotent(
   <Req extends Request = Request, Further extends unknown[] = []>(
     handler: IdempotentHandler<Req, Further>,
   ): (request: Req, ...further: Further) => Promise<Response>
-  // A function of this type, such as a test double, gets types for its parameters only if all signatures have the same
-  // type parameters. This signature cannot be called, and makes `handler` in such a function `any`.
+  // This overload cannot be called. It makes `handler` `any` in a test double of this type. TypeScript infers a
+  // double's parameter types only if all overloads have the same type parameters, hence the unused ones.
   <_Req extends Request = Request, _Further extends unknown[] = []>(
     // biome-ignore lint/suspicious/noExplicitAny: a double must be able to call it without further arguments
     handler: any,
@@ -76,15 +77,14 @@ export function idempotent(
         () => options.scope(request),
         (bytesMax) => peekWebBody(request, bytesMax),
       )
-      const respond = (run: RunInfo | undefined) => handler(request, run, ...further)
+      const runHandler = (run: RunInfo | undefined) => handler(request, run, ...further)
       const result = await gate.handle(incoming, async (run) =>
-        captureResponse(await respond(run), gate.responseBytesMax),
+        captureResponse(await runHandler(run), gate.responseBytesMax),
       )
-      return result === undefined ? await respond(undefined) : gateResultToResponse(request, result, gate.clock)
+      return result === undefined ? await runHandler(undefined) : gateResultToResponse(request, result, gate.clock)
     }
 }
 
-/** Turns the result of `Gate.handle` into a web-standard response. */
 export const gateResultToResponse = (request: Request, result: CapturedResponse, clock: Clock): Response =>
   result.leavesBodyUnread ? rejectAndDrainBody(request, result, clock) : toWebResponse(result)
 
@@ -106,19 +106,22 @@ export async function peekWebBody(request: Request, bytesMax: number): Promise<U
       'must be unread: use request.clone() in code that reads it earlier',
     )
   }
-  const announced = Number(request.headers.get('content-length') ?? 0)
-  if (announced > bytesMax) return BODY_TOO_LARGE
+  const contentLength = Number(request.headers.get('content-length') ?? 0)
+  if (contentLength > bytesMax) return BODY_TOO_LARGE
+
   const clone = request.clone()
   if (request.body !== null) clonesByBody.set(request.body, clone)
   const { bytes, rest } = await readBounded(clone.body, bytesMax)
-  if ((bytes.length < announced || isBodyMissing(request, bytes)) && request.signal.aborted) throw uploadAbortedError()
+  if ((bytes.length < contentLength || isBodyMissing(request, bytes)) && request.signal.aborted)
+    throw uploadAbortedError()
   if (rest === undefined) return bytes
-  // The clone would otherwise buffer all that is read from the original. The upload itself goes on.
+
+  // Cancel the clone, which would otherwise buffer all that is read from the original. The upload itself continues.
   rest.cancel().catch(() => {})
   return BODY_TOO_LARGE
 }
 
-/** Once the client has hung up or has its response, a server can pass an empty body in place of the announced one. */
+/** Whether the headers announce a body, but it is empty. That can happen after a disconnect or an early response. */
 export const isBodyMissing = ({ headers }: Request, bytes: Uint8Array): boolean =>
   bytes.length === 0 && (headers.has('transfer-encoding') || Number(headers.get('content-length')) > 0)
 

@@ -1,4 +1,4 @@
-// Builds responses, including problem documents (RFC 9457).
+// Builds the middlewares' error responses as problem documents (RFC 9457), in a form that every framework can send.
 import { prependBytes } from './byte-streams.js'
 
 /** A response in a form that is independent of the framework. */
@@ -37,11 +37,11 @@ export function buildProblemResponse({
   return { status, headers, body: encoder.encode(JSON.stringify({ type, title, status, detail, code })) }
 }
 
-/** The answer as a web-standard Response. */
+/** `rest` is the part of the body that was not buffered. It is streamed after `body`. */
 export function toWebResponse(
-  answer: PlainResponse & { readonly rest?: ReadableStream<Uint8Array> | undefined },
+  response: PlainResponse & { readonly rest?: ReadableStream<Uint8Array> | undefined },
 ): Response {
-  const { status, headers, body, rest } = answer
+  const { status, headers, body, rest } = response
   const bytes = body.length === 0 ? null : (body as Uint8Array<ArrayBuffer>) // 204 and 304 require a null body
   const content = rest === undefined ? bytes : prependBytes(body, rest)
   // The headers are passed to the constructor, not set afterwards. Otherwise the Response class of @hono/node-server

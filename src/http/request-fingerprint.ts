@@ -1,6 +1,6 @@
-// Computes the fingerprint of an HTTP request. If two requests have the same idempotency key, their fingerprints show
-// whether the second request repeats the first. The fingerprint covers the method, path, query, content type, body and
-// uploaded files.
+// A client may reuse an idempotency key for a different request by mistake. To tell that from a retry, each request
+// gets a fingerprint: a hash of its method, path, query, content type, body and uploaded files. Fingerprints are
+// stored, so any change to the result makes retries of earlier requests look different.
 import { InvalidArgumentError } from '../core/errors.js'
 import { isPlainObject } from '../core/options.js'
 import { fingerprintOf, fingerprintOfJson } from '../idempotency/fingerprint.js'
@@ -22,31 +22,34 @@ export async function fingerprintOfRequest(
   body: unknown,
   files: readonly UploadedFile[] = [],
 ): Promise<string> {
-  const type = contentType.split(';')[0]?.trim().toLowerCase() ?? ''
-  const parsed = type.startsWith('multipart/') ? await withoutFiles(body) : body
-  const described: unknown[] = []
-  for (const file of files) described.push(await describe(file))
+  const mediaType = contentType.split(';')[0]?.trim().toLowerCase() ?? ''
+  const hashableBody = mediaType.startsWith('multipart/') ? await replaceFilesWithDigests(body) : body
+  const fileDescriptions: unknown[] = []
+  for (const file of files) fileDescriptions.push(await describeFile(file))
+
   return fingerprintOf({
     method,
     target,
-    type,
-    body: fingerprintOfBody(parsed, type),
+    type: mediaType,
+    body: fingerprintOfBody(hashableBody, mediaType),
     // A request without files must match the fingerprints in existing records, which do not cover this field.
     // `fingerprintOf` ignores an undefined field, but `[]` would change the hash.
-    files: described.length === 0 ? undefined : described,
+    files: fileDescriptions.length === 0 ? undefined : fileDescriptions,
   })
 }
 
-function fingerprintOfBody(body: unknown, type: string): string {
-  const isJson = /^application\/(.+\+)?json$/.test(type)
+function fingerprintOfBody(body: unknown, mediaType: string): string {
+  const isJson = /^application\/(.+\+)?json$/.test(mediaType)
   if (body === undefined || body === null) return ''
+
   if (body instanceof Uint8Array) {
     if (body.length === 0) return ''
-    const text = isJson ? utf8(body) : undefined
+    const text = isJson ? tryDecodeUtf8(body) : undefined
     if (text !== undefined) return fingerprintOfJson(text)
-    const parts = /^multipart\/|urlencoded$/.test(type) ? digestsOfParts(body) : undefined
-    return parts === undefined ? `bytes-${sha256(body)}` : fingerprintOf(parts)
+    const partDigests = /^multipart\/|urlencoded$/.test(mediaType) ? hashMultipartParts(body) : undefined
+    return partDigests === undefined ? `bytes-${sha256(body)}` : fingerprintOf(partDigests)
   }
+
   if (typeof body === 'string') return isJson ? fingerprintOfJson(body) : `bytes-${sha256(body)}`
   return fingerprintOfParsed(body)
 }
@@ -57,14 +60,15 @@ const latin1 = new TextDecoder('latin1') // one character per byte, so text offs
  * Hashes each part of a multipart form, including the headers of the part. The boundary is left out, because a client
  * chooses a new boundary when it repeats a request.
  */
-function digestsOfParts(body: Uint8Array): string[] | undefined {
+function hashMultipartParts(body: Uint8Array): string[] | undefined {
   const text = latin1.decode(body)
   const boundary = /^--[^\r\n]{1,70}(?=\r\n)/.exec(text)?.[0]
   if (boundary === undefined) return undefined
-  let next = 0
+
+  let nextPartOffset = 0
   return text.split(boundary).map(({ length }) => {
-    const start = next
-    next += length + boundary.length
+    const start = nextPartOffset
+    nextPartOffset += length + boundary.length
     return sha256(body.subarray(start, start + length))
   })
 }
@@ -88,31 +92,33 @@ function fingerprintOfParsed(data: unknown): string {
 
 /** Like `JSON.stringify`, but throws for a value whose content would be lost. Every Map would be written as {}. */
 function toJsonWithoutLoss(data: unknown): string {
+  // Paths such as `value.items[0]` are tracked for the error message.
   const paths = new Map<object, string>()
-  const pathOf = (parent: object, name: string): string => {
-    const above = paths.get(parent)
-    if (above === undefined) return 'value'
-    return Array.isArray(parent) ? `${above}[${name}]` : `${above}.${name}`
+  const childPath = (parent: object, name: string): string => {
+    const parentPath = paths.get(parent)
+    if (parentPath === undefined) return 'value'
+    return Array.isArray(parent) ? `${parentPath}[${name}]` : `${parentPath}.${name}`
   }
+
   // If a value has a `toJSON` method, the replacer receives its result.
   return JSON.stringify(data, function (this: object, name: string, value: unknown): unknown {
     if (typeof value === 'bigint') return String(value)
     if (value === null || ['string', 'number', 'boolean', 'undefined'].includes(typeof value)) return value
     if (typeof value === 'object' && (Array.isArray(value) || isPlainObject(value))) {
-      paths.set(value, pathOf(this, name))
+      paths.set(value, childPath(this, name))
       return value
     }
     const expected =
       'in the request body must be plain data or have a toJSON method, so that requests with one idempotency key can be compared: create it in the handler'
-    throw new InvalidArgumentError(pathOf(this, name), value, expected)
+    throw new InvalidArgumentError(childPath(this, name), value, expected)
   })
 }
 
-const decoder = new TextDecoder('utf-8', { fatal: true })
+const strictUtf8 = new TextDecoder('utf-8', { fatal: true })
 
-function utf8(bytes: Uint8Array): string | undefined {
+function tryDecodeUtf8(bytes: Uint8Array): string | undefined {
   try {
-    return decoder.decode(bytes)
+    return strictUtf8.decode(bytes)
   } catch {
     return undefined
   }
@@ -140,6 +146,7 @@ export interface UploadedFile {
 export function listUploadedFiles(value: unknown, field = ''): UploadedFile[] {
   if (typeof value !== 'object' || value === null) return []
   if (Array.isArray(value)) return value.flatMap((file) => listUploadedFiles(file, field))
+
   // A file has primitive properties, such as its name. An object that groups files by field name contains only objects.
   const isFile = Object.values(value).some((member) => typeof member !== 'object')
   if (isFile) return [{ fieldname: field, ...value }]
@@ -150,7 +157,7 @@ export function listUploadedFiles(value: unknown, field = ''): UploadedFile[] {
  * Describes a file by its field name, file name, type and digest. Some middleware keeps the content neither in memory
  * nor on disk, but streams it to remote storage. The description then has the file's size instead of a digest.
  */
-async function describe(file: UploadedFile): Promise<unknown> {
+async function describeFile(file: UploadedFile): Promise<unknown> {
   const name = file.originalname ?? file.originalFilename ?? file.name ?? ''
   const path = file.path || file.filepath || file.tempFilePath
   const bytes = file.buffer ?? file.data
@@ -159,7 +166,7 @@ async function describe(file: UploadedFile): Promise<unknown> {
 }
 
 /** A form part as @fastify/multipart represents it. */
-interface Part {
+interface FastifyFormPart {
   readonly fieldname: string
   readonly value?: unknown
   readonly filename?: string
@@ -169,21 +176,22 @@ interface Part {
 }
 
 /** Returns the fields of a parsed form, with each file replaced by its description. */
-async function withoutFiles(body: unknown): Promise<unknown> {
+async function replaceFilesWithDigests(body: unknown): Promise<unknown> {
   if (typeof body !== 'object' || body === null || body instanceof Uint8Array) return body
   const fields: Record<string, unknown> = {}
   for (const [name, value] of Object.entries(body)) {
-    fields[name] = Array.isArray(value) ? await Promise.all(value.map(plainField)) : await plainField(value)
+    fields[name] = Array.isArray(value) ? await Promise.all(value.map(toHashableField)) : await toHashableField(value)
   }
   return fields
 }
 
-async function plainField(value: unknown): Promise<unknown> {
+async function toHashableField(value: unknown): Promise<unknown> {
   if (value instanceof Uint8Array) return sha256(value)
   if (value instanceof Blob) {
     return [(value as { name?: string }).name ?? '', value.type, sha256(new Uint8Array(await value.arrayBuffer()))]
   }
-  const part = value as Partial<Part> | null
+
+  const part = value as Partial<FastifyFormPart> | null
   // @fastify/multipart represents a file as an object with the method `toBuffer`. Data from a client cannot contain a
   // function, so this check never mistakes an ordinary field for a file.
   if (typeof part?.toBuffer === 'function') {
@@ -191,5 +199,7 @@ async function plainField(value: unknown): Promise<unknown> {
     const size = part.file?.bytesRead ?? 0
     return [part.filename ?? '', part.mimetype ?? '', bytes.length < size ? `size-${size}` : sha256(bytes)]
   }
+
+  // It wraps an ordinary field in an object too, of which only the value counts.
   return part !== null && typeof part === 'object' && 'fieldname' in part && 'fields' in part ? part.value : value
 }
