@@ -1,4 +1,6 @@
-// The record of an election, kept under the key `<name>#terms`, and the pure functions that change and read it.
+// The history of an election's terms (periods with one leader), stored under the key `<name>#terms`. The lease alone
+// cannot tell monitoring whether an election works, because leaders in a crash loop hold it too. These pure functions
+// update the history, and derive the election's status from it.
 import type { Json, LeaseRecord } from '../../protocol/contract.js'
 import type { ElectionStatus, TermEnding, TermStatus } from '../health/status.js'
 import {
@@ -9,9 +11,9 @@ import {
 } from '../health/stored-text.js'
 
 export const TERMS_SUFFIX = '#terms'
-/** A holder that fails sooner than this has not served the election or the partition. */
+/** A holder that fails sooner than this has failed at its start, and does not count as a working leader or owner. */
 export const STABLE_TERM_MS = 10_000
-/** A listing reads a lease before the records of its task. A record younger than this may be about a newer lease. */
+/** Readers fetch a task's lease before its records, so a record younger than this may describe a newer lease. */
 export const JUST_WRITTEN_MS = 3_000
 
 /** Times are milliseconds since 1970. */
@@ -29,7 +31,7 @@ export type TermsRecord = {
   readonly of: 'election'
   /** Newest first. */
   readonly terms: readonly StoredTerm[]
-  /** The end of the last term that did not fail at its start, or else the time of the first candidate. */
+  /** When the last working leader's term ended. Until then, it is the time at which the record was created. */
   readonly servedUntil: number
 }
 
@@ -48,49 +50,57 @@ export const failedAtStart = ({ ending, startedAt, endedAt = startedAt }: Stored
 
 /** Adds the start or the end of a term. Writes can arrive in any order, and more than once. */
 export function withTerm(record: TermsRecord, term: StoredTerm): TermsRecord {
-  const isSame = ({ token, startedAt }: StoredTerm): boolean => token === term.token && startedAt === term.startedAt
-  if (term.ending === undefined && record.terms.some(isSame)) return record
-  const terms = [term, ...record.terms.filter((other) => !isSame(other))].sort(newestFirst)
+  const isSameTerm = ({ token, startedAt }: StoredTerm): boolean => token === term.token && startedAt === term.startedAt
+  if (term.ending === undefined && record.terms.some(isSameTerm)) return record
+
+  const terms = [term, ...record.terms.filter((other) => !isSameTerm(other))].sort(newestFirst)
   const servedUntil = Math.max(record.servedUntil, failedAtStart(term) ? 0 : (term.endedAt ?? 0))
   return buildRecordThatFits(terms, (kept) => ({ ...record, terms: kept, servedUntil }))
 }
 
-/** Tokens are exact, but a store may start them anew after it has lost the key's record. */
+/** Fencing tokens give the exact order, but can restart after a data loss. So distant terms are ordered by time. */
 const newestFirst = (a: StoredTerm, b: StoredTerm): number =>
   Math.abs(a.startedAt - b.startedAt) > 60_000 ? b.startedAt - a.startedAt : b.token - a.token
 
-/** `lease` is the record of the election's own key, if that key is held. */
+/** `lease` is the record of the election's own key, if that key is held. `register` is that of `<name>#terms`. */
 export function buildElectionStatus(
   key: string,
   lease: LeaseRecord | undefined,
   register: LeaseRecord | undefined,
 ): ElectionStatus {
   const record = parseTermsRecord(register?.meta ?? null)
-  const stored = record?.terms ?? []
-  const isFresh = register !== undefined && register.heldMs < JUST_WRITTEN_MS
-  const terms = stored.map((term, index): TermStatus => {
-    const isGoing = index === 0 && (term.token === lease?.token || isFresh)
+  const storedTerms = record?.terms ?? []
+  const isJustWritten = register !== undefined && register.heldMs < JUST_WRITTEN_MS
+
+  // A term without a recorded end is either still in progress, or its leader has died.
+  const terms = storedTerms.map((term, index): TermStatus => {
+    const isInProgress = index === 0 && (term.token === lease?.token || isJustWritten)
     return {
       holder: String(term.holder),
       token: term.token,
       startMs: term.startedAt,
-      endMs: timestampOrUndefined(term.endedAt) ?? stored[index - 1]?.startedAt,
-      ending: (stringOrUndefined(term.ending) as TermEnding | undefined) ?? (isGoing ? undefined : 'died'),
+      endMs: timestampOrUndefined(term.endedAt) ?? storedTerms[index - 1]?.startedAt,
+      ending: (stringOrUndefined(term.ending) as TermEnding | undefined) ?? (isInProgress ? undefined : 'died'),
       error: stringOrUndefined(term.error),
     }
   })
-  const lastEnded = stored[terms.findIndex(({ ending }) => ending !== undefined)]
-  const isFailing = lastEnded !== undefined && failedAtStart(lastEnded)
-  const isStarting = terms[0] !== undefined && terms[0].ending === undefined
-  const isServed = lease === undefined ? isStarting && !isFailing : lease.heldMs >= STABLE_TERM_MS || !isFailing
-  // A leader that died has served until an unknown time. The start of the next term is the closest that is known.
-  const diedMs = terms.find(({ ending }) => ending === 'died')?.endMs ?? 0
-  const sinceMs = terms[0]?.ending === 'died' ? undefined : Math.max(record?.servedUntil ?? 0, diedMs)
+
+  // If the previous leader failed at its start, the next one counts as working only after `STABLE_TERM_MS`.
+  const lastEndedTerm = storedTerms[terms.findIndex(({ ending }) => ending !== undefined)]
+  const isFailing = lastEndedTerm !== undefined && failedAtStart(lastEndedTerm)
+  const hasOpenTerm = terms[0] !== undefined && terms[0].ending === undefined
+  const hasWorkingLeader =
+    lease === undefined ? hasOpenTerm && !isFailing : lease.heldMs >= STABLE_TERM_MS || !isFailing
+
+  // The time of a leader's death is unknown. The start of the next term is the closest estimate.
+  const diedAtMs = terms.find(({ ending }) => ending === 'died')?.endMs ?? 0
+  const vacantSinceMs = terms[0]?.ending === 'died' ? undefined : Math.max(record?.servedUntil ?? 0, diedAtMs)
+
   return {
     kind: 'leader',
     key,
     leader: lease && { holder: lease.holder, heldMs: lease.heldMs },
     terms,
-    vacancy: isServed ? undefined : { sinceMs },
+    vacancy: hasWorkingLeader ? undefined : { sinceMs: vacantSinceMs },
   }
 }
