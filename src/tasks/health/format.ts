@@ -1,6 +1,6 @@
-// Wording that the problems, the command and the page share.
+// Wording that problem reports, the CLI and the web UI share.
 
-/** A duration, as exact as a reader needs it. */
+/** Uses the largest unit that fits at least twice: "119 s", "2 min", "47 h", "2 days". */
 export function formatRoughDuration(ms: number): string {
   const seconds = Math.round(Math.max(0, ms) / 1_000)
   if (seconds < 120) return `${seconds} s`
@@ -11,11 +11,11 @@ export function formatRoughDuration(ms: number): string {
 export const formatCount = (count: number, noun: string, plural = `${noun}s`): string =>
   `${count} ${count === 1 ? noun : plural}`
 
-/** The detail of "Key stuck". */
+/** The detail text of the problem "Key stuck". */
 export const describeStuckKey = (holder: string, heldMs: number, waiters: number): string =>
   `${holder} has held it for ${formatRoughDuration(heldMs)}, with ${formatCount(waiters, 'caller')} waiting.`
 
-/** A wrong store looks healthy, because it has no tasks. The command and the page each end this sentence. */
+/** The wrong store looks healthy, because it has no tasks. The CLI and the web UI each complete this sentence. */
 export const NO_TASKS_HINT = 'If you use schedules, elections or partitions, check the store URL'
 
 /** Shortens a store's error to its cause. An operator needs to know that a write was not sent, but not a read. */

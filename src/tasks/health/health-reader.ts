@@ -1,4 +1,8 @@
-// Reads the facts of the whole store, for the page and the command.
+// Builds the `HealthSnapshot` in which the web UI and the CLI look for problems. It lists the store's records, and
+// groups them into tasks (schedules, elections and partitions) and contended locks.
+//
+// Two things complicate that. A slow listing can mean a large store or a dead one, so a probe runs beside it. And a
+// lock counts as stuck only while callers wait for it, which one listing can miss, so waiters are tracked over time.
 import type { ClientContext } from '../../client/context.js'
 import { describeCauses } from '../../core/causes.js'
 import { hidePasswords } from '../../core/passwords.js'
@@ -22,23 +26,22 @@ import type { HealthSnapshot, LockStatus, ScheduleSetStatus, TaskStatus } from '
 
 /** A caller that was seen waiting counts for this long, because callers give up and come back. */
 export const WAITER_WINDOW_MS = 30_000
-const LOOK_POLL_MS = 1_000
-/** How many keys one poll of `look` reads. Further keys take turns. */
-const LOOK_KEYS_MAX = 100
+const WAITER_POLL_MS = 1_000
+/** How many keys one poll for waiters reads. Further keys are polled round-robin. */
+const KEYS_PER_POLL_MAX = 100
 /** If a listing yields nothing for this long, a single read shows whether the store is down or only large. */
-const SILENCE_MS = 2_000
+const LISTING_STALL_MS = 2_000
 const CALL_TIMEOUT_MS = 5_000
 const LIST_TIMEOUT_MS = 120_000
 const PROBE_KEY = 'holdfast-probe'
 
 export interface HealthReadOptions extends ListOptions {
-  /** Waits for a silent store for as long as its client does. */
+  /** Turns off the probe and the listing's timeout, which leaves only the timeouts of the database client. */
   readonly isPatient?: boolean
   /** Receives each record of the listing. Its key is without the client's prefix. */
   onRecord?(record: LeaseRecord): void
 }
 
-/** The facts of a store that could not be read. */
 export const storeDownSnapshot = (error: unknown, nowMs: number): HealthSnapshot => ({
   nowMs,
   storeError: stripUnsentReadPrefix(hidePasswords(describeCauses(error))),
@@ -46,102 +49,121 @@ export const storeDownSnapshot = (error: unknown, nowMs: number): HealthSnapshot
   locks: [],
 })
 
-/** Between reads, it remembers only for which keys it has seen waiters. */
 export class HealthReader {
   readonly #context: ClientContext
-  readonly #calendar: ScheduleClock
-  #waited = new Map<string, { readonly token: number; readonly waiters: number; readonly seenMs: number }>()
+  readonly #scheduleClock: ScheduleClock
+  #lastSeenWaiters = new Map<string, { readonly token: number; readonly waiters: number; readonly seenMs: number }>()
 
   constructor(context: ClientContext) {
     this.#context = context
-    this.#calendar = new ScheduleClock(context)
+    this.#scheduleClock = new ScheduleClock(context)
   }
 
   /** Lists the store once. Rejects if the store fails, and within seconds if it does not respond. */
   async read(options: HealthReadOptions = {}): Promise<HealthSnapshot> {
-    const ended = new AbortController()
+    const readEnded = new AbortController()
     const records = new Map<string, LeaseRecord>()
     try {
-      const list = () => this.#list(options, records, ended.signal)
-      if (options.isPatient) return this.#factsOf(records, await list())
-      const listed = this.#context.caller.run('a listing', LIST_TIMEOUT_MS, list)
-      const nowMs = await Promise.race([listed, this.#probe(records, ended.signal).then(() => listed)])
-      return this.#factsOf(records, nowMs)
+      const list = () => this.#listRecords(options, records, readEnded.signal)
+      if (options.isPatient) return this.#buildSnapshot(records, await list())
+
+      const listing = this.#context.caller.run('a listing', LIST_TIMEOUT_MS, list)
+      const nowMs = await Promise.race([
+        listing,
+        this.#probeWhileStalled(records, readEnded.signal).then(() => listing),
+      ])
+      return this.#buildSnapshot(records, nowMs)
     } finally {
-      ended.abort()
+      readEnded.abort()
     }
   }
 
   /**
-   * Like `read`, for a caller that reads only once. A stuck key shows only while a caller waits for it. So if keys have
-   * been held for `stuckMs`, this method watches them for up to `lookMs`.
+   * Like `read`, for a caller that reads only once and so has no earlier waiters to go by. Locks that have been held
+   * for `stuckMs` are polled for waiters, for up to `watchMs`.
    */
-  async readAndWatchStuckKeys(options: ListOptions, stuckMs: number, lookMs: number): Promise<HealthSnapshot> {
+  async readAndWatchStuckKeys(options: ListOptions, stuckMs: number, watchMs: number): Promise<HealthSnapshot> {
     const { alarms, caller, store, prefix, timeline } = this.#context
-    const untilMs = timeline.now() + lookMs
+    const untilMs = timeline.now() + watchMs
     const records = new Map<string, LeaseRecord>()
-    const facts = await this.read({ ...options, onRecord: (record) => records.set(record.key, record) })
-    const known = new Set([...facts.tasks, ...facts.locks].map(({ key }) => key))
-    const isSuspect = (record: LeaseRecord | null): record is LeaseRecord =>
-      record?.state === 'held' && newestOf(record).heldMs >= stuckMs
-    const suspects = [...records.values()]
-      .filter((record) => isSuspect(record) && !known.has(resolveTaskName(record.key, (key) => records.get(key))))
+    const snapshot = await this.read({ ...options, onRecord: (record) => records.set(record.key, record) })
+
+    const reportedKeys = new Set([...snapshot.tasks, ...snapshot.locks].map(({ key }) => key))
+    const isLongHeld = (record: LeaseRecord | null): record is LeaseRecord =>
+      record?.state === 'held' && newestHolder(record).heldMs >= stuckMs
+    const keysToPoll = [...records.values()]
+      .filter(
+        (record) => isLongHeld(record) && !reportedKeys.has(resolveTaskName(record.key, (key) => records.get(key))),
+      )
       .filter((record) => !isTaskRegister(record.key, record) && !isPermitsRecord(record))
       .map(({ key }) => key)
-    const locks = [...facts.locks]
-    while (store.capabilities.fair && suspects.length > 0 && timeline.now() < untilMs) {
-      await sleep(alarms, Math.min(LOOK_POLL_MS, untilMs - timeline.now()))
-      const watched = suspects.splice(0, LOOK_KEYS_MAX)
+
+    const locks = [...snapshot.locks]
+    // Only a fair store queues its waiters.
+    while (store.capabilities.fair && keysToPoll.length > 0 && timeline.now() < untilMs) {
+      await sleep(alarms, Math.min(WAITER_POLL_MS, untilMs - timeline.now()))
+      const batch = keysToPoll.splice(0, KEYS_PER_POLL_MAX)
       const inspect = (key: string) =>
         caller.run('an inspection', CALL_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))
-      const found = await Promise.all(watched.map(inspect))
-      for (const [index, key] of watched.entries()) {
-        const record = found[index] ?? null
-        if (!isSuspect(record)) continue
-        if (record.waiters.length === 0) suspects.push(key)
-        else locks.push(lockFactsOf(key, record, record.waiters.length))
+      const batchRecords = await Promise.all(batch.map(inspect))
+
+      for (const [index, key] of batch.entries()) {
+        const record = batchRecords[index] ?? null
+        if (!isLongHeld(record)) continue
+        if (record.waiters.length === 0) keysToPoll.push(key)
+        else locks.push(buildLockStatus(key, record, record.waiters.length))
       }
     }
-    return { ...facts, locks }
+    return { ...snapshot, locks }
   }
 
-  /** Returns the time at which the listing began. */
-  async #list(options: HealthReadOptions, records: Map<string, LeaseRecord>, ended: AbortSignal): Promise<number> {
+  /** Fills `records`. Returns the time at which the listing began, corrected for the skew from the store's clock. */
+  async #listRecords(
+    options: HealthReadOptions,
+    records: Map<string, LeaseRecord>,
+    readEnded: AbortSignal,
+  ): Promise<number> {
     const { store, prefix, timeline } = this.#context
-    const startMs = timeline.now()
-    let register: string | undefined
+    const startedAtMs = timeline.now()
+    let anyTaskKey: string | undefined
     const listing = store.list({ prefix: prefix + (options.prefix ?? ''), free: options.free === true })
-    for await (const listed of listing) {
-      if (ended.aborted) break
-      const record = prefix === '' ? listed : { ...listed, key: listed.key.slice(prefix.length) }
+    for await (const prefixedRecord of listing) {
+      if (readEnded.aborted) break
+      const record =
+        prefix === '' ? prefixedRecord : { ...prefixedRecord, key: prefixedRecord.key.slice(prefix.length) }
       if (record.key === '') continue
       records.set(record.key, record)
-      if (isTaskRegister(record.key, record)) register = listed.key
+      if (isTaskRegister(record.key, record)) anyTaskKey = prefixedRecord.key
       options.onRecord?.(record)
     }
-    // A listing of `sync:` omits `sync#permits`, without which waiting runs would count as missed.
-    for (const key of register === undefined ? [] : possiblePermitKeys(options.prefix ?? '')) {
+
+    // The prefix `sync:` matches the schedules of the set `sync`, but not the set's own records. Without its semaphore,
+    // `sync#permits`, runs that are waiting for a permit would count as missed.
+    for (const key of anyTaskKey === undefined ? [] : possiblePermitKeys(options.prefix ?? '')) {
       const permits = await this.#inspectUnlisted(key)
       if (permits && isPermitsRecord(permits)) records.set(key, permits)
     }
-    // It also omits `sync#health`, which a set can have before any of its entries has a record.
+    // `sync#health` can exist before any of the set's schedules has a record.
     for (const key of possibleSetNames(options.prefix ?? '').map((set) => set + HEALTH_SUFFIX)) {
       const health = await this.#inspectUnlisted(key)
       if (health && isTaskRegister(key, health)) records.set(key, health)
     }
-    // Only tasks store times. Without one, the store's clock is left alone: an older NATS tells it only after a write.
-    if (register !== undefined) await this.#calendar.measureSkew(register, { callTimeoutMs: SILENCE_MS, lateMs: 0 })
-    return Math.round(this.#calendar.now() - (timeline.now() - startMs))
+
+    // Only tasks store timestamps. Without any, skip reading the store's clock, which takes a write on an older NATS.
+    if (anyTaskKey !== undefined)
+      await this.#scheduleClock.measureSkew(anyTaskKey, { callTimeoutMs: LISTING_STALL_MS, lateMs: 0 })
+    return Math.round(this.#scheduleClock.now() - (timeline.now() - startedAtMs))
   }
 
-  async #probe(records: ReadonlyMap<string, LeaseRecord>, signal: AbortSignal): Promise<void> {
+  /** Reads one key whenever the listing stalls. Rejects if that read fails and the listing has still not advanced. */
+  async #probeWhileStalled(records: ReadonlyMap<string, LeaseRecord>, signal: AbortSignal): Promise<void> {
     const { alarms } = this.#context
     while (!signal.aborted) {
-      const count = records.size
-      await sleep(alarms, SILENCE_MS, { signal })
-      if (signal.aborted || records.size > count) continue
+      const countBeforeSleep = records.size
+      await sleep(alarms, LISTING_STALL_MS, { signal })
+      if (signal.aborted || records.size > countBeforeSleep) continue
       await this.#inspectUnlisted(PROBE_KEY).catch((error: unknown) => {
-        if (records.size === count) throw error
+        if (records.size === countBeforeSleep) throw error
       })
     }
   }
@@ -155,34 +177,39 @@ export class HealthReader {
       .catch(rethrowUnlessDenied)
   }
 
-  #factsOf(records: ReadonlyMap<string, LeaseRecord>, nowMs: number): HealthSnapshot {
-    const get = (key: string) => records.get(key)
+  #buildSnapshot(records: ReadonlyMap<string, LeaseRecord>, nowMs: number): HealthSnapshot {
+    const getRecord = (key: string) => records.get(key)
     const seenMs = this.#context.timeline.now()
-    const earlier = this.#waited
-    this.#waited = new Map()
+    const previousWaiters = this.#lastSeenWaiters
+    this.#lastSeenWaiters = new Map()
+
     const tasks: TaskStatus[] = []
     const locks: LockStatus[] = []
     const sets: ScheduleSetStatus[] = []
-    for (const key of new Set(Array.from(records.keys(), (each) => resolveTaskName(each, get)))) {
-      const set = buildScheduleSetStatus(key, get)
+    for (const key of new Set(Array.from(records.keys(), (recordKey) => resolveTaskName(recordKey, getRecord)))) {
+      const set = buildScheduleSetStatus(key, getRecord)
       if (set !== undefined) sets.push(set)
-      const task = buildTaskStatus(key, get, nowMs)
+
+      const task = buildTaskStatus(key, getRecord, nowMs)
       const record = records.get(key)
       if (task !== undefined) tasks.push(task)
       if (task !== undefined || record?.state !== 'held' || isPermitsRecord(record)) continue
-      const { token } = newestOf(record)
-      const waited = record.waiters.length > 0 ? { token, waiters: record.waiters.length, seenMs } : earlier.get(key)
-      if (waited?.token !== token || seenMs - waited.seenMs > WAITER_WINDOW_MS) continue
-      this.#waited.set(key, waited)
-      locks.push(lockFactsOf(key, record, waited.waiters))
+
+      // This is an ordinary lock. Report it if callers have recently waited for its current holder.
+      const { token } = newestHolder(record)
+      const lastSeen =
+        record.waiters.length > 0 ? { token, waiters: record.waiters.length, seenMs } : previousWaiters.get(key)
+      if (lastSeen?.token !== token || seenMs - lastSeen.seenMs > WAITER_WINDOW_MS) continue
+      this.#lastSeenWaiters.set(key, lastSeen)
+      locks.push(buildLockStatus(key, record, lastSeen.waiters))
     }
     return { nowMs, tasks, locks, sets }
   }
 }
 
-const newestOf = (record: LeaseRecord) => record.holders?.at(-1) ?? record
+const newestHolder = (record: LeaseRecord) => record.holders?.at(-1) ?? record
 
-function lockFactsOf(key: string, record: LeaseRecord, waiters: number): LockStatus {
-  const { holder, heldMs } = newestOf(record)
+function buildLockStatus(key: string, record: LeaseRecord, waiters: number): LockStatus {
+  const { holder, heldMs } = newestHolder(record)
   return { kind: 'lease', key, holder, heldMs, waiters }
 }

@@ -1,5 +1,6 @@
-// Reads the facts of a client's own tasks for the metrics. It reads only the keys of those tasks, and only with
-// `holdfast/otel`. A collection never waits for the store: it reports the previous read, and starts the next.
+// Supplies the health metrics of a client's own tasks (schedules, elections and partitions) to `holdfast/otel`. Their
+// state is in the store, but a metrics collection must never wait for the store. So it works as stale-while-revalidate:
+// each collection reports the cached readings, and starts a refresh if one is due.
 import { inspectRecordWithRetry } from '../../client/inspect.js'
 import { PERMITS_SUFFIX } from '../../core/keys.js'
 import { getOrInsert } from '../../core/maps.js'
@@ -22,105 +23,118 @@ import { detectProblems } from './problems.js'
 import { buildTaskStatus } from './records.js'
 import type { TaskStatus } from './status.js'
 
-const READ_EVERY_MS_MIN = 10_000
+const REFRESH_INTERVAL_MS_MIN = 10_000
 /** A client with more tasks than this reads them less often, to limit the load on the store. */
-const TASKS_PER_READ = 1_000
+const TASKS_AT_FULL_RATE_MAX = 1_000
 
-/** The lease comes first, as in a listing. */
-const SUFFIXES: Record<LeaseKind, readonly string[]> = {
+/** The records of a task are at its name plus these suffixes. Its lease ('') is read first, as in a listing. */
+const KEY_SUFFIXES: Record<LeaseKind, readonly string[]> = {
   lease: [],
   leader: ['', TERMS_SUFFIX],
   schedule: ['', PROGRESS_SUFFIX, CONTROL_SUFFIX],
   partition: ['#plan', '#members', TERMS_SUFFIX],
 }
 
-/** The permits of each set, which one read of all tasks shares. */
-type Permits = Map<string, Promise<LeaseRecord | null>>
+/** All schedules of a schedule set share one semaphore record, so each refresh reads it only once. */
+type PermitRecordCache = Map<string, Promise<LeaseRecord | null>>
 
 export class TaskMetricsReader implements MetricSource {
   readonly #host: TaskHost
-  #readings = new Map<string, HealthReading>()
-  /** Infinity during a read. */
-  #nextReadMs = Number.NEGATIVE_INFINITY
+  #cachedReadings = new Map<string, HealthReading>()
+  /** Infinity during a refresh, so that two cannot overlap. */
+  #nextRefreshAtMs = Number.NEGATIVE_INFINITY
 
   constructor(host: TaskHost) {
     this.#host = host
     // A process that keeps crashing may be scraped only once, so the first read starts with the tasks.
-    host.context.taskKinds.onAdd = () => telemetry.observer && queueMicrotask(() => this.#readIfDue())
+    host.context.taskKinds.onAdd = () => telemetry.observer && queueMicrotask(() => this.#refreshIfDue())
   }
 
   *readings(): Iterable<MetricReading> {
     const { closing, stopping, taskKinds } = this.#host.context
     if (closing) return
-    this.#readIfDue()
-    const sets = new Map<string, HealthReading>()
+    this.#refreshIfDue()
+
+    // The schedules of a set, such as one for each tenant, are reported as one reading under the set's name.
+    const readingsBySet = new Map<string, HealthReading>()
     for (const [name, kind] of taskKinds.all()) {
-      const reading = this.#readings.get(name) ?? { is: 'health', name, kind, problems: [] }
-      const set = kind === 'schedule' ? taskKinds.setOf(name) : undefined
-      if (set === undefined) yield reading
-      else sets.set(set, { ...merged(sets.get(set) ?? reading, reading), name: set })
+      const reading = this.#cachedReadings.get(name) ?? { is: 'health', name, kind, problems: [] }
+      const setName = kind === 'schedule' ? taskKinds.setOf(name) : undefined
+      if (setName === undefined) yield reading
+      else
+        readingsBySet.set(setName, { ...mergeReadings(readingsBySet.get(setName) ?? reading, reading), name: setName })
     }
-    yield* sets.values()
-    // A set still has a worker after its last entry is removed.
+    yield* readingsBySet.values()
+
+    // A set whose last schedule was removed still has this process as a worker.
     if (!stopping) for (const name of taskKinds.emptySets()) yield { is: 'task', name, kind: 'schedule' }
   }
 
-  #readIfDue(): void {
-    if (this.#host.context.timeline.now() >= this.#nextReadMs) void runUntraced(() => this.#readAll())
+  #refreshIfDue(): void {
+    if (this.#host.context.timeline.now() >= this.#nextRefreshAtMs) void runUntraced(() => this.#refreshAll())
   }
 
-  async #readAll(): Promise<void> {
+  async #refreshAll(): Promise<void> {
     const { taskKinds, timeline } = this.#host.context
-    const startMs = timeline.now()
-    this.#nextReadMs = Number.POSITIVE_INFINITY
+    const startedAtMs = timeline.now()
+    this.#nextRefreshAtMs = Number.POSITIVE_INFINITY
+
     const readings = new Map<string, HealthReading>()
-    const permits: Permits = new Map()
-    const read = async ([name, kind]: [string, LeaseKind]): Promise<void> => {
-      // While the store fails, the last facts stand. The client reports the store's failure itself.
-      const reading = await this.#read(name, kind, permits).catch(() => this.#readings.get(name))
+    const permitRecords: PermitRecordCache = new Map()
+    const refreshTask = async ([name, kind]: [string, LeaseKind]): Promise<void> => {
+      // If the store fails, keep the previous reading. The client reports that failure itself.
+      const reading = await this.#readTaskHealth(name, kind, permitRecords).catch(() => this.#cachedReadings.get(name))
       if (reading !== undefined) readings.set(name, reading)
     }
-    await Promise.all(taskKinds.all().map(read))
-    this.#readings = readings
-    this.#nextReadMs = startMs + READ_EVERY_MS_MIN * Math.max(1, readings.size / TASKS_PER_READ)
+    await Promise.all(taskKinds.all().map(refreshTask))
+
+    this.#cachedReadings = readings
+    this.#nextRefreshAtMs = startedAtMs + REFRESH_INTERVAL_MS_MIN * Math.max(1, readings.size / TASKS_AT_FULL_RATE_MAX)
   }
 
-  async #read(name: string, kind: LeaseKind, permits: Permits): Promise<HealthReading | undefined> {
-    const { context, scheduleClock: calendar, settings, tasks } = this.#host
+  async #readTaskHealth(
+    name: string,
+    kind: LeaseKind,
+    permitRecords: PermitRecordCache,
+  ): Promise<HealthReading | undefined> {
+    const { context, scheduleClock, settings, tasks } = this.#host
     const records = new Map<string, LeaseRecord | null>()
-    const recordOf = async (key: string): Promise<LeaseRecord | null> =>
+    const fetchRecord = async (key: string): Promise<LeaseRecord | null> =>
       context.closing || !keyFitsStore(context, key)
         ? null
         : inspectRecordWithRetry(context, context.prefix + key, settings(undefined))
-    const read = async (key: string): Promise<void> => void records.set(key, await recordOf(key))
-    const nowMs = calendar.now()
-    const set = context.taskKinds.setOf(name)
-    if (set !== undefined) {
-      const key = set + PERMITS_SUFFIX
-      records.set(key, await getOrInsert(permits, key, () => recordOf(key)))
+    const loadIntoRecords = async (key: string): Promise<void> => void records.set(key, await fetchRecord(key))
+
+    const nowMs = scheduleClock.now()
+    const setName = context.taskKinds.setOf(name)
+    if (setName !== undefined) {
+      const key = setName + PERMITS_SUFFIX
+      records.set(key, await getOrInsert(permitRecords, key, () => fetchRecord(key)))
     }
-    for (const suffix of SUFFIXES[kind]) await read(name + suffix)
+    for (const suffix of KEY_SUFFIXES[kind]) await loadIntoRecords(name + suffix)
+
     // Each process reads the partitions that fail, and those that it should own and does not. Together the processes
     // cover all partitions.
-    const partitions = new Set(
-      parseFailuresRecord(records.get(name + TERMS_SUFFIX)?.meta ?? null)?.failing.map(numberOf),
+    const partitionsToRead = new Set(
+      parseFailuresRecord(records.get(name + TERMS_SUFFIX)?.meta ?? null)?.failing.map(toPartitionNumber),
     )
     if (kind === 'partition') {
       for (const { key, lease } of tasks) {
         const suffix = key.startsWith(`${name}#`) ? key.slice(name.length + 1) : ''
-        if (/^\d+$/.test(suffix) && lease?.held !== true) partitions.add(Number(suffix))
+        if (/^\d+$/.test(suffix) && lease?.held !== true) partitionsToRead.add(Number(suffix))
       }
     }
-    await Promise.all(Array.from(partitions, (partition) => read(`${name}#${partition}`)))
-    const facts = buildTaskStatus(name, (key) => records.get(key), nowMs, [...partitions])
-    if (facts === undefined) return undefined
-    const problems = detectProblems({ nowMs, tasks: [facts], locks: [] }).map((problem) => problem.name)
-    return { is: 'health', name, kind, problems, ...figuresOf(facts) }
+    await Promise.all(Array.from(partitionsToRead, (partition) => loadIntoRecords(`${name}#${partition}`)))
+
+    const status = buildTaskStatus(name, (key) => records.get(key), nowMs, [...partitionsToRead])
+    if (status === undefined) return undefined
+    const problems = detectProblems({ nowMs, tasks: [status], locks: [] }).map((problem) => problem.name)
+    return { is: 'health', name, kind, problems, ...pickGaugeValues(status) }
   }
 }
 
-/** Two entries of a set as one. The alert for missed runs ignores a paused task, so one paused entry must not count. */
-function merged(a: HealthReading, b: HealthReading): HealthReading {
+/** The alert for missed runs ignores a paused task, so a set counts as paused only if all its schedules are. */
+function mergeReadings(a: HealthReading, b: HealthReading): HealthReading {
   const highest = (x: number | undefined, y: number | undefined) => (x === undefined ? y : Math.max(x, y ?? x))
   return {
     ...a,
@@ -131,11 +145,11 @@ function merged(a: HealthReading, b: HealthReading): HealthReading {
   }
 }
 
-const numberOf = ({ partition }: { readonly partition: number }): number => partition
+const toPartitionNumber = ({ partition }: { readonly partition: number }): number => partition
 
-function figuresOf(facts: TaskStatus): Partial<HealthReading> {
-  if (facts.kind === 'partition') return { partitions: facts.count }
-  if (facts.kind === 'leader') return {}
-  const { lastSuccessMs, failuresInARow, pausedMs } = facts
+function pickGaugeValues(status: TaskStatus): Partial<HealthReading> {
+  if (status.kind === 'partition') return { partitions: status.count }
+  if (status.kind === 'leader') return {}
+  const { lastSuccessMs, failuresInARow, pausedMs } = status
   return { lastSuccessMs, failuresInARow, isPaused: pausedMs !== undefined }
 }

@@ -1,5 +1,5 @@
-// The names and the fields of problems. monitoring/alerts.yaml and docs/guides/operations.md use the same names.
-// The page's browser code uses these types too, so this file imports nothing.
+// The problems that monitoring can report. monitoring/alerts.yaml and docs/guides/operations.md use the same names.
+// The web UI's browser code uses these types too, so this file imports nothing.
 
 /** Most urgent first. */
 export const PROBLEM_NAMES = [
@@ -23,6 +23,6 @@ export interface Problem {
   readonly key: string
   /** A few sentences of plain text. They can quote an application's error. */
   readonly detail: string
-  /** For a failed or skipped run, the shell command that runs its time. */
+  /** For a failed or skipped run, the shell command that repeats it. */
   readonly command?: string
 }

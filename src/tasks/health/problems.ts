@@ -1,4 +1,7 @@
-// Turns facts into problems, as a pure function. The page, the command and the metrics all call it.
+// The alerting rules, as a pure function from a snapshot of the store to problems such as "Run missed". The web UI, the
+// CLI and the metrics all call it, so they agree. Each `detect…` rule returns its problem's detail, or undefined.
+//
+// In a status, `nextMs`, `pausedMs`, `resumedMs` and the like are timestamps, and `runs` and `terms` are newest first.
 
 import { rerunCommand } from '../schedule/rerun-command.js'
 import { defersScheduledRuns, FAILURE_BACKOFF_MS_MAX, MISSED_AFTER_MS } from '../schedule/rules.js'
@@ -29,36 +32,40 @@ export interface ProblemThresholds {
 /** A minute leaves time for a deploy that stops the only process before it starts the next. */
 export const DEFAULT_THRESHOLDS: ProblemThresholds = { stuckMs: 300_000, noLeaderMs: 60_000, missedMs: MISSED_AFTER_MS }
 
-const CHANGES_MAX = 5
-const CHANGES_WINDOW_MS = 900_000
+const LEADER_CHANGES_MAX = 5
+const LEADER_CHANGES_WINDOW_MS = 900_000
 /** A run that a shutdown interrupted is a problem only if no other run starts within this time. */
-const RESTART_MS = 300_000
+const RESTART_WAIT_MS = 300_000
 /** A process that read the records just before a pause can still start the run that is due then. */
 const PAUSE_RACE_MS = 5_000
-/** A request never expires, so a forgotten one would start a run days later, whenever a worker comes up. */
+/** A request for a manual run never expires, so a forgotten one would start days later, whenever a worker comes up. */
 const REQUEST_WAIT_MS = 3_600_000
-/** While a set's permits are in use, its due runs are waiting. This limit shows runs that hang with all permits. */
+/** How long a run may wait for a permit (a concurrency slot of its schedule set) before hung runs are suspected. */
 const PERMIT_WAIT_MS = 3_600_000
 
-/** The detail of a problem with one run. `time` is its scheduled time, unless that time is running again. */
-interface AboutRun {
+/** `time` is the scheduled time for the suggested rerun command. It is undefined if that run is being repeated. */
+interface RunFinding {
   readonly detail: string
   readonly time: number | undefined
 }
 
-type Found = Partial<Record<ProblemName, string | AboutRun | undefined>>
+type Findings = Partial<Record<ProblemName, string | RunFinding | undefined>>
 
-/** Returns the problems, most urgent first. `prefix` is that of the client that has read the facts. */
+/** Returns the problems, most urgent first. `prefix` is the client's key prefix, which the rerun commands need. */
 export function detectProblems(
-  facts: HealthSnapshot,
+  status: HealthSnapshot,
   thresholds: ProblemThresholds = DEFAULT_THRESHOLDS,
   prefix = '',
 ): Problem[] {
-  const { storeError, nowMs, tasks, locks, sets = [] } = facts
+  const { storeError, nowMs, tasks, locks, sets = [] } = status
   if (storeError !== undefined) return [{ name: 'Store down', key: '', detail: storeError }]
-  const all = [...tasks, ...locks, ...sets].map((each) => ({ key: each.key, found: check(each, nowMs, thresholds) }))
+
+  const findingsPerKey = [...tasks, ...locks, ...sets].map((status) => ({
+    key: status.key,
+    found: applyRules(status, nowMs, thresholds),
+  }))
   return PROBLEM_NAMES.flatMap((name) =>
-    all.flatMap(({ key, found: { [name]: finding } }): Problem[] => {
+    findingsPerKey.flatMap(({ key, found: { [name]: finding } }): Problem[] => {
       if (finding === undefined) return []
       if (typeof finding === 'string') return [{ name, key, detail: finding }]
       const { detail, time } = finding
@@ -67,38 +74,47 @@ export function detectProblems(
   )
 }
 
-function check(
-  facts: TaskStatus | LockStatus | ScheduleSetStatus,
+function applyRules(
+  status: TaskStatus | LockStatus | ScheduleSetStatus,
   nowMs: number,
   thresholds: ProblemThresholds,
-): Found {
-  const { late } = facts
-  const found: Found = {
+): Findings {
+  const { late } = status
+  const renewalFindings: Findings = {
     'Renewals late':
       late &&
       `${late.holder} has not renewed for ${formatRoughDuration(late.unrenewedMs)}. Its TTL is ${formatRoughDuration(late.ttlMs)}.`,
   }
-  switch (facts.kind) {
+
+  switch (status.kind) {
     case 'lease':
-      return { ...found, 'Key stuck': keyStuck(facts, thresholds) }
+      return { ...renewalFindings, 'Key stuck': detectStuckKey(status, thresholds) }
     case 'set':
-      return { 'List broken': facts.problem }
+      return { 'List broken': status.problem }
     case 'partition':
-      return { ...found, 'No owner': noOwner(facts, nowMs, thresholds) }
+      return { ...renewalFindings, 'No owner': detectNoOwner(status, nowMs, thresholds) }
     case 'leader': {
-      const vacancy = noLeader(facts, nowMs, thresholds)
+      const vacancy = detectNoLeader(status, nowMs, thresholds)
       if (vacancy !== undefined) return { 'No leader': vacancy }
-      return { ...found, 'Leader keeps changing': keepsChanging(facts, nowMs) }
+      return { ...renewalFindings, 'Leader keeps changing': detectLeaderFlapping(status, nowMs) }
     }
     case 'schedule': {
-      if (facts.isRemoved) return { 'Run missed': removedRunHangs(facts, nowMs) }
-      const missedMs = Math.max(thresholds.missedMs, facts.mayWaitForPermit ? PERMIT_WAIT_MS : 0)
-      const failure = isBeingRetried(facts, nowMs, missedMs) ? undefined : runFailed(facts)
-      const failed = { ...found, 'Run failed': failure ?? runCutOff(facts, nowMs) }
-      const waits = requestWaits(facts, nowMs)
-      if (facts.pausedMs === undefined) return { ...failed, 'Run missed': waits ?? runMissed(facts, nowMs, missedMs) }
-      const ignored = pauseIgnored(facts, facts.pausedMs)
-      return { ...(ignored !== undefined && failed), 'Run missed': waits, 'Pause ignored': ignored }
+      if (status.isRemoved) return { 'Run missed': detectHungRemovedRun(status, nowMs) }
+
+      const missedMs = Math.max(thresholds.missedMs, status.mayWaitForPermit ? PERMIT_WAIT_MS : 0)
+      const failure = isBeingRetried(status, nowMs, missedMs) ? undefined : detectFailedRun(status)
+      const failureFindings = { ...renewalFindings, 'Run failed': failure ?? detectInterruptedRuns(status, nowMs) }
+      const overdueManualRun = detectOverdueManualRun(status, nowMs)
+      if (status.pausedMs === undefined)
+        return { ...failureFindings, 'Run missed': overdueManualRun ?? detectMissedRun(status, nowMs, missedMs) }
+
+      // A paused schedule reports its failures only if a process keeps running it despite the pause.
+      const ignoredPause = detectIgnoredPause(status, status.pausedMs)
+      return {
+        ...(ignoredPause !== undefined && failureFindings),
+        'Run missed': overdueManualRun,
+        'Pause ignored': ignoredPause,
+      }
     }
   }
 }
@@ -106,12 +122,12 @@ function check(
 const withError = (sentence: string, error: string | undefined): string =>
   error === undefined ? `${sentence}.` : `${sentence}: ${error}`
 
-function keyStuck({ holder, heldMs, waiters }: LockStatus, { stuckMs }: ProblemThresholds): string | undefined {
+function detectStuckKey({ holder, heldMs, waiters }: LockStatus, { stuckMs }: ProblemThresholds): string | undefined {
   if (waiters === 0 || heldMs < stuckMs) return undefined
   return describeStuckKey(holder, heldMs, waiters)
 }
 
-function noLeader(
+function detectNoLeader(
   { vacancy, terms }: ElectionStatus,
   nowMs: number,
   { noLeaderMs }: ProblemThresholds,
@@ -119,11 +135,12 @@ function noLeader(
   if (vacancy === undefined) return undefined
   const { sinceMs } = vacancy
   if (sinceMs !== undefined && nowMs - sinceMs < noLeaderMs) return undefined
-  const start = sinceMs === undefined ? 'No leader.' : `No leader for ${formatRoughDuration(nowMs - sinceMs)}.`
-  return `${start} ${lastEnding(terms)}`.trimEnd()
+
+  const headline = sinceMs === undefined ? 'No leader.' : `No leader for ${formatRoughDuration(nowMs - sinceMs)}.`
+  return `${headline} ${describeLastEnding(terms)}`.trimEnd()
 }
 
-const ENDINGS = {
+const ENDING_PHRASES = {
   stopped: 'was stopped',
   returned: 'returned',
   failed: 'failed',
@@ -132,125 +149,142 @@ const ENDINGS = {
   died: 'stopped renewing',
 }
 
-function lastEnding(terms: ElectionStatus['terms']): string {
+function describeLastEnding(terms: ElectionStatus['terms']): string {
   const term = terms.find(({ ending }) => ending !== undefined)
   if (term?.ending === undefined) return ''
-  return withError(`The last leader, ${term.holder}, ${ENDINGS[term.ending]}`, term.error)
+  return withError(`The last leader, ${term.holder}, ${ENDING_PHRASES[term.ending]}`, term.error)
 }
 
 /** A deploy stops leader after leader, so terms that ended with `stop` or `close` are not counted. */
-function keepsChanging({ terms }: ElectionStatus, nowMs: number): string | undefined {
-  const ended = terms.filter(
-    ({ ending, endMs = nowMs }) => ending !== undefined && ending !== 'stopped' && nowMs - endMs <= CHANGES_WINDOW_MS,
+function detectLeaderFlapping({ terms }: ElectionStatus, nowMs: number): string | undefined {
+  const recentChanges = terms.filter(
+    ({ ending, endMs = nowMs }) =>
+      ending !== undefined && ending !== 'stopped' && nowMs - endMs <= LEADER_CHANGES_WINDOW_MS,
   )
-  if (ended.length <= CHANGES_MAX) return undefined
-  return `At least ${ended.length} changes in the last ${formatRoughDuration(CHANGES_WINDOW_MS)}. ${lastEnding(ended)}`
+  if (recentChanges.length <= LEADER_CHANGES_MAX) return undefined
+  return `At least ${recentChanges.length} changes in the last ${formatRoughDuration(LEADER_CHANGES_WINDOW_MS)}. ${describeLastEnding(recentChanges)}`
 }
 
-function noOwner(facts: PartitionGroupStatus, nowMs: number, { noLeaderMs }: ProblemThresholds): string | undefined {
-  const { count, members, changedMs, unowned } = facts
+function detectNoOwner(
+  status: PartitionGroupStatus,
+  nowMs: number,
+  { noLeaderMs }: ProblemThresholds,
+): string | undefined {
+  const { count, members, changedMs, unowned } = status
   const overdue = unowned.filter(({ sinceMs = changedMs }) => nowMs - sinceMs >= noLeaderMs)
   if (overdue.length === 0) return undefined
-  const share = `${unowned.length} of ${formatCount(count, 'partition')}`
+
+  const shareText = `${unowned.length} of ${formatCount(count, 'partition')}`
   const failing = overdue.find(({ sinceMs }) => sinceMs !== undefined)
   if (failing?.sinceMs === undefined)
-    return `No owner: ${share}.${members === 0 ? ' No process is running these partitions.' : ''}`
+    return `No owner: ${shareText}.${members === 0 ? ' No process is running these partitions.' : ''}`
   const failure = withError(`Partition ${failing.partition} failed on ${failing.holder}`, failing.error)
-  return `No owner for ${formatRoughDuration(nowMs - failing.sinceMs)}: ${share}. ${failure}`
+  return `No owner for ${formatRoughDuration(nowMs - failing.sinceMs)}: ${shareText}. ${failure}`
 }
 
-/** The runs, without the times that an operator has made up for while a later time was already recorded. */
+/** Drops the scheduled times, other than the latest, that an operator has since made up for with a manual run. */
 function withoutCatchUps(runs: readonly RunStatus[]): RunStatus[] {
   const latestMs = Math.max(...runs.map(({ scheduledMs }) => scheduledMs))
-  const caughtUp = latestAttemptPerTime(runs)
+  const caughtUpTimes = latestAttemptPerTime(runs)
     .filter(({ isRequested, outcome, scheduledMs }) => isRequested && outcome === 'ok' && scheduledMs < latestMs)
     .map(({ scheduledMs }) => scheduledMs)
-  return runs.filter(({ scheduledMs }) => !caughtUp.includes(scheduledMs))
+  return runs.filter(({ scheduledMs }) => !caughtUpTimes.includes(scheduledMs))
 }
 
 /**
- * Whether the only failure belongs to a series of attempts that goes on. After an earlier failure the problem stays, or
- * the alert of a broken job would clear at each scheduled time.
+ * Whether the only failed run is still being retried automatically, and so is no problem yet. If an earlier run has
+ * failed too, retries do not count, because the alert of a broken job would then clear at each scheduled time.
  */
-function isBeingRetried(facts: ScheduleStatus, nowMs: number, missedMs: number): boolean {
-  const { runs, failuresInARow, nextAttemptMs, willRestart, resumedMs = 0 } = facts
-  const [last] = runs
-  if (last === undefined || failuresInARow > 1) return false
-  const isInSeries = last.attempt !== undefined
-  if (last.outcome === 'running') return isInSeries
-  const dueMs = isInSeries && willRestart ? last.startMs + (last.durationMs ?? 0) : nextAttemptMs
-  return dueMs !== undefined && nowMs - Math.max(dueMs, resumedMs) < missedMs
+function isBeingRetried(status: ScheduleStatus, nowMs: number, missedMs: number): boolean {
+  const { runs, failuresInARow, nextAttemptMs, willRestart, resumedMs = 0 } = status
+  const [lastRun] = runs
+  if (lastRun === undefined || failuresInARow > 1) return false
+
+  const isRetryAttempt = lastRun.attempt !== undefined
+  if (lastRun.outcome === 'running') return isRetryAttempt
+  const retryDueAtMs = isRetryAttempt && willRestart ? lastRun.startMs + (lastRun.durationMs ?? 0) : nextAttemptMs
+  return retryDueAtMs !== undefined && nowMs - Math.max(retryDueAtMs, resumedMs) < missedMs
 }
 
-function runFailed({ runs, failuresInARow }: ScheduleStatus): AboutRun | undefined {
+function detectFailedRun({ runs, failuresInARow }: ScheduleStatus): RunFinding | undefined {
   if (failuresInARow === 0) return undefined
+
   const run = withoutCatchUps(runs).find(
     ({ outcome, isShutdown }) => !['running', 'ok'].includes(outcome) && !isShutdown,
   )
-  const start = failuresInARow > 1 ? `${failuresInARow} runs in a row have failed. The last` : 'The last run'
-  const times = findUnresolvedRuns(runs).map(({ scheduledMs }) => scheduledMs)
-  if (run === undefined) return { detail: `${start} failed.`, time: times[0] }
-  const what =
+  const subject = failuresInARow > 1 ? `${failuresInARow} runs in a row have failed. The last` : 'The last run'
+  const unresolvedTimes = findUnresolvedRuns(runs).map(({ scheduledMs }) => scheduledMs)
+  if (run === undefined) return { detail: `${subject} failed.`, time: unresolvedTimes[0] }
+
+  const verb =
     run.outcome === 'given-up' ? 'was abandoned' : run.outcome === 'interrupted' ? 'was interrupted' : 'failed'
-  const time = times.find((each) => each === run.scheduledMs)
-  return { detail: withError(`${start} ${what} on ${run.holder}`, run.error), time }
+  const time = unresolvedTimes.find((scheduledMs) => scheduledMs === run.scheduledMs)
+  return { detail: withError(`${subject} ${verb} on ${run.holder}`, run.error), time }
 }
 
-/** Shutdowns are no failures, unless they keep the job from finishing. */
-function runCutOff(facts: ScheduleStatus, nowMs: number): AboutRun | undefined {
-  const { runs, shutdowns, willRestart, mayWaitForPermit } = facts
-  // Holdfast 1.0.0 stores no count, but keeps every start in the history.
-  const listed = runs.every(({ outcome, isShutdown }) => isShutdown || outcome === 'running') ? runs.length : 0
-  if (Math.max(listed, shutdowns + Number(runs[0]?.outcome === 'running')) >= HISTORY_ENTRIES_MAX) {
+/** A run that a shutdown interrupted is a problem only if that keeps happening, or if no run follows it. */
+function detectInterruptedRuns(status: ScheduleStatus, nowMs: number): RunFinding | undefined {
+  const { runs, shutdowns, willRestart, mayWaitForPermit } = status
+  // Holdfast 1.0.0 does not store `shutdowns`, but keeps every start in the history.
+  const unfinishedInHistory = runs.every(({ outcome, isShutdown }) => isShutdown || outcome === 'running')
+    ? runs.length
+    : 0
+  if (Math.max(unfinishedInHistory, shutdowns + Number(runs[0]?.outcome === 'running')) >= HISTORY_ENTRIES_MAX) {
     const detail = `None of the last ${HISTORY_ENTRIES_MAX} runs has finished, because shutdowns keep interrupting them.`
     return { detail, time: findUnresolvedRuns(runs)[0]?.scheduledMs }
   }
-  const [last] = withoutCatchUps(runs)
-  const restartMs = willRestart && mayWaitForPermit ? PERMIT_WAIT_MS : RESTART_MS
-  if (!last?.isShutdown || nowMs - last.startMs - (last.durationMs ?? 0) < restartMs) return undefined
-  const detail = `The last run was interrupted by a shutdown of ${last.holder}, and no later run has started.`
-  return { detail, time: last.scheduledMs }
+
+  const [lastRun] = withoutCatchUps(runs)
+  const restartMs = willRestart && mayWaitForPermit ? PERMIT_WAIT_MS : RESTART_WAIT_MS
+  if (!lastRun?.isShutdown || nowMs - lastRun.startMs - (lastRun.durationMs ?? 0) < restartMs) return undefined
+  const detail = `The last run was interrupted by a shutdown of ${lastRun.holder}, and no later run has started.`
+  return { detail, time: lastRun.scheduledMs }
 }
 
-function pauseIgnored({ runs: [last] }: ScheduleStatus, pausedMs: number): string | undefined {
-  if (last === undefined || last.isRequested || last.scheduledMs <= pausedMs + PAUSE_RACE_MS) return undefined
-  return `${last.holder} started a run during the pause. Upgrade it if it uses Holdfast 0.3.0 or older, or check its permission to read the paused state.`
+function detectIgnoredPause({ runs: [lastRun] }: ScheduleStatus, pausedAtMs: number): string | undefined {
+  if (lastRun === undefined || lastRun.isRequested || lastRun.scheduledMs <= pausedAtMs + PAUSE_RACE_MS)
+    return undefined
+  return `${lastRun.holder} started a run during the pause. Upgrade it if it uses Holdfast 0.3.0 or older, or check its permission to read the paused state.`
 }
 
-/** A request also waits for a run that is in progress. That time does not count. */
-function requestWaits({ requestedMs, runs: [last] }: ScheduleStatus, nowMs: number): string | undefined {
-  if (requestedMs === undefined || last?.outcome === 'running') return undefined
-  const waitedMs = nowMs - Math.max(requestedMs, last === undefined ? 0 : last.startMs + (last.durationMs ?? 0))
+/** A manual run has to wait for a run in progress, so its wait counts only from the end of the last run. */
+function detectOverdueManualRun({ requestedMs, runs: [lastRun] }: ScheduleStatus, nowMs: number): string | undefined {
+  if (requestedMs === undefined || lastRun?.outcome === 'running') return undefined
+  const waitedMs =
+    nowMs - Math.max(requestedMs, lastRun === undefined ? 0 : lastRun.startMs + (lastRun.durationMs ?? 0))
   return waitedMs < REQUEST_WAIT_MS
     ? undefined
     : `A requested run has waited ${formatRoughDuration(waitedMs)} for a worker.`
 }
 
-/** A removed entry keeps its records and its permit until its run ends. Its later times are not worth a command. */
-function removedRunHangs({ nextMs, runs: [last] }: ScheduleStatus, nowMs: number): string | undefined {
-  if (last?.outcome !== 'running' || nextMs === undefined || nowMs - nextMs < PERMIT_WAIT_MS) return undefined
-  return `The schedule was removed, but its run is still in progress on ${last.holder} after ${formatRoughDuration(nowMs - last.startMs)}.`
+/** A removed schedule keeps its records and its permit until its run ends. The runs that it misses need no command. */
+function detectHungRemovedRun({ nextMs, runs: [lastRun] }: ScheduleStatus, nowMs: number): string | undefined {
+  if (lastRun?.outcome !== 'running' || nextMs === undefined || nowMs - nextMs < PERMIT_WAIT_MS) return undefined
+  return `The schedule was removed, but its run is still in progress on ${lastRun.holder} after ${formatRoughDuration(nowMs - lastRun.startMs)}.`
 }
 
-function runMissed(facts: ScheduleStatus, nowMs: number, missedMs: number): string | AboutRun | undefined {
-  const { nextMs, resumedMs = Number.NEGATIVE_INFINITY, failuresInARow, runs } = facts
+function detectMissedRun(status: ScheduleStatus, nowMs: number, missedMs: number): string | RunFinding | undefined {
+  const { nextMs, resumedMs = Number.NEGATIVE_INFINITY, failuresInARow, runs } = status
   if (nextMs === undefined) return undefined
   const running = runs[0]?.outcome === 'running' ? runs[0] : undefined
   const lateMs = nowMs - Math.max(nextMs, resumedMs)
+  // After a failure, a process delays its next start on purpose.
   if (lateMs < missedMs + (failuresInARow > 0 && running === undefined ? FAILURE_BACKOFF_MS_MAX : 0)) return undefined
-  const due = `A run was due ${formatRoughDuration(lateMs)} ago`
-  // Only a time that passes during a scheduled run is skipped. A worker may still start any other time by itself, and
-  // the command would then run that time twice.
+
+  const dueText = `A run was due ${formatRoughDuration(lateMs)} ago`
+  // Suggest a rerun command only if the run in progress causes the due run to be skipped. In any other case a worker
+  // may still start the due run, and the command would run it twice.
   if (running !== undefined) {
-    const detail = `${due}, but the previous run is still in progress on ${running.holder}.`
+    const detail = `${dueText}, but the previous run is still in progress on ${running.holder}.`
     return defersScheduledRuns({ requested: running.isRequested, attempt: running.attempt })
       ? detail
       : { detail, time: nextMs }
   }
+
   // The stored next time fell into a pause. A live process replaces it within seconds of the resume.
   if (nextMs <= resumedMs)
     return `The schedule was resumed ${formatRoughDuration(lateMs)} ago, and no process has picked it up.`
-  if (facts.mayWaitForPermit)
-    return `${due}, and is still waiting for a concurrency slot. Look for hung runs, or raise the limit.`
-  return `${due}, and no process has started it.`
+  if (status.mayWaitForPermit)
+    return `${dueText}, and is still waiting for a concurrency slot. Look for hung runs, or raise the limit.`
+  return `${dueText}, and no process has started it.`
 }

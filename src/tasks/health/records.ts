@@ -1,4 +1,11 @@
-// Turns the store's records into the facts of tasks, as pure functions.
+// A store knows only lease records, so the state of one task is spread over several keys. These pure functions
+// recognize those keys, and assemble the task's status from them:
+//
+//   Task          Leases                       Registers (records whose `meta` holds shared state)
+//   schedule      name                         name#last (progress), name#ctrl (operator requests)
+//   election      name                         name#terms (history)
+//   partitions    name#0…, name#members        name#plan (assignment), name#terms (failures)
+//   schedule set  name#permits (a semaphore)   name#health (a problem with its list)
 import { readTaskStateNumber } from '../../client/task-kinds.js'
 import { PERMITS_SUFFIX } from '../../core/keys.js'
 import { isLeaderClaim, isPermitClaim } from '../../protocol/claims.js'
@@ -17,7 +24,7 @@ import { HISTORY_ENTRIES_MAX, timestampOrUndefined } from './stored-text.js'
 /** Looks up a record by its key, without the client's prefix. */
 export type RecordLookup = (key: string) => LeaseRecord | null | undefined
 
-/** A holder renews when half of its TTL is left. The alert "Renewals late" uses the same share. */
+/** A holder renews when half of its TTL is left, and is late below this fraction, as in the alert "Renewals late". */
 export const LATE_RENEWAL_TTL_FRACTION = 0.25
 
 export const CRASHED_RUN_ERROR = 'its process died, or could not record the end'
@@ -26,10 +33,7 @@ export const CRASHED_RUN_ERROR = 'its process died, or could not record the end'
 export const recordIfHeld = (record: LeaseRecord | null | undefined): LeaseRecord | undefined =>
   record?.state === 'held' && record.looksAbandoned !== true ? record : undefined
 
-/**
- * Whether a record holds the state of a task, and is no lock. An application can use the same key for a lock, so the
- * content decides.
- */
+/** An application can use a key such as `job#last` for an ordinary lock, so the record's content decides. */
 export function isTaskRegister(key: string, record: LeaseRecord | null | undefined): boolean {
   if (isTombstone(record)) return /#(last|ctrl|terms|plan)$/.test(key)
   if (key.endsWith(PROGRESS_SUFFIX)) return readTaskStateNumber(record, 'last') !== undefined
@@ -41,17 +45,19 @@ export function isTaskRegister(key: string, record: LeaseRecord | null | undefin
 }
 
 /** The name of the task that a key belongs to, such as `orders` for `orders#3`. Any other key is its own name. */
-export function resolveTaskName(key: string, records: RecordLookup): string {
-  const at = key.lastIndexOf('#')
-  if (at < 1) return key
-  const [name, suffix] = [key.slice(0, at), key.slice(at + 1)]
-  if (isTaskRegister(key, records(key))) return name
-  const count = partitionCount(name, records)
+export function resolveTaskName(key: string, getRecord: RecordLookup): string {
+  const hashIndex = key.lastIndexOf('#')
+  if (hashIndex < 1) return key
+  const [name, suffix] = [key.slice(0, hashIndex), key.slice(hashIndex + 1)]
+  if (isTaskRegister(key, getRecord(key))) return name
+
+  const count = partitionCount(name, getRecord)
   return (suffix === 'members' && count > 0) || (/^(0|[1-9]\d*)$/.test(suffix) && Number(suffix) < count) ? name : key
 }
 
-export function partitionCount(name: string, records: RecordLookup): number {
-  const count = readTaskStateNumber(recordIfHeld(records(`${name}#plan`)), 'count') ?? 0
+/** Returns 0 unless `name` is a group of partitions. */
+export function partitionCount(name: string, getRecord: RecordLookup): number {
+  const count = readTaskStateNumber(recordIfHeld(getRecord(`${name}#plan`)), 'count') ?? 0
   return Number.isInteger(count) ? Math.min(count, PARTITIONS_MAX) : 0
 }
 
@@ -61,65 +67,72 @@ export function partitionCount(name: string, records: RecordLookup): number {
  */
 export function buildTaskStatus(
   name: string,
-  records: RecordLookup,
+  getRecord: RecordLookup,
   nowMs: number,
   partitions?: readonly number[],
 ): TaskStatus | undefined {
-  if (partitionCount(name, records) > 0) return partitionFactsOf(name, records, nowMs, partitions)
-  const lease = recordIfHeld(records(name))
+  if (partitionCount(name, getRecord) > 0) return buildPartitionGroupStatus(name, getRecord, nowMs, partitions)
+
+  const lease = recordIfHeld(getRecord(name))
   const isLeader = lease !== undefined && isLeaderClaim(lease.claim)
-  const schedule = !isLeader && recordIfHeld(records(name + PROGRESS_SUFFIX)) && buildScheduleStatus(name, records)
+  const schedule = !isLeader && recordIfHeld(getRecord(name + PROGRESS_SUFFIX)) && buildScheduleStatus(name, getRecord)
   if (schedule) return schedule
-  const register = recordIfHeld(records(name + TERMS_SUFFIX))
-  if (!isLeader && parseTermsRecord(register?.meta ?? null) === undefined) return undefined
-  return { ...buildElectionStatus(name, lease, register), late: lateOf(lease) }
+
+  const termsRegister = recordIfHeld(getRecord(name + TERMS_SUFFIX))
+  if (!isLeader && parseTermsRecord(termsRegister?.meta ?? null) === undefined) return undefined
+  return { ...buildElectionStatus(name, lease, termsRegister), late: detectLateRenewal(lease) }
 }
 
-/** A run without a recorded end is going if it still holds the lease. If not, its process has died. */
-export function buildScheduleStatus(name: string, records: RecordLookup): ScheduleStatus | undefined {
-  const record = records(name + PROGRESS_SUFFIX)
+/** Returns undefined unless `name` is a schedule. */
+export function buildScheduleStatus(name: string, getRecord: RecordLookup): ScheduleStatus | undefined {
+  const record = getRecord(name + PROGRESS_SUFFIX)
   const progress = isTaskRegister(name + PROGRESS_SUFFIX, record) ? parseProgress(record?.meta ?? null) : undefined
   if (progress === undefined) return undefined
-  const lease = recordIfHeld(records(name))
-  const isOpen = progress.run !== undefined && progress.run.outcome === undefined
-  const isRunning = isOpen && lease?.token === progress.run?.token
-  const hasCrashed = isOpen && !isRunning && (recordIfHeld(record)?.heldMs ?? JUST_WRITTEN_MS) >= JUST_WRITTEN_MS
+
+  // A run without a recorded end is in progress if it still holds the lease. Otherwise its process has died, unless the
+  // record is so new that the run may have started after the lease was read.
+  const lease = recordIfHeld(getRecord(name))
+  const hasNoRecordedEnd = progress.run !== undefined && progress.run.outcome === undefined
+  const isRunning = hasNoRecordedEnd && lease?.token === progress.run?.token
+  const hasCrashed =
+    hasNoRecordedEnd && !isRunning && (recordIfHeld(record)?.heldMs ?? JUST_WRITTEN_MS) >= JUST_WRITTEN_MS
   const run = progress.run && {
     ...progress.run,
     ...(hasCrashed && { outcome: 'interrupted' as const, error: CRASHED_RUN_ERROR }),
   }
+
   const { runs, okAt, failures, shutdowns = 0 } = historyWithLatestRun({ ...progress, ...(run && { run }) })
-  const runFacts = (run ? [run, ...runs.slice(1)] : runs).slice(0, HISTORY_ENTRIES_MAX).map(toRunStatus)
-  const control = parseControl(recordIfHeld(records(name + CONTROL_SUFFIX))?.meta ?? null)
+  const runStatuses = (run ? [run, ...runs.slice(1)] : runs).slice(0, HISTORY_ENTRIES_MAX).map(toRunStatus)
+  const control = parseControl(recordIfHeld(getRecord(name + CONTROL_SUFFIX))?.meta ?? null)
   return {
     kind: 'schedule',
     key: name,
     pattern: progress.pattern,
     timezone: progress.timezone,
     nextMs: timestampOrUndefined(progress.next),
-    runs: runFacts,
+    runs: runStatuses,
     lastSuccessMs: timestampOrUndefined(okAt),
     failuresInARow: failures,
     shutdowns,
     pausedMs: control.pausedAt,
     resumedMs: control.resumedAt,
-    ...buildManualRunStatus(control, runFacts),
+    ...buildManualRunStatus(control, runStatuses),
     nextAttemptMs: timestampOrUndefined(progress.run?.nextAttemptAt),
     willRestart: !isRunning && progress.unfinished !== undefined && progress.unfinished.time === run?.time,
-    mayWaitForPermit: !isRunning && possiblePermitKeys(name).some((key) => arePermitsInUse(records(key))),
+    mayWaitForPermit: !isRunning && possiblePermitKeys(name).some((key) => arePermitsInUse(getRecord(key))),
     isRemoved: control.askedAt !== undefined,
-    late: isRunning ? lateOf(lease) : undefined,
+    late: isRunning ? detectLateRenewal(lease) : undefined,
   }
 }
 
 /** Returns undefined unless `name` is a set of schedules whose list has a problem. */
-export function buildScheduleSetStatus(name: string, records: RecordLookup): ScheduleSetStatus | undefined {
+export function buildScheduleSetStatus(name: string, getRecord: RecordLookup): ScheduleSetStatus | undefined {
   const key = name + HEALTH_SUFFIX
-  const problem = parseListProblem(key, recordIfHeld(records(key)))
+  const problem = parseListProblem(key, recordIfHeld(getRecord(key)))
   return problem === undefined ? undefined : { kind: 'set', key: name, problem }
 }
 
-/** The names of the sets that can have `name` as an entry. An id can contain colons too. */
+/** A set's schedules are named `<set>:<id>`. An id can contain colons too, so `a:b:c` gives `a` and `a:b`. */
 export const possibleSetNames = (name: string): string[] =>
   Array.from(name.matchAll(/(?<=.):/gs), ({ index }) => name.slice(0, index))
 
@@ -128,40 +141,43 @@ export const possiblePermitKeys = (name: string): string[] => possibleSetNames(n
 export const isPermitsRecord = (record: LeaseRecord): boolean =>
   record.key.endsWith(PERMITS_SUFFIX) && isPermitClaim(record.claim)
 
-/** Between two runs, a free permit is reserved for the next waiting process. */
+/** Waiters count too, because between two runs, a free permit is reserved for the next waiting process. */
 const arePermitsInUse = (record: LeaseRecord | null | undefined): boolean =>
   recordIfHeld(record) !== undefined || Boolean(record?.waiters.length)
 
-function partitionFactsOf(
+function buildPartitionGroupStatus(
   name: string,
-  records: RecordLookup,
+  getRecord: RecordLookup,
   nowMs: number,
-  read?: readonly number[],
+  loadedPartitions?: readonly number[],
 ): PartitionGroupStatus {
-  const count = partitionCount(name, records)
-  const partitions = read?.filter((number) => number < count) ?? Array.from({ length: count }, (_, number) => number)
-  const leases = partitions.map((partition) => recordIfHeld(records(`${name}#${partition}`)))
-  const failures = parseFailuresRecord(recordIfHeld(records(name + TERMS_SUFFIX))?.meta ?? null)
-  const members = recordIfHeld(records(`${name}#members`))
+  const count = partitionCount(name, getRecord)
+  const partitions =
+    loadedPartitions?.filter((number) => number < count) ?? Array.from({ length: count }, (_, number) => number)
+  const leases = partitions.map((partition) => recordIfHeld(getRecord(`${name}#${partition}`)))
+  const failures = parseFailuresRecord(recordIfHeld(getRecord(name + TERMS_SUFFIX))?.meta ?? null)
+  const members = recordIfHeld(getRecord(`${name}#members`))
+
   return {
     kind: 'partition',
     key: name,
     count,
     members: members === undefined ? 0 : (members.holders?.length ?? 1),
-    changedMs: Math.max(nowMs - (records(`${name}#plan`)?.heldMs ?? 0), failures?.servedUntil ?? 0),
+    changedMs: Math.max(nowMs - (getRecord(`${name}#plan`)?.heldMs ?? 0), failures?.servedUntil ?? 0),
     unowned: partitions.flatMap(
       (partition, index) => detectUnownedPartition(partition, leases[index], failures, nowMs) ?? [],
     ),
-    late: leases.map(lateOf).find(Boolean),
+    late: leases.map(detectLateRenewal).find(Boolean),
   }
 }
 
 /** A lease that was never renewed may be meant to expire, so only a holder that has renewed before can be late. */
-function lateOf(lease: LeaseRecord | undefined): LateRenewal | undefined {
+function detectLateRenewal(lease: LeaseRecord | undefined): LateRenewal | undefined {
   if (lease === undefined || lease.revoked) return undefined
   const { holder, heldMs, remainingMs, ttlMs } = lease
-  const isRenewed = heldMs + remainingMs - ttlMs > ttlMs / 4
-  return isRenewed && remainingMs < ttlMs * LATE_RENEWAL_TTL_FRACTION
+  // The left side is how far renewals have pushed back the original expiry.
+  const wasRenewed = heldMs + remainingMs - ttlMs > ttlMs / 4
+  return wasRenewed && remainingMs < ttlMs * LATE_RENEWAL_TTL_FRACTION
     ? { holder, unrenewedMs: ttlMs - remainingMs, ttlMs }
     : undefined
 }

@@ -1,5 +1,5 @@
-// The record `<name>#health`, in which a set of schedules stores the problem of its list. It is a lease that expires, so
-// a healthy or retired set has none.
+// A schedule set creates schedules from a list that the application supplies. If that list has a problem, the set
+// stores it under `<name>#health` for monitoring. The record expires, so a healthy or retired set has none.
 import type { Json, LeaseRecord } from '../../protocol/contract.js'
 import { stringOrUndefined, truncateForStorage } from './stored-text.js'
 

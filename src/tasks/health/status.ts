@@ -1,16 +1,18 @@
-// What the store knows about tasks and locks, as plain data. Times are milliseconds since 1970.
-// The page's browser code uses these types too, so this file imports nothing.
+// The state of tasks (schedules, elections and partitions) and locks, as plain data for monitoring. The web UI's
+// browser code uses these types too, so this file imports nothing.
+//
+// `heldMs`, `durationMs`, `unrenewedMs` and `ttlMs` are durations. Every other `…Ms` field is in ms since 1970.
 
-/** The input of `problemsOf`. */
+/** The input of `detectProblems`. */
 export interface HealthSnapshot {
-  /** When the facts were read, by the clock that schedules use. */
+  /** When the store was read, by the skew-corrected clock that schedules use. */
   readonly nowMs: number
   /** Why the store could not be read. `tasks` and `locks` are then empty. */
   readonly storeError?: string | undefined
   readonly tasks: readonly TaskStatus[]
   /** The locks for which a caller was seen waiting. */
   readonly locks: readonly LockStatus[]
-  /** The sets of schedules whose list has a problem. They are kept apart, because a task can have the name of a set. */
+  /** Only the sets whose list has a problem. They are not in `tasks`, because a task can have the name of a set. */
   readonly sets?: readonly ScheduleSetStatus[]
 }
 
@@ -23,13 +25,13 @@ export interface LateRenewal {
   readonly ttlMs: number
 }
 
-interface KeyFacts {
+interface BaseStatus {
   /** The key or the task's name, without the client's prefix. */
   readonly key: string
   readonly late?: LateRenewal | undefined
 }
 
-export interface LockStatus extends KeyFacts {
+export interface LockStatus extends BaseStatus {
   readonly kind: 'lease'
   /** The newest holder, and how long it has held the key. */
   readonly holder: string
@@ -38,7 +40,8 @@ export interface LockStatus extends KeyFacts {
   readonly waiters: number
 }
 
-export interface ScheduleSetStatus extends KeyFacts {
+/** A schedule set creates schedules from a list, such as one for each tenant. */
+export interface ScheduleSetStatus extends BaseStatus {
   readonly kind: 'set'
   /** What a process has found wrong with the list. */
   readonly problem: string
@@ -47,51 +50,55 @@ export interface ScheduleSetStatus extends KeyFacts {
 export interface RunStatus {
   readonly scheduledMs: number
   readonly startMs: number
-  /** Undefined while the run is going, and if its process died. */
+  /** Undefined while the run is in progress, and if its process died. */
   readonly durationMs: number | undefined
   readonly holder: string
   readonly outcome: 'running' | 'ok' | 'failed' | 'interrupted' | 'given-up'
   /** The class and the first line of the error, or why the run was interrupted. */
   readonly error: string | undefined
-  /** An operator asked for this run. */
+  /** This is a manual run, which an operator requested. */
   readonly isRequested: boolean
-  /** The run repeats the time of a run that did not succeed. Such a run is also requested. */
+  /** This is a manual run that repeats an unsuccessful one. */
   readonly isRetry: boolean
   /** A shutdown interrupted this run. Such a run does not count as a failure. */
   readonly isShutdown: boolean
-  /** With `retryFailed`, the number of the attempt, if an earlier start of the same series has failed. */
+  /** The number of the attempt, if this is an automatic retry (the `retryFailed` option). */
   readonly attempt?: number | undefined
 }
 
-export interface ScheduleStatus extends KeyFacts {
+export interface ScheduleStatus extends BaseStatus {
   readonly kind: 'schedule'
   /** A cron pattern, or an interval such as `every 5 min`. Undefined for a custom timetable. */
   readonly pattern: string | undefined
   readonly timezone: string | undefined
   /** The first scheduled time that was neither started nor skipped. */
   readonly nextMs: number | undefined
+
   /** At most ten, newest first. */
   readonly runs: readonly RunStatus[]
   /** When the last successful run ended. */
   readonly lastSuccessMs: number | undefined
   readonly failuresInARow: number
-  /** The starts since the last success that a shutdown interrupted. */
+  /** How many starts a shutdown has interrupted since the last success. */
   readonly shutdowns: number
+  /** Set only while the schedule is paused. */
   readonly pausedMs: number | undefined
   readonly resumedMs: number | undefined
-  /** When a run was requested, if that run has not started yet. */
+
+  /** When a manual run was requested, if it has not started yet. */
   readonly requestedMs: number | undefined
-  /** The scheduled time that the waiting request repeats, if it is a retry. */
+  /** The scheduled time that this pending manual run repeats, if it is a retry. */
   readonly retryMs: number | undefined
-  /** The scheduled time that a retry would repeat. Undefined if there is nothing to retry. */
+  /** The scheduled time that a new manual retry would repeat. Undefined if there is nothing to retry. */
   readonly retryableMs: number | undefined
-  /** When the next attempt of `retryFailed` is to start. */
+
+  /** When the next automatic retry is due. */
   readonly nextAttemptMs?: number | undefined
   /** The latest run was interrupted, and is to be restarted. */
   readonly willRestart?: boolean
-  /** The schedule is an entry of a set whose permits are in use, so a due run may be waiting for one. */
+  /** The schedule's set has permits (concurrency slots) in use, so a due run may be waiting for one. */
   readonly mayWaitForPermit?: boolean
-  /** The schedule is marked for deletion, and no process has objected. */
+  /** The schedule is marked for deletion, and no process has reported that it still uses it. */
   readonly isRemoved?: boolean
 }
 
@@ -101,6 +108,7 @@ export interface ScheduleStatus extends KeyFacts {
  */
 export type TermEnding = 'stopped' | 'returned' | 'failed' | 'revoked' | 'lost' | 'died'
 
+/** A term is one uninterrupted period as leader. */
 export interface TermStatus {
   readonly holder: string
   readonly token: number
@@ -112,7 +120,7 @@ export interface TermStatus {
   readonly error: string | undefined
 }
 
-export interface ElectionStatus extends KeyFacts {
+export interface ElectionStatus extends BaseStatus {
   readonly kind: 'leader'
   readonly leader: { readonly holder: string; readonly heldMs: number } | undefined
   /** At most ten, newest first. */
@@ -134,12 +142,12 @@ export interface UnownedPartition {
   readonly error: string | undefined
 }
 
-export interface PartitionGroupStatus extends KeyFacts {
+export interface PartitionGroupStatus extends BaseStatus {
   readonly kind: 'partition'
   readonly count: number
   /** The number of live processes. */
   readonly members: number
-  /** When the plan last changed, or an owner last gave up a partition in an orderly way. */
+  /** When partitions were last reassigned, or an owner last gave one up in an orderly way. */
   readonly changedMs: number
   readonly unowned: readonly UnownedPartition[]
 }

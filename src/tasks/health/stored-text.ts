@@ -1,4 +1,6 @@
-// Makes text and lists small and plain enough for the `meta` of a record in every store.
+// Tasks store their history, including the application's errors, in the `meta` field of a lease record. That field
+// holds only 4 KiB of JSON, and some stores reject certain characters. These helpers truncate and sanitize what is
+// written there, and validate what is read back.
 import { describeCauses, messageOf, NO_MESSAGE } from '../../core/causes.js'
 import { utf8ByteLength } from '../../core/keys.js'
 import { formatRedactedMeta, hideSecrets } from '../../core/secrets.js'
@@ -6,33 +8,35 @@ import type { Json } from '../../protocol/contract.js'
 
 /** How many runs, terms or failing partitions a record keeps. */
 export const HISTORY_ENTRIES_MAX = 10
-/** With these limits, `ENTRIES_MAX` entries fit in the 4 KiB of a `meta`. */
+/** With these limits, `HISTORY_ENTRIES_MAX` entries fit in a `meta`. */
 const ERROR_BYTES_MAX = 160
 export const HOLDER_BYTES_MAX = 80
 const META_BYTES_MAX = 4_000
-/** A long error is cut in the middle, because the reason follows the query or the outer error. */
+/** A long error keeps this much of its end, because the root cause comes after the query or the outer error. */
 const ERROR_END_BYTES = 100
 /** The `code` of an error from Postgres, Prisma, MySQL or SQLite. */
-const DATABASE_CODE = /^([\dA-Z]{5}$|ER_|SQLITE_)/
+const DATABASE_ERROR_CODE = /^([\dA-Z]{5}$|ER_|SQLITE_)/
 // biome-ignore lint/suspicious/noControlCharactersInRegex: a terminal's colour codes start with ESC
-const COLOUR = /\x1b\[[\d;]*m/g
+const ANSI_COLOUR = /\x1b\[[\d;]*m/g
 
+/** For a string, this includes its two quotes. */
 const jsonBytes = (value: unknown): number => utf8ByteLength(JSON.stringify(value))
 
 /**
- * Cuts `text` to `bytesMax` as JSON, of which up to `endBytes` come from its end. Replaces control characters and lone
- * surrogates, which some stores reject.
+ * Shortens `text` to "start...end", so that it takes at most `bytesMax` in JSON, of which up to `endBytes` come from
+ * its end. Replaces control characters and lone surrogates, which some stores reject.
  */
 export function truncateForStorage(text: string, bytesMax: number, endBytes = 0): string {
-  const start = plain(text.slice(0, bytesMax + 1))
+  const start = sanitize(text.slice(0, bytesMax + 1))
   if (jsonBytes(start) - 2 <= bytesMax) return start
-  const end = fitting([...plain(text.slice(-bytesMax))].reverse(), endBytes).reverse()
-  return [...fitting([...start], bytesMax - endBytes - '...'.length), '...', ...end].join('')
+
+  const end = takeWhileFits([...sanitize(text.slice(-bytesMax))].reverse(), endBytes).reverse()
+  return [...takeWhileFits([...start], bytesMax - endBytes - '...'.length), '...', ...end].join('')
 }
 
-const plain = (text: string): string => text.replace(/[\p{Cc}\p{Cs}]/gu, ' ')
+const sanitize = (text: string): string => text.replace(/[\p{Cc}\p{Cs}]/gu, ' ')
 
-function fitting(characters: readonly string[], bytesMax: number): string[] {
+function takeWhileFits(characters: readonly string[], bytesMax: number): string[] {
   let bytes = 0
   return characters.filter((character) => {
     bytes += jsonBytes(character) - 2
@@ -43,28 +47,29 @@ function fitting(characters: readonly string[], bytesMax: number): string[] {
 /** The class of anything thrown, and the first line of it and of each cause, without secrets. Never throws. */
 export function summarizeError(thrown: unknown): string {
   try {
-    const { name, constructor: type } = Object(thrown) as Partial<Error>
-    const kind = typeof name === 'string' && (name === 'Error' ? type?.name || name : name)
-    const text = describeCauses(thrown, lineOf) || String(thrown)
-    return truncateForStorage(kind ? `${kind}: ${text}` : text, ERROR_BYTES_MAX, ERROR_END_BYTES)
+    const { name, constructor: errorClass } = Object(thrown) as Partial<Error>
+    const className = typeof name === 'string' && (name === 'Error' ? errorClass?.name || name : name)
+    const text = describeCauses(thrown, summarizeInOneLine) || String(thrown)
+    return truncateForStorage(className ? `${className}: ${text}` : text, ERROR_BYTES_MAX, ERROR_END_BYTES)
   } catch {
     return 'an error that cannot be read'
   }
 }
 
-function lineOf(thrown: unknown): string {
+function summarizeInOneLine(thrown: unknown): string {
   const message = messageOf(thrown)
   // Secrets are hidden before any cut, which could remove the `@` that marks a password.
-  const text = message === NO_MESSAGE ? fieldsOf(thrown) : hideSecrets(message.replace(COLOUR, '')).trim()
+  const text = message === NO_MESSAGE ? describeFields(thrown) : hideSecrets(message.replace(ANSI_COLOUR, '')).trim()
   // The first line of indented JSON is only a bracket.
   if (/^[[{][\r\n]/.test(text)) return text.replace(/\s+/g, ' ')
-  const [first = '', ...rest] = text.split(/[\r\n]/)
+
+  const [firstLine = '', ...otherLines] = text.split(/[\r\n]/)
   // Knex and Prisma put the database's reason after the query, which can have several lines.
-  const hasReasonLast = first.endsWith(':') || DATABASE_CODE.test(Object(thrown).code)
-  return rest.length > 0 && hasReasonLast ? `${first} ... ${rest.at(-1)?.trim()}` : first
+  const hasReasonLast = firstLine.endsWith(':') || DATABASE_ERROR_CODE.test(Object(thrown).code)
+  return otherLines.length > 0 && hasReasonLast ? `${firstLine} ... ${otherLines.at(-1)?.trim()}` : firstLine
 }
 
-function fieldsOf(thrown: unknown): string {
+function describeFields(thrown: unknown): string {
   try {
     return formatRedactedMeta(thrown).replace(/^\{\}$/, NO_MESSAGE)
   } catch {
@@ -75,8 +80,8 @@ function fieldsOf(thrown: unknown): string {
 /**
  * Replaces the characters outside ASCII in the errors that a record quotes. Returns undefined if there are none.
  *
- * An escape of JSON would keep the text. But earlier versions would read it as the character, and could then never write
- * the record again.
+ * A `\u` escape would preserve the text. But earlier releases would decode it, and could then never write the record
+ * back to a database whose encoding is missing that character.
  */
 export function withAsciiErrors(record: Json): Json | undefined {
   const text = JSON.stringify(record, (name, value: unknown) =>
@@ -87,7 +92,7 @@ export function withAsciiErrors(record: Json): Json | undefined {
   return text === JSON.stringify(record) ? undefined : JSON.parse(text)
 }
 
-/** Builds a record from the first `ENTRIES_MAX` entries, or from fewer if it would not fit in a `meta`. */
+/** Builds a record from the first `HISTORY_ENTRIES_MAX` entries, or from fewer if it would not fit in a `meta`. */
 export function buildRecordThatFits<Entry, Value>(
   entries: readonly Entry[],
   build: (kept: readonly Entry[]) => Value,
@@ -98,11 +103,11 @@ export function buildRecordThatFits<Entry, Value>(
   }
 }
 
-// Any writer of the store can have produced a record, so readers check each field.
+// Any client of the store can have written a record, so readers check each field. 8.64e15 is the limit of a Date.
 export const timestampOrUndefined = (value: unknown): number | undefined =>
   typeof value === 'number' && Math.abs(value) <= 8.64e15 ? value : undefined
 export const stringOrUndefined = (value: unknown): string | undefined => (typeof value === 'string' ? value : undefined)
 
-/** The elements of `list` in which `field` is a number. */
+/** The elements of `list` in which `field` is a valid timestamp. */
 export const entriesWithTimestamp = <Entry>(list: unknown, field: keyof Entry): Entry[] =>
   Array.isArray(list) ? list.filter((entry) => timestampOrUndefined(Object(entry)[field]) !== undefined) : []
