@@ -1,5 +1,6 @@
-// The record of the partitions that fail, kept under the key `<name>#terms`, and the pure functions that change and read
-// it. A store does not say since when a key is free, so a reader could not tell a failure from a move without it.
+// A partition without an owner may just be moving to another process, or its owners may keep failing. The store does
+// not say how long a key has been free, so monitoring could not tell the two apart. Each owner therefore records how
+// its term (its period of ownership) ended, under the key `<name>#terms`. These pure functions update and read that.
 import type { Json, LeaseRecord } from '../../protocol/contract.js'
 import { BACKOFF_MS_MAX } from '../backoff.js'
 import { STABLE_TERM_MS, type StoredTerm } from '../election/terms-record.js'
@@ -11,11 +12,12 @@ import {
   timestampOrUndefined,
 } from '../health/stored-text.js'
 
-/** A failing partition is tried again within two minutes. A failure after a longer time than this is a new one. */
-const SAME_FAILURE_MS = 180_000
+/** A failing partition is retried within two minutes, so a failure after a longer gap than this starts a new streak. */
+const STREAK_GAP_MS_MAX = 180_000
 
-type Failing = {
+type FailureStreak = {
   readonly partition: number
+  /** The times of the streak's first and latest failures. */
   readonly sinceAt: number
   readonly lastAt: number
   /** How long the last owner worked before it failed. */
@@ -28,52 +30,55 @@ type Failing = {
 export type FailuresRecord = {
   readonly of: 'partitions'
   /** Oldest first. */
-  readonly failing: readonly Failing[]
+  readonly failing: readonly FailureStreak[]
   /** The end of the last term that did not fail within its first minute. */
   readonly servedUntil: number
 }
 
-export function parseFailuresRecord(value: Json): FailuresRecord | undefined {
-  const { of, failing, servedUntil } = Object(value) as FailuresRecord
+export function parseFailuresRecord(storedValue: Json): FailuresRecord | undefined {
+  const { of, failing, servedUntil } = Object(storedValue) as FailuresRecord
   if (of !== 'partitions') return undefined
   return {
     of,
-    failing: entriesWithTimestamp<Failing>(failing, 'sinceAt'),
+    failing: entriesWithTimestamp<FailureStreak>(failing, 'sinceAt'),
     servedUntil: timestampOrUndefined(servedUntil) ?? 0,
   }
 }
 
-/** Adds the end of an owner's term. */
-export function withEndedTerm(value: Json, partition: number, term: StoredTerm): FailuresRecord {
-  const record = parseFailuresRecord(value) ?? { of: 'partitions', failing: [], servedUntil: 0 }
+/** A term that failed within its first minute starts or extends the partition's streak. Any other term clears it. */
+export function withEndedTerm(storedValue: Json, partition: number, term: StoredTerm): FailuresRecord {
+  const record = parseFailuresRecord(storedValue) ?? { of: 'partitions', failing: [], servedUntil: 0 }
   const { holder, error, startedAt, endedAt = startedAt } = term
-  const recent = record.failing.filter(({ lastAt }) => endedAt - lastAt < SAME_FAILURE_MS)
-  const others = recent.filter((entry) => entry.partition !== partition)
+  const activeStreaks = record.failing.filter(({ lastAt }) => endedAt - lastAt < STREAK_GAP_MS_MAX)
+  const otherStreaks = activeStreaks.filter((streak) => streak.partition !== partition)
+
   const termMs = endedAt - startedAt
   if (term.ending !== 'failed' || termMs >= BACKOFF_MS_MAX)
-    return { ...record, failing: others, servedUntil: Math.max(record.servedUntil, endedAt) }
-  const sinceAt = recent.find((entry) => entry.partition === partition)?.sinceAt ?? endedAt
-  const entry = { partition, sinceAt, lastAt: endedAt, termMs, holder, ...(error !== undefined && { error }) }
-  const failing = [...others, entry]
+    return { ...record, failing: otherStreaks, servedUntil: Math.max(record.servedUntil, endedAt) }
+
+  const sinceAt = activeStreaks.find((streak) => streak.partition === partition)?.sinceAt ?? endedAt
+  const streak = { partition, sinceAt, lastAt: endedAt, termMs, holder, ...(error !== undefined && { error }) }
+  const failing = [...otherStreaks, streak]
   failing.sort((a, b) => a.sinceAt - b.sinceAt || a.partition - b.partition)
   return buildRecordThatFits(failing, (kept) => ({ ...record, failing: kept }))
 }
 
-/** Returns undefined if the partition is served. `lease` is the record of its key, if that key is held. */
+/** Returns undefined if the partition has a working owner. `lease` is the record of its key, if that key is held. */
 export function detectUnownedPartition(
   partition: number,
   lease: LeaseRecord | undefined,
   record: FailuresRecord | undefined,
   nowMs: number,
 ): UnownedPartition | undefined {
-  const entry = record?.failing.find((each) => each.partition === partition && nowMs - each.lastAt < SAME_FAILURE_MS)
+  const streak = record?.failing.find((each) => each.partition === partition && nowMs - each.lastAt < STREAK_GAP_MS_MAX)
   // After repeated failures, a new owner counts only when it has lasted clearly longer than the previous one.
-  const provenMs = entry === undefined || entry.lastAt === entry.sinceAt ? 0 : entry.termMs + STABLE_TERM_MS
-  if (lease !== undefined && lease.heldMs >= provenMs) return undefined
+  const requiredHeldMs = streak === undefined || streak.lastAt === streak.sinceAt ? 0 : streak.termMs + STABLE_TERM_MS
+  if (lease !== undefined && lease.heldMs >= requiredHeldMs) return undefined
+
   return {
     partition,
-    sinceMs: entry?.sinceAt,
-    holder: stringOrUndefined(entry?.holder),
-    error: stringOrUndefined(entry?.error),
+    sinceMs: streak?.sinceAt,
+    holder: stringOrUndefined(streak?.holder),
+    error: stringOrUndefined(streak?.error),
   }
 }

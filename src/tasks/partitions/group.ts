@@ -1,4 +1,6 @@
-// The checked settings of one `leases.partition` call, which the other files of this folder share.
+// `leases.partition` divides work into `count` partitions, each of which one process owns at a time. This file
+// validates the options of one such call, and builds the `PartitionGroup`: the context that this folder's classes
+// share. `PartitionOptions` documents the fields that come from the options.
 
 import { type LeaseOptions, TASK_OPTION_NAMES } from '../../client/options.js'
 import { checkBoolean, checkDuration, checkFunction, checkInteger, checkWorkIsLast } from '../../core/checks.js'
@@ -11,7 +13,7 @@ import type { TaskHost } from '../task.js'
 import { PARTITIONS_MAX } from './plan.js'
 import type { PartitionLease, PartitionOptions } from './types.js'
 
-const POLL_MS = 2_000
+const POLL_INTERVAL_MS_MAX = 2_000
 
 export interface PartitionGroup {
   readonly host: TaskHost
@@ -22,11 +24,11 @@ export interface PartitionGroup {
   readonly ttlMs: number
   /** How often a process reads the plan (the assignment of partitions to processes) and the list of live processes. */
   readonly pollIntervalMs: number
-  /**
-   * Every live process holds a shared lease on this key. Reading the key's holders gives the list of live processes.
-   */
+  /** Every live process holds a shared lease on this key, so its holders are the list of live processes. */
   readonly membersKey: string
+  /** Stores the plan. */
   readonly planRegister: CasRegister
+  /** Records the failures of owners, for monitoring. */
   readonly termLog: TermLog
   readonly leaseOptions: LeaseOptions
   readonly prepare: PartitionOptions['prepare']
@@ -43,18 +45,22 @@ export function createPartitionGroup(
   host.checkKey(name)
   const membersKey = `${name}#members`
   host.checkKey(membersKey)
+
   checkWorkIsLast(options, work)
   checkOptions(options, ['count', 'prepare', 'settleMs', 'forceMoves', ...TASK_OPTION_NAMES])
   const { count, prepare, settleMs = 10_000, forceMoves = false, ...leaseOptions } = options
   checkInteger('count', count, { min: 1, max: PARTITIONS_MAX })
   if (prepare !== undefined) checkFunction('prepare', prepare)
   if (work !== undefined) checkFunction('work', work)
+
+  // The shared lease on `membersKey` needs a store that allows several holders per key.
   const { store } = host.context
   if (store.capabilities.limit !== true) {
     const expected =
       'must support limit to distribute partitions: use Postgres, MySQL, MariaDB, MongoDB, Redis, SQLite or memory'
     throw new InvalidArgumentError('store', store.name, expected)
   }
+
   const { ttlMs, callTimeoutMs, lateMs } = host.settings(leaseOptions)
   return {
     host,
@@ -63,7 +69,7 @@ export function createPartitionGroup(
     settleMs: checkDuration('settleMs', settleMs),
     forceMoves: checkBoolean('forceMoves', forceMoves),
     ttlMs,
-    pollIntervalMs: Math.min(POLL_MS, ttlMs / 4),
+    pollIntervalMs: Math.min(POLL_INTERVAL_MS_MAX, ttlMs / 4),
     membersKey,
     planRegister: new CasRegister(host, `${name}#plan`, { callTimeoutMs, lateMs }),
     termLog: new TermLog(host, name, { callTimeoutMs, lateMs }),

@@ -1,23 +1,24 @@
-// Makes calls for the same id run one at a time, in the order of their arrival. A turn is the time in which one call
-// runs.
+// An in-process mutex for each id: calls for the same id run one at a time, in order of arrival. A hung call would
+// block its id unnoticed, so a long wait is reported through `onBlocked`.
 
 import type { Alarm } from '../../core/alarms.js'
 import { Fifo } from '../../core/fifo.js'
 import type { TaskHost } from '../task.js'
 
-/** If a running call blocks the next call for this long, a warning is reported. */
+/** `onBlocked` is called when one running call has kept the next one waiting for this long. */
 export const BLOCKED_WARNING_MS = 60_000
 
-interface Queue {
+interface WaitQueue {
   readonly waiting: Fifo<() => void>
-  /** Set while a call waits for the running one. */
+  /** The timer for `onBlocked`. It is set only while a call is waiting. */
   alarm: Alarm | undefined
 }
 
 export class KeyedMutex {
   readonly #context: TaskHost['context']
   readonly #onBlocked: (id: string) => void
-  readonly #queues = new Map<string, Queue>()
+  /** An id has an entry exactly while it is locked. */
+  readonly #queues = new Map<string, WaitQueue>()
 
   constructor(context: TaskHost['context'], onBlocked: (id: string) => void) {
     this.#context = context
@@ -28,33 +29,33 @@ export class KeyedMutex {
     return this.#queues.has(id)
   }
 
-  /**
-   * Waits until the earlier calls for `id` have ended. Returns a function that ends the turn; extra calls do nothing.
-   */
+  /** Waits for the lock on `id`, and returns an idempotent function that unlocks it. */
   async lock(id: string): Promise<() => void> {
-    const busy = this.#queues.get(id)
-    const queue = busy ?? { waiting: new Fifo<() => void>(), alarm: undefined }
+    const existingQueue = this.#queues.get(id)
+    const queue = existingQueue ?? { waiting: new Fifo<() => void>(), alarm: undefined }
     this.#queues.set(id, queue)
-    if (busy !== undefined) {
-      queue.alarm ??= this.#watch(id)
-      await new Promise<void>((start) => queue.waiting.push(start))
+    if (existingQueue !== undefined) {
+      queue.alarm ??= this.#setBlockedAlarm(id)
+      await new Promise<void>((wakeWaiter) => queue.waiting.push(wakeWaiter))
     }
-    let hasEnded = false
+
+    let isUnlocked = false
     return () => {
-      if (!hasEnded) this.#startNext(id, queue)
-      hasEnded = true
+      if (!isUnlocked) this.#passLockOn(id, queue)
+      isUnlocked = true
     }
   }
 
-  #startNext(id: string, queue: Queue): void {
-    const start = queue.waiting.shift()
+  #passLockOn(id: string, queue: WaitQueue): void {
+    const wakeWaiter = queue.waiting.shift()
     this.#context.alarms.cancel(queue.alarm)
-    queue.alarm = queue.waiting.size > 0 ? this.#watch(id) : undefined
-    if (start === undefined) this.#queues.delete(id)
-    else start()
+    queue.alarm = queue.waiting.size > 0 ? this.#setBlockedAlarm(id) : undefined
+
+    if (wakeWaiter === undefined) this.#queues.delete(id)
+    else wakeWaiter()
   }
 
-  #watch(id: string): Alarm {
+  #setBlockedAlarm(id: string): Alarm {
     const { alarms, timeline } = this.#context
     return alarms.set(timeline.now() + BLOCKED_WARNING_MS, () => this.#onBlocked(id), false)
   }

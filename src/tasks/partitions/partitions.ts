@@ -1,4 +1,6 @@
-// The object that `leases.partition` returns. It maps ids to partitions and runs one call per id at a time.
+// The object that `leases.partition` returns. It serializes the calls for an id across all processes, in two steps: the
+// id hashes to a partition, whose lease only one process holds, and within that process, a mutex for each id queues the
+// calls. `GroupMember` acquires and releases the leases in the background. types.ts documents the methods.
 import { checkFunction } from '../../core/checks.js'
 import { describeDuration } from '../../core/durations.js'
 import { InvalidArgumentError, LeaseLostError, type Outcome } from '../../core/errors.js'
@@ -10,16 +12,16 @@ import { Partition } from './partition.js'
 import { partitionOf } from './plan.js'
 import { NotOwnerError, type PartitionLease, type PartitionsForCache } from './types.js'
 
-type Call<T> = (lease: PartitionLease) => T | PromiseLike<T>
+type PartitionWork<T> = (lease: PartitionLease) => T | PromiseLike<T>
 
 export class LocalPartitions implements PartitionsForCache {
   readonly #partitions: readonly Partition[]
   readonly #task: BackgroundTask
-  readonly #turns: KeyedMutex
+  readonly #idMutex: KeyedMutex
 
   constructor(group: PartitionGroup) {
     this.#partitions = Array.from({ length: group.count }, (_, number) => new Partition(group, number))
-    this.#turns = new KeyedMutex(group.host.context, (id) => reportBlocked(group, this.partitionOf(id), id))
+    this.#idMutex = new KeyedMutex(group.host.context, (id) => reportBlockedCall(group, this.partitionOf(id), id))
     this.#task = new BackgroundTask(group.host, group.name, (task) =>
       new GroupMember(group, this.#partitions, task).run(),
     )
@@ -40,18 +42,22 @@ export class LocalPartitions implements PartitionsForCache {
     return this.#partitions[this.partitionOf(id)]?.lease
   }
 
-  leaseForWrite(id: string, ended: Promise<void>): PartitionLease | undefined {
-    const { lease: accepting, ownership } = this.#partitions[this.partitionOf(id)] as Partition
-    const lease = this.#turns.isLocked(id) ? ownership?.leaseForRunningCalls : accepting
-    if (lease !== undefined) ownership?.trackCall(ended)
+  leaseForWrite(id: string, writeEnded: Promise<void>): PartitionLease | undefined {
+    const { lease: leaseForNewCalls, ownership } = this.#partitions[this.partitionOf(id)] as Partition
+    // A call of `run` that is in progress for this id may still write while the partition is being drained for a move.
+    const lease = this.#idMutex.isLocked(id) ? ownership?.leaseForRunningCalls : leaseForNewCalls
+    if (lease !== undefined) ownership?.trackCall(writeEnded)
     return lease
   }
 
-  async run<T>(id: string | number, work: Call<T>): Promise<T> {
+  async run<T>(id: string | number, work: PartitionWork<T>): Promise<T> {
     const partition = this.#partitions[this.partitionOf(id)] as Partition
     checkFunction('work', work)
-    const isServed = partition.lease ?? partition.termChange
-    const outcome = isServed && (await callAsOwner(partition, work, await this.#turns.lock(String(id))))
+
+    // During a `termChange`, this process is reacquiring the lease, so the call waits instead of being rejected.
+    const leaseOrTermChange = partition.lease ?? partition.termChange
+    const outcome = leaseOrTermChange && (await callAsOwner(partition, work, await this.#idMutex.lock(String(id))))
+
     if (outcome === undefined)
       throw new NotOwnerError(this.#task.key, partition.number, await partition.lookUpOtherOwner())
     if (outcome.is === 'threw') throw outcome.error
@@ -70,27 +76,29 @@ export class LocalPartitions implements PartitionsForCache {
 /** Returns undefined if the partition moved to another process while the call was queued. */
 async function callAsOwner(
   partition: Partition,
-  work: Call<unknown>,
-  endTurn: () => void,
+  work: PartitionWork<unknown>,
+  unlock: () => void,
 ): Promise<Outcome | undefined> {
   if (partition.termChange !== undefined) await partition.termChange
+
   const { lease, ownership } = partition
-  const call = lease && outcomeUnder(lease, work)
-  if (call !== undefined) ownership?.trackCall(call, endTurn)
+  const call = lease && runAndVerifyLease(lease, work)
+  // The partition waits for tracked calls before it moves, and can use `unlock` to abandon one that hangs.
+  if (call !== undefined) ownership?.trackCall(call, unlock)
   const outcome = await call
-  endTurn()
+  unlock()
   return outcome
 }
 
-function reportBlocked({ host, partitionKey: keyOf }: PartitionGroup, partition: number, id: string): void {
-  const key = keyOf(partition)
-  const call = `a call of run for ${JSON.stringify(id)} in the partition ${JSON.stringify(key)}`
+function reportBlockedCall({ host, partitionKey }: PartitionGroup, partition: number, id: string): void {
+  const key = partitionKey(partition)
+  const callDescription = `a call of run for ${JSON.stringify(id)} in the partition ${JSON.stringify(key)}`
   host.context.events.report(
     { type: 'call-blocked', key, id, blockedMs: BLOCKED_WARNING_MS },
     {
       code: 'HOLDFAST_CALL_BLOCKED',
       key,
-      summary: `${call} has kept the next call for that id waiting for ${describeDuration(BLOCKED_WARNING_MS)}`,
+      summary: `${callDescription} has kept the next call for that id waiting for ${describeDuration(BLOCKED_WARNING_MS)}`,
       nextStep: 'Give the call a timeout, and never nest calls of run for one id',
     },
   )
@@ -101,19 +109,20 @@ function reportBlocked({ host, partitionKey: keyOf }: PartitionGroup, partition:
  * The reason is that the next owner may already have changed the data, so a value that `work` read from memory may be
  * stale.
  */
-async function outcomeUnder(lease: PartitionLease, work: Call<unknown>): Promise<Outcome> {
+async function runAndVerifyLease(lease: PartitionLease, work: PartitionWork<unknown>): Promise<Outcome> {
   let outcome: Outcome
   try {
     outcome = { is: 'returned', value: await work(lease) }
   } catch (error) {
     outcome = { is: 'threw', error }
   }
+
   try {
     lease.assertHeld()
     return outcome
-  } catch (lost) {
+  } catch (sharedError) {
     // All calls in the partition share the lease and its error. Create a separate error to carry this call's outcome.
-    const error = new LeaseLostError(lease.key, lease.token, (lost as LeaseLostError).reason)
+    const error = new LeaseLostError(lease.key, lease.token, (sharedError as LeaseLostError).reason)
     error.outcome = outcome
     return { is: 'threw', error }
   }

@@ -28,18 +28,22 @@ export function computeNextPlan(
   rebalance: boolean,
 ): PartitionPlan {
   const shares = members.slice(0, OWNERS_MAX).map((member) => ({ member, partitions: [] as number[] }))
-  const partitionsOf = new Map<number | undefined, number[]>(shares.map((share) => [share.member, share.partitions]))
+  const partitionsByMember = new Map<number | undefined, number[]>(
+    shares.map((share) => [share.member, share.partitions]),
+  )
   const unowned: number[] = []
   for (let partition = 0; partition < count; partition++) {
-    const list = partitionsOf.get(previous[partition]) ?? unowned
+    const list = partitionsByMember.get(previous[partition]) ?? unowned
     list.push(partition)
   }
-  // If several members tie for the fewest partitions, `fewest` picks the youngest. During a rolling restart, an older
-  // member would leave soon, and the partition would have to move again.
-  const fewest = () => shares.reduce((a, b) => (b.partitions.length <= a.partitions.length ? b : a)).partitions
-  const most = () => shares.reduce((a, b) => (b.partitions.length > a.partitions.length ? b : a)).partitions
-  for (const partition of unowned) fewest().push(partition)
-  while (rebalance && most().length - fewest().length > 1) fewest().push(most().pop() as number)
+
+  // In a tie, `smallestShare` picks the youngest member. During a rolling restart, an older member would leave soon,
+  // and the partition would have to move again.
+  const smallestShare = () => shares.reduce((a, b) => (b.partitions.length <= a.partitions.length ? b : a)).partitions
+  const largestShare = () => shares.reduce((a, b) => (b.partitions.length > a.partitions.length ? b : a)).partitions
+  for (const partition of unowned) smallestShare().push(partition)
+  while (rebalance && largestShare().length - smallestShare().length > 1)
+    smallestShare().push(largestShare().pop() as number)
 
   const plan = new Array<number>(count)
   for (const { member, partitions } of shares) for (const partition of partitions) plan[partition] = member
@@ -51,8 +55,8 @@ export function isSamePlan(a: PartitionPlan, b: PartitionPlan): boolean {
 }
 
 /**
- * Returns the stored format. `members` lists the members' tokens in base 36. `owners` has two digits for each
- * partition: the position of the partition's owner in `members`.
+ * `members` lists the members' tokens in base 36. `owners` has two digits for each partition: its owner's index in
+ * `members`. For example, the plan [71, 35, 71] becomes `{ count: 3, members: '1z z', owners: '000100' }`.
  */
 export function encodePlan(plan: PartitionPlan): Json {
   const members = [...new Set(plan)]

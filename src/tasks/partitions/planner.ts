@@ -12,7 +12,8 @@ import { computeNextPlan, decodePlan, encodePlan, isSamePlan, type PartitionPlan
  */
 const SETTLE_TIMES_MAX = 6
 
-const countOf = (member: Holder | undefined): unknown => Object(member?.meta).count
+/** Each member holds a shared lease, whose token is its id, and whose `meta` has its configured partition count. */
+const configuredCount = (member: Holder | undefined): unknown => Object(member?.meta).count
 
 export class Planner {
   /** The tokens of the members that use the same `count` as this process, oldest first. Set by `refresh`. */
@@ -20,8 +21,8 @@ export class Planner {
   /** All members by their tokens, whatever their `count`. */
   holdersByToken: ReadonlyMap<number, Holder> = new Map()
   readonly #group: PartitionGroup
-  #changedMs = 0
-  #unevenSinceMs: number | undefined
+  #membersChangedAtMs = 0
+  #unbalancedSinceMs: number | undefined
 
   constructor(group: PartitionGroup) {
     this.#group = group
@@ -37,32 +38,38 @@ export class Planner {
     // two reads. This process would not see that member, and would take its partitions away.
     const version = await planRegister.read()
     const { holders } = await host.inspect(membersKey)
-    const stored = decodePlan(version.value)
-    const members = holders.filter((member) => countOf(member) === count).map(({ token }) => token)
-    if (members.join() !== this.memberTokens.join()) this.#changedMs = host.context.timeline.now()
-    this.memberTokens = members
-    this.holdersByToken = new Map(holders.map((holder) => [holder.token, holder]))
-    if (members.length === 0) return []
-    if (stored.length !== count && !(await this.#mayChangeCount(stored.length, holders))) return []
+    const storedPlan = decodePlan(version.value)
 
-    const plan = this.#improve(stored)
-    if (isSamePlan(plan, stored)) return stored
+    const memberTokens = holders.filter((member) => configuredCount(member) === count).map(({ token }) => token)
+    if (memberTokens.join() !== this.memberTokens.join()) this.#membersChangedAtMs = host.context.timeline.now()
+    this.memberTokens = memberTokens
+    this.holdersByToken = new Map(holders.map((holder) => [holder.token, holder]))
+
+    if (memberTokens.length === 0) return []
+    if (storedPlan.length !== count && !(await this.#mayChangeCount(storedPlan.length, holders))) return []
+
+    const plan = this.#choosePlan(storedPlan)
+    if (isSamePlan(plan, storedPlan)) return storedPlan
+
+    // The write is not retried. If another planner has written first, adopt its plan.
     if ((await planRegister.write(encodePlan(plan), version, () => false)) !== undefined) return plan
-    const winner = decodePlan((await planRegister.read()).value)
-    return winner.length === count ? winner : []
+    const winningPlan = decodePlan((await planRegister.read()).value)
+    return winningPlan.length === count ? winningPlan : []
   }
 
   /** Assigns unowned partitions at once. Rebalancing waits until the member list is stable (`settleMs`). */
-  #improve(stored: PartitionPlan): PartitionPlan {
+  #choosePlan(storedPlan: PartitionPlan): PartitionPlan {
     const { host, count, settleMs } = this.#group
     const nowMs = host.context.timeline.now()
-    const complete = computeNextPlan(stored, count, this.memberTokens, false)
-    const balanced = computeNextPlan(stored, count, this.memberTokens, true)
-    this.#unevenSinceMs ??= nowMs
-    const isSettled = nowMs - this.#changedMs >= settleMs || nowMs - this.#unevenSinceMs >= SETTLE_TIMES_MAX * settleMs
-    if (!isSettled && !isSamePlan(complete, balanced)) return complete
-    this.#unevenSinceMs = undefined
-    return balanced
+    const planWithoutMoves = computeNextPlan(storedPlan, count, this.memberTokens, false)
+    const balancedPlan = computeNextPlan(storedPlan, count, this.memberTokens, true)
+
+    this.#unbalancedSinceMs ??= nowMs
+    const isSettled =
+      nowMs - this.#membersChangedAtMs >= settleMs || nowMs - this.#unbalancedSinceMs >= SETTLE_TIMES_MAX * settleMs
+    if (!isSettled && !isSamePlan(planWithoutMoves, balancedPlan)) return planWithoutMoves
+    this.#unbalancedSinceMs = undefined
+    return balancedPlan
   }
 
   /**
@@ -70,13 +77,21 @@ export class Planner {
    * it. The change is therefore allowed only after all old partitions are free.
    */
   async #mayChangeCount(storedCount: number, members: readonly Holder[]): Promise<boolean> {
-    const { host, count, name, partitionKey: keyOf } = this.#group
-    const running = members.some((member) => countOf(member) === storedCount) ? storedCount : countOf(members[0])
-    if (running !== count) {
-      throw new InvalidArgumentError('count', count, `must be ${running} to match the running processes of "${name}"`)
+    const { host, count, name, partitionKey } = this.#group
+    // The stored count applies while any member still uses it. After that, the oldest member's count does.
+    const requiredCount = members.some((member) => configuredCount(member) === storedCount)
+      ? storedCount
+      : configuredCount(members[0])
+    if (requiredCount !== count) {
+      throw new InvalidArgumentError(
+        'count',
+        count,
+        `must be ${requiredCount} to match the running processes of "${name}"`,
+      )
     }
+
     for (let partition = 0; partition < storedCount; partition++) {
-      if ((await host.inspect(keyOf(partition))).holders.length > 0) return false
+      if ((await host.inspect(partitionKey(partition))).holders.length > 0) return false
     }
     return true
   }

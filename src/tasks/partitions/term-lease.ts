@@ -11,31 +11,31 @@ export class TermLease implements PartitionLease {
   readonly key: string
   readonly token: number
   readonly grant: Grant
-  readonly #lease: Lease
+  readonly #realLease: Lease
   readonly #controller = new AbortController()
-  readonly #onAbort = (): void => this.#controller.abort(this.#lease.signal.reason)
+  readonly #forwardAbort = (): void => this.#controller.abort(this.#realLease.signal.reason)
 
   constructor(lease: Lease, partition: number) {
-    this.#lease = lease
+    this.#realLease = lease
     this.partition = partition
     this.key = lease.key
     this.token = lease.token
     this.grant = lease.grant
-    lease.signal.addEventListener('abort', this.#onAbort)
+    lease.signal.addEventListener('abort', this.#forwardAbort)
   }
 
   /**
-   * If the process was frozen, the real lease's deadline may have passed unnoticed. Reading `#lease.signal` makes the
-   * real lease check its deadline.
+   * If the process was frozen, the real lease's deadline may have passed unnoticed. Reading its `signal` makes it check
+   * that deadline.
    */
   get signal(): AbortSignal {
-    if (this.#lease.signal.aborted) this.#onAbort()
+    if (this.#realLease.signal.aborted) this.#forwardAbort()
     return this.#controller.signal
   }
 
   /** Aborts the signal. The lease stays held. */
   end(): void {
-    this.#lease.signal.removeEventListener('abort', this.#onAbort)
+    this.#realLease.signal.removeEventListener('abort', this.#forwardAbort)
     if (!this.signal.aborted)
       this.#controller.abort(
         new ClosedError(`"${this.key}" was stopped in this process; stop the work that depends on it`),
@@ -43,28 +43,28 @@ export class TermLease implements PartitionLease {
   }
 
   get held(): boolean {
-    return this.#lease.held
+    return this.#realLease.held
   }
 
   get remainingMs(): number {
-    return this.#lease.remainingMs
+    return this.#realLease.remainingMs
   }
 
   assertHeld(): void {
-    this.#lease.assertHeld()
+    this.#realLease.assertHeld()
   }
 
-  /** Passes arguments on, so that the lease warns of them. */
+  /** `renew` takes no arguments. Any that a caller passes are forwarded, so that the real lease can warn about them. */
   renew(...ignored: []): Promise<void> {
-    return this.#lease.renew(...ignored)
+    return this.#realLease.renew(...ignored)
   }
 
   release(): Promise<Released> {
-    return this.#lease.release()
+    return this.#realLease.release()
   }
 
   detach(): Grant {
-    return this.#lease.detach()
+    return this.#realLease.detach()
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
