@@ -1,5 +1,6 @@
-// Shows schedules in `inspect` and `list`, and hides the registers of tasks. A register is a long-lived lease whose
-// `meta` holds a value that the task's processes share.
+// Tasks keep their shared state in registers: long-lived leases such as `job#last`, whose `meta` holds a value. In
+// `leases.inspect` and `leases.list`, those would look like locks. So this file hides them, and presents the state of
+// a schedule under the schedule's own name instead.
 import type { ClientContext } from '../client/context.js'
 import { inspectRecord, type LeaseInfo, toLeaseInfo } from '../client/inspect.js'
 import { readTaskStateNumber } from '../client/task-kinds.js'
@@ -11,16 +12,17 @@ import { buildScheduleStatus, isTaskRegister, type RecordLookup } from './health
 import { CONTROL_SUFFIX, rethrowUnlessDenied } from './schedule/control.js'
 import { PROGRESS_SUFFIX } from './schedule/progress.js'
 
-const dateOf = (ms: number | undefined): Date | undefined => (ms === undefined ? undefined : new Date(ms))
+const toOptionalDate = (ms: number | undefined): Date | undefined => (ms === undefined ? undefined : new Date(ms))
 
 /** The fields that a `LeaseInfo` has for a schedule. */
 export type ScheduleInfoFields = Required<Pick<LeaseInfo, 'schedule' | 'scheduleDetails'>>
 
 /** Describes the scheduled job `name`. Returns undefined if there is none. */
-export function buildScheduleInfo(name: string, records: RecordLookup): ScheduleInfoFields | undefined {
-  const facts = buildScheduleStatus(name, records)
-  if (facts === undefined) return undefined
-  const runs = facts.runs.map(
+export function buildScheduleInfo(name: string, getRecord: RecordLookup): ScheduleInfoFields | undefined {
+  const status = buildScheduleStatus(name, getRecord)
+  if (status === undefined) return undefined
+
+  const runs = status.runs.map(
     ({ scheduledMs, startMs, durationMs, holder, outcome, error, isRequested, isRetry, attempt = 1 }) => ({
       scheduledFor: new Date(scheduledMs),
       startedAt: new Date(startMs),
@@ -33,33 +35,38 @@ export function buildScheduleInfo(name: string, records: RecordLookup): Schedule
       ...(attempt > 1 && { attempt }),
     }),
   )
+  // `lastRun` is the newest run, without the fields that only `scheduleDetails` has.
   const [lastRun] = runs.map(({ error: _, requested: __, retry: ___, attempt: ____, ...run }) => run)
+
   const scheduleDetails = {
-    pattern: facts.pattern,
-    timezone: facts.timezone,
+    pattern: status.pattern,
+    timezone: status.timezone,
     runs,
-    lastSuccess: dateOf(facts.lastSuccessMs),
-    failuresInARow: facts.failuresInARow,
-    pausedAt: dateOf(facts.pausedMs),
-    requestedAt: dateOf(facts.requestedMs),
-    ...(facts.retryMs !== undefined && { retryFor: new Date(facts.retryMs) }),
-    ...(facts.nextAttemptMs !== undefined && { nextAttemptAt: new Date(facts.nextAttemptMs) }),
+    lastSuccess: toOptionalDate(status.lastSuccessMs),
+    failuresInARow: status.failuresInARow,
+    pausedAt: toOptionalDate(status.pausedMs),
+    requestedAt: toOptionalDate(status.requestedMs),
+    ...(status.retryMs !== undefined && { retryFor: new Date(status.retryMs) }),
+    ...(status.nextAttemptMs !== undefined && { nextAttemptAt: new Date(status.nextAttemptMs) }),
   }
-  return { schedule: { lastRun, nextRun: dateOf(facts.nextMs) }, scheduleDetails }
+  return { schedule: { lastRun, nextRun: toOptionalDate(status.nextMs) }, scheduleDetails }
 }
 
 export async function inspectWithSchedule(
   context: ClientContext,
   key: string,
-  times: CallTimeouts,
+  timeouts: CallTimeouts,
 ): Promise<LeaseInfo> {
   const records = new Map<string, LeaseRecord | null>()
-  const read = async (each: string): Promise<void> => {
-    if (keyFitsStore(context, each)) records.set(each, await inspectRecord(context, context.prefix + each, times))
+  const loadIntoRecords = async (recordKey: string): Promise<void> => {
+    if (keyFitsStore(context, recordKey))
+      records.set(recordKey, await inspectRecord(context, context.prefix + recordKey, timeouts))
   }
-  await Promise.all([read(key), read(key + PROGRESS_SUFFIX)])
-  if (records.get(key + PROGRESS_SUFFIX)) await read(key + CONTROL_SUFFIX).catch(rethrowUnlessDenied)
-  const schedule = buildScheduleInfo(key, (each) => records.get(each))
+
+  await Promise.all([loadIntoRecords(key), loadIntoRecords(key + PROGRESS_SUFFIX)])
+  if (records.get(key + PROGRESS_SUFFIX)) await loadIntoRecords(key + CONTROL_SUFFIX).catch(rethrowUnlessDenied)
+
+  const schedule = buildScheduleInfo(key, (recordKey) => records.get(recordKey))
   return { ...toLeaseInfo(context, key, records.get(key) ?? null), ...schedule }
 }
 
@@ -76,45 +83,52 @@ export interface ListedKey {
 }
 
 /**
- * Removes the registers from a sorted listing. The progress record of a schedule (`name#last`) is replaced by an entry for
- * `name`, provided that `name` starts with `prefix`.
+ * Removes the registers from a sorted listing. The progress record of a schedule (`name#last`) is replaced by an entry
+ * for `name`, provided that `name` starts with `prefix`.
  */
 export async function* withoutRegisters(
   records: AsyncIterable<LeaseRecord> | Iterable<LeaseRecord>,
   prefix: string,
 ): AsyncIterable<ListedKey> {
-  // The keys of one task, such as `job` and `job#last`, must be handled together. Other keys can sort between them:
-  // `job 2` does, because a space sorts before `#`. So this function collects all keys that have the same stem. The
-  // stem ends before the first character that is `#` or sorts before `#`. In the example, all three keys have the stem
-  // `job`.
-  const stemOf = (key: string): string => key.split(/[^$-\uffff]/, 1)[0] ?? ''
-  let related = new Map<string, LeaseRecord>()
+  // The keys of one task must be handled together, but others can sort between them: `job`, `job 2`, `job#last`. So
+  // keys are grouped by their stem (`job`), which ends before the first character that is `#` or sorts before it.
+  const extractStem = (key: string): string => key.split(/[^$-\uffff]/, 1)[0] ?? ''
+
+  let sameStemRecords = new Map<string, LeaseRecord>()
   let stem = ''
   for await (const record of records) {
-    if (stemOf(record.key) !== stem) {
-      yield* fold(related, prefix)
-      related = new Map()
-      stem = stemOf(record.key)
+    if (extractStem(record.key) !== stem) {
+      yield* toListedKeys(sameStemRecords, prefix)
+      sameStemRecords = new Map()
+      stem = extractStem(record.key)
     }
-    related.set(record.key, record)
+    sameStemRecords.set(record.key, record)
   }
-  yield* fold(related, prefix)
+  yield* toListedKeys(sameStemRecords, prefix)
 }
 
-function fold(records: ReadonlyMap<string, LeaseRecord>, prefix: string): ListedKey[] {
-  const listed = new Map<string, ListedKey>()
+/**
+ * Converts the records of one stem to listing entries:
+ * - `name#last` becomes the schedule `name`.
+ * - The other registers, including `name#plan`, are dropped.
+ * - `name#3` and `name#members` are flagged if they belong to partitions.
+ * - Any other record is an ordinary lock, even if its key has such a suffix.
+ */
+function toListedKeys(records: ReadonlyMap<string, LeaseRecord>, prefix: string): ListedKey[] {
+  const entries = new Map<string, ListedKey>()
   for (const [key, record] of records) {
     const [, name = '', suffix] = /^(.+)#(last|ctrl|terms|health|plan|members|0|[1-9]\d*)$/su.exec(key) ?? []
     const isHidden = suffix === 'ctrl' || suffix === 'terms' || suffix === 'health' || isTombstone(record)
     if (isHidden && isTaskRegister(key, record)) continue
+
     const lease = records.get(name) ?? null
-    const schedule = suffix === 'last' ? buildScheduleInfo(name, (each) => records.get(each)) : undefined
-    const count = suffix === undefined ? undefined : readTaskStateNumber(records.get(`${name}#plan`), 'count')
+    const schedule = suffix === 'last' ? buildScheduleInfo(name, (recordKey) => records.get(recordKey)) : undefined
+    const partitionCount = suffix === undefined ? undefined : readTaskStateNumber(records.get(`${name}#plan`), 'count')
     if (schedule !== undefined) {
-      if (name.startsWith(prefix)) listed.set(name, { key: name, record: lease, schedule })
-    } else if (count === undefined) listed.set(key, { key, record })
+      if (name.startsWith(prefix)) entries.set(name, { key: name, record: lease, schedule })
+    } else if (partitionCount === undefined) entries.set(key, { key, record })
     else if (suffix !== 'plan')
-      listed.set(key, { key, record, isOfPartitions: suffix === 'members' || Number(suffix) < count })
+      entries.set(key, { key, record, isOfPartitions: suffix === 'members' || Number(suffix) < partitionCount })
   }
-  return [...listed.values()].sort((a, b) => compareUtf8(a.key, b.key))
+  return [...entries.values()].sort((a, b) => compareUtf8(a.key, b.key))
 }
