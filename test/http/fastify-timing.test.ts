@@ -16,7 +16,7 @@ const scope = (): string => 'ada'
 const refuse = async (_request: unknown, reply: FastifyReply): Promise<void> => void reply.code(403).send()
 const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve))
 
-describe('withoutDelay', () => {
+describe('resolveSynchronously', () => {
   it('passes its value synchronously through a chain of then, catch and finally', () => {
     const [onError, cleanUp, use] = [vi.fn(), vi.fn(), vi.fn()]
     void resolveSynchronously(1).then(String).then(undefined, onError).catch(onError).finally(cleanUp).then(use)

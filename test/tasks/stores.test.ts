@@ -386,7 +386,7 @@ describe.concurrent.each(Object.entries(STORES))('%s', (name, start) => {
     expect(await b.inspect('forced')).toMatchObject({ holders: [], stopping: false })
   })
 
-  it('the page shows a leader with its standby, a schedule, and how a term ended', async () => {
+  it('the web UI shows a leader with its standby, a schedule, and how a term ended', async () => {
     const [a, b, c] = clients as [OperatorClient, OperatorClient, OperatorClient]
     const ui = createUi({ leases: c })
     const leader = a.elect('shown/leader', untilAborted)

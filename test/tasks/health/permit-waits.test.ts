@@ -1,4 +1,4 @@
-// Which run of an entry the page and the command show as waiting for a permit.
+// Which run of an entry the web UI and the CLI show as waiting for a permit.
 import { expect, it } from 'vitest'
 import { inferRunAwaitingPermit } from '../../../src/tasks/health/permit-waits.js'
 

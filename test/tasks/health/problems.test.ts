@@ -61,7 +61,7 @@ describe('a schedule', () => {
     expect(await world.problems()).toEqual([expect.stringMatching(/^Run failed: .* interrupted by a shutdown/)])
   })
 
-  it('whose run a shutdown has cut off is no problem after a requested run has succeeded', async () => {
+  it('whose run a shutdown has cut off is no problem after a manual run has succeeded', async () => {
     const node = world.start()
     node.leases.schedule('job', '1 0 * * *', untilAborted)
     await world.advanceTo(MINUTE + SECOND)
@@ -251,7 +251,7 @@ it('a deploy of seven processes is no problem, but their absence is', async () =
 })
 
 describe('a reader', () => {
-  it('finds a stuck key when a caller comes during its look, and does not wait if no key is old', async () => {
+  it('finds a stuck key when a caller comes while it is watched, and does not wait if no key is old', async () => {
     const [holder, caller] = [world.start({ holder: 'a' }), world.start()]
     const look = () =>
       world.finish(new HealthReader(contextOf(world.observer)).readAndWatchStuckKeys({}, 5 * MINUTE, 30 * SECOND))
@@ -263,7 +263,7 @@ describe('a reader', () => {
     expect((await look()).locks).toMatchObject([{ key: 'account:7', holder: 'a', waiters: 1 }])
   })
 
-  it('rejects within seconds if the store is silent, but waits for a listing that is only slow', async () => {
+  it('rejects within seconds if the store does not respond, but waits for a listing that is only slow', async () => {
     world.observer.network.next('list', { delayBeforeMs: 30 * SECOND })
     expect(await world.problems()).toEqual([])
     world.observer.network.hang()

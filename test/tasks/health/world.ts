@@ -1,4 +1,4 @@
-// A cluster with a client for an operator, which reads the facts as a page that has just been opened does.
+// A cluster with a client for an operator, which reads a health snapshot as a newly opened web UI does.
 import type { ClientContext } from '../../../src/client/context.js'
 import { sleep } from '../../../src/core/sleep.js'
 import type { OperatorClient } from '../../../src/index.js'
