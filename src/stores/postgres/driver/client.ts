@@ -12,7 +12,7 @@ import { type PostgresJs, postgresJsAdapter } from './postgres-js.js'
 /** A Pool of pg (node-postgres) 8, or the `sql` of postgres.js 3. The type lists only the methods that are used. */
 export type PostgresClient = PgPool | PostgresJs
 
-const EXPECTED = 'must be a Pool of pg (new Pool(...)), or the sql of postgres.js (postgres(...))'
+const EXPECTED_CLIENT_MESSAGE = 'must be a Pool of pg (new Pool(...)), or the sql of postgres.js (postgres(...))'
 
 export function createAdapter(client: unknown, clock: Clock, option?: string): ClientAdapter {
   checkClient(client, option)
@@ -23,16 +23,22 @@ export function createAdapter(client: unknown, clock: Clock, option?: string): C
 function checkClient(client: unknown, option = 'client'): asserts client is PostgresClient {
   checkPoolIsNotOrm(option, client, 'postgres')
   if (typeof client === 'function' && hasMethods(client, 'unsafe', 'begin', 'listen')) return
+
   if (typeof client === 'object' && client !== null && hasMethods(client, 'connect', 'query')) {
     // Private API of pg: connectionParameters, to tell a Client from a Pool.
     if (hasMethods(client, 'escapeLiteral') || 'connectionParameters' in client) {
       throw new InvalidArgumentError(
         option,
         client,
-        `${EXPECTED}, not a single Client, on which leases would join your transactions`,
+        `${EXPECTED_CLIENT_MESSAGE}, not a single Client, on which leases would join your transactions`,
       )
     }
     return
   }
-  throw new InvalidArgumentError(option, client, option === 'client' ? EXPECTED : `${EXPECTED}; or false`)
+
+  throw new InvalidArgumentError(
+    option,
+    client,
+    option === 'client' ? EXPECTED_CLIENT_MESSAGE : `${EXPECTED_CLIENT_MESSAGE}; or false`,
+  )
 }

@@ -1,42 +1,44 @@
-// Compares the functions in the database with those that a feature's installation script creates.
+// After an upgrade of Holdfast, the database may still have the stored functions of the previous release. This file
+// parses the functions out of the installation script that this release ships, and compares them with those in
+// `pg_proc`.
 import type { Executor } from '../../shared/sql/driver.js'
 import { type RoutineDifferences, tokenizeSql } from '../../shared/sql/routines.js'
 import { quoteLiteral } from './names.js'
 
-interface Definition {
+interface FunctionDefinition {
   readonly name: string
   readonly body: string
   /** As in `pg_proc.proconfig`: `enable_seqscan=off`. */
   readonly settings: readonly string[]
 }
 
-export interface ShippedFunction extends Definition {
+export interface ShippedFunction extends FunctionDefinition {
   readonly statement: string
 }
 
-const NAME = String.raw`(?:"(?:[^"]|"")+"|\w+)`
+const IDENTIFIER_PATTERN = String.raw`(?:"(?:[^"]|"")+"|\w+)`
 /** The groups are the function's name, its header, the dollar quote, and its body. */
-const CREATE_FUNCTION = new RegExp(
-  String.raw`create or replace function\s+${NAME}\.(${NAME})(.*?)\sas\s+(\$\w*\$)(.*?)\3`,
+const CREATE_FUNCTION_PATTERN = new RegExp(
+  String.raw`create or replace function\s+${IDENTIFIER_PATTERN}\.(${IDENTIFIER_PATTERN})(.*?)\sas\s+(\$\w*\$)(.*?)\3`,
   'gs',
 )
 
 export function parseFunctions(script: string): ShippedFunction[] {
-  return [...script.matchAll(CREATE_FUNCTION)].map(([statement, name = '', header = '', , body = '']) => ({
+  return [...script.matchAll(CREATE_FUNCTION_PATTERN)].map(([statement, name = '', header = '', , body = '']) => ({
     statement,
     name: name.replace(/^"(.*)"$/s, '$1').replaceAll('""', '"'),
     body,
-    settings: settingsIn(header),
+    settings: parseSettings(header),
   }))
 }
 
 /** Reads the clauses of the form `set name = value`. */
-function settingsIn(header: string): string[] {
+function parseSettings(header: string): string[] {
   const tokens = tokenizeSql(header)
   return tokens.flatMap((token, i) => (token === 'set' ? [`${tokens[i + 1]}=${tokens[i + 3]}`] : []))
 }
 
-/** `schema` is quoted. */
+/** Reports which shipped functions are missing from `schema`, which must be quoted, or differ there. */
 export async function compareFunctions(
   executor: Executor,
   schema: string,
@@ -44,24 +46,33 @@ export async function compareFunctions(
 ): Promise<RoutineDifferences> {
   if (shipped.length === 0) return { missing: [], changed: [] }
   const names = shipped.map(({ name }) => name)
+
   // A query for a column that the role may not read would abort the application's transaction.
   const access = await executor.query("select has_column_privilege('pg_proc', 'prosrc', 'select')::text as readable")
   const isReadable = access.rows[0]?.[0] === 'true'
-  const definition = isReadable ? ", 'body', prosrc, 'settings', coalesce(proconfig, '{}')" : ''
+
+  const definitionFieldsSql = isReadable ? ", 'body', prosrc, 'settings', coalesce(proconfig, '{}')" : ''
   const { rows } = await executor.query(
-    `select json_build_object('name', proname${definition})::text as definition from pg_proc
+    `select json_build_object('name', proname${definitionFieldsSql})::text as definition from pg_proc
     where pronamespace = to_regnamespace(${quoteLiteral(schema)}) and proname in (${names.map(quoteLiteral).join(', ')})`,
   )
-  const stored = rows.map(([json]) => JSON.parse(String(json)) as Definition)
-  const missing = names.filter((name) => !stored.some((one) => one.name === name))
-  if (!isReadable) return { missing, changed: [], unreadable: stored.map(({ name }) => name) }
-  const storedForms = new Set(stored.map(comparable))
-  const changed = shipped.filter((one) => !missing.includes(one.name) && !storedForms.has(comparable(one)))
+  const installed = rows.map(([json]) => JSON.parse(String(json)) as FunctionDefinition)
+
+  const missing = names.filter((name) => !installed.some((definition) => definition.name === name))
+  if (!isReadable) return { missing, changed: [], unreadable: installed.map(({ name }) => name) }
+
+  const installedForms = new Set(installed.map(toCanonicalForm))
+  const changed = shipped.filter(
+    (definition) => !missing.includes(definition.name) && !installedForms.has(toCanonicalForm(definition)),
+  )
   return { missing, changed: changed.map(({ name }) => name) }
 }
 
-/** Administrators may pin `search_path`. That changes nothing, since the functions name the schema of each object. */
-function comparable({ name, body, settings }: Definition): string {
-  const relevant = settings.filter((setting) => !setting.startsWith('search_path='))
-  return JSON.stringify([name, relevant.sort(), tokenizeSql(body)])
+/**
+ * Returns a string that is equal for equivalent definitions. It ignores `search_path`, which administrators may pin,
+ * because the functions name the schema of each object.
+ */
+function toCanonicalForm({ name, body, settings }: FunctionDefinition): string {
+  const relevantSettings = settings.filter((setting) => !setting.startsWith('search_path='))
+  return JSON.stringify([name, relevantSettings.sort(), tokenizeSql(body)])
 }

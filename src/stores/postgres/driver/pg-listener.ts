@@ -1,5 +1,6 @@
-// The connection of pg that listens for wake-ups. All stores on a pool share this connection, which is opened
-// outside the pool. Each store has its own channel.
+// Clients that wait for a lease are woken through LISTEN/NOTIFY, which needs a connection that stays open. With pg, all
+// stores on a pool share one such connection, and each has its own channel. The connection opens for the first
+// subscriber, and closes when the last one leaves.
 import type { Clock } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { ListenEvents, Subscription } from './adapter.js'
@@ -23,7 +24,7 @@ interface Subscriber {
  * share this object, even if their versions differ. So when the methods of SharedConnection change, raise the number in
  * 'postgres.listener.1'.
  */
-const connectionOf = (pool: PgPool) =>
+const getConnectionSlot = (pool: PgPool) =>
   memoizeOnClient<{ current?: SharedConnection | undefined }>(pool, 'postgres.listener.1', () => ({}))
 
 /** Subscribes to a channel. Resolves when the server has confirmed it. */
@@ -33,10 +34,11 @@ export async function listenOnSharedConnection(
   channel: string,
   events: ListenEvents,
 ): Promise<Subscription> {
-  const connection = connectionOf(pool).current ?? new SharedConnection(pool)
+  const connection = getConnectionSlot(pool).current ?? new SharedConnection(pool)
   const subscriber: Subscriber = { channel, events, isListening: false }
   const timer = clock.setTimer(LISTEN_TIMEOUT_MS, () => connection.abandon())
   timer.keepAlive(false)
+
   try {
     await connection.add(subscriber)
   } catch (error) {
@@ -45,6 +47,7 @@ export async function listenOnSharedConnection(
   } finally {
     timer.cancel()
   }
+
   return {
     close(halfOpen = false) {
       connection.remove(subscriber)
@@ -56,43 +59,44 @@ export async function listenOnSharedConnection(
 class SharedConnection {
   readonly #pool: PgPool
   readonly #subscribers = new Set<Subscriber>()
-  readonly #opened: Promise<PgConnection>
+  readonly #connection: Promise<PgConnection>
   #lastQuery: Promise<unknown> = Promise.resolve()
-  /** Ends the connection, or returns it to the pool. `#stop` calls it once and then clears it. */
-  #end: ((abruptly: boolean) => void) | undefined
-  #hasEnded = false
+  /** Ends the connection, or returns it to the pool. `#close` calls it once and then clears it. */
+  #endConnection: ((abruptly: boolean) => void) | undefined
+  #isClosed = false
 
   constructor(pool: PgPool) {
     this.#pool = pool
-    connectionOf(pool).current = this
-    this.#opened = this.#open()
-    this.#opened.catch(() => this.#unregister())
+    getConnectionSlot(pool).current = this
+    this.#connection = this.#openConnection()
+    this.#connection.catch(() => this.#unregister())
   }
 
   async add(subscriber: Subscriber): Promise<void> {
     this.#subscribers.add(subscriber)
-    await this.#query(`listen "${subscriber.channel}"`)
+    await this.#enqueueQuery(`listen "${subscriber.channel}"`)
     subscriber.isListening = true
-    ;((await this.#opened) as { unref?: () => void }).unref?.()
+    // The connection must not keep the process alive.
+    ;((await this.#connection) as { unref?: () => void }).unref?.()
   }
 
   /** Runs queries one after the other, as pg requires. */
-  #query(text: string): Promise<unknown> {
-    const query = this.#lastQuery.then(async () => (await this.#opened).query(text))
+  #enqueueQuery(text: string): Promise<unknown> {
+    const query = this.#lastQuery.then(async () => (await this.#connection).query(text))
     this.#lastQuery = query.catch(() => {})
     return query
   }
 
   remove(subscriber: Subscriber): void {
     if (!this.#subscribers.delete(subscriber)) return
-    if (this.#subscribers.size === 0) this.#stop(false)
+    if (this.#subscribers.size === 0) this.#close(false)
     else if (![...this.#subscribers].some(({ channel }) => channel === subscriber.channel))
-      this.#query(`unlisten "${subscriber.channel}"`).catch(() => {})
+      this.#enqueueQuery(`unlisten "${subscriber.channel}"`).catch(() => {})
   }
 
-  /** The connection is lost or does not answer: its subscribers have to open another one. */
+  /** Gives up a lost or unresponsive connection, and tells its subscribers, which have to subscribe again. */
   abandon(): void {
-    this.#stop(true)
+    this.#close(true)
     for (const subscriber of this.#subscribers) {
       if (!subscriber.isListening) continue // this subscriber learns of the loss from its rejected LISTEN
       this.#subscribers.delete(subscriber)
@@ -100,23 +104,23 @@ class SharedConnection {
     }
   }
 
-  #stop(abruptly: boolean): void {
-    this.#hasEnded = true
+  #close(abruptly: boolean): void {
+    this.#isClosed = true
     this.#unregister()
-    const end = this.#end
-    this.#end = undefined
-    end?.(abruptly)
+    const endConnection = this.#endConnection
+    this.#endConnection = undefined
+    endConnection?.(abruptly)
   }
 
   /** Opens the connection outside the pool if possible, so that the application keeps all pooled connections. */
-  async #open(): Promise<PgConnection> {
+  async #openConnection(): Promise<PgConnection> {
     // Private API of pg: pool.Client and pool.options, to connect with the pool's settings.
     const { options, Client } = this.#pool as PgPool & PgPoolExtras
     let connection: PgConnection
     if (typeof Client === 'function') {
       const client = new Client(options)
       client.on('error', () => {})
-      this.#end = (abruptly) => {
+      this.#endConnection = (abruptly) => {
         // Private API of pg: connection.stream, to destroy the socket.
         const { stream } = client.connection ?? {}
         // An orderly end would wait for ever on a half-open connection.
@@ -127,10 +131,11 @@ class SharedConnection {
       connection = client
     } else {
       const pooled = await checkOutConnection(this.#pool)
-      this.#end = () => pooled.release(true)
-      if (this.#hasEnded) this.#stop(true) // all subscribers left while the pool had no free connection
+      this.#endConnection = () => pooled.release(true)
+      if (this.#isClosed) this.#close(true) // all subscribers left while the pool had no free connection
       connection = pooled
     }
+
     connection.on('error', () => this.abandon())
     connection.on('end', () => this.abandon())
     connection.on('notification', ((message: { channel: string; payload?: string }) => {
@@ -141,7 +146,7 @@ class SharedConnection {
   }
 
   #unregister(): void {
-    const known = connectionOf(this.#pool)
-    if (known.current === this) known.current = undefined
+    const slot = getConnectionSlot(this.#pool)
+    if (slot.current === this) slot.current = undefined
   }
 }

@@ -1,4 +1,5 @@
-// The parts of pg's Pool that are called, and how a connection is taken from it.
+// Structural types for the parts of pg (node-postgres) that Holdfast uses, so that it does not have to import pg. The
+// helpers check a connection out of the pool without letting its `error` events crash the process.
 import type { Row } from './adapter.js'
 
 /** A statement as pg takes it. With a name, each connection parses it once. */
@@ -33,7 +34,7 @@ export interface PgPoolExtras {
   listenerCount?(event: 'error'): number
 }
 
-/** Whether the next `connect` gets a connection that is idle in the pool. True for a wrapper that does not tell. */
+/** Whether the next `connect` gets a connection that is idle in the pool. True for a wrapper without `idleCount`. */
 export function hasIdleConnection(pool: PgPool): boolean {
   // The pool hands out its idle connections in the next tick, so earlier calls of this tick count as waiting.
   const { idleCount, waitingCount = 0 } = pool as PgPool & PgPoolExtras
@@ -43,13 +44,13 @@ export function hasIdleConnection(pool: PgPool): boolean {
 type ErrorEmitter = Pick<PgConnection, 'on'> & { off?(event: 'error', listener: () => void): unknown }
 
 /** Connections that have an error listener already. All stores on a pool share this set. */
-const withErrorListener = new WeakSet<object>()
+const connectionsWithListener = new WeakSet<object>()
 const ignoreError = (): void => {}
 
 /** A connection emits `error` when it closes, which would end the process. The error also rejects the running query. */
 export function ignoreErrorEvents(connection: ErrorEmitter): void {
-  if (withErrorListener.has(connection)) return
-  withErrorListener.add(connection)
+  if (connectionsWithListener.has(connection)) return
+  connectionsWithListener.add(connection)
   // A tracer or a fenced transaction can wrap a connection in a new Proxy each time, which the set does not recognize.
   connection.off?.('error', ignoreError)
   connection.on('error', ignoreError)
@@ -65,13 +66,14 @@ type ConnectCallback = (error: unknown, connection: PooledConnection | undefined
  */
 export function checkOutConnection(pool: PgPool): Promise<PooledConnection> {
   return new Promise((resolve, reject) => {
-    const take = (connection: PooledConnection) => {
+    const onConnected = (connection: PooledConnection) => {
       ignoreErrorEvents(connection)
       resolve(connection)
     }
+
     const connect = pool.connect as (callback: ConnectCallback) => Promise<PooledConnection> | undefined
     connect
-      .call(pool, (error, connection) => (connection === undefined ? reject(error) : take(connection)))
-      ?.then(take, reject)
+      .call(pool, (error, connection) => (connection === undefined ? reject(error) : onConnected(connection)))
+      ?.then(onConnected, reject)
   })
 }

@@ -1,6 +1,8 @@
 // Protects the application's transaction from pg's option `query_timeout`. At that timeout, pg only stops waiting, and
 // the statement keeps running. The application's `rollback` would queue behind it, time out too, and be dropped. Its
 // connection would return to the pool inside the transaction, where later writes succeed and are never committed.
+//
+// So after such a timeout, this file delays the error until the connection responds again, or else closes it.
 import { hasMethods } from '../../../core/checks.js'
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -8,46 +10,50 @@ import { waitAtMost } from '../../../core/time-limit.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { detectOrm, unwrapOrmError } from '../../shared/sql/orms.js'
 
-/** Longer than the longest slice of a wait at the fence. */
-const RECOVERY_LIMIT_MS = 25_000
+/** Longer than any single statement with which the fence waits for a lock. */
+const RECOVERY_TIMEOUT_MS = 25_000
 
 /** The error has no code. Some ORMs wrap it, and others put text before its message. */
 const isQueryTimeout = (error: unknown): boolean =>
   error instanceof Error &&
   [error, unwrapOrmError(error) as Error].some(({ message }) => /Query read timeout\W*$/.test(message))
 
-/** Wraps the executor of `tx`. After pg's timeout, a statement rejects only once the connection can take a `rollback`. */
+/**
+ * Wraps the executor of `tx`. After pg's timeout, a statement rejects only once the connection can take a `rollback`.
+ */
 export const withQueryTimeoutRecovery = (clock: Clock, tx: unknown, executor: Executor): Executor => ({
   query: (text, values) =>
     executor.query(text, values).catch(async (cause: unknown) => {
       if (!isQueryTimeout(cause)) throw cause
-      const isFree = await respondsAgain(clock, executor)
-      if (!isFree) await close(tx).catch(() => {})
-      const next = isFree
+
+      const hasRecovered = await waitUntilResponsive(clock, executor)
+      if (!hasRecovered) await closeConnection(tx).catch(() => {})
+
+      const advice = hasRecovered
         ? 'Roll the transaction back'
-        : `The connection has not responded for another ${RECOVERY_LIMIT_MS / 1000} s, so it must not be used again`
+        : `The connection has not responded for another ${RECOVERY_TIMEOUT_MS / 1000} s, so it must not be used again`
       throw new StoreError(
-        `a statement of Holdfast exceeded the query_timeout of pg (Query read timeout). ${next}. Remove query_timeout from this pool: it can drop a rollback, and later writes are then lost`,
+        `a statement of Holdfast exceeded the query_timeout of pg (Query read timeout). ${advice}. Remove query_timeout from this pool: it can drop a rollback, and later writes are then lost`,
         { outcome: 'none', cause },
       )
     }),
 })
 
-/** Any other error counts too: it comes from an aborted transaction, or from a closed connection. */
-async function respondsAgain(clock: Clock, executor: Executor): Promise<boolean> {
-  const untilMs = clock.monoMs() + RECOVERY_LIMIT_MS
-  for (let leftMs = RECOVERY_LIMIT_MS; leftMs > 0; leftMs = untilMs - clock.monoMs()) {
+/** Any error but the timeout counts as a response: it comes from an aborted transaction or a closed connection. */
+async function waitUntilResponsive(clock: Clock, executor: Executor): Promise<boolean> {
+  const deadlineMonoMs = clock.monoMs() + RECOVERY_TIMEOUT_MS
+  for (let remainingMs = RECOVERY_TIMEOUT_MS; remainingMs > 0; remainingMs = deadlineMonoMs - clock.monoMs()) {
     const probe = executor.query('select 1 as holdfast_probe').then(
       () => true,
       (error: unknown) => !isQueryTimeout(error),
     )
-    if (await waitAtMost(clock, leftMs, probe)) return true
+    if (await waitAtMost(clock, remainingMs, probe)) return true
   }
   return false
 }
 
 /** Closes the connection of `tx`, unless its ORM hides it. A pool discards a client that has been ended. */
-async function close(tx: unknown): Promise<void> {
+async function closeConnection(tx: unknown): Promise<void> {
   const orm = detectOrm(tx)
   const client = Object(orm === undefined ? tx : await orm.connectionOf?.(tx))
   if (hasMethods(client, 'end', 'escapeLiteral')) Promise.resolve(client.end()).catch(() => {})

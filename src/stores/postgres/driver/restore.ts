@@ -1,5 +1,6 @@
-// Recognizes the restore of a backup. `pg_restore` and `psql` drop the objects, create the tables, load the rows, and
-// add primary keys and triggers last.
+// Detects that a backup is being restored. `pg_restore` and `psql` drop the objects, create the tables, load the rows,
+// and add primary keys and triggers last. If Holdfast recreated an object or inserted a row meanwhile, the restore
+// could fail.
 import type { Executor } from '../../shared/sql/driver.js'
 import type { RestoreActivity } from '../../shared/sql/restore.js'
 
@@ -14,10 +15,12 @@ export function requirePrimaryKeySql(table: string, key: string): string {
 }
 
 /**
- * Every role sees the names and locks of other sessions, but their statements only with the right to do so. A `psql`
- * session can also be a person's. It counts as a restore only while it changes tables or sends the statements of a dump.
+ * Looks for sessions of `pg_restore` and `psql`. A `psql` session can also be a person's, so it counts as a restore
+ * only while it changes tables or sends the statements of a dump. Every role sees the names and locks of other
+ * sessions, but a session is `hidden` if this role may not see its statements. `stamp` changes while these sessions are
+ * working.
  */
-const ACTIVITY = `with tools as (
+const RESTORE_ACTIVITY_SQL = `with tools as (
   select application_name = 'pg_restore'
       or exists (select from pg_locks l where l.pid = a.pid and locktype = 'relation'
         and mode in ('ShareLock', 'ShareRowExclusiveLock', 'AccessExclusiveLock'))
@@ -34,6 +37,10 @@ select coalesce(bool_or(is_restoring), false)::text as restoring, case when coun
 from tools`
 
 export async function readRestoreActivity(executor: Executor): Promise<RestoreActivity> {
-  const [isRestoring, stamp, isHidden] = (await executor.query(ACTIVITY)).rows[0] ?? []
-  return { isRestoring: isRestoring === 'true', hasHiddenSession: isHidden === 'true', fingerprint: String(stamp) }
+  const [isRestoring, fingerprint, hasHiddenSession] = (await executor.query(RESTORE_ACTIVITY_SQL)).rows[0] ?? []
+  return {
+    isRestoring: isRestoring === 'true',
+    hasHiddenSession: hasHiddenSession === 'true',
+    fingerprint: String(fingerprint),
+  }
 }

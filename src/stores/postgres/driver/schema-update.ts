@@ -1,5 +1,10 @@
-// Brings a feature whose tables exist up to date: its functions, its marker, and its protection from HTTP APIs. If all
-// are current, only the catalog is read. A missing privilege raises no error, which would abort a transaction.
+// A feature's tables can exist while its other objects are outdated, for example after an upgrade. This file:
+//
+// 1. replaces stored functions that differ from those that this version ships,
+// 2. adds the marker, an empty function that proves that the tables once existed (see catalog.ts),
+// 3. hides the tables from the HTTP APIs of Supabase and Neon (see http-api.ts).
+//
+// If all are current, it only reads the catalog. A missing privilege raises no error, which would abort a transaction.
 import type { Clock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import { createExecutor, type Executor } from '../../shared/sql/driver.js'
@@ -9,8 +14,8 @@ import type { PostgresDriver } from './driver.js'
 import { compareFunctions, parseFunctions } from './functions.js'
 import {
   denyApiRolesSql,
-  exposedTables,
   findExposedTables,
+  findOpenTables,
   isOwnedAndOpen,
   migrateAndHideSql,
   tryHideSql,
@@ -30,7 +35,7 @@ export interface ShippedSchema {
   readonly command?: string
 }
 
-/** Implements `Schema.update`. */
+/** Implements `FeatureSchema.update`. Returns 'incomplete' if a function is missing altogether. */
 export async function updateSchemaObjects(
   clock: Clock,
   executor: Executor,
@@ -43,29 +48,31 @@ export async function updateSchemaObjects(
 
   if (changed.length > 0) {
     const statements = functions.filter(({ name }) => changed.includes(name)).map(({ statement }) => statement)
-    await executor.query(ifAllowedSql(lock, statements.join(';\n')))
-    const { changed: left } = await compareFunctions(executor, schema, functions)
-    const summary = `this role may not replace the functions ${left.join(', ')}, which differ from the shipped ones, as expected after an upgrade`
-    if (left.length > 0) warnOutdated(clock, shipped, left, summary)
+    await executor.query(runIfAllowedSql(lock, statements.join(';\n')))
+
+    const { changed: stillOutdated } = await compareFunctions(executor, schema, functions)
+    const summary = `this role may not replace the functions ${stillOutdated.join(', ')}, which differ from the shipped ones, as expected after an upgrade`
+    if (stillOutdated.length > 0) warnOutdated(clock, shipped, stillOutdated, summary)
   }
 
   if (marker !== undefined) {
-    const found = await findExistingObjects(executor, { tables, functions: [marker.name] })
+    const existingNames = await findExistingObjects(executor, { tables, functions: [marker.name] })
     // If the tables are gone too, a restore has just dropped them, and would fail on a marker that exists again.
-    if (found.length > 0 && !found.includes(marker.name)) await executor.query(ifAllowedSql(lock, marker.sql))
+    if (existingNames.length > 0 && !existingNames.includes(marker.name))
+      await executor.query(runIfAllowedSql(lock, marker.sql))
   }
 
-  if ((await findExposedTables(executor, tables)).length > 0) {
-    await hideTables(executor, tables, (table) => ifAllowedSql(lock, denyApiRolesSql([table])))
-    warnNotHidden(clock, shipped, await findExposedTables(executor, tables))
+  if ((await findOpenTables(executor, tables)).length > 0) {
+    await hideTables(executor, tables, (table) => runIfAllowedSql(lock, denyApiRolesSql([table])))
+    warnNotHidden(clock, shipped, await findOpenTables(executor, tables))
   }
   return 'usable'
 }
 
 /**
- * Like `migrateOnce`, but also hides the tables from an HTTP API that was enabled after their creation. The first
- * attempt is a single request, so that it completes even if a short script ends its pool right away. Only if that
- * request fails is there a second attempt, followed by a warning about the tables that are still exposed.
+ * Like `createBackgroundMigration`, but also hides the tables from an HTTP API that was enabled after their creation.
+ * The first attempt is a single request, so that it completes even if a short script ends its pool right away. Only if
+ * that request fails is there a second attempt, followed by a warning about the tables that are still exposed.
  */
 export function migrateAndHideOnce(
   clock: Clock,
@@ -77,7 +84,7 @@ export function migrateAndHideOnce(
     const executor = createExecutor(driver, MIGRATION_CALL)
     // An attempt that fails, for example with a timeout, needs the warning too.
     await hideTables(executor, shipped.tables, (table) => tryHideSql(table, shipped.lock)).catch(() => {})
-    warnNotHidden(clock, shipped, await exposedTables(executor, shipped.tables))
+    warnNotHidden(clock, shipped, await findExposedTables(executor, shipped.tables))
   }
   return createBackgroundMigration(driver, migrateAndHideSql(shipped.tables, shipped.lock, migration), retryAndWarn)
 }
@@ -105,7 +112,7 @@ function warnNotHidden(clock: Clock, shipped: ShippedSchema, tables: readonly st
 }
 
 /** One statement that runs all of `script` under the installation's lock, or none of it if a privilege is missing. */
-const ifAllowedSql = (lock: string, script: string): string =>
+const runIfAllowedSql = (lock: string, script: string): string =>
   `do ${quoteLiteral(`begin
   ${installLockSql(lock)}
   execute ${quoteLiteral(script)};
