@@ -1,5 +1,10 @@
-// The check of a grant that `admit` and `fence.transaction` share. It locks the resource, and then compares the tokens.
-// At READ COMMITTED, an uncontended check of a new token takes one statement with pg 8.21 or later, and otherwise two.
+// The fence stores the highest fencing token of each resource, and admits a transaction only if its grant's token is
+// not lower. This is the check that `admit` and `fence.transaction` share (sql.ts has its statements):
+//
+// 1. Fast path: lock the resource and admit the token in one statement. That suffices without contention.
+// 2. Otherwise try to take the locks, without waiting.
+// 3. If that fails, wait in short slices. Between slices, `LockWaitMonitor` looks for frozen blockers.
+// 4. Compare the tokens, and store the grant's if it is higher.
 import { BoundedMap } from '../../../core/bounded-map.js'
 import { systemClock } from '../../../core/clock.js'
 import type { Blocker, ContendedLock, LockWaitMonitor } from '../../../fence/lock-wait-monitor.js'
@@ -28,74 +33,95 @@ export interface CheckRequest extends Pick<FastPathOptions, 'isConcurrent' | 'is
 }
 
 export interface CheckResult {
-  /** The rows for `verify`, unless the first step has admitted the grant. Empty outside a transaction. */
+  /** The rows for `verify`. Undefined if the fast path has admitted the grant, and empty outside a transaction. */
   readonly rows: readonly RowValues[] | undefined
   readonly lock: FenceLockMode
   /** Whether the transaction took its snapshot, and then had to wait for the previous holder. */
   readonly hasStaleSnapshot: boolean
 }
 
-interface Attempt {
+interface LockAttempt {
+  /** The transaction's id. If it changes between attempts, `tx` is not an open transaction. */
   readonly transaction: string
+  /**
+   * - `locked`: this transaction has the locks.
+   * - `blocked`: it has to wait for the advisory lock.
+   * - `row`: the row is locked or missing.
+   * - `unsliced`: like `row`, but the role may not use PL/pgSQL, so step 4 does the waiting.
+   */
   readonly state: 'locked' | 'blocked' | 'row' | 'unsliced'
   readonly lock: FenceLockMode
   readonly isSafe: unknown
   /** Whether the transaction keeps one snapshot, in which the fence has a lower token. */
   readonly isHandover: boolean
-  /** Whether this statement or the first step, which may have taken the snapshot, did not get the locks. */
+  /** Whether this statement or the fast path, which may have taken the snapshot, did not get the locks. */
   readonly wasBlocked: boolean
+  /** The session's `lock_timeout` and `statement_timeout`, or Infinity if disabled. */
   readonly limits: { readonly lockMs: number; readonly statementMs: number }
 }
 
-const needsSlices = ({ state }: Attempt): boolean => state === 'blocked' || state === 'row'
+const mustWaitInSlices = ({ state }: LockAttempt): boolean => state === 'blocked' || state === 'row'
 
-/** A forgotten resource only costs its next check two more statements. */
-const REMEMBERED_MAX = 10_000
+/** Evicting a resource only costs its next check two more statements. */
+const REMEMBERED_RESOURCES_MAX = 10_000
 
 export class FenceChecker {
   readonly #table: string
-  readonly #waits: LockWaitMonitor
-  /** For each transaction, its latest wait. A transaction has one setting for the request, so its waits take turns. */
-  readonly #turns = new Map<string, Promise<unknown>>()
+  readonly #waitMonitor: LockWaitMonitor
+  /** Serializes each transaction's waits, because they pass their parameters through the same transaction setting. */
+  readonly #lastWaitByTransaction = new Map<string, Promise<unknown>>()
   /** The last admitted token of each resource. It only chooses the first statement, so it may be wrong. */
-  readonly #admitted = new BoundedMap<number>(REMEMBERED_MAX)
+  readonly #lastAdmittedTokens = new BoundedMap<number>(REMEMBERED_RESOURCES_MAX)
 
-  constructor(table: string, waits: LockWaitMonitor) {
+  constructor(table: string, waitMonitor: LockWaitMonitor) {
     this.#table = table
-    this.#waits = waits
+    this.#waitMonitor = waitMonitor
   }
 
-  run(tx: GuardedExecutor, check: CheckRequest): Promise<CheckResult> {
-    const { grant, resource } = check
-    return this.#waits.watch(resource, async (acquire) => {
-      // Released programs rely on `admit(pool, …)` to reject without raising the token. On a single connection
-      // without `begin`, the first step can store the token before the check rejects.
+  run(tx: GuardedExecutor, request: CheckRequest): Promise<CheckResult> {
+    const { grant, resource } = request
+    return this.#waitMonitor.watch(resource, async (waitForLock) => {
+      // A pool skips the fast path, because applications rely on `admit(pool, …)` to reject without raising the token.
+      // On a single connection without `begin`, the fast path can store the token before the check rejects.
       if (!tx.isPool) {
-        const isRepeated = check.isConcurrent && this.#admitted.get(resource) === grant.token
-        const repeated = isRepeated ? await this.#firstStep(tx, check, 'shared') : undefined
-        const checked = repeated ?? (await this.#firstStep(tx, check, 'exclusive'))
-        if (checked !== undefined) return checked
+        const wasAdmittedBefore = request.isConcurrent && this.#lastAdmittedTokens.get(resource) === grant.token
+        const sharedResult = wasAdmittedBefore ? await this.#tryFastPath(tx, request, 'shared') : undefined
+        const fastPathResult = sharedResult ?? (await this.#tryFastPath(tx, request, 'exclusive'))
+        if (fastPathResult !== undefined) return fastPathResult
       }
-      const first = await this.#attempt(tx, check)
-      const { transaction } = first
-      let last = first
-      const isDone = async (): Promise<boolean> => {
-        last = await this.#attempt(tx, check)
-        return !needsSlices(last) || last.transaction !== transaction
+
+      const firstAttempt = await this.#tryLocks(tx, request)
+      const { transaction } = firstAttempt
+      let lastAttempt = firstAttempt
+      /** Returns whether the wait is over. */
+      const retryLocks = async (): Promise<boolean> => {
+        lastAttempt = await this.#tryLocks(tx, request)
+        return !mustWaitInSlices(lastAttempt) || lastAttempt.transaction !== transaction
       }
-      if (needsSlices(first)) {
-        const wait = () => acquire(grant.token, this.#lockOf(tx, check, first, isDone))
-        const turn = this.#turns.get(transaction)?.then(wait, wait) ?? wait()
-        this.#turns.set(transaction, turn)
-        await turn.finally(() => this.#turns.get(transaction) === turn && this.#turns.delete(transaction))
+
+      if (mustWaitInSlices(firstAttempt)) {
+        const wait = () => waitForLock(grant.token, this.#createContendedLock(tx, request, firstAttempt, retryLocks))
+        const queuedWait = this.#lastWaitByTransaction.get(transaction)?.then(wait, wait) ?? wait()
+        this.#lastWaitByTransaction.set(transaction, queuedWait)
+        await queuedWait.finally(
+          () =>
+            this.#lastWaitByTransaction.get(transaction) === queuedWait &&
+            this.#lastWaitByTransaction.delete(transaction),
+        )
       }
+
       const values = [resource, grant.token, grant.claim, transaction]
-      const rows = await check.responses.withExtraTime(last.state === 'unsliced' ? last.limits.lockMs : 0, async () => {
-        const shared = last.lock === 'shared' ? (await tx.query(compareTokenSql(this.#table), values)).rows : []
-        return shared.length > 0 ? shared : (await tx.query(raiseTokenSql(this.#table), values)).rows
-      })
-      if (rows.length > 0) warnIfUnguarded(first.isSafe)
-      return { rows, lock: last.lock, hasStaleSnapshot: first.isHandover && first.wasBlocked }
+      const rows = await request.responses.withExtraTime(
+        lastAttempt.state === 'unsliced' ? lastAttempt.limits.lockMs : 0,
+        async () => {
+          const comparedRows =
+            lastAttempt.lock === 'shared' ? (await tx.query(compareTokenSql(this.#table), values)).rows : []
+          return comparedRows.length > 0 ? comparedRows : (await tx.query(raiseTokenSql(this.#table), values)).rows
+        },
+      )
+
+      if (rows.length > 0) warnIfUnguarded(firstAttempt.isSafe)
+      return { rows, lock: lastAttempt.lock, hasStaleSnapshot: firstAttempt.isHandover && firstAttempt.wasBlocked }
     })
   }
 
@@ -103,57 +129,62 @@ export class FenceChecker {
   rememberAdmission({ grant, resource, isConcurrent }: CheckRequest, lock: FenceLockMode): void {
     // A new token can still be rolled back. Above READ COMMITTED, the retry would then take its snapshot in a statement
     // that does not notice the previous holder's open transactions.
-    if (isConcurrent && lock !== 'outdated') this.#admitted.set(resource, grant.token)
+    if (isConcurrent && lock !== 'outdated') this.#lastAdmittedTokens.set(resource, grant.token)
   }
 
-  /** Tries to finish the check with one statement. Returns undefined if the check has to go on. */
-  async #firstStep(
+  /** Returns undefined if the check needs the slow path. */
+  async #tryFastPath(
     tx: GuardedExecutor,
-    check: CheckRequest,
+    request: CheckRequest,
     lock: 'shared' | 'exclusive',
   ): Promise<CheckResult | undefined> {
-    const { grant, resource } = check
+    const { grant, resource } = request
     const wasOpen = tx.isOpen?.()
-    const step = { ...check, isSafe: tx.isSafe, result: wasOpen ? "''" : TRANSACTION_ID_SQL }
-    const sql = lock === 'shared' ? sharedFastPathSql(this.#table, step) : exclusiveFastPathSql(this.#table, step)
-    const [admitted] = (await tx.query(sql, [resource, grant.token, grant.claim])).rows
-    if (admitted === undefined) return undefined
-    const isOpen = wasOpen ? tx.isOpen?.() : admitted[0] === (await tx.query(READ_TRANSACTION_ID_SQL)).rows[0]?.[0]
+    const sqlOptions = { ...request, isSafe: tx.isSafe, result: wasOpen ? "''" : TRANSACTION_ID_SQL }
+    const sql =
+      lock === 'shared' ? sharedFastPathSql(this.#table, sqlOptions) : exclusiveFastPathSql(this.#table, sqlOptions)
+    const [admittedRow] = (await tx.query(sql, [resource, grant.token, grant.claim])).rows
+    if (admittedRow === undefined) return undefined
+
+    // pg 8.21 and later report whether a transaction is open. Other clients need a second statement to compare its id.
+    const isOpen = wasOpen ? tx.isOpen?.() : admittedRow[0] === (await tx.query(READ_TRANSACTION_ID_SQL)).rows[0]?.[0]
     return { rows: isOpen ? undefined : [], lock, hasStaleSnapshot: false }
   }
 
-  async #attempt(tx: GuardedExecutor, { grant, resource, isConcurrent }: CheckRequest): Promise<Attempt> {
+  async #tryLocks(tx: GuardedExecutor, { grant, resource, isConcurrent }: CheckRequest): Promise<LockAttempt> {
     const values = [resource, grant.token, isConcurrent ? 'shared' : 'exclusive']
     const row = (await tx.query(tryLocksSql(this.#table, tx.isSafe), values)).rows[0] ?? []
-    const [transaction, state, lock, isSafe, lockMs, statementMs, firstStepFailed] = row
+    const [transaction, state, lock, isSafe, lockMs, statementMs, fastPathFailed] = row
+
     const [wasBlocked, isHandover] = [
-      (firstStepFailed === 'true' && !tx.isPool) || needsSlices({ state } as Attempt),
+      (fastPathFailed === 'true' && !tx.isPool) || mustWaitInSlices({ state } as LockAttempt),
       row.at(-1) === 'true',
     ]
     const limits = { lockMs: Number(lockMs) || Infinity, statementMs: Number(statementMs) || Infinity }
-    return { transaction, state, lock, isSafe, isHandover, wasBlocked, limits } as Attempt
+    return { transaction, state, lock, isSafe, isHandover, wasBlocked, limits } as LockAttempt
   }
 
-  #lockOf(
+  #createContendedLock(
     tx: GuardedExecutor,
-    check: CheckRequest,
-    { limits }: Attempt,
-    isDone: () => Promise<boolean>,
-  ): ContendedLock<Backend> {
+    request: CheckRequest,
+    { limits }: LockAttempt,
+    retryLocks: () => Promise<boolean>,
+  ): ContendedLock<BlockingBackend> {
     const table = this.#table
-    const timeout = limits.lockMs <= limits.statementMs ? 'lock' : 'statement'
+    const timeoutKind = limits.lockMs <= limits.statementMs ? 'lock' : 'statement'
     /** When each backend was first seen waiting for the rest of a statement. */
     const stalledSinceMs = new Map<string, number>()
+
     return {
       limitMs: Math.min(limits.lockMs, limits.statementMs),
 
       async tryLock(waitMs, isLast) {
-        const untilMs = systemClock.monoMs() + waitMs
+        const deadlineMonoMs = systemClock.monoMs() + waitMs
         // The wait returns early if the kind of lock that it needs has changed.
-        for (let leftMs = waitMs; leftMs > 0; leftMs = untilMs - systemClock.monoMs()) {
-          const sql = waitForLocksSql(table, Math.ceil(leftMs), isLast ? timeout : 'slice')
-          await check.responses.withExtraTime(leftMs, () => tx.query(sql))
-          if (await isDone()) return true
+        for (let remainingMs = waitMs; remainingMs > 0; remainingMs = deadlineMonoMs - systemClock.monoMs()) {
+          const sql = waitForLocksSql(table, Math.ceil(remainingMs), isLast ? timeoutKind : 'slice')
+          await request.responses.withExtraTime(remainingMs, () => tx.query(sql))
+          if (await retryLocks()) return true
         }
         return false
       },
@@ -161,24 +192,26 @@ export class FenceChecker {
       async findBlockers() {
         // Within a transaction, Postgres keeps showing the first contents of `pg_stat_activity`.
         await tx.query('select pg_stat_clear_snapshot()::text as cleared')
-        const found = (await tx.query(blockersSql(table), [check.resource])).rows.map(
-          ([pid, role, token, state, since, ms]) => {
+        const blockers = (await tx.query(blockersSql(table), [request.resource])).rows.map(
+          ([pid, role, token, state, since, stateAgeMs]) => {
             const nowMs = systemClock.monoMs()
-            const id = `${pid} ${since}`
-            if (state === 'stalled' && !stalledSinceMs.has(id)) stalledSinceMs.set(id, nowMs)
-            const stalledMs = state === 'stalled' ? Math.round(nowMs - (stalledSinceMs.get(id) ?? nowMs)) : 0
-            const idleMs = state === 'hidden' ? undefined : state === 'idle' ? Number(ms) : stalledMs
+            const stallId = `${pid} ${since}`
+            if (state === 'stalled' && !stalledSinceMs.has(stallId)) stalledSinceMs.set(stallId, nowMs)
+            const stalledMs = state === 'stalled' ? Math.round(nowMs - (stalledSinceMs.get(stallId) ?? nowMs)) : 0
+            const idleMs = state === 'hidden' ? undefined : state === 'idle' ? Number(stateAgeMs) : stalledMs
             return {
               connection: Number(pid),
               role,
-              token: compare(token, check.grant.token),
+              token: compareBlockerToken(token, request.grant.token),
               idleMs,
               since: String(since),
             }
           },
         )
-        const holders = found.filter(({ role }) => role === 'holder')
-        return holders.length > 0 ? holders : found
+
+        // The other rows are only suspects, which use the table but may not be blocking this resource.
+        const holders = blockers.filter(({ role }) => role === 'holder')
+        return holders.length > 0 ? holders : blockers
       },
 
       async terminateBlocker({ connection, since }) {
@@ -197,12 +230,12 @@ export function isTableLocked(tx: Executor, table: string): Promise<boolean> {
   )
 }
 
-interface Backend extends Blocker {
+interface BlockingBackend extends Blocker {
   /** When its state last changed. */
   readonly since: string
 }
 
-function compare(marked: unknown, token: number): Blocker['token'] {
-  if (marked === null) return 'unknown'
-  return Number(marked) < token ? 'lower' : Number(marked) === token ? 'same' : 'higher'
+function compareBlockerToken(blockerToken: unknown, ownToken: number): Blocker['token'] {
+  if (blockerToken === null) return 'unknown'
+  return Number(blockerToken) < ownToken ? 'lower' : Number(blockerToken) === ownToken ? 'same' : 'higher'
 }

@@ -1,11 +1,12 @@
-// The locks of the fence's check, as SQL expressions. The lock on the resource's row makes the fence safe, also beside
-// older versions of Holdfast. Advisory locks make it fair, and show in `pg_locks`:
+// The locks of the fence's check, as SQL expressions. The lock on the resource's row is enough to reject stale writes,
+// also beside older versions of Holdfast. But a new lease holder could wait for it forever. Three kinds of advisory
+// lock prevent that:
 //
-// - The resource's lock. While a new holder waits for an exclusive row lock, Postgres keeps granting shared row locks.
-//   Advisory locks are granted in order. The lock is shared only if the fence already has the grant's token.
-// - The gate of a token. A waiting holder locks the gate of the stored token, which keeps that token's transactions
-//   from passing it between two slices of its wait.
-// - Two marks, with the halves of the transaction's token. They allow a later holder to end the transaction.
+// - The resource lock makes the queue fair. Postgres keeps granting shared row locks while an exclusive request waits,
+//   but grants advisory locks in order. This lock is shared only if the fence already has the grant's token.
+// - A token's gate must be free for a transaction with that token to proceed. The new holder waits in short slices, and
+//   locks the old token's gate so that the old holder's transactions cannot overtake it between two slices.
+// - Two marks show the halves of a transaction's token in `pg_locks`, so that a later holder knows it may terminate it.
 //
 // The expressions read the resource in $1, the token in $2, and the result of `resourceIdSql` under the name `id`.
 //
@@ -19,7 +20,7 @@ export const resourceIdSql = (table: string): string => `hashtextextended(${quot
 /** The key of a token's gate. `#` is XOR. */
 export const gateKeySql = (token: string): string => `id # ${token}`
 
-/** Tests a gate without keeping a lock. A lock of the transaction could not be released again. */
+/** Tests a gate by taking and releasing a session-level lock. A transaction-level lock could not be released early. */
 export const isGateOpenSql = (token: string): string =>
   `case when pg_try_advisory_lock_shared(${gateKeySql(token)}) then pg_advisory_unlock_shared(${gateKeySql(token)}) else false end`
 
@@ -29,13 +30,13 @@ export const LOW_31_BITS = 2 ** 31 - 1
 export const SET_MARKS_SQL = `pg_try_advisory_xact_lock_shared(((id >> 32) & ${LOW_31_BITS})::int, ($2::bigint >> 31)::int)
     and pg_try_advisory_xact_lock_shared((id & ${LOW_31_BITS})::int, ($2::bigint & ${LOW_31_BITS})::int)`
 
-/** A setting of the transaction lists the ids of the resources whose advisory lock it has. */
-const HELD_TEXT = "current_setting('holdfast.fences', true)"
-export const HELD_IDS_SQL = `string_to_array(coalesce(${HELD_TEXT}, ''), ' ')`
+/** This transaction-local setting lists the ids of the resource locks that the transaction has, separated by spaces. */
+const HELD_IDS_SETTING_SQL = "current_setting('holdfast.fences', true)"
+export const HELD_IDS_SQL = `string_to_array(coalesce(${HELD_IDS_SETTING_SQL}, ''), ' ')`
 /** Adds `id` to the list, and is never null. */
-export const ADD_HELD_ID_SQL = `set_config('holdfast.fences', concat_ws(' ', nullif(${HELD_TEXT}, ''), id), true)`
+export const ADD_HELD_ID_SQL = `set_config('holdfast.fences', concat_ws(' ', nullif(${HELD_IDS_SETTING_SQL}, ''), id), true)`
 
 /** The server's lock table is small. So a transaction's further resources get only the row lock. */
 const ADVISORY_RESOURCES_MAX = 64
 export const IS_BELOW_LOCK_LIMIT_SQL = `cardinality(${HELD_IDS_SQL}) < ${ADVISORY_RESOURCES_MAX}`
-export const IS_AT_LOCK_LIMIT_OR_HELD_SQL = `cardinality(${HELD_IDS_SQL}) >= ${ADVISORY_RESOURCES_MAX} or strpos(${HELD_TEXT}, id::text) > 0`
+export const IS_AT_LOCK_LIMIT_OR_HELD_SQL = `cardinality(${HELD_IDS_SQL}) >= ${ADVISORY_RESOURCES_MAX} or strpos(${HELD_IDS_SETTING_SQL}, id::text) > 0`

@@ -1,27 +1,28 @@
-// Deletes the fence's old rows. Each batch is one statement, so a process that freezes while it prunes keeps no lock.
+// The fence keeps a row for every resource that it has seen. `fence.prune` deletes the rows whose token, a timestamp in
+// µs, is older than a cutoff. Each batch is one statement, so a process that freezes while it prunes keeps no lock.
 import { PRUNE_BATCH_SIZE, type PruneRequest, pruneInBatches } from '../../../fence/prune.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { isOldTokenSql, pruneDeniedError, retryOnConflict } from '../../shared/sql/fence.js'
 import { classifyError } from '../driver/failure.js'
 import { NOW_US_SQL, quoteLiteral } from '../driver/names.js'
 
-const IS_OLD = isOldTokenSql('$3::text::bigint')
+const IS_OLD_SQL = isOldTokenSql('$3::text::bigint')
 
 /**
  * Parameters: the last resource of the previous batch, the prefix, and the cutoff. Returns the number of deleted rows,
  * and the last resource if more can follow. Names with the prefix are adjacent, so the first name without it ends the
  * pruning.
  */
-const batchSql = (table: string): string => `with page as materialized (
+const deleteBatchSql = (table: string): string => `with page as materialized (
   select * from (
     select resource, token from ${table}
     where resource > $1::text and resource >= $2::text order by resource limit ${PRUNE_BATCH_SIZE}
   ) following where starts_with(resource, $2::text)
 ), unused as materialized (
   select resource from ${table}
-  where resource = any(array(select resource from page where ${IS_OLD})) for update skip locked
+  where resource = any(array(select resource from page where ${IS_OLD_SQL})) for update skip locked
 ), deleted as (
-  delete from ${table} where resource = any(array(select resource from unused)) and ${IS_OLD} returning 1
+  delete from ${table} where resource = any(array(select resource from unused)) and ${IS_OLD_SQL} returning 1
 )
 select (select count(*) from deleted)::text as deleted,
   (select max(resource) from page having count(*) = ${PRUNE_BATCH_SIZE}) as last`
@@ -29,16 +30,17 @@ select (select count(*) from deleted)::text as deleted,
 /** `table` is quoted. Returns the number of deleted resources. */
 export async function pruneFence(db: Executor, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
   try {
-    const [now] = (
+    const [clockRow] = (
       await db.query(`select ${NOW_US_SQL}::text as us where to_regclass(${quoteLiteral(table)}) is not null`)
     ).rows
     // The first fenced transaction has yet to create the table.
-    if (now === undefined) return 0
-    const [sql, cutoffUs] = [batchSql(table), String(Number(now[0]) - olderThanUs)]
-    return await pruneInBatches(async (after) => {
-      const { rows } = await retryOnConflict(classifyError, () => db.query(sql, [after, prefix, cutoffUs]))
-      const [deleted, last] = rows[0] as [string, string | null]
-      return { deleted: Number(deleted), last: last ?? undefined }
+    if (clockRow === undefined) return 0
+
+    const [sql, cutoffUs] = [deleteBatchSql(table), String(Number(clockRow[0]) - olderThanUs)]
+    return await pruneInBatches(async (afterResource) => {
+      const { rows } = await retryOnConflict(classifyError, () => db.query(sql, [afterResource, prefix, cutoffUs]))
+      const [deleted, lastResource] = rows[0] as [string, string | null]
+      return { deleted: Number(deleted), last: lastResource ?? undefined }
     })
   } catch (error) {
     throw classifyError(error) === 'denied' ? pruneDeniedError(table, error) : error

@@ -1,13 +1,16 @@
-// The statements of the fence's check, in the order in which check.ts sends them. Most checks end after their first
-// step. The others attempt the locks, wait until an attempt succeeds, and then compare the tokens.
-// locks-sql.ts explains the locks, and docs/internals/postgres-fence.md traces a takeover.
+// The statements with which the fence checks a fencing token, in the order in which check.ts sends them. Most checks
+// end after a fast path. The others attempt the locks, wait until an attempt succeeds, and then compare the tokens.
+//
+// Besides the resource's row and advisory lock, a check uses marks, which show its token to other sessions, and a
+// token's gate, which a new holder closes to keep the old holder out. locks-sql.ts explains these locks, and
+// docs/internals/postgres-fence.md traces a takeover.
 //
 // Taking a lock is a side effect, and only `case` fixes the order in which Postgres evaluates conditions. In the
-// decision tables, the first matching row applies. `table` is always a quoted name, and `isSafe` is that of `Guarded`.
+// decision tables, the first matching row applies. `table` is always a quoted name.
 //
 // The server plans each statement anew. A stored function could be missing, which would abort the application's
-// transaction, so `admit` would have to look for it first. A named prepared statement that was planned for a small table
-// keeps its full scan after the table has grown, and some poolers and ORMs do not support named statements.
+// transaction, so `admit` would have to look for it first. A named prepared statement that was planned for a small
+// table keeps its full scan after the table has grown, and some poolers and ORMs do not support named statements.
 import { TRANSACTION_ID_SQL } from '../driver/application-transaction.js'
 import { quoteLiteral } from '../driver/names.js'
 import { SET_IDLE_LIMIT_SQL } from '../driver/transaction.js'
@@ -22,13 +25,14 @@ import {
   SET_MARKS_SQL,
 } from './locks-sql.js'
 
-/** `waitSql` needs PL/pgSQL. Without it, the statement that compares the tokens waits for the row. */
-const CAN_WAIT = "has_language_privilege('plpgsql', 'usage')"
-const IS_READ_COMMITTED = "current_setting('transaction_isolation') = 'read committed'"
+/** `waitForLocksSql` needs PL/pgSQL. Without it, the statement that compares the tokens waits for the row. */
+const HAS_PLPGSQL_SQL = "has_language_privilege('plpgsql', 'usage')"
+const IS_READ_COMMITTED_SQL = "current_setting('transaction_isolation') = 'read committed'"
 
 export const doBlockSql = (code: string): string => `do ${quoteLiteral(code)}`
 
 export interface FastPathOptions {
+  /** An SQL condition: the connection is guarded, so its client sends nothing more if the session is terminated. */
   readonly isSafe: string
   /** Whether the lock is shared if the fence already has this token. */
   readonly isConcurrent: boolean
@@ -39,14 +43,14 @@ export interface FastPathOptions {
 }
 
 /** A subquery with the resource's `id`. `offset 0` computes the id once. */
-function askedSql(table: string, isOwn: boolean): string {
+function resourceIdSubquerySql(table: string, isOwn: boolean): string {
   const idleLimit = isOwn ? `, ${SET_IDLE_LIMIT_SQL}` : ''
   return `(select ${resourceIdSql(table)} as id${idleLimit} offset 0) asked`
 }
 
 /**
- * Parameters: resource, token, claim. The first step of a concurrent check whose token was admitted before. It takes the
- * same locks as `attemptSql`, and never waits. The row is locked last, after the conditions. If the row has changed by
+ * Parameters: resource, token, claim. The fast path of a concurrent check whose token was admitted before. It takes the
+ * same locks as `tryLocksSql`, and never waits. The row is locked last, after the conditions. If the row has changed by
  * then, Postgres tests its new version.
  *
  * The token is compared before any lock is taken. Otherwise two transactions could take shared locks, both find that
@@ -63,7 +67,7 @@ function askedSql(table: string, isOwn: boolean): string {
  * | otherwise                                           | advisory, marks, row | yes      |
  */
 export const sharedFastPathSql = (table: string, { isSafe, isOwn, result }: FastPathOptions): string =>
-  `select ${result} as result from ${table} f, ${askedSql(table, isOwn)}
+  `select ${result} as result from ${table} f, ${resourceIdSubquerySql(table, isOwn)}
 where resource = $1::text and case
   when token <> $2::bigint or claim <> $3::text then false
   when ${IS_AT_LOCK_LIMIT_OR_HELD_SQL} then false
@@ -75,9 +79,9 @@ where resource = $1::text and case
 for share of f skip locked`
 
 /**
- * Parameters: resource, token, claim. The first step of other checks, and the next step if `repeatedSql` fails. The
- * server plans both much faster than `attemptSql`. It can wait only for a new, uncommitted row whose transaction has no
- * advisory lock.
+ * Parameters: resource, token, claim. The fast path of other checks, and the next step if `sharedFastPathSql` fails.
+ * The server plans both much faster than `tryLocksSql`. It can wait only for a new, uncommitted row whose transaction
+ * has no advisory lock.
  *
  * | situation                                             | exclusive locks taken | row                      |
  * | ----------------------------------------------------- | --------------------- | ------------------------ |
@@ -91,14 +95,15 @@ for share of f skip locked`
 export function exclusiveFastPathSql(table: string, { isSafe, isConcurrent, isOwn, result }: FastPathOptions): string {
   // Null for a new resource, which has no row to lock.
   const needsSharedLocks = `(select ${isConcurrent ? 'token >= $2' : 'false'} from ${table} where resource = $1)`
-  const locksRow = `exists (select from ${table} where resource = $1 for no key update skip locked)`
+  const tryLockRow = `exists (select from ${table} where resource = $1 for no key update skip locked)`
   const takesExclusiveLocks = `case ${needsSharedLocks}
     when true then false
-    when false then case when pg_try_advisory_xact_lock(id) then ${locksRow} end
+    when false then case when pg_try_advisory_xact_lock(id) then ${tryLockRow} end
     else pg_try_advisory_xact_lock(id) end`
-  const marksIfAllowed = `case when ${IS_READ_COMMITTED} and ${isSafe} then ${SET_MARKS_SQL} end`
+  const marksIfAllowed = `case when ${IS_READ_COMMITTED_SQL} and ${isSafe} then ${SET_MARKS_SQL} end`
+
   return `insert into ${table} as f (resource, token, claim)
-select $1::text, $2::bigint, $3::text from ${askedSql(table, isOwn)}
+select $1::text, $2::bigint, $3::text from ${resourceIdSubquerySql(table, isOwn)}
 where case
   when ${IS_AT_LOCK_LIMIT_OR_HELD_SQL} then false
   when ${takesExclusiveLocks}
@@ -108,10 +113,10 @@ on conflict (resource) do update set token = $2, claim = $3 where f.token < $2 o
 returning ${result} as result`
 }
 
-/** Shows whether the first step ran in a transaction that is still open, if the client cannot tell. */
+/** Shows whether the fast path ran in a transaction that is still open, if the client cannot tell. */
 export const READ_TRANSACTION_ID_SQL = `select ${TRANSACTION_ID_SQL} as id`
 
-const settingMs = (name: string): string =>
+const settingInMsSql = (name: string): string =>
   `(1000 * extract(epoch from current_setting('${name}')::interval))::bigint::text`
 
 /**
@@ -121,7 +126,7 @@ const settingMs = (name: string): string =>
  * | situation                                       | `is_taken`: whether the advisory lock lets the check pass      |
  * | ----------------------------------------------- | -------------------------------------------------------------- |
  * | the transaction has too many advisory locks     | true, without the lock                                         |
- * | a concurrent check has to raise the token       | false: only `waitSql` can release an exclusive lock again      |
+ * | a concurrent check has to raise the token       | false: only `waitForLocksSql` can release an exclusive lock    |
  * | the check needs the exclusive lock              | whether that lock was free                                     |
  * | the token's gate is open, or was passed earlier | whether the shared lock was free                               |
  * | the gate is closed                              | false                                                          |
@@ -134,22 +139,23 @@ const settingMs = (name: string): string =>
  */
 export function tryLocksSql(table: string, isSafe: string): string {
   const id = resourceIdSql(table)
-  const row = `select from ${table} where resource = $1::text`
-  const locksRow = `case when is_shared then exists (${row} for share skip locked)
-      else exists (${row} for no key update skip locked) end`
-  // A DO block takes no parameters, so `waitSql` reads them from a setting.
-  const request = 'array[$1::text, token::text, $3::text, case when is_held or has_room then id::text end]::text'
+  const selectRow = `select from ${table} where resource = $1::text`
+  const tryLockRow = `case when is_shared then exists (${selectRow} for share skip locked)
+      else exists (${selectRow} for no key update skip locked) end`
+  // A DO block takes no parameters, so `waitForLocksSql` reads them from a setting.
+  const waitParameters = 'array[$1::text, token::text, $3::text, case when is_held or has_room then id::text end]::text'
+
   return `with asked as materialized (
   select ${id} as id,
     $2::bigint as token,
     ${isSafe} as is_safe,
-    $3::text = 'shared' and exists (${row} and token >= $2::bigint) as is_shared,
+    $3::text = 'shared' and exists (${selectRow} and token >= $2::bigint) as is_shared,
     ${id}::text = any(${HELD_IDS_SQL}) as is_held,
     ${IS_BELOW_LOCK_LIMIT_SQL} as has_room
 ), tried as materialized (
   select *, case
     when not (is_held or has_room) then true
-    when not (is_shared or is_held) and $3::text = 'shared' and ${CAN_WAIT} then false
+    when not (is_shared or is_held) and $3::text = 'shared' and ${HAS_PLPGSQL_SQL} then false
     when not is_shared then pg_try_advisory_xact_lock(id)
     when is_held or ${isGateOpenSql('token')} then pg_try_advisory_xact_lock_shared(id)
     else false end as is_taken
@@ -158,38 +164,38 @@ export function tryLocksSql(table: string, isSafe: string): string {
 select ${TRANSACTION_ID_SQL} as id,
   case
     when not is_taken then 'blocked'
-    when ${locksRow} then 'locked'
-    when ${CAN_WAIT} then 'row'
+    when ${tryLockRow} then 'locked'
+    when ${HAS_PLPGSQL_SQL} then 'row'
     else 'unsliced' end as state,
-  case when is_shared then 'shared' when ${IS_READ_COMMITTED} then 'exclusive' else 'outdated' end as kind,
+  case when is_shared then 'shared' when ${IS_READ_COMMITTED_SQL} then 'exclusive' else 'outdated' end as kind,
   is_safe::text as is_safe,
-  ${settingMs('lock_timeout')} as lock_ms,
-  ${settingMs('statement_timeout')} as statement_ms,
+  ${settingInMsSql('lock_timeout')} as lock_ms,
+  ${settingInMsSql('statement_timeout')} as statement_ms,
   (has_room and not is_held)::text as first_step_failed,
   case when is_safe and (is_held or has_room) then ${SET_MARKS_SQL} end::text as marks,
   case when is_taken and has_room and not is_held then length(${ADD_HELD_ID_SQL}) end as held,
-  length(set_config('holdfast.request', ${request}, true)) as request,
-  case when ${IS_READ_COMMITTED} then false
+  length(set_config('holdfast.request', ${waitParameters}, true)) as request,
+  case when ${IS_READ_COMMITTED_SQL} then false
     else exists (select from ${table} f where f.resource = $1::text and f.token < tried.token) end::text as is_handover
 from tried`
 }
 
 /**
- * An error that `waitSql` raises and catches itself. Rolling back a block is the only way to release a lock of the
- * transaction early. The next attempt then decides again which locks the check needs.
+ * An error that `waitForLocksSql` raises and catches itself. Rolling back a block is the only way to release a
+ * transaction-level lock early. The next attempt then decides again which locks the check needs.
  */
 const RELEASE_AND_RETRY = "sqlstate 'HF002'"
 
-/** How a slice of the wait times out: silently, or with the error for the application's limit that it has reached. */
-const ON_TIMEOUT = {
+/** A wait is split into short slices. A slice times out silently, unless it reaches a timeout of the application. */
+const TIMEOUT_HANDLER_SQL = {
   slice: 'null;',
   lock: 'raise;',
   statement: "raise query_canceled using message = 'canceling statement due to statement timeout';",
 }
 
 /**
- * Waits up to `ms` for the locks of the latest attempt. A new holder first closes the gate of the stored token. It does
- * so outside the inner block, so that the gate stays closed after a timeout.
+ * Waits up to `waitMs` for the locks of the latest attempt. A new holder first closes the gate of the stored token. It
+ * does so outside the inner block, so that the gate stays closed after a timeout.
  *
  * | locks needed | situation                                                    | the statement                       |
  * | ------------ | ------------------------------------------------------------ | ----------------------------------- |
@@ -198,10 +204,10 @@ const ON_TIMEOUT = {
  * | exclusive    | concurrent, and the token was stored during the wait         | releases the advisory lock again    |
  * | exclusive    | otherwise                                                    | takes both locks                    |
  *
- * A new resource gets a row with the token 0, which `raiseSql` then raises. If the transaction has too many advisory
- * locks, `id` is null, and the advisory functions do nothing.
+ * A new resource gets a row with the token 0, which `raiseTokenSql` then raises. If the transaction has too many
+ * advisory locks, `id` is null, and the advisory functions do nothing.
  */
-export function waitForLocksSql(table: string, ms: number, timeout: keyof typeof ON_TIMEOUT): string {
+export function waitForLocksSql(table: string, waitMs: number, timeoutKind: keyof typeof TIMEOUT_HANDLER_SQL): string {
   const fromRow = `from ${table} f where f.resource = own_resource`
   return doBlockSql(`declare
   request text[] := nullif(current_setting('holdfast.request', true), '')::text[];
@@ -219,7 +225,7 @@ begin
     perform pg_try_advisory_xact_lock(${gateKeySql('stored_token')});
   end if;
   begin
-    perform set_config('lock_timeout', '${ms}', true);
+    perform set_config('lock_timeout', '${waitMs}', true);
     if is_concurrent and stored_token >= own_token then
       if not (id::text = any(${HELD_IDS_SQL}) or ${isGateOpenSql('own_token')}) then
         perform pg_advisory_xact_lock_shared(${gateKeySql('own_token')});
@@ -241,23 +247,23 @@ begin
     perform set_config('lock_timeout', own_limit, true);
   exception
     when ${RELEASE_AND_RETRY} then null;
-    when lock_not_available then ${ON_TIMEOUT[timeout]}
+    when lock_not_available then ${TIMEOUT_HANDLER_SQL[timeoutKind]}
   end;
 end`)
 }
 
-const IS_SAME_TRANSACTION = `${TRANSACTION_ID_SQL} = $4::text`
+const IS_SAME_TRANSACTION_SQL = `${TRANSACTION_ID_SQL} = $4::text`
 
 /**
- * Parameters: resource, token, claim, and the `TRANSACTION_ID` of the attempt. Compares the tokens under a shared lock.
+ * Parameters: resource, token, claim, and the transaction id of the attempt. Compares the tokens under a shared lock.
  * Returns the row for `verify`, or no row in another transaction, or if the stored token is missing or lower.
  */
 export const compareTokenSql = (table: string): string =>
   `select resource, token::text as admitted, $2::text as asked, token = $2::bigint and claim = $3 as ok
-from ${table} where resource = $1 and token >= $2::bigint and ${IS_SAME_TRANSACTION} for share`
+from ${table} where resource = $1 and token >= $2::bigint and ${IS_SAME_TRANSACTION_SQL} for share`
 
-/** Parameters: as for `compareSql`. Stores a higher token. Returns the row for `verify`, except in another transaction. */
-export const raiseTokenSql = (table: string): string => upsertSql(table, `asked where ${IS_SAME_TRANSACTION}`)
+/** Stores a higher token. Has the parameters and columns of `compareTokenSql`, and no row in another transaction. */
+export const raiseTokenSql = (table: string): string => upsertSql(table, `asked where ${IS_SAME_TRANSACTION_SQL}`)
 
 /** Parameters: resource, token, claim. The whole check of `fence.statement`, which takes only the row lock. */
 export const standaloneCheckSql = (table: string): string => upsertSql(table, 'asked')
