@@ -11,34 +11,35 @@ import type { RowValues } from '../../shared/sql/driver.js'
 import type { PostgresDriver } from '../driver/driver.js'
 import { isPerKeyError } from '../driver/failure.js'
 
-export interface RecordBatcherOptions<Op, Answer> {
+export interface RecordBatcherOptions<Op, Outcome> {
   readonly driver: PostgresDriver
   readonly database: ManagedDatabase
   readonly clock: Clock
   /** Names the operation in error messages: "a claim". */
   readonly label: string
-  /** Takes the operations as a JSON array. Each row begins with the number of an operation, counted from 1. */
+  /** The batch's SQL. It takes the operations as a JSON array. Each row begins with an operation's position, from 1. */
   readonly text: string
   /** Operations with the same key go into different statements. */
   keyOf(op: Op): string
   /** Returns undefined if the row leaves the operation undecided. */
-  parseRow(row: RowValues, op: Op): Answer | undefined
-  runUnbatched(op: Op, call: CallOptions | undefined): Promise<Answer>
+  parseRow(row: RowValues, op: Op): Outcome | undefined
+  runUnbatched(op: Op, call: CallOptions | undefined): Promise<Outcome>
 }
 
-export class RecordBatcher<Op, Answer> {
-  readonly #options: RecordBatcherOptions<Op, Answer>
+export class RecordBatcher<Op, Outcome> {
+  readonly #options: RecordBatcherOptions<Op, Outcome>
   readonly #batcher: Batcher<Op, RowValues | undefined>
-  #inFlight = 0
+  #operationsInFlight = 0
 
-  constructor(options: RecordBatcherOptions<Op, Answer>) {
+  constructor(options: RecordBatcherOptions<Op, Outcome>) {
     const { driver, clock, keyOf } = options
     this.#options = options
     this.#batcher = new Batcher({
       clock,
       keyOf,
       statements: driver.batchesInFlight,
-      send: (ops, timeoutMs, spareMs) => this.#send(ops, timeoutMs, spareMs),
+      send: (ops, timeoutMs, spareMs) => this.#sendBatch(ops, timeoutMs, spareMs),
+      // `#sendBatch` handles such errors itself.
       isPerKeyError: () => false,
     })
   }
@@ -47,23 +48,30 @@ export class RecordBatcher<Op, Answer> {
    * If no other operation is in flight, `op` is sent alone at once. A batch of one would gain nothing. It could also
    * leave `op` undecided, which costs a second round trip.
    */
-  async run(op: Op, call: CallOptions | undefined): Promise<Answer> {
-    const { clock, parseRow: read, runUnbatched: sendAlone } = this.#options
+  async run(op: Op, call: CallOptions | undefined): Promise<Outcome> {
+    const { clock, parseRow, runUnbatched } = this.#options
     try {
-      if (this.#inFlight++ === 0) return await sendAlone(op, call)
+      if (this.#operationsInFlight++ === 0) return await runUnbatched(op, call)
+
       const startMonoMs = clock.monoMs()
       const row = await this.#batcher.run(op, call)
-      return (row && read(row, op)) ?? (await sendAlone(op, shortened(call, clock.monoMs() - startMonoMs)))
+      return (
+        (row && parseRow(row, op)) ?? (await runUnbatched(op, subtractFromTimeout(call, clock.monoMs() - startMonoMs)))
+      )
     } finally {
-      this.#inFlight--
+      this.#operationsInFlight--
     }
   }
 
-  async #send(ops: readonly Op[], timeoutMs: number | undefined, spareMs: number): Promise<(RowValues | undefined)[]> {
+  async #sendBatch(
+    ops: readonly Op[],
+    timeoutMs: number | undefined,
+    spareMs: number,
+  ): Promise<(RowValues | undefined)[]> {
     const { driver, database, label, text } = this.#options
     const statement = { text, values: [JSON.stringify(ops)], prepared: true }
-    const { rows } = await database.withRetryAndRepair({ label, timeoutMs, spareMs }, (leftMs) =>
-      driver.run(statement, { label, timeoutMs: leftMs, spareMs }).catch((error: unknown) => {
+    const { rows } = await database.withRetryAndRepair({ label, timeoutMs, spareMs }, (remainingMs) =>
+      driver.run(statement, { label, timeoutMs: remainingMs, spareMs }).catch((error: unknown) => {
         // One key may have caused this error, but the server has rolled back the whole batch. Returning no rows leaves
         // all operations undecided, so each operation is sent again alone.
         if (error instanceof StoreError && (isPerKeyError(error) || driver.classify(error) === 'conflict'))
@@ -71,12 +79,13 @@ export class RecordBatcher<Op, Answer> {
         throw error
       }),
     )
-    const byNumber = new Map(rows.map((row) => [Number(row[0]), row]))
-    return ops.map((_, i) => byNumber.get(i + 1))
+
+    const rowsByOrdinal = new Map(rows.map((row) => [Number(row[0]), row]))
+    return ops.map((_, i) => rowsByOrdinal.get(i + 1))
   }
 }
 
-function shortened(call: CallOptions | undefined, byMs: number): CallOptions | undefined {
+function subtractFromTimeout(call: CallOptions | undefined, elapsedMs: number): CallOptions | undefined {
   const timeoutMs = statementTimeoutMs(call)
-  return timeoutMs === undefined ? undefined : { timeoutMs: Math.max(1, timeoutMs - byMs) }
+  return timeoutMs === undefined ? undefined : { timeoutMs: Math.max(1, timeoutMs - elapsedMs) }
 }
