@@ -14,14 +14,15 @@ import type { EncodedBatch } from './request.js'
 
 /** How long a statement for a single key waits for the row lock. Retries use the longer time. */
 const LOCK_WAIT_MS = 50
-const LOCK_WAIT_AGAIN_MS = 250
+const RETRY_LOCK_WAIT_MS = 250
 
-const SEE_LOCKS = 'pg_locks'
+/** Where error messages tell the user to look for the blocking transaction. */
+const LOCKS_VIEW = 'pg_locks'
 
 export interface LeaseOperation {
   readonly database: LeaseDatabase
   readonly clock: Clock
-  /** The name of the function that is called. */
+  /** The name of the PL/pgSQL function, such as `acquire`. */
   readonly fn: string
   /** Names the operation in error messages: "an acquire". */
   readonly label: string
@@ -35,46 +36,52 @@ export function createLeaseBatcher<Op extends { readonly key: string; readonly c
   { database, clock, fn, label }: LeaseOperation,
   encode: (ops: readonly Op[]) => EncodedBatch,
 ): LeaseBatcher<Op, LeaseReply> {
-  const sender = (lockWaitMs: number) => async (ops: readonly Op[], timeoutMs: number | undefined, spareMs: number) => {
-    const values = [JSON.stringify(encode(ops)), lockTimeout(lockWaitMs, timeoutMs)]
-    try {
-      return (
-        parseBatchReplies(await database.call(fn, values, { label, timeoutMs, spareMs })) ??
-        ops.map(() => RESULT_CODE.locked)
-      )
-    } catch (error) {
-      if (isLockTimeout(error) && ops.every(({ key }) => key === ops[0]?.key)) return ops.map(() => RESULT_CODE.locked)
-      throw error
+  const createSender =
+    (lockWaitMs: number) => async (ops: readonly Op[], timeoutMs: number | undefined, spareMs: number) => {
+      const values = [JSON.stringify(encode(ops)), lockTimeoutSetting(lockWaitMs, timeoutMs)]
+      try {
+        return (
+          parseBatchReplies(await database.call(fn, values, { label, timeoutMs, spareMs })) ??
+          ops.map(() => RESULT_CODE.locked)
+        )
+      } catch (error) {
+        // A lock timeout identifies the locked row only if the batch has a single key.
+        if (isLockTimeout(error) && ops.every(({ key }) => key === ops[0]?.key))
+          return ops.map(() => RESULT_CODE.locked)
+        throw error
+      }
     }
-  }
+
   const keyOf = ({ key }: Op) => key
   const statements = database.driver.batchesInFlight
-  const common = { keyOf: fn === 'acquire' ? keyOf : keyAndClaim, isPerKeyError, clock, statements }
-  const batcher = new Batcher<Op, LeaseReply>({ ...common, send: sender(LOCK_WAIT_MS) })
-  const singles = new Batcher<Op, LeaseReply>({
-    ...common,
+  // Operations with the same `keyOf` go into different batches. The function `acquire` accepts each key only once.
+  const batcherOptions = { keyOf: fn === 'acquire' ? keyOf : keyAndClaim, isPerKeyError, clock, statements }
+  const batcher = new Batcher<Op, LeaseReply>({ ...batcherOptions, send: createSender(LOCK_WAIT_MS) })
+  const singleKeyBatcher = new Batcher<Op, LeaseReply>({
+    ...batcherOptions,
     groupOf: keyOf,
     slowStatements: 0,
-    send: sender(LOCK_WAIT_AGAIN_MS),
+    send: createSender(RETRY_LOCK_WAIT_MS),
   })
-  const resend = (op: Op, timeoutMs: number) => singles.run(op, { timeoutMs })
-  return new LeaseBatcher({ clock, seeLocks: SEE_LOCKS, isLocked: isRowLocked }, { label, batcher, resend })
+
+  const resend = (op: Op, timeoutMs: number) => singleKeyBatcher.run(op, { timeoutMs })
+  return new LeaseBatcher({ clock, seeLocks: LOCKS_VIEW, isLocked: isRowLocked }, { label, batcher, resend })
 }
 
-/** Calls a function that takes one key. */
+/** Calls a PL/pgSQL function that takes one key, and retries while the key's row is locked. */
 export function callUnbatched(
   { database, clock, fn, label }: LeaseOperation,
   values: readonly SqlValue[],
   call: CallOptions | undefined,
 ): Promise<RowValues | undefined> {
-  const locks = {
+  const lockRetryOptions = {
     clock,
-    seeLocks: SEE_LOCKS,
+    seeLocks: LOCKS_VIEW,
     isLocked: (row: RowValues | undefined) => row?.[0] === RESULT_CODE.locked,
   }
-  return runUnbatched(locks, label, call, (timeoutMs, spareMs) =>
+  return runUnbatched(lockRetryOptions, label, call, (timeoutMs, spareMs) =>
     database
-      .call(fn, [...values, lockTimeout(LOCK_WAIT_AGAIN_MS, timeoutMs)], { label, timeoutMs, spareMs })
+      .call(fn, [...values, lockTimeoutSetting(RETRY_LOCK_WAIT_MS, timeoutMs)], { label, timeoutMs, spareMs })
       .catch((error) => {
         if (isLockTimeout(error)) return [RESULT_CODE.locked]
         throw error
@@ -82,8 +89,8 @@ export function callUnbatched(
   )
 }
 
-/** The value for `lock_timeout`. It is at most half of the remaining time, so that the answer arrives in time. */
-const lockTimeout = (waitMs: number, leftMs = Number.POSITIVE_INFINITY) =>
-  String(Math.max(1, Math.floor(Math.min(waitMs, leftMs / 2))))
+/** The value for `lock_timeout`. It is at most half of the remaining time, so that the reply arrives in time. */
+const lockTimeoutSetting = (waitMs: number, remainingMs = Number.POSITIVE_INFINITY) =>
+  String(Math.max(1, Math.floor(Math.min(waitMs, remainingMs / 2))))
 
 const isLockTimeout = (error: unknown) => errorCodeOf(error) === '55P03'

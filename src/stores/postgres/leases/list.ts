@@ -1,4 +1,5 @@
-// Lists the keys of a store in the order of their text, one page per query.
+// Lists a store's keys in sorted order, with keyset pagination. Unless `free` is set, it lists only the keys that are
+// held or have waiters. The column `more` is true for a key that may have waiters.
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
 import { NOW_US_SQL } from '../driver/names.js'
 import type { LeaseDatabase } from './database.js'
@@ -10,27 +11,32 @@ export async function* listLeases(
   database: LeaseDatabase,
   { prefix = '', free = false }: ListOptions = {},
 ): AsyncGenerator<LeaseRecord> {
-  const { leases, functionName: fn } = database.names
+  const { leases, functionName } = database.names
   await database.refreshVersion()
-  // The planner turns the pattern into the bounds of the index scan, except under row security, because LIKE is not
-  // leakproof. So the query also has its own bounds.
-  const end = upperBoundOf(prefix)
-  const [inRange, bounds] = end === undefined ? ['key >= $4', [prefix]] : ['key >= $4 and key < $5', [prefix, end]]
-  const text = (version: number) => `select key, ${fn('record', version)}(l, ${NOW_US_SQL}) as record from ${leases} l
-    where key > $1 and key like $2 and ${inRange}
+
+  // The planner turns the LIKE pattern into the bounds of the index scan, except under row security, because LIKE is
+  // not leakproof. So the query also has explicit bounds.
+  const upperBound = prefixUpperBound(prefix)
+  const [inRangeSql, bounds] =
+    upperBound === undefined ? ['key >= $4', [prefix]] : ['key >= $4 and key < $5', [prefix, upperBound]]
+  const pageSql = (
+    version: number,
+  ) => `select key, ${functionName('record', version)}(l, ${NOW_US_SQL}) as record from ${leases} l
+    where key > $1 and key like $2 and ${inRangeSql}
       and ($3::boolean or more or (claim <> '' and expires_us > ${NOW_US_SQL}))
     order by key limit ${ROWS_PER_PAGE}`
-  const pattern = `${prefix.replaceAll(/[\\%_]/g, '\\$&')}%`
-  let after = ''
+  const likePattern = `${prefix.replaceAll(/[\\%_]/g, '\\$&')}%`
+
+  let afterKey = ''
   while (true) {
-    const values = [after, pattern, free, ...bounds]
-    const rows = await database.select((version) => ({ text: text(version), values }), { label: 'a listing' })
+    const values = [afterKey, likePattern, free, ...bounds]
+    const rows = await database.select((version) => ({ text: pageSql(version), values }), { label: 'a listing' })
     for (const [keyText, recordText] of rows) {
       const key = String(keyText)
       if (!key.startsWith(prefix)) return
       const record = parseLeaseRecord(recordText)
       if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
-      after = key
+      afterKey = key
     }
     if (rows.length < ROWS_PER_PAGE) return
   }
@@ -40,7 +46,9 @@ export async function* listLeases(
  * A string above all keys with the prefix: `job0` for `job/`. It raises the last ASCII character, if there is one,
  * because the successor of any other character depends on the database's encoding.
  */
-function upperBoundOf(prefix: string): string | undefined {
-  const last = prefix.search(/[ -~][^ -~]*$/)
-  return last < 0 ? undefined : prefix.slice(0, last) + String.fromCharCode(prefix.charCodeAt(last) + 1)
+function prefixUpperBound(prefix: string): string | undefined {
+  const lastAsciiIndex = prefix.search(/[ -~][^ -~]*$/)
+  return lastAsciiIndex < 0
+    ? undefined
+    : prefix.slice(0, lastAsciiIndex) + String.fromCharCode(prefix.charCodeAt(lastAsciiIndex) + 1)
 }

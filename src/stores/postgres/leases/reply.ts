@@ -1,5 +1,5 @@
-// Decodes the answers of the lease store's PL/pgSQL functions. The answers are JSON text, which carries tokens without
-// rounding.
+// Parses the replies of the lease store's PL/pgSQL functions. A reply is JSON text, which carries tokens without
+// rounding. Its arrays are positional, so the tuple types here must match the order in the SQL.
 
 import type { Granted, Json, LeaseRecord, Refused, ReleaseOutcome, RenewOutcome } from '../../../protocol/contract.js'
 import {
@@ -13,7 +13,7 @@ import {
 import type { RowValues } from '../../shared/sql/driver.js'
 import { type HolderRow, withHolders } from '../../shared/sql/shared-holders.js'
 
-/** The answers of `acquire_one` (sql/acquire-one.ts). */
+/** The replies of `acquire_one` (sql/acquire-one.ts). `replaced` is one of the codes in `RESULT_CODE.replaced`. */
 type AcquireFields =
   | GrantFields
   | RefusalFields
@@ -21,7 +21,7 @@ type AcquireFields =
 type GrantFields = readonly [code: typeof RESULT_CODE.ok, token: number, replaced: number]
 type RefusalFields = readonly [code: number, holder: string, token: number, remainingMs: number, replaced: number]
 
-/** The answer of `record` (sql/record.ts). */
+/** The reply of `record` (sql/record.ts). `changes` counts the grants of the key. */
 type RecordFields = readonly [
   key: string,
   isHeld: boolean,
@@ -49,19 +49,21 @@ type HolderFields = readonly [
   revoked: boolean,
 ]
 
-/** The answer to one request of a batch. A number is the token of an acquire, or the code of a renewal or release. */
+/** The reply to one request of a batch. A number is the token of an acquire, or the code of a renewal or release. */
 export type LeaseReply = number | AcquireFields
 
 /**
- * Merges the columns `plain` and `rest` (sql/batch.ts) into one reply for each request. Returns null if the session was
- * not READ COMMITTED, and nothing was done.
+ * Merges a batch's two result columns (sql/batch.ts) into one reply for each request. The first has the numeric
+ * replies, such as `[17, null]`. The second fills its gaps by index, such as `{ "1": [code, holder, …] }`. Returns null
+ * if the session was not READ COMMITTED, and nothing was done.
  */
-export function parseBatchReplies([plainText, restText]: RowValues = []): LeaseReply[] | null {
-  if (typeof plainText !== 'string') return null
-  const plain = JSON.parse(plainText) as (number | null)[]
-  if (typeof restText !== 'string') return plain as LeaseReply[]
-  const rest = JSON.parse(restText) as Record<string, AcquireFields | null>
-  return plain.map((answer, index) => answer ?? rest[index] ?? [RESULT_CODE.locked])
+export function parseBatchReplies([shortRepliesJson, longRepliesJson]: RowValues = []): LeaseReply[] | null {
+  if (typeof shortRepliesJson !== 'string') return null
+  const shortReplies = JSON.parse(shortRepliesJson) as (number | null)[]
+  if (typeof longRepliesJson !== 'string') return shortReplies as LeaseReply[]
+
+  const longReplies = JSON.parse(longRepliesJson) as Record<string, AcquireFields | null>
+  return shortReplies.map((reply, index) => reply ?? longReplies[index] ?? [RESULT_CODE.locked])
 }
 
 export function isRowLocked(reply: LeaseReply): boolean {
@@ -72,12 +74,12 @@ export function isRowLocked(reply: LeaseReply): boolean {
 
 export function parseAcquireReply(reply: LeaseReply, key: string, ttlMs: number): Granted | Refused {
   if (typeof reply === 'number') return { is: 'granted', token: checkSafeToken(reply, key), ttlMs }
-  return toAcquireOutcome(acquireAnswer(reply), key, ttlMs)
+  return toAcquireOutcome(toNamedFields(reply), key, ttlMs)
 }
 
 const isGrant = (fields: AcquireFields): fields is GrantFields => fields[0] === RESULT_CODE.ok
 
-function acquireAnswer(fields: AcquireFields): AcquireReplyFields {
+function toNamedFields(fields: AcquireFields): AcquireReplyFields {
   if (isGrant(fields)) {
     const [code, token, replaced] = fields
     return { code, token, replaced, holder: '', remainingMs: 0 }
@@ -97,6 +99,7 @@ export function parseLeaseRecord(text: unknown): LeaseRecord | null {
     JSON.parse(text) as RecordFields
   const queue = (waiters ?? []).map(([name, waitedMs]) => ({ holder: name, waitedMs }))
   if (changes === 0 && queue.length === 0) return null
+
   const record: LeaseRecord = {
     key,
     state: isHeld ? 'held' : 'free',
@@ -108,14 +111,14 @@ export function parseLeaseRecord(text: unknown): LeaseRecord | null {
     heldMs,
     changes,
     revoked: isHeld && revoked,
-    meta: readMeta(meta),
+    meta: parseMeta(meta),
     waiters: queue,
   }
-  return withHolders(record, (holders ?? []).map(readHolder))
+  return withHolders(record, (holders ?? []).map(parseHolder))
 }
 
-function readHolder([holder, claim, token, limit, heldMs, remainingMs, meta, revoked]: HolderFields): HolderRow {
-  return { holder, claim, token, limit, heldMs, remainingMs, meta: readMeta(meta), revoked }
+function parseHolder([holder, claim, token, limit, heldMs, remainingMs, meta, revoked]: HolderFields): HolderRow {
+  return { holder, claim, token, limit, heldMs, remainingMs, meta: parseMeta(meta), revoked }
 }
 
-const readMeta = (text: string | null): Json => (text === null ? null : JSON.parse(text))
+const parseMeta = (text: string | null): Json => (text === null ? null : JSON.parse(text))

@@ -1,5 +1,9 @@
-// Decides who gets a key: every case of an acquire. acquire.ts has the shortcuts for free keys without waiters.
-// The function at the end lists the steps, and declares their variables.
+// The slow path of an acquire, which handles every case for one key. acquire.ts has the fast paths for free keys. Start
+// with `ACQUIRE_ONE_FUNCTIONS` at the end, which declares the variables and puts the fragments in order.
+//
+// A claim is the random id of a request for a lease, and stays the same in its retries. `key_row.more` is true if the
+// key may have waiters, ended claims or watchers (tables.ts explains all columns). SQL comments such as "hasEnded:"
+// name the matching function in protocol/. schema.ts fills in the names in braces.
 import {
   commentedNumber,
   NO_TOKEN_LEFT,
@@ -14,7 +18,7 @@ import { NOW_US_SQL } from '../../driver/names.js'
 import { IS_HELD, IS_HELD_EXCLUSIVELY, IS_SHARED, msUntil } from './row.js'
 
 const NEW_EXPIRY = 'now_us + request_ttl_ms * 1000'
-const FRESH_UNTIL = `now_us + ${commentedNumber(2_000, 'two polls')} * request_poll_ms`
+const QUEUE_ENTRY_EXPIRY = `now_us + ${commentedNumber(2_000, 'two polls')} * request_poll_ms`
 
 const LOCK_ROW = sql`
 key_row := {function:lock}(request_key, may_wait);
@@ -63,7 +67,7 @@ if replaces is not null then
 end if;
 `
 
-const ANSWER_REPEATED_ACQUIRE = sql`
+const HANDLE_REPEATED_ACQUIRE = sql`
 -- decide: if the claim already holds the key, it keeps its token, and its lease is never shortened.
 if (${IS_HELD}) and key_row.claim = request_claim then
   if key_row.revoked then
@@ -124,7 +128,7 @@ answer := {function:refusal}(
 if request_poll_ms > 0 then
   update {waiters} set
     poll_ms = request_poll_ms,
-    fresh_us = ${FRESH_UNTIL},
+    fresh_us = ${QUEUE_ENTRY_EXPIRY},
     max_holders = request_limit
   where key = request_key and claim = request_claim;
   if not found then
@@ -137,7 +141,7 @@ if request_poll_ms > 0 then
       request_holder,
       now_us,
       request_poll_ms,
-      ${FRESH_UNTIL},
+      ${QUEUE_ENTRY_EXPIRY},
       request_limit
     );
     if not key_row.more then
@@ -234,7 +238,7 @@ begin
   ${END_REPLACED_CLAIM}
   key_row := {function:pass_turn}(key_row, now_us);
 
-  ${ANSWER_REPEATED_ACQUIRE}
+  ${HANDLE_REPEATED_ACQUIRE}
 
   ${CHECK_ROOM}
   if not has_room then

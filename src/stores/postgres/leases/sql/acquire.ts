@@ -1,7 +1,12 @@
-// Acquires a batch of keys. The shortcuts in this file grant only the common case: a request without options, for a
-// key that is new, or free and without waiters. acquire-one.ts decides all other requests.
+// Acquires a batch of keys. Two fast paths grant the common case, a request without options, with one statement each:
 //
-// A shortcut locks the row FOR UPDATE, so it skips a key on which a transaction has called `fence.whileHeld`.
+// 1. `acquire_plain` updates the keys that are free, and have no waiters, ended claims or watchers (`more` is false).
+// 2. `acquire_new` inserts the keys that have no row.
+//
+// acquire-one.ts decides all other requests. The result column `plain` has the tokens from the fast paths, and `rest`
+// the other replies (see batch.ts). schema.ts fills in the names in braces.
+//
+// A fast path locks the row FOR UPDATE, so it skips a key on which a transaction has called `fence.whileHeld`.
 import { RESULT_CODE } from '../../../shared/result-codes.js'
 import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
@@ -9,7 +14,7 @@ import { CLAIMS, HOLDERS, KEYS, OPTIONS, POLL_INTERVALS, SAME_KEY, TTLS } from '
 import { FORCE_INDEX_JOINS, FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
 /** A token below this value can be raised and still be a safe integer in JavaScript. */
-const RAISABLE_BELOW = commentedNumber(Number.MAX_SAFE_INTEGER - 1, '2^53 - 2')
+const RAISABLE_TOKEN_LIMIT = commentedNumber(Number.MAX_SAFE_INTEGER - 1, '2^53 - 2')
 
 const SELECT_REQUESTS = sql`
 select ordinal, key, claim, holder, ttl_text::bigint as ttl_ms
@@ -33,7 +38,7 @@ if ${OPTIONS} is null then
     if not key_row.more
       and (key_row.claim = '' or key_row.expires_us <= now_us)
       and key_row.last_ended <> request_claim
-      and key_row.token < ${RAISABLE_BELOW}
+      and key_row.token < ${RAISABLE_TOKEN_LIMIT}
     then
       key_row.token := greatest(key_row.token + 1, now_us);
       update {leases} set
@@ -190,7 +195,7 @@ begin
       and not request.old_more
       and (request.old_claim = '' or request.old_expires_us <= request.now_us)
       and request.old_last_ended <> request.claim
-      and request.old_token < ${RAISABLE_BELOW}
+      and request.old_token < ${RAISABLE_TOKEN_LIMIT}
     returning request.ordinal, lease.token
   )
   select array_agg(ordinal), array_agg(token) into granted_ordinals, tokens

@@ -1,10 +1,15 @@
-// Advances the queue of a key, and wakes waiting clients. `shared/watches/pushed-watches.ts` receives the wake-ups.
+// Waiters get a key in order of arrival. When the key becomes free, it is reserved for the first waiter (the head),
+// which is woken through NOTIFY and has one poll interval to acquire it. A watcher is a client that wants a wake-up but
+// is not in the queue. `shared/watches/pushed-watches.ts` receives the wake-ups.
+//
+// A waiter's `place` is its queue position, and `fresh_us` the expiry of its entry. `key_row.more` is true if the key
+// may have waiters, ended claims or watchers. schema.ts fills in the names in braces.
 import { RESULT_CODE } from '../../../shared/result-codes.js'
 import { sql } from '../../../shared/sql/routine-text.js'
 import { IS_HELD, IS_HELD_EXCLUSIVELY } from './row.js'
 import { FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
-/** Wakes the waiter with this claim. */
+/** Wakes one waiter. `claim` is an SQL expression for the id of its request. */
 export const wakeWaiter = (claim: string): string => `pg_notify({literal:channel}, '!' || ${claim})`
 
 /** Wakes every client that watches the key. */

@@ -1,4 +1,5 @@
-// Revokes the leases of all holders of a key.
+// Revokes the leases of all holders of a key. With force, `forget` (claims.ts) ends each lease, and `freed` (queue.ts)
+// wakes the waiters. schema.ts fills in the names in braces.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { IS_SHARED } from './row.js'

@@ -1,4 +1,8 @@
-// Locks, tests and stores the row of a key. The fragments use the variables `key_row` and `now_us` of their function.
+// A lease operation locks its key's row, copies it into the variable `key_row`, reads the clock into `now_us`, and
+// writes the changed copy back. This file has those steps, and the conditions on the two variables.
+//
+// `claim` is the id of the request that got the key, and empty after a release. tables.ts explains all columns, and
+// schema.ts fills in the names in braces.
 import { LOCKED, LOST, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'

@@ -1,5 +1,7 @@
-// The tables of the lease store. No index covers a column that a renewal changes, and pages keep free space. So
-// renewals are HOT updates, which stay in their page and need no vacuum.
+// The tables of the lease store. schema.ts fills in the names in braces.
+//
+// No index covers a column that a renewal changes, and pages keep free space. So renewals are heap-only tuple (HOT)
+// updates, which stay in their page and need no vacuum.
 //
 // If the meta table is lost and the server's clock also goes back, pruned keys can get lower tokens. If the tables of
 // waiters and ended claims are lost, waiters lose their places, and a delayed request can block its key for one TTL.
