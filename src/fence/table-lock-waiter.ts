@@ -11,8 +11,8 @@
 import type { Clock } from '../core/clock.js'
 import { sleep } from '../core/sleep.js'
 import type { Grant } from '../protocol/contract.js'
-import type { LockWaitMonitor } from './lock-wait-monitor.js'
 import { NoResponseError } from './response-timeouts.js'
+import type { LockWaitMonitor } from './wait-monitor.js'
 
 const POLL_MS = 1_000
 const POLLS_PER_REPORT = 5

@@ -11,7 +11,7 @@ export {
 } from './fastify.js'
 export { type FencedHandler, type FencedOptions, fenced } from './fenced.js'
 export { type FencedFetchOptions, fencedFetch } from './fenced-fetch.js'
+export type { IdempotentOptions, ResponseDecision } from './gate.js'
 export { type ClaimForm, formatGrant, GRANT_HEADER, parseGrant } from './grant-header.js'
 export { type HonoContext, honoIdempotent } from './hono.js'
-export type { IdempotentOptions, ResponseDecision } from './idempotency-gate.js'
 export { type IdempotentHandler, idempotent } from './idempotent.js'

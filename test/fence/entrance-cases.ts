@@ -1,7 +1,7 @@
 // One table of tests for every way into a fence: `fence.transaction`, and `admit` with each driver and ORM. Guarantee G7.
 import { beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, StaleTokenError } from '../../src/core/errors.js'
-import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../src/fence/lock-wait-monitor.js'
+import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../src/fence/wait-monitor.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { pass, waitUntil } from '../servers/waiting.js'
 

@@ -1,8 +1,8 @@
 // `fence.transaction` on a connection that stops responding. The server is real, and the time limits are virtual.
 import { expect, it, onTestFinished, vi } from 'vitest'
 import { deferred } from '../../src/core/deferred.js'
-import type { FenceEvent } from '../../src/fence/lock-wait-monitor.js'
 import { FenceResponseTimeouts, RESPONSE_CLOCK_OPTION } from '../../src/fence/response-timeouts.js'
+import type { FenceEvent } from '../../src/fence/wait-monitor.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { printedWarnings } from '../core/printed.js'

@@ -1,9 +1,9 @@
 // When an attempt of `fence.transaction` tests the lock on the fence's table. silence-cases.ts has the real servers.
 import { expect, it, vi } from 'vitest'
 import { deferred } from '../../src/core/deferred.js'
-import { LockWaitMonitor } from '../../src/fence/lock-wait-monitor.js'
 import { NoResponseError } from '../../src/fence/response-timeouts.js'
 import { TableLockWaiter } from '../../src/fence/table-lock-waiter.js'
+import { LockWaitMonitor } from '../../src/fence/wait-monitor.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 
 it('the lock is tested only after a response timeout on the same pool, and only until the table is free', async () => {

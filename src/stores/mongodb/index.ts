@@ -1,7 +1,7 @@
 // `holdfast/mongodb`: leases, idempotency records and fences in MongoDB, through the official driver or Mongoose.
 export type { AdmitOptions } from '../../fence/fence.js'
-export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/lock-wait-monitor.js'
 export type { FencePruneOptions } from '../../fence/prune.js'
+export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/wait-monitor.js'
 export type { MongodbDatabase, MongodbDb, MongodbSession, MongooseConnection } from './driver/client.js'
 export { type MongodbFence, type MongodbFenceOptions, mongodbFence, type PrunableMongodbFence } from './fence/fence.js'
 export type { MongodbFenceTarget, MongodbUpdateOptions } from './fence/update-one.js'

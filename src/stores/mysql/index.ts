@@ -1,7 +1,7 @@
 // `holdfast/mysql`: leases, idempotency records, fences and the change log, in MySQL and MariaDB.
 export type { AdmitOptions } from '../../fence/fence.js'
-export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/lock-wait-monitor.js'
 export type { FencePruneOptions } from '../../fence/prune.js'
+export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/wait-monitor.js'
 export type { OrmObject } from '../shared/sql/orms.js'
 export { guardPrisma, type PrismaAdapter } from '../shared/sql/prisma-guard.js'
 export { type MysqlChangesOptions, mysqlChanges } from './changes/changes.js'

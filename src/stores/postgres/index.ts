@@ -1,8 +1,8 @@
 // `holdfast/postgres`: leases, fences, idempotency records, a change log and a write-behind journal in Postgres.
 
 export type { AdmitOptions } from '../../fence/fence.js'
-export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/lock-wait-monitor.js'
 export type { FencePruneOptions } from '../../fence/prune.js'
+export type { BlockReason, FenceEvent, FenceEventOptions } from '../../fence/wait-monitor.js'
 export type { OrmObject } from '../shared/sql/orms.js'
 export { guardPrisma, type PrismaAdapter } from '../shared/sql/prisma-guard.js'
 export { type PostgresChangesOptions, postgresChanges } from './changes/changes.js'

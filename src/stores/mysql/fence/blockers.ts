@@ -1,5 +1,5 @@
 // Finds the transactions that block a check, from the process list and their marks.
-import type { Blocker } from '../../../fence/lock-wait-monitor.js'
+import type { Blocker } from '../../../fence/wait-monitor.js'
 import type { ResourceMarks } from './marks.js'
 import { type FenceSession, fallbackUnlessRolledBack, type ServerThread } from './session.js'
 

@@ -2,8 +2,8 @@
 // for the lock on the resource's row. docs/internals/mysql-fence.md explains the marks.
 import { systemClock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
-import type { ContendedLock, LockWaitMonitor } from '../../../fence/lock-wait-monitor.js'
 import type { ResponseTimeouts } from '../../../fence/response-timeouts.js'
+import type { ContendedLock, LockWaitMonitor } from '../../../fence/wait-monitor.js'
 import { errorCodeOf } from '../driver/failure.js'
 import { findBlockers, type MysqlBlocker } from './blockers.js'
 import { ResourceMarks } from './marks.js'

@@ -5,7 +5,7 @@
 // A waiter can only test whether a key is locked. So a transaction marks each prefix of its token's digits, and the
 // waiter tests the prefixes that a lower token can have. docs/internals/mysql-fence.md has an example.
 import { createHash } from 'node:crypto'
-import type { Blocker } from '../../../fence/lock-wait-monitor.js'
+import type { Blocker } from '../../../fence/wait-monitor.js'
 
 /** Six digits hold a token of 53 bits. */
 const DIGITS = 6

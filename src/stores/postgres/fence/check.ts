@@ -7,9 +7,9 @@
 // 4. Compare the tokens, and store the grant's if it is higher.
 import { BoundedMap } from '../../../core/bounded-map.js'
 import { systemClock } from '../../../core/clock.js'
-import type { Blocker, ContendedLock, LockWaitMonitor } from '../../../fence/lock-wait-monitor.js'
 import type { ResponseTimeouts } from '../../../fence/response-timeouts.js'
 import type { FenceLockMode } from '../../../fence/transactions.js'
+import type { Blocker, ContendedLock, LockWaitMonitor } from '../../../fence/wait-monitor.js'
 import type { Grant } from '../../../protocol/contract.js'
 import type { Executor, RowValues } from '../../shared/sql/driver.js'
 import { type GuardedExecutor, TRANSACTION_ID_SQL, warnIfUnguarded } from '../driver/application-transaction.js'

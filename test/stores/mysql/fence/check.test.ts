@@ -2,7 +2,7 @@
 import type { Pool, PoolConnection, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
-import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../../../src/fence/lock-wait-monitor.js'
+import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../../../src/fence/wait-monitor.js'
 import { type MysqlFenceConnection, mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { intercepting } from '../../../fence/prune-cases.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'

@@ -2,7 +2,7 @@
 import type { RowDataPacket } from 'mysql2/promise'
 import { it } from 'vitest'
 import { LeaseLostError, StaleTokenError } from '../../../../src/core/errors.js'
-import { IDLE_LIMIT_OPTION } from '../../../../src/fence/lock-wait-monitor.js'
+import { IDLE_LIMIT_OPTION } from '../../../../src/fence/wait-monitor.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { A_WEEK, grantAt, OLD, RECENT } from '../../../fence/prune-cases.js'
 import { isMysql } from '../../../servers/mysql.js'

@@ -1,7 +1,7 @@
 // Checks each cell of the table "Writes after a rollback" in docs/guides/orms.md, for Postgres or MySQL.
 import { CompiledQuery, Kysely, MysqlDialect, PostgresDialect } from 'kysely'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
-import { LockWaitMonitor } from '../../../../src/fence/lock-wait-monitor.js'
+import { LockWaitMonitor } from '../../../../src/fence/wait-monitor.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { callbackCases, FAILURE } from './late-columns.js'
 import { CALLBACK_CELLS, lateTable, type Outcome, outcomeOf, readGuide } from './late-table.js'

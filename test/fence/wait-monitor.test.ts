@@ -2,7 +2,7 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { expect, it, onTestFinished } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
-import { type Blocker, type FenceEvent, LockWaitMonitor } from '../../src/fence/lock-wait-monitor.js'
+import { type Blocker, type FenceEvent, LockWaitMonitor } from '../../src/fence/wait-monitor.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { printedWarnings } from '../core/printed.js'
 
