@@ -49,7 +49,8 @@ export async function compareFunctions(
 
   // A query for a column that the role may not read would abort the application's transaction.
   const access = await executor.query("select has_column_privilege('pg_proc', 'prosrc', 'select')::text as readable")
-  const isReadable = access.rows[0]?.[0] === 'true'
+  const [hasPrivilege] = access.rows[0] ?? []
+  const isReadable = hasPrivilege === 'true'
 
   const definitionFieldsSql = isReadable ? ", 'body', prosrc, 'settings', coalesce(proconfig, '{}')" : ''
   const { rows } = await executor.query(

@@ -147,7 +147,14 @@ export class FenceChecker {
     if (admittedRow === undefined) return undefined
 
     // pg 8.21 and later report whether a transaction is open. Other clients need a second statement to compare its id.
-    const isOpen = wasOpen ? tx.isOpen?.() : admittedRow[0] === (await tx.query(READ_TRANSACTION_ID_SQL)).rows[0]?.[0]
+    let isOpen: boolean | undefined
+    if (wasOpen) {
+      isOpen = tx.isOpen?.()
+    } else {
+      const [checkedTransactionId] = admittedRow
+      const [currentTransactionId] = (await tx.query(READ_TRANSACTION_ID_SQL)).rows[0] ?? []
+      isOpen = checkedTransactionId === currentTransactionId
+    }
     return { rows: isOpen ? undefined : [], lock, hasStaleSnapshot: false }
   }
 
@@ -155,11 +162,9 @@ export class FenceChecker {
     const values = [resource, grant.token, isConcurrent ? 'shared' : 'exclusive']
     const row = (await tx.query(tryLocksSql(this.#table, tx.isSafe), values)).rows[0] ?? []
     const [transaction, state, lock, isSafe, lockMs, statementMs, fastPathFailed] = row
+    const isHandover = row.at(-1) === 'true'
 
-    const [wasBlocked, isHandover] = [
-      (fastPathFailed === 'true' && !tx.isPool) || mustWaitInSlices({ state } as LockAttempt),
-      row.at(-1) === 'true',
-    ]
+    const wasBlocked = (fastPathFailed === 'true' && !tx.isPool) || mustWaitInSlices({ state } as LockAttempt)
     const limits = { lockMs: Number(lockMs) || Infinity, statementMs: Number(statementMs) || Infinity }
     return { transaction, state, lock, isSafe, isHandover, wasBlocked, limits } as LockAttempt
   }
@@ -216,7 +221,8 @@ export class FenceChecker {
 
       async terminateBlocker({ connection, since }) {
         await tx.query(terminateBackendSql(connection, since))
-        return (await tx.query(READ_TERMINATION_OUTCOME_SQL)).rows[0]?.[0] as 'ended' | 'changed' | 'denied'
+        const [outcome] = (await tx.query(READ_TERMINATION_OUTCOME_SQL)).rows[0] ?? []
+        return outcome as 'ended' | 'changed' | 'denied'
       },
     }
   }

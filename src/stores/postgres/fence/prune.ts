@@ -36,7 +36,9 @@ export async function pruneFence(db: Executor, table: string, { olderThanUs, pre
     // The first fenced transaction has yet to create the table.
     if (clockRow === undefined) return 0
 
-    const [sql, cutoffUs] = [deleteBatchSql(table), String(Number(clockRow[0]) - olderThanUs)]
+    const [nowUs] = clockRow
+    const cutoffUs = String(Number(nowUs) - olderThanUs)
+    const sql = deleteBatchSql(table)
     return await pruneInBatches(async (afterResource) => {
       const { rows } = await retryOnConflict(classifyError, () => db.query(sql, [afterResource, prefix, cutoffUs]))
       const [deleted, lastResource] = rows[0] as [string, string | null]

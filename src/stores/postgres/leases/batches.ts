@@ -77,7 +77,7 @@ export function callUnbatched(
   const lockRetryOptions = {
     clock,
     seeLocks: LOCKS_VIEW,
-    isLocked: (row: RowValues | undefined) => row?.[0] === RESULT_CODE.locked,
+    isLocked: ([code]: RowValues = []) => code === RESULT_CODE.locked,
   }
   return runUnbatched(lockRetryOptions, label, call, (timeoutMs, spareMs) =>
     database
