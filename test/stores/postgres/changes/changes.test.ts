@@ -279,7 +279,7 @@ describe('the position of a follower', () => {
 })
 
 describe('setup', () => {
-  it('prints SQL that lets a role without the rights follow, and closes the tables to roles of an HTTP API', async () => {
+  it('prints SQL that lets a role without the privileges follow, and closes the tables to roles of an HTTP API', async () => {
     const world = await newWorld()
     await world.pool.query(`revoke create on schema public from public;
       create role anon login; create role app login; grant all on items to anon, app;

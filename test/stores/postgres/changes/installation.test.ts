@@ -1,4 +1,4 @@
-// Migrations, locks and rights around a change log in Postgres: writes go on, and the follower finds out what it missed.
+// Migrations, locks and privileges around a change log in Postgres: writes go on, and the follower notices gaps.
 import { randomBytes } from 'node:crypto'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import type { ChangeSourceBackend } from '../../../../src/cache/follow/types.js'

@@ -1,5 +1,5 @@
 // A database like those of Supabase, which offers the tables in `public` over HTTP: the roles anon and authenticated
-// get all rights on each new table.
+// get all privileges on each new table.
 import { beforeAll, expect, it } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
@@ -50,7 +50,7 @@ it.each(['anon', 'authenticated'])('the role %s can neither read claims nor acqu
   }
 })
 
-it('the tables stay closed when such a role is granted all rights later', async () => {
+it('the tables stay closed when such a role is granted all privileges later', async () => {
   const table = fresh('leases')
   const pool = bench.pool()
   await granted(bench.store({ table }, pool), 'held', 'secret')

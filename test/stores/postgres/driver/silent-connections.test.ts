@@ -1,4 +1,4 @@
-// Connections that go silent without being closed, with the application's own pool.
+// Connections that stop responding without being closed, with the application's own pool.
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import pg from 'pg'
@@ -23,7 +23,7 @@ async function behindProxy(target = { port: server.port }) {
   return { proxy, url: server.url.replace(String(server.port), String(proxy.port)) }
 }
 
-it('with the pool of the Postgres page, locks recover from silent connections and from a failover', async () => {
+it('with the pool of the Postgres page, locks recover from unresponsive connections and from a failover', async () => {
   const primary = await PostgresServer.start()
   onTestFinished(() => primary.stop())
   const target = { port: primary.port }
@@ -53,7 +53,7 @@ it('with the pool of the Postgres page, locks recover from silent connections an
   await locks('after the failover')
 })
 
-it('with postgres.js, the timeout on a silent connection recommends pg', async () => {
+it('with postgres.js, the timeout on an unresponsive connection recommends pg', async () => {
   const { proxy, url } = await behindProxy()
   const sql = postgres(url, { max: 1, onnotice() {} })
   onTestFinished(() => sql.end({ timeout: 0 }))

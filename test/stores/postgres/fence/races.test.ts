@@ -64,7 +64,7 @@ describe.each([
   })
 })
 
-it('if its blocker commits just after the first step, a check still makes later ones queue in order', async () => {
+it('if its blocker commits just after the fast path, a check still makes later ones queue in order', async () => {
   const { old, next } = await grants()
   const [blocker, tx] = [await admitted(old), await begin(bench)]
   await admit({ query: (text, values) => tx.query(text, values).finally(() => blocker.query('commit')) }, old)

@@ -1,4 +1,4 @@
-// The first step of the check on Postgres: what an uncontended check costs, and when that step must give way.
+// The fast path of the check on Postgres: what an uncontended check costs, and when that path must give way.
 
 import type pg from 'pg'
 import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
@@ -74,21 +74,21 @@ describe.each([
   }
   const short = 1 + extra
 
-  it('admit needs only the first step', async () => {
+  it('admit needs only the fast path', async () => {
     expect(await counts(admitting(fence))).toEqual({ newKey: short, newToken: short, repeatedToken: short })
   })
 
-  it('admit with concurrent needs only the first step', async () => {
+  it('admit with concurrent needs only the fast path', async () => {
     expect(await counts(admitting(concurrent))).toEqual({ newKey: short, newToken: short, repeatedToken: short })
   })
 
-  it('transaction needs only the first step', async () => {
+  it('transaction needs only the fast path', async () => {
     const counted = await counts((pool, _, grant) => fence.transaction(pool, grant))
     expect(counted).toEqual({ newKey: short, newToken: short, repeatedToken: short })
   })
 })
 
-it('the first step takes the same advisory lock and marks as the full check', async () => {
+it('the fast path takes the same advisory lock and marks as the full check', async () => {
   const grant = grantOf(fresh(), 'a', 2 ** 50 + 5)
   const locksAt = async (isolation: string) => {
     const tx = await begin(isolation)
@@ -107,7 +107,7 @@ it('a resource that is admitted repeatedly counts once among the 64 with advisor
   expect(await advisoryLocks(tx)).toHaveLength(6)
 })
 
-it('behind a row lock of Holdfast 0.3.0, the first step does not wait, so that the waiter can find its blocker', async () => {
+it('behind a row lock of Holdfast 0.3.0, the fast path does not wait, so that the waiter can find its blocker', async () => {
   const [key, old, next] = [fresh(), await begin(), await begin()]
   await fence.transaction(bench.pool(), grantOf(key, 'a', 1))
   await old.query('select from holdfast_fence where resource = $1 for share', [key])
@@ -146,7 +146,7 @@ it.each([
   expect((error as pg.DatabaseError | undefined)?.code).toBe(example.code)
 })
 
-it('with concurrent, only the wait takes the exclusive lock after the first step has failed', async () => {
+it('with concurrent, only the wait takes the exclusive lock after the fast path has failed', async () => {
   const [key, first, second] = [fresh(), await begin(), await begin()]
   await fence.transaction(bench.pool(), grantOf(key, 'a', 1))
   await fence.admit(first, grantOf(key, 'b', 2))
@@ -159,7 +159,7 @@ it('with concurrent, only the wait takes the exclusive lock after the first step
   expect(marksOnly.slice(0, 3)).toEqual([true, true, false])
 })
 
-it('admit rejects if a commit that was sent earlier ends the transaction before the first step', async () => {
+it('admit rejects if a commit that was sent earlier ends the transaction before the fast path', async () => {
   const tx = await begin()
   const committing = tx.query('commit')
   await expect(fence.admit(tx, grantOf(fresh(), 'a'))).rejects.toThrow(InvalidArgumentError)
