@@ -1,14 +1,17 @@
-// Follows the events of a client, to count its broken connections and to remember why it cannot connect.
+// After a disconnect, a client may reach a different or a restarted server, which may have lost invalidations. So the
+// cache needs to notice disconnects. This file counts them from the client's events, and also keeps its last error.
 import { errorMonitor } from 'node:events'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { ConnectionDriver } from '../driver/connection-driver.js'
 
 export interface TrackedConnectionState {
+  /** The disconnect count. Other copies of the package read this object, so its names must stay. */
   readonly breaks: number
+  /** Why the client cannot connect, if it has reported a reason. */
   error: unknown
 }
 
-interface Emits {
+interface Emitter {
   on?(event: string | symbol, listener: (error: unknown) => void): unknown
 }
 
@@ -16,36 +19,50 @@ interface Emits {
  * The events that signal a broken connection: those of ioredis and its Cluster, and of node-redis with its Cluster and
  * Sentinel clients. If the application closes a node-redis client to connect it again, the only event is `end`.
  */
-const BREAKS = ['close', 'end', '-node', 'reconnecting', 'node-reconnecting', 'client-error', 'topology-change']
+const DISCONNECT_EVENTS = [
+  'close',
+  'end',
+  '-node',
+  'reconnecting',
+  'node-reconnecting',
+  'client-error',
+  'topology-change',
+]
 
+/** The state of a plain client, which all caches on that client share. */
 export const getClientState = (client: object): TrackedConnectionState =>
   memoizeOnClient(client, 'redis.cache-link', () => {
-    const link: { breaks: number; error: unknown } = { breaks: 0, error: undefined }
-    const emitter = client as Emits
-    for (const event of BREAKS) emitter.on?.(event, () => link.breaks++)
+    const state: { breaks: number; error: unknown } = { breaks: 0, error: undefined }
+    const emitter = client as Emitter
+    for (const event of DISCONNECT_EVENTS) emitter.on?.(event, () => state.breaks++)
+
     // If the application has no listener for 'error', the client throws or logs its errors. Adding such a listener here
     // would suppress that. A listener for `errorMonitor` sees the errors without that side effect.
     emitter.on?.(errorMonitor, (error) => {
-      link.error = error
+      state.error = error
     })
     emitter.on?.('ready', () => {
-      link.error = undefined
+      state.error = undefined
     })
-    return link
+    return state
   })
 
-/** Follows one client after another. A new client may reach another server, so each replacement counts as a break. */
+/**
+ * The state of a `redisConnection`, which replaces its client when needed. A new client may reach another server, so
+ * each replacement counts as a disconnect.
+ */
 export const getConnectionState = (driver: ConnectionDriver): TrackedConnectionState =>
   memoizeOnClient(driver, 'redis.cache-link', () => {
-    let earlierBreaks = 0
+    let earlierDisconnects = 0
     let current = getClientState(driver.current.client)
     driver.onReplaced(() => {
-      earlierBreaks += current.breaks + 1
+      earlierDisconnects += current.breaks + 1
       current = getClientState(driver.current.client)
     })
+
     return {
       get breaks() {
-        return earlierBreaks + current.breaks
+        return earlierDisconnects + current.breaks
       },
       get error() {
         return driver.lastError

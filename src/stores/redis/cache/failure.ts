@@ -1,4 +1,5 @@
-// Gives the errors of Redis the advice that fits a cache.
+// The advice in driver/failure.ts is written for leases. This file replaces it where the cache differs: for a full
+// server (OOM) and for missing privileges (NOPERM).
 import { StoreFullError } from '../../../cache/backend/contract.js'
 import { messageOf } from '../../../core/causes.js'
 import { type HoldfastError, StoreError } from '../../../core/errors.js'
@@ -7,20 +8,22 @@ import type { ReconnectAdvice } from '../driver/reconnect-advice.js'
 
 export const LABEL = 'a command of the cache'
 
-const RIGHTS =
+const REQUIRED_PRIVILEGES =
   '+evalsha +eval +mget +get +set +del +incr +persist +pttl +pexpireat +expire +hget +hmget +hgetall +hset +hdel +time ' +
   '+info +publish +subscribe +cluster|info +cluster|slots'
 
-export function toCacheStoreError(error: unknown, reconnect: ReconnectAdvice): HoldfastError {
+export function toCacheStoreError(error: unknown, reconnectAdvice: ReconnectAdvice): HoldfastError {
   const cause = unwrapStoreError(error)
   const code = errorCodeOf(cause)
-  const refused = (advice: string) => `Redis rejected ${LABEL}: ${advice} (${messageOf(cause)})`
+  const rejectionMessage = (advice: string) => `Redis rejected ${LABEL}: ${advice} (${messageOf(cause)})`
+
   if (code === 'OOM')
-    return new StoreFullError(refused('the server has reached maxmemory: raise it, or free memory'), {
+    return new StoreFullError(rejectionMessage('the server has reached maxmemory: raise it, or free memory'), {
       outcome: 'none',
       cause,
     })
-  if (code !== 'NOPERM') return toStoreError(error, LABEL, false, reconnect)
-  const advice = `the user is missing privileges: the ACL needs ${RIGHTS}, and ~prefix* &prefix*`
-  return new StoreError(refused(advice), { outcome: 'none', permanent: true, cause })
+  if (code !== 'NOPERM') return toStoreError(error, LABEL, false, reconnectAdvice)
+
+  const advice = `the user is missing privileges: the ACL needs ${REQUIRED_PRIVILEGES}, and ~prefix* &prefix*`
+  return new StoreError(rejectionMessage(advice), { outcome: 'none', permanent: true, cause })
 }

@@ -1,4 +1,4 @@
-// The Lua scripts of the cache. `Backend` in cache/backend/contract.ts specifies each operation.
+// The Lua scripts of the cache. `CacheBackend` in cache/backend/contract.ts specifies each operation.
 //
 // To review them, read lua/layout.ts for the stored keys, and then the file of an operation.
 // test/stores/redis/rendered/cache has each script as the server receives it.
@@ -16,16 +16,16 @@ local unusedKey = KEYS[1]
 return redis.call('DEL', unusedKey)
 `
 
-const rendered = (source: string): Script => buildScript(withConstantsInlined(source))
+const renderScript = (source: string): Script => buildScript(withConstantsInlined(source))
 
 export const cacheScripts = {
-  invalidateOne: rendered(INVALIDATE_ONE),
-  status: rendered(STATUS),
-  claim: rendered(CLAIM),
-  fill: rendered(FILL),
-  abandon: rendered(ABANDON),
-  tagVersions: rendered(TAG_VERSIONS),
-  beginWrite: rendered(BEGIN_WRITE),
-  invalidate: rendered(INVALIDATE),
-  probe: rendered(PROBE),
+  invalidateOne: renderScript(INVALIDATE_ONE),
+  status: renderScript(STATUS),
+  claim: renderScript(CLAIM),
+  fill: renderScript(FILL),
+  abandon: renderScript(ABANDON),
+  tagVersions: renderScript(TAG_VERSIONS),
+  beginWrite: renderScript(BEGIN_WRITE),
+  invalidate: renderScript(INVALIDATE),
+  probe: renderScript(PROBE),
 }

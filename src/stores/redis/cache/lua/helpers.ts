@@ -1,5 +1,6 @@
-// The Lua functions that several scripts of the cache share.
+// Lua functions that several scripts of the cache share. Each script includes the fragments that it needs as text.
 
+/** `digits` formats a whole number without an exponent, and `clockMs` reads the server's clock. */
 export const HELPERS = `
 local call = redis.call
 
@@ -17,7 +18,10 @@ local function startsWith(text, start)
 end
 `
 
-/** Needs `HELPERS`. */
+/**
+ * Counters number the invalidation messages and the versions of tags. If Redis loses one, it restarts at a distant
+ * value, which lets clients notice the loss. Needs `HELPERS`.
+ */
 export const COUNTERS = `
 -- Hex digits that differ for each key and microsecond. math.random repeats itself in scripts before Redis 7.
 local function uniqueHex(key, length)
@@ -33,7 +37,10 @@ local function startCounter(key)
 end
 `
 
-/** Needs `HELPERS` and `WRITES_LAYOUT`. */
+/**
+ * A marker shows that a write with the consistency 'strong' is running. It is a field `<write id> = <expiry in ms>` in
+ * the hash at `writesKey`. Needs `HELPERS` and `WRITES_LAYOUT` (layout.ts).
+ */
 export const PRUNE_MARKERS = `
 -- Removes expired markers, and sets the hash to expire with its latest marker. Returns whether any marker is left.
 local function pruneMarkers(writesKey, nowMs)

@@ -1,8 +1,16 @@
-// The scripts that invalidate. `Invalidation` in cache/backend/contract.ts specifies the steps.
+// The scripts that remove stale data from the cache, and tell other processes to drop their in-memory copies.
+// `Invalidation` in cache/backend/contract.ts specifies the rules, and layout.ts draws the stored keys.
+//
+// An entry's "text" is its header and cached value. Its "ticket" is a running load's permission to store a value.
+// Invalidating an entry also deletes the ticket, so that a slow load cannot bring back a stale value.
 import { indentLua } from '../../leases/lua/render.js'
 import { COUNTERS, HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { ENTRY_LAYOUT, TAGS_LAYOUT, WRITES_LAYOUT } from './layout.js'
 
+/**
+ * Overwrites a cached value with a newer version of its row. If that might be unsafe, deletes the entry instead.
+ * The pattern parses the rest of the header: `<epoch> <freshUntil> <tagVersions,ttl&fingerprint> <version> <tags>`.
+ */
 const REPLACE = String.raw`
 -- Offers a newer value for an entry. The rules are those of Replacement in cache/backend/contract.ts.
 local function replace(entryKey, offer)
@@ -33,6 +41,16 @@ local function replace(entryKey, offer)
 end
 `
 
+/**
+ * Applies a list of steps atomically. ../store.ts encodes them:
+ * - `entry` deletes an entry, and `replace` offers it a newer value.
+ * - `end-write` deletes an entry, and removes the lock and the "write in progress" marker that writes.ts has set.
+ * - `tag` gives a tag a new version, and `epoch` deletes a cache generation. Their entries then count as misses.
+ * - `checkpoint` moves a follower's position in a change log, by compare-and-set.
+ * - `publish` broadcasts the invalidated names in a numbered message.
+ *
+ * A "full server" is one that has reached `maxmemory`.
+ */
 export const INVALIDATE: string = `
 -- Runs a list of steps. Each step takes the next keys and arguments, and its first argument is its kind:
 --

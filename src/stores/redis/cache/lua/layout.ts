@@ -1,8 +1,16 @@
-// What the cache stores in Redis. Processes of other versions share these keys, so their layouts must not change.
-// An entry has up to three keys, all in one Cluster slot: its text, its ticket and its writes.
+// What the cache stores in Redis, as Lua constants and diagrams that the scripts include. Processes of other versions
+// share these keys, so their layouts must not change.
+//
+// An entry has up to three keys, all in one Cluster slot:
+//   <name>         its text: a header and the cached value
+//   <name>:load    its ticket, which exists while a process loads the value from the database
+//   <name>:writes  the strongly consistent writes that are in progress
 import { NEXT_WRITER_MS, RECENT_TAGS_MAX, SHAPES_MAX } from '../../../../cache/backend/contract.js'
 
-/** cache/backend/entry.ts writes and reads the same layout in the client. */
+/**
+ * An epoch is a cache generation: replacing it turns its entries into misses. A shape identifies the encoding of a
+ * value. cache/backend/entry.ts writes and reads the same layout in the client.
+ */
 export const ENTRY_LAYOUT = String.raw`
 -- The text of an entry is a header line and the payload. Each field of the header ends with a space, the last with \n:
 --
@@ -49,6 +57,7 @@ local NEXT_FIELD = 'next'
 local NEXT_WRITER_MS = ${NEXT_WRITER_MS} -- how long the lock is reserved for the next write
 `
 
+/** A tag labels a group of entries. They store its version, and count as misses once that version changes. */
 export const TAGS_LAYOUT = `
 -- Every invalidation of a tag increments the tag counter. The key of a tag has its version, which is a value of that
 -- counter. A hash remembers the recent invalidations, as a ring buffer:

@@ -1,9 +1,17 @@
-// The script that reads the epochs, and replaces the cache's epoch if invalidations may have been lost.
+// A restart or a failover of Redis can lose invalidations, which would leave stale entries in the cache. This script
+// detects that, and then clears the cache by replacing its epoch. An epoch is a generation id: entries that were
+// stored under an earlier one count as misses. The whole cache has an epoch, and so does each namespace.
+//
+// The script assumes a loss in four cases:
+// - `callerHasMoved`: the caller last saw different servers.
+// - `dataHasMoved`: the data was written on different servers.
+// - `hasLostMessages`: the counter of invalidation messages has gone backwards.
+// - `mayHaveRestarted`: the servers hide their identity, and the caller's connection has broken.
 import { SAME_COUNTER_MAX } from '../../../../cache/backend/contract.js'
 import { COUNTERS, HELPERS } from './helpers.js'
 
 const DAY_MS = 86_400_000
-const EPOCH_MS = 30 * DAY_MS
+const NAMESPACE_EPOCH_TTL_MS = 30 * DAY_MS
 
 export const STATUS: string = `
 -- Reads the epochs, and creates the missing ones.
@@ -21,8 +29,8 @@ export const STATUS: string = `
 local FIRST_EPOCH_KEY = 4
 local EPOCH_DIGITS = 8
 local HISTORY_DIGITS = 16
-local EPOCH_MS = '${EPOCH_MS}' -- the epoch of a namespace expires if no process has read it for this long
-local RENEW_BELOW_MS = ${EPOCH_MS - DAY_MS} -- so that an epoch is written once a day at most
+local EPOCH_MS = '${NAMESPACE_EPOCH_TTL_MS}' -- the epoch of a namespace expires if no process has read it for this long
+local RENEW_BELOW_MS = ${NAMESPACE_EPOCH_TTL_MS - DAY_MS} -- so that an epoch is written once a day at most
 local SAME_COUNTER_MAX = ${SAME_COUNTER_MAX} -- values that are further apart come from different counters
 
 local messagesKey, historyKey, cacheEpochKey = KEYS[1], KEYS[2], KEYS[3]

@@ -1,4 +1,9 @@
-// The script that reads the versions of a loaded value's tags.
+// Reads the tag versions to store with a newly loaded value. A tag labels a group of entries, and invalidating it sets
+// its version to the next value of one global counter.
+//
+// The hard case is a tag that has no key yet, because it may have been invalidated during the load. If the ring buffer
+// of recent invalidations (layout.ts) rules that out, the tag gets the counter's value from before the load. Otherwise
+// it gets the current value, as if it had just been invalidated.
 import { COUNTERS, HELPERS } from './helpers.js'
 import { TAGS_LAYOUT } from './layout.js'
 

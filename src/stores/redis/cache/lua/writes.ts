@@ -1,4 +1,9 @@
-// The script that begins a write in a namespace with the consistency 'strong'. invalidate.ts has the step that ends it.
+// With the consistency 'strong', reads must bypass the cache while a write to the database is running. This script
+// begins such a write. It sets a marker that keeps the entry from being cached, and deletes the cached value (the text)
+// and any running load's permission to store one (the ticket). The step `end-write` in invalidate.ts ends the write.
+//
+// `token` is the id of the write. A write may also lock the entry against other writes. If the lock is taken, it is
+// briefly reserved for the first waiter, so that a busy process cannot starve that waiter.
 import { HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { WRITES_LAYOUT } from './layout.js'
 
