@@ -22,23 +22,25 @@ export const EXPECTED_CLIENT =
   'must be a client of ioredis 5 or 6 or iovalkey (new Redis, new Cluster), or of node-redis 4 to 6 (createClient, createCluster, createSentinel)'
 
 /**
- * Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. `store` names the public
+ * Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. `storeName` is the public
  * function that received the client, and appears in error messages.
  */
-export function createDriver(client: unknown, store = 'redisStore'): RedisDriver {
+export function createDriver(client: unknown, storeName = 'redisStore'): RedisDriver {
   if (typeof client !== 'object' || client === null) throw new InvalidArgumentError('client', client, EXPECTED_CLIENT)
+
   if (hasMethods(client, 'call', 'duplicate') && 'status' in client) {
     const { isCluster } = client as { isCluster?: unknown }
-    return createIoredisDriver(client as IoredisClient | IoredisCluster, isCluster === true, store)
+    return createIoredisDriver(client as IoredisClient | IoredisCluster, isCluster === true, storeName)
   }
+
   if (hasMethods(client, 'sendCommand', 'connect') && 'isOpen' in client) {
     if (hasMethods(client, 'nodeClient'))
-      return createNodeRedisDriver({ kind: 'cluster', client: client as NodeRedisCluster }, store)
+      return createNodeRedisDriver({ kind: 'cluster', client: client as NodeRedisCluster }, storeName)
     if (hasMethods(client, 'getMasterNode', 'use')) {
-      return createNodeRedisDriver({ kind: 'sentinel', client: client as NodeRedisSentinel }, store)
+      return createNodeRedisDriver({ kind: 'sentinel', client: client as NodeRedisSentinel }, storeName)
     }
     if (hasMethods(client, 'subscribe', 'duplicate') && !('totalClients' in client)) {
-      return createNodeRedisDriver({ kind: 'client', client: client as NodeRedisClient }, store)
+      return createNodeRedisDriver({ kind: 'client', client: client as NodeRedisClient }, storeName)
     }
     if ('totalClients' in client) {
       throw new InvalidArgumentError(
@@ -48,6 +50,8 @@ export function createDriver(client: unknown, store = 'redisStore'): RedisDriver
       )
     }
   }
+
+  // The client is unsupported. Recognize an old node-redis Cluster and an ioredis pipeline, to give specific advice.
   if (hasMethods(client, 'sendCommand', 'getSlotMaster')) {
     throw new InvalidArgumentError('client', client, 'must be of node-redis 4.6 or newer for a Cluster: upgrade redis')
   }

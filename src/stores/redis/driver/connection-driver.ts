@@ -1,5 +1,6 @@
-// The driver of `redisConnection`. The application can neither await its clients nor listen to them. So this driver
-// holds commands until a client has connected, and remembers the last error for the messages of timeouts.
+// The driver behind `redisConnection`. Holdfast creates its clients, so the application can neither wait for them to
+// connect nor listen to their errors. This class does both: it holds back commands until the first client has
+// connected, and keeps the last error to quote in timeouts. Its base class replaces clients that stop working.
 import { messageOf } from '../../../core/causes.js'
 import { systemClock } from '../../../core/clock.js'
 import { ClosedError, StoreError } from '../../../core/errors.js'
@@ -11,8 +12,9 @@ import { type ManagedClient, manageClient } from './managed-client.js'
 import { lastErrorAdvice, type ReconnectAdvice } from './reconnect-advice.js'
 import { ReplacingDriver } from './replacing-driver.js'
 
-interface Wait {
+interface ConnectWait {
   readonly connected: Promise<void>
+  /** Resolves `connected`, or rejects it with `error`. */
   end(error?: unknown): void
 }
 
@@ -21,25 +23,27 @@ export class ConnectionDriver extends ReplacingDriver<ManagedClient> {
   lastError: unknown
   #hasConnected = false
   /** Set while commands wait for the first connection. */
-  #wait: Wait | undefined
+  #connectWait: ConnectWait | undefined
 
   constructor(create: () => unknown) {
-    // Clients emit their errors in later turns of the event loop, when `this` exists.
-    const open = (): ManagedClient =>
-      manageClient(withoutPasswords(create), {
+    // Using `this` before `super` is safe here, because clients emit their events in later turns of the event loop.
+    const openClient = (): ManagedClient =>
+      manageClient(callHidingPasswords(create), {
         onError: (error) => this.#onError(error),
         onReady: () => {
           this.lastError = undefined
         },
       })
-    super(open(), async () => {
+
+    super(openClient(), async () => {
       try {
-        return open()
+        return openClient()
       } catch (error) {
         this.lastError = new Error(`the function passed to redisConnection failed: ${messageOf(error)}`)
         throw error
       }
     })
+
     this.onReplaced(() => {
       this.lastError = undefined
       this.#onConnected()
@@ -52,70 +56,74 @@ export class ConnectionDriver extends ReplacingDriver<ManagedClient> {
 
   override send(key: string | undefined, command: Command): Promise<unknown> {
     if (this.#hasConnected) return super.send(key, command)
-    return this.#connect().then(() => super.send(key, command))
+    return this.#waitUntilConnected().then(() => super.send(key, command))
   }
 
   override subscriber(sharded: boolean, events: SubscriberEvents): Subscriber {
     // With Sentinel, node-redis finds the primary through the client for commands.
-    if (!this.#hasConnected) this.#connect().catch(() => {})
+    if (!this.#hasConnected) this.#waitUntilConnected().catch(() => {})
     return super.subscriber(sharded, events)
   }
 
   override close(): void {
     super.close()
-    this.#wait?.end(this.#closedError())
+    this.#connectWait?.end(this.#closedError())
   }
 
   /** Resolves when the first client or a replacement has connected. */
-  #connect(): Promise<void> {
+  #waitUntilConnected(): Promise<void> {
     if (this.unusable() !== undefined) return Promise.reject(this.#closedError())
-    if (this.#wait !== undefined) return this.#wait.connected
-    this.#wait = this.#beginWait()
-    // A client that gives up is replaced like a silent one, because the wait is watched like a command.
+    if (this.#connectWait !== undefined) return this.#connectWait.connected
+
+    this.#connectWait = this.#beginConnectWait()
+    // A failure can be ignored: `watch` treats the wait like a command, and replaces the client if it takes too long.
     this.current.connect().then(
       () => this.#onConnected(),
       () => {},
     )
-    return this.clients.watch(this.#wait.connected)
+    return this.clients.watch(this.#connectWait.connected)
   }
 
   /** The wait has a limit, so that commands do not pile up during an outage. Later commands begin another wait. */
-  #beginWait(): Wait {
-    let end: Wait['end'] = () => {}
+  #beginConnectWait(): ConnectWait {
+    let end: ConnectWait['end'] = () => {}
     const connected = new Promise<void>((resolve, reject) => {
       end = (error) => {
         timer.cancel()
-        this.#wait = undefined
+        this.#connectWait = undefined
         if (error === undefined) resolve()
         else reject(error)
       }
     })
+
     const timer = systemClock.setTimer(FIRST_RESPONSE_TIMEOUT_MS, () => {
-      const why = this.advice.lastError ?? 'check that it is reachable'
-      end(new StoreError(`no connection to Redis within ${FIRST_RESPONSE_TIMEOUT_MS} ms; ${why}`, { outcome: 'none' }))
+      const advice = this.advice.lastError ?? 'check that it is reachable'
+      end(
+        new StoreError(`no connection to Redis within ${FIRST_RESPONSE_TIMEOUT_MS} ms; ${advice}`, { outcome: 'none' }),
+      )
     })
     return { connected, end }
   }
 
   #onConnected(): void {
     this.#hasConnected = true
-    this.#wait?.end()
+    this.#connectWait?.end()
   }
 
   #onError(error: unknown): void {
     hidePasswordsInError(error)
     if (this.lastError === undefined || !isGenericConnectError(error)) this.lastError = error
-    if (isForbidden(error)) this.#wait?.end(error) // Waiting cannot correct a login.
+    if (isForbidden(error)) this.#connectWait?.end(error) // Waiting cannot correct a login.
   }
 
   #closedError(): StoreError {
-    const why = String(this.unusable())
-    return new StoreError(why, { outcome: 'none', cause: new ClosedError(why) })
+    const reason = String(this.unusable())
+    return new StoreError(reason, { outcome: 'none', cause: new ClosedError(reason) })
   }
 }
 
-/** The clients quote an invalid URL in their errors. */
-function withoutPasswords(create: () => unknown): unknown {
+/** The clients quote an invalid URL in their errors, and that URL may contain a password. */
+function callHidingPasswords(create: () => unknown): unknown {
   try {
     return create()
   } catch (error) {

@@ -1,4 +1,5 @@
-// `redisConnection`: a connection that Holdfast opens, replaces and closes.
+// Holdfast never closes a client that the application passed in, so it cannot replace one that has stopped working.
+// `redisConnection` takes a factory instead. It returns an opaque handle, from which the stores get the driver.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { createDriver, EXPECTED_CLIENT, type RedisClient } from './client.js'
 import { ConnectionDriver } from './connection-driver.js'
@@ -8,7 +9,7 @@ import type { RedisDriver } from './driver.js'
  * The property in which a connection keeps its driver. Other copies of this library read it too, so change the name
  * whenever the driver's interface changes.
  */
-const DRIVER = Symbol.for('holdfast.redis.connection.1')
+const DRIVER_PROPERTY = Symbol.for('holdfast.redis.connection.1')
 
 /** The result of `redisConnection`. Only stores, records and caches can send commands through it. */
 export interface RedisConnection {
@@ -43,19 +44,20 @@ export function redisConnection(create: () => RedisClient): RedisConnection {
     const expected = 'must be a function that returns a new client: () => new Redis(url) or () => createClient({ url })'
     throw new InvalidArgumentError('create', create, expected)
   }
+
   const driver = new ConnectionDriver(create)
   const connection: RedisConnection = { kind: 'redis-connection', close: () => driver.close() }
   // Loggers do not call getters, so they never reach the client's password.
-  return Object.defineProperty(connection, DRIVER, { get: () => driver })
+  return Object.defineProperty(connection, DRIVER_PROPERTY, { get: () => driver })
 }
 
 /** The driver of a result of `redisConnection`. Undefined for any other value. */
-export const getConnectionDriver = (value: unknown): ConnectionDriver | undefined => Object(value)[DRIVER]
+export const getConnectionDriver = (value: unknown): ConnectionDriver | undefined => Object(value)[DRIVER_PROPERTY]
 
-/** The driver for the first argument of the public function `store`. */
-export function resolveStoreDriver(client: unknown, store?: string): RedisDriver {
+/** Returns the driver for a connection or a plain client. `storeName` is the public function to name in errors. */
+export function resolveStoreDriver(client: unknown, storeName?: string): RedisDriver {
   if (typeof client === 'function' || typeof client === 'string') {
     throw new InvalidArgumentError('client', client, `${EXPECTED_CLIENT}, or redisConnection(() => new Redis(url))`)
   }
-  return getConnectionDriver(client) ?? createDriver(client, store)
+  return getConnectionDriver(client) ?? createDriver(client, storeName)
 }

@@ -1,23 +1,23 @@
 // Turns errors of Redis and of its clients into StoreErrors, which say whether the command may have been applied, and
-// what to do. A command that the server refused was not applied. After a broken connection the outcome is unknown.
+// what to do. The outcome is 'none' if the command was never sent or the server rejected it, and 'unknown' if the
+// connection broke or a script failed halfway. Errors are recognized by their text, such as "NOPERM this user has...".
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import type { ErrorOrigin } from '../../shared/connection-replacer.js'
 import { AUTO_RECONNECT_ADVICE, type ReconnectAdvice } from './reconnect-advice.js'
 
 /**
- * A client may resend a fenced script whose answer was lost. The server does not run the script again, and normally
- * returns the stored answer of the first run. If that answer is not stored, the server returns this error code (see
- * fence/deduplicate.ts).
+ * A client may resend a fenced script whose reply was lost. The server then returns the stored reply of the first run,
+ * or this error code if that reply is not stored (see fence/deduplicate.ts).
  */
 export const RAN_BEFORE_CODE = 'RANBEFORE'
 
 /** A Cluster client can also return MOVED or ASK, while slots move between nodes. */
-const IF_REDIRECTED =
+const REDIRECTION_ADVICE =
   'if this client talks to one node of a Cluster, use new Cluster(...) or createCluster(...); with a Cluster client, try again after the resharding or failover'
 
 /** Advice for the server's error codes. Each code means that the command was not applied. */
-const ADVICE: Record<string, string> = {
+const ADVICE_BY_CODE: Record<string, string> = {
   LOADING: 'the server is still loading its data: try again',
   MASTERDOWN: 'this replica has lost its primary: try again, or connect to the primary',
   CLUSTERDOWN: 'the Cluster has no master for some slots: see CLUSTER INFO',
@@ -31,8 +31,8 @@ const ADVICE: Record<string, string> = {
   BUSY: 'the server is busy with a script that has run for too long: see SCRIPT KILL',
   NOREPLICAS: 'fewer replicas are connected than min-replicas-to-write requires: check the replicas',
   TRYAGAIN: 'the slot of this key is being moved: try again',
-  MOVED: `the key is on another node: ${IF_REDIRECTED}`,
-  ASK: `the key is being moved to another node: ${IF_REDIRECTED}`,
+  MOVED: `the key is on another node: ${REDIRECTION_ADVICE}`,
+  ASK: `the key is being moved to another node: ${REDIRECTION_ADVICE}`,
   CROSSSLOT:
     'the keys of a command are in several slots of a Cluster: give their names a common part in braces, such as {invoice:42}:paid',
   DENIED: 'the server runs in protected mode: set a password, or bind it to the right addresses',
@@ -40,15 +40,15 @@ const ADVICE: Record<string, string> = {
 
 function adviceFor(code: string | undefined, { afterFailover }: ReconnectAdvice): string | undefined {
   if (code === 'READONLY') return `this server is a replica, as after a failover: ${afterFailover}`
-  if (code === 'MOVED') return `${ADVICE.MOVED}. After a failover behind one address: ${afterFailover}`
-  return ADVICE[code ?? '']
+  if (code === 'MOVED') return `${ADVICE_BY_CODE.MOVED}. After a failover behind one address: ${afterFailover}`
+  return ADVICE_BY_CODE[code ?? '']
 }
 
 /** Permanent errors: a retry fails until a permission, a password or a setting is changed. */
-const PERMANENT: ReadonlySet<string> = new Set(['NOAUTH', 'WRONGPASS', 'NOPERM', 'DENIED'])
+const PERMANENT_CODES: ReadonlySet<string> = new Set(['NOAUTH', 'WRONGPASS', 'NOPERM', 'DENIED'])
 
-/** The errors with which a client rejects a command before sending it. */
-const NOT_SENT: readonly (readonly [RegExp, string])[] = [
+/** The errors with which a client rejects a command before sending it, each with its advice. */
+const NOT_SENT_ERRORS: readonly (readonly [RegExp, string])[] = [
   [
     /(subscriber|monitoring) mode|in this context/i,
     'this client is in subscriber or monitoring mode: pass client.duplicate() instead',
@@ -68,16 +68,16 @@ const NOT_SENT: readonly (readonly [RegExp, string])[] = [
 export function errorCodeOf(error: unknown): string | undefined {
   const message = messageOf(error)
   if (isForbiddenInScript(message)) return 'NOPERM'
-  // An error that a script has caught and thrown again.
-  const wrapped = /^ERR (?:Error running script|user_script:).*?: -?([A-Z][A-Z0-9]{2,}) /.exec(message)
-  return (wrapped ?? /^-?([A-Z][A-Z0-9]{2,}) /.exec(message))?.[1]
+  // If a script has rethrown the error, the code follows a prefix: "ERR user_script:1: OOM command not allowed...".
+  const rethrownMatch = /^ERR (?:Error running script|user_script:).*?: -?([A-Z][A-Z0-9]{2,}) /.exec(message)
+  return (rethrownMatch ?? /^-?([A-Z][A-Z0-9]{2,}) /.exec(message))?.[1]
 }
 
 /**
  * ioredis gives up on a command after too many Cluster redirections. Its error message then quotes the server's last
  * error. Returns the code of that error, such as MOVED.
  */
-const lastRedirection = (message: string) => /^Too many Cluster redirections.*: -?([A-Z]{2,}) /.exec(message)?.[1]
+const lastRedirectionCode = (message: string) => /^Too many Cluster redirections.*: -?([A-Z]{2,}) /.exec(message)?.[1]
 
 /**
  * Returns the address to which a Cluster redirects a command. After MOVED, the node at that address owns the slot.
@@ -89,7 +89,7 @@ export function parseRedirection(error: unknown): { readonly asks: boolean; read
 }
 
 /**
- * Says whether an error of a client is a response, and whether that response came from a replica. A Cluster's replica
+ * Says whether an error comes from the client itself, from a replica, or from any other server. A Cluster's replica
  * responds with MOVED. A Cluster client follows that redirection, but an ordinary client stays with the replica.
  */
 export function classifyError(error: unknown, isClusterClient: boolean): ErrorOrigin {
@@ -98,7 +98,6 @@ export function classifyError(error: unknown, isClusterClient: boolean): ErrorOr
   return code === 'READONLY' || code === 'MASTERDOWN' || (code === 'MOVED' && !isClusterClient) ? 'replica' : 'server'
 }
 
-/** Unwraps the server's error from a StoreError. */
 export const unwrapStoreError = (error: unknown): unknown => (error instanceof StoreError ? error.cause : error)
 
 /** Whether the command's keys are in several slots. This error proves that the server is a Cluster. */
@@ -109,8 +108,8 @@ const MULTI_KEY_ERRORS: readonly unknown[] = ['CROSSSLOT', 'MOVED', 'ASK', 'TRYA
 
 /** Whether the same operations may succeed with one command for each key. */
 export function isPerKeyError(error: unknown): boolean {
-  const answer = unwrapStoreError(error)
-  return MULTI_KEY_ERRORS.includes(errorCodeOf(answer)) || lastRedirection(messageOf(answer)) !== undefined
+  const cause = unwrapStoreError(error)
+  return MULTI_KEY_ERRORS.includes(errorCodeOf(cause)) || lastRedirectionCode(messageOf(cause)) !== undefined
 }
 
 /** Whether a script lacks the permission for a command. Matches the messages of Redis 7.0, Redis 8.0 and Valkey. */
@@ -128,56 +127,62 @@ export const isGenericConnectError = (error: unknown): boolean =>
   /^(All sentinels|Failed to refresh|Connection is closed|None of startup|All the root nodes)/.test(messageOf(error))
 
 /**
- * Converts an error for the caller. `what` names the command, such as "an acquire". `mayApplyPartly` says that the
+ * Converts an error for the caller. `label` names the command, such as "an acquire". `mayApplyPartly` says that the
  * command can fail after some of its writes, as a batch or an application's script can.
  */
 export function toStoreError(
   error: unknown,
-  what: string,
+  label: string,
   mayApplyPartly = false,
-  reconnect: ReconnectAdvice = AUTO_RECONNECT_ADVICE,
+  reconnectAdvice: ReconnectAdvice = AUTO_RECONNECT_ADVICE,
 ): HoldfastError {
   if (error instanceof HoldfastError) return error
+
   const message = messageOf(error)
-  for (const [pattern, advice] of NOT_SENT) {
+  for (const [pattern, advice] of NOT_SENT_ERRORS) {
     const { name = '' } = error as { name?: string }
     if (pattern.test(message) || pattern.test(name) || pattern.test((error as object)?.constructor?.name ?? '')) {
-      return new StoreError(`${what} was not sent: ${reconnect.lastError ?? advice} (${message})`, {
+      return new StoreError(`${label} was not sent: ${reconnectAdvice.lastError ?? advice} (${message})`, {
         outcome: 'none',
         cause: error,
       })
     }
   }
+
   const code = errorCodeOf(error)
   if (code === RAN_BEFORE_CODE) {
     return new StoreError(
-      `Redis received ${what} again after its response was lost, and did not run it a second time; whether the first run completed is unknown, so check the data before you retry`,
+      `Redis received ${label} again after its response was lost, and did not run it a second time; whether the first run completed is unknown, so check the data before you retry`,
       { outcome: 'unknown', cause: error },
     )
   }
-  const advice = adviceFor(code, reconnect)
+
+  const advice = adviceFor(code, reconnectAdvice)
   if (advice !== undefined) {
     const outcome = mayApplyPartly && isForbiddenInScript(message) ? 'unknown' : 'none'
     // A batch fails with NOPERM even if the ACL forbids only one of its keys. The operations on the other keys can
     // succeed in a retry, so NOPERM is not permanent for a batch.
-    const permanent = PERMANENT.has(code as string) && (!mayApplyPartly || code !== 'NOPERM')
-    return new StoreError(`Redis rejected ${what}: ${advice} (${message})`, { outcome, permanent, cause: error })
+    const permanent = PERMANENT_CODES.has(code as string) && (!mayApplyPartly || code !== 'NOPERM')
+    return new StoreError(`Redis rejected ${label}: ${advice} (${message})`, { outcome, permanent, cause: error })
   }
-  const redirected = ADVICE[lastRedirection(message) ?? '']
-  if (redirected !== undefined) {
-    return new StoreError(`Redis redirected ${what} too many times: ${redirected} (${message})`, {
+
+  const redirectionAdvice = ADVICE_BY_CODE[lastRedirectionCode(message) ?? '']
+  if (redirectionAdvice !== undefined) {
+    return new StoreError(`Redis redirected ${label} too many times: ${redirectionAdvice} (${message})`, {
       outcome: 'unknown',
       cause: error,
     })
   }
-  const answered = code !== undefined
-  const refused = answered && !mayApplyPartly
-  const ifSilent = /timed out/.test(message) ? reconnect.afterSilence : reconnect.lastError
-  const how = answered
-    ? `Redis aborted ${what}; whether part of it was applied is unknown (${message}). Check the server log`
-    : `Redis did not respond to ${what}; whether it was applied is unknown (${message})${ifSilent ? `: ${ifSilent}` : '. Check the server and the network'}`
-  return new StoreError(refused ? `Redis rejected ${what}: ${message}` : how, {
-    outcome: refused ? 'none' : 'unknown',
+
+  // What remains is a server error without specific advice, or no response at all.
+  const hasResponded = code !== undefined
+  const wasRejected = hasResponded && !mayApplyPartly
+  const noResponseAdvice = /timed out/.test(message) ? reconnectAdvice.afterSilence : reconnectAdvice.lastError
+  const unknownOutcomeMessage = hasResponded
+    ? `Redis aborted ${label}; whether part of it was applied is unknown (${message}). Check the server log`
+    : `Redis did not respond to ${label}; whether it was applied is unknown (${message})${noResponseAdvice ? `: ${noResponseAdvice}` : '. Check the server and the network'}`
+  return new StoreError(wasRejected ? `Redis rejected ${label}: ${message}` : unknownOutcomeMessage, {
+    outcome: wasRejected ? 'none' : 'unknown',
     cause: error,
   })
 }

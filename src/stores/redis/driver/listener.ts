@@ -1,5 +1,6 @@
-// The connection for wake-ups: one for each client of the application, shared by all stores on it. A store subscribes
-// as if the connection were its own, and receives the messages of its own channels.
+// Stores wake their waiters by Pub/Sub, which needs an extra connection. This file multiplexes one such connection
+// among all stores on a client. Each store subscribes as if the connection were its own, and receives only the messages
+// of its own channels. The connection opens when the first store joins, and closes when the last one leaves.
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { Subscriber, SubscriberEvents } from './driver.js'
 
@@ -13,6 +14,7 @@ export interface SharedSubscriber extends Subscriber {
   close(halfOpen?: boolean): void
 }
 
+/** A store that uses the shared connection. */
 interface Member {
   readonly events: SubscriberEvents
   /**
@@ -29,36 +31,37 @@ export const listenOnSharedConnection = (
   client: object,
   open: (events: SubscriberEvents) => Subscriber,
   events: SubscriberEvents,
-): SharedSubscriber => memoizeOnClient(client, 'redis.listener.1', () => new Connection(open)).join(events)
+): SharedSubscriber => memoizeOnClient(client, 'redis.listener.1', () => new SharedConnection(open)).join(events)
 
-class Connection {
-  readonly #open: (events: SubscriberEvents) => Subscriber
+class SharedConnection {
+  readonly #openSubscriber: (events: SubscriberEvents) => Subscriber
   readonly #members = new Set<Member>()
   #subscriber: Subscriber | undefined
 
   constructor(open: (events: SubscriberEvents) => Subscriber) {
-    this.#open = open
+    this.#openSubscriber = open
   }
 
   join(events: SubscriberEvents): SharedSubscriber {
-    const member: Member = { events, lastUp: this.#connect(), channels: new Set() }
+    const member: Member = { events, lastUp: this.#getOrOpenSubscriber(), channels: new Set() }
     this.#members.add(member)
     return {
       subscribe: (channel) => {
         member.channels.add(channel)
-        return this.#connect().subscribe(channel)
+        return this.#getOrOpenSubscriber().subscribe(channel)
       },
       unsubscribe: async (channel) => {
         member.channels.delete(channel)
-        if (!this.#isUsed(channel)) await this.#subscriber?.unsubscribe(channel)
+        if (!this.#isChannelInUse(channel)) await this.#subscriber?.unsubscribe(channel)
       },
-      close: (halfOpen = false) => this.#leave(member, halfOpen),
+      close: (halfOpen = false) => this.#removeMember(member, halfOpen),
     }
   }
 
-  #connect(): Subscriber {
+  #getOrOpenSubscriber(): Subscriber {
     if (this.#subscriber !== undefined) return this.#subscriber
-    const subscriber = this.#open({
+
+    const subscriber = this.#openSubscriber({
       onMessage: (channel, message) => {
         for (const { channels, events } of this.#members) if (channels.has(channel)) events.onMessage(channel, message)
       },
@@ -75,19 +78,22 @@ class Connection {
     return subscriber
   }
 
-  #leave(member: Member, halfOpen: boolean): void {
+  #removeMember(member: Member, halfOpen: boolean): void {
     if (!this.#members.delete(member)) return
+
     if (this.#members.size === 0 || (halfOpen && member.lastUp === this.#subscriber)) {
       this.#subscriber?.close()
       this.#subscriber = undefined
     } else {
       for (const channel of member.channels)
-        if (!this.#isUsed(channel)) this.#subscriber?.unsubscribe(channel).catch(() => {})
+        if (!this.#isChannelInUse(channel)) this.#subscriber?.unsubscribe(channel).catch(() => {})
     }
-    if (this.#members.size > 0) this.#connect()
+
+    // If the connection was just closed, the remaining stores need a new one. Its `onUp` makes them subscribe again.
+    if (this.#members.size > 0) this.#getOrOpenSubscriber()
   }
 
-  #isUsed(channel: string): boolean {
+  #isChannelInUse(channel: string): boolean {
     for (const { channels } of this.#members) if (channels.has(channel)) return true
     return false
   }

@@ -1,4 +1,5 @@
-// Connects and closes a client that the function of `redisConnection` has returned. Its options stay as they are.
+// With `redisConnection(create)`, Holdfast owns the clients that `create` returns. ioredis and node-redis connect,
+// close and report errors differently, so this file gives them one lifecycle. It never changes a client's options.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { createDriver } from './client.js'
 import { type ClosableConnection, destroyAfterConnecting } from './node-redis-close.js'
@@ -15,44 +16,47 @@ interface ClientEvents {
   onReady(): void
 }
 
-interface Emits {
+interface Emitter {
   on(event: string, listener: (value: never) => void): unknown
 }
 
-interface Ioredis extends Emits {
+interface Ioredis extends Emitter {
   readonly status: string
   connect(): Promise<unknown>
   disconnect(): void
   flushQueue?(error: Error): void
 }
 
-type NodeRedis = Emits & ClosableConnection & { readonly isOpen: boolean; connect(): Promise<unknown> }
+type NodeRedis = Emitter & ClosableConnection & { readonly isOpen: boolean; connect(): Promise<unknown> }
 
 type Lifecycle = Pick<ManagedClient, 'connect' | 'close'>
 
-const returnedBefore = new WeakSet<object>()
+/** Detects a `create` that returns the same client twice. */
+const managedClients = new WeakSet<object>()
 
 /** Takes over a new client. `events` are called until it is closed. */
 export function manageClient(created: unknown, events: ClientEvents): ManagedClient {
   if (created instanceof Promise) {
     throw new InvalidArgumentError('create', created, 'must return the client, not a promise: do not call connect()')
   }
+
   const driver = createDriver(created)
   const client = created as Ioredis | NodeRedis
-  // Unless it has the option `lazyConnect`, a client of ioredis begins to connect in its constructor.
+  // Only ioredis has `status`. It begins to connect in its constructor, unless `lazyConnect` keeps it at 'wait'.
   const isNew = 'status' in client ? client.status === 'wait' || client.status === 'connecting' : !client.isOpen
-  if (!isNew || returnedBefore.has(client)) {
+  if (!isNew || managedClients.has(client)) {
     const expected = 'must return a new client at each call, as () => new Redis(url) or () => createClient({ url }) do'
     throw new InvalidArgumentError('create', client, `${expected}, but this client is already in use`)
   }
-  returnedBefore.add(client)
+  managedClients.add(client)
 
   let isClosed = false
   const onError = (error: unknown): void => void (isClosed || events.onError(error))
   const onReady = (): void => void (isClosed || events.onReady())
-  // With Sentinel or a Cluster, only the events of single servers name the cause.
+  // With Sentinel or a Cluster, only the error events of individual servers say why a connection has failed.
   for (const event of ['error', 'node error', 'sentinelError', 'node-error']) client.on(event, onError)
   client.on('ready', onReady)
+
   const { connect, close } =
     'status' in client ? ioredisLifecycle(client) : nodeRedisLifecycle(client, { onError, onReady })
   return {
@@ -67,14 +71,16 @@ export function manageClient(created: unknown, events: ClientEvents): ManagedCli
 }
 
 function ioredisLifecycle(client: Ioredis): Lifecycle {
-  const closed = (): Error => new Error('Connection is closed.')
+  const closedError = (): Error => new Error('Connection is closed.')
   const connected = new Promise((resolve, reject) => {
     client.on('ready', resolve)
-    client.on('end', () => reject(closed()))
+    client.on('end', () => reject(closedError()))
   })
   connected.catch(() => {})
+
   // If the server rejects SELECT, ioredis only emits the error, and carries on in database 0.
   client.on('error', ({ command }: { command?: { name: string } }) => command?.name === 'select' && client.disconnect())
+
   return {
     connect() {
       if (client.status === 'wait') client.connect().catch(() => {}) // The client retries, and emits its errors.
@@ -83,8 +89,8 @@ function ioredisLifecycle(client: Ioredis): Lifecycle {
     close() {
       const wasReconnecting = client.status === 'reconnecting'
       client.disconnect()
-      // Private API of ioredis: flushQueue, because older releases leave these commands pending forever.
-      if (wasReconnecting) client.flushQueue?.(closed())
+      // Private API of ioredis: flushQueue, because older releases leave the queued commands pending forever.
+      if (wasReconnecting) client.flushQueue?.(closedError())
     },
   }
 }

@@ -8,17 +8,19 @@ import type { Server } from './server.js'
 import { hashTagPerShard } from './shards.js'
 import { hasHashTag } from './slot.js'
 
-/** Like `Driver.masters`, but includes each master that can have keys with `prefix`. `what` names the scan in errors. */
+/** Returns a send function for each master that can have keys with `prefix`. `label` names the scan in errors. */
 export async function discoverMasters(
   server: Server,
-  what: string,
+  label: string,
   prefix: string,
 ): ReturnType<RedisDriver['masters']> {
   const { driver } = server
   if (!driver.cluster) return driver.masters()
-  const tags = hasHashTag(prefix) ? [''] : hashTagPerShard(await driver.send(prefix, ['cluster', 'slots']), prefix)
-  await Promise.all(tags.map((tag) => readServerTimeMs(server, prefix + tag, what).catch(ignoreForbidden)))
-  return driver.masters(tags.length)
+
+  // A prefix with its own hash tag puts all keys on one shard.
+  const hashTags = hasHashTag(prefix) ? [''] : hashTagPerShard(await driver.send(prefix, ['cluster', 'slots']), prefix)
+  await Promise.all(hashTags.map((tag) => readServerTimeMs(server, prefix + tag, label).catch(ignoreForbidden)))
+  return driver.masters(hashTags.length)
 }
 
 /** A login that may use only some keys of the prefix can still scan the masters that its client knows. */

@@ -17,17 +17,19 @@ async function close(connection: ClosableConnection): Promise<unknown> {
   return connection.disconnect().catch(() => connection.isOpen && connection.quit())
 }
 
-/** The longest time that `destroyAfter` waits for a socket to finish connecting. */
-const OPENING_MS = 2_000
+const CONNECT_TIMEOUT_MS = 2_000
 
 /**
  * node-redis does not destroy a socket that is still connecting, and that socket then keeps the process alive. So this
- * function first waits until connecting has ended.
+ * function first waits for `pendingConnects` to settle, but no longer than `CONNECT_TIMEOUT_MS`.
  */
-export function destroyAfterConnecting(opening: Iterable<Promise<unknown>>, connection: ClosableConnection): void {
-  const timer = systemClock.setTimer(OPENING_MS, () => destroy(connection))
+export function destroyAfterConnecting(
+  pendingConnects: Iterable<Promise<unknown>>,
+  connection: ClosableConnection,
+): void {
+  const timer = systemClock.setTimer(CONNECT_TIMEOUT_MS, () => destroy(connection))
   timer.keepAlive(false)
-  void Promise.allSettled(opening).then(() => {
+  void Promise.allSettled(pendingConnects).then(() => {
     timer.cancel()
     destroy(connection)
   })

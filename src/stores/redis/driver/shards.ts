@@ -3,23 +3,24 @@
 // command with that tag in its key to the shard's current primary.
 import { hashSlot } from './slot.js'
 
-interface Range {
+interface SlotRange {
   readonly from: number
   readonly to: number
 }
 
 /** `reply` is the answer to CLUSTER SLOTS. `prefix` precedes each tag in a key, and must have no hash tag itself. */
 export function hashTagPerShard(reply: unknown, prefix = ''): string[] {
-  const widest = new Map<string, Range>()
+  const widestRangeByNode = new Map<string, SlotRange>()
   for (const [from, to, primary] of reply as [number, number, unknown[]][]) {
+    // A node's description begins with its host, port and id.
     const node = primary.slice(0, 3).join()
-    const known = widest.get(node)
-    if (known === undefined || to - from > known.to - known.from) widest.set(node, { from, to })
+    const widest = widestRangeByNode.get(node)
+    if (widest === undefined || to - from > widest.to - widest.from) widestRangeByNode.set(node, { from, to })
   }
-  return Array.from(widest.values(), (range) => tagIn(range, prefix))
+  return Array.from(widestRangeByNode.values(), (range) => findTagInRange(range, prefix))
 }
 
-function tagIn({ from, to }: Range, prefix: string): string {
+function findTagInRange({ from, to }: SlotRange, prefix: string): string {
   for (let n = 0; ; n++) {
     const slot = hashSlot(`${prefix}{${n}}`)
     if (slot >= from && slot <= to) return `{${n}}`
