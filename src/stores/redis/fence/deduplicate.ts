@@ -1,8 +1,8 @@
-// Keeps a fenced script from running twice. When the answer to a command is lost, a client or a proxy may send the
-// command again. To recognize such a repeat, each call carries a number and names a Redis key, the call key. The server
-// stores the number and the script's answer in the call key, and replies to a repeat with the stored answer. When a
-// call has ended, a later call reuses its call key. So the number of keys grows only with the number of concurrent
-// calls. lua.ts has the server's part.
+// Keeps a fenced script from running twice. When a reply is lost, a client or a proxy may send the command again. So
+// each call carries a sequence number and names a Redis key, the call key. The server (see lua.ts) stores the number
+// and the script's reply there, and responds to a duplicate with the stored reply.
+//
+// Call keys are pooled and reused, so their number grows only with the number of concurrent calls.
 import { systemClock } from '../../../core/clock.js'
 import { systemRandom } from '../../../core/random.js'
 
@@ -15,9 +15,9 @@ export interface DeduplicatedCall {
 }
 
 /** The call keys that are free for reuse, by prefix. In a Cluster, each slot has its own prefix. */
-const free = new Map<string, string[]>()
-let thisProcess = ''
-let keys = 0
+const freeKeysByPrefix = new Map<string, string[]>()
+let randomProcessId = ''
+let createdKeyCount = 0
 let lastNumber = 0
 
 /** Takes a call key and a number. Call `endCall` after the answer or failure, to free the key. */
@@ -26,16 +26,16 @@ export function beginCall(prefix: string): DeduplicatedCall {
   // snapshot. The process would use the same call keys and numbers again, and the server would mistake its new calls
   // for repeats.
   lastNumber = Math.max(lastNumber + 1, systemClock.wallMs() * 1_000)
-  return { key: free.get(prefix)?.pop() ?? newKey(prefix), number: String(lastNumber) }
+  return { key: freeKeysByPrefix.get(prefix)?.pop() ?? createCallKey(prefix), number: String(lastNumber) }
 }
 
 export function endCall(prefix: string, { key }: DeduplicatedCall): void {
-  const others = free.get(prefix)
-  if (others === undefined) free.set(prefix, [key])
-  else others.push(key)
+  const freeKeys = freeKeysByPrefix.get(prefix)
+  if (freeKeys === undefined) freeKeysByPrefix.set(prefix, [key])
+  else freeKeys.push(key)
 }
 
-function newKey(prefix: string): string {
-  if (thisProcess === '') thisProcess = systemRandom.claim()
-  return `${prefix}${thisProcess}.${++keys}`
+function createCallKey(prefix: string): string {
+  if (randomProcessId === '') randomProcessId = systemRandom.claim()
+  return `${prefix}${randomProcessId}.${++createdKeyCount}`
 }

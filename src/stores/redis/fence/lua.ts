@@ -1,4 +1,6 @@
-// The Lua scripts of the fence. test/stores/redis/rendered/fence has them as the server receives them.
+// The Lua scripts of the fence, which rejects writes from a previous lock holder by comparing fencing tokens. The
+// application's script is wrapped in two layers: `RUN_ONCE` filters out resent commands, and calls `CHECK_TOKEN`, which
+// calls the script. test/stores/redis/rendered/fence has the scripts as the server receives them.
 //
 // The fence stores three kinds of strings. Processes of other versions share them, so their layouts must not change:
 //
@@ -37,6 +39,11 @@ export const FENCE_RESULT_CODE = {
 /** The Lua expression for a new birth mark, from `time`. All versions can parse both of its forms as a number. */
 const NEW_BIRTH_MARK = "string.format('%.1f', time[1] * 1000000 + time[2])"
 
+/**
+ * 1. If the resource has a stored token, rejects a lower one, or the same one from another claim (lease request).
+ * 2. Otherwise Redis may have lost its data, so a token from before the birth mark is rejected.
+ * 3. Stores the token, and runs the application's script with only its own KEYS and ARGV.
+ */
 const CHECK_TOKEN = withConstantsInlined(`
 -- Calls write, the application's script, only if the token is admitted.
 --
@@ -143,10 +150,10 @@ return replyOrError
  * Wraps an application's script, so that it runs only if the token is admitted, and only once for each call. The
  * application's text comes first, so that it sees none of the fence's variables, and its errors name nearby lines.
  */
-export const buildFencedScript = (application: string): Script =>
+export const buildFencedScript = (applicationLua: string): Script =>
   buildScript(`local function checkAndWrite()
 local function write(KEYS, ARGV)
-${application}
+${applicationLua}
 end -- of write
 ${CHECK_TOKEN}end -- of checkAndWrite
 ${RUN_ONCE}`)
