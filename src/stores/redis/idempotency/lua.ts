@@ -1,5 +1,15 @@
-// The Lua scripts of idempotency records, one per operation. Each applies the rules of idempotency/protocol.ts
-// atomically, by the server's clock. A run is one execution of the caller's function for a key.
+// An idempotency record lets a function run once per key, and keeps its result for later callers. Each script here
+// applies one operation of idempotency/protocol.ts atomically, by the server's clock.
+//
+// A run is one execution of the function, a claim is the id of a request to run it, and a fingerprint identifies its
+// input. A record moves through these states:
+//
+//   missing or FREE --begin--> RUNNING --finish--> RETURNED or THREW
+//
+// `extend` postpones the run's expiry. If it expires anyway, as after a crash, its outcome is unknown. A run that is
+// withdrawn (cancelled) or forgotten (it had no effect) normally leaves the record FREE.
+//
+// Shared fragments come first, then the five operations, and last the frame that runs one for a batch of keys.
 // test/stores/redis/rendered/records has each script as the server receives it.
 import { ENDED_RETENTION_MS } from '../../../idempotency/protocol.js'
 import { RESULT_CODE } from '../../shared/result-codes.js'
@@ -21,7 +31,7 @@ export const END_CODE = {
 /** The first field of the reply of `begin`. */
 export const BEGIN_RESULT_CODE = { run: 1, done: 2, running: 3, unknown: 4, ended: -1, reused: -2 } as const
 
-/** Follows `BEGUN.reused` in place of the state, if the run with the other fingerprint has expired. */
+/** Follows `BEGIN_RESULT_CODE.reused` in place of the state, if the run with the other fingerprint has expired. */
 export const REUSED_UNKNOWN = 0
 
 /** The reply of `extend`, `finish` and `withdraw`. */
@@ -113,7 +123,7 @@ local function free(run)
 end
 `
 
-const BEGIN = batched({
+const BEGIN = buildBatchedScript({
   name: 'begin',
   header: `
 -- Starts a run for each request, or says why its claim must not run.
@@ -206,7 +216,7 @@ return { BEGUN_RUN, digits(record.token), record.attempt, record.afterUnknown }
 `,
 })
 
-const EXTEND = batched({
+const EXTEND = buildBatchedScript({
   name: 'extend',
   header: `
 -- Extends the run of each request.
@@ -233,7 +243,7 @@ return OK
 `,
 })
 
-const FINISH = batched({
+const FINISH = buildBatchedScript({
   name: 'finish',
   header: `
 -- Records how the run of each request has ended.
@@ -292,7 +302,7 @@ return OK
 `,
 })
 
-const WITHDRAW = batched({
+const WITHDRAW = buildBatchedScript({
   name: 'withdraw',
   header: `
 -- Ends the claim of each request, whose begin may have arrived or may still arrive.
@@ -320,7 +330,7 @@ return OK
 `,
 })
 
-const INSPECT = batched({
+const INSPECT = buildBatchedScript({
   name: 'inspect',
   header: `
 -- Reads each record.
@@ -362,8 +372,8 @@ interface Operation {
 }
 
 /** Builds a script that runs the operation once for each key. */
-function batched({ name, header, setUp = '', parameters, body }: Operation): Script {
-  const values = parameters.map((_, n) => `, ARGV[argumentsBefore + ${n + 1}]`).join('')
+function buildBatchedScript({ name, header, setUp = '', parameters, body }: Operation): Script {
+  const requestArgsLua = parameters.map((_, n) => `, ARGV[argumentsBefore + ${n + 1}]`).join('')
   return buildScript(
     withConstantsInlined(`${header}${LAYOUT}
 local time = redis.call('TIME') -- seconds and microseconds
@@ -377,11 +387,11 @@ local ARGUMENTS_PER_REQUEST = ${parameters.length}
 local argumentsBefore = #ARGV - #KEYS * ARGUMENTS_PER_REQUEST
 -- The answer to a single request is not wrapped in a list.
 if #KEYS == 1 then
-  return ${name}(KEYS[1]${values})
+  return ${name}(KEYS[1]${requestArgsLua})
 end
 local answers = {}
 for place = 1, #KEYS do
-  answers[place] = ${name}(KEYS[place]${values})
+  answers[place] = ${name}(KEYS[place]${requestArgsLua})
   argumentsBefore = argumentsBefore + ARGUMENTS_PER_REQUEST
 end
 return answers
@@ -389,7 +399,6 @@ return answers
   )
 }
 
-/** One script for each operation. */
 export const recordScripts: Readonly<Record<'begin' | 'extend' | 'finish' | 'withdraw' | 'inspect', Script>> = {
   begin: BEGIN,
   extend: EXTEND,
