@@ -1,7 +1,10 @@
-// Builds the arguments of the scripts that acquire, renew, release and inspect. Every argument makes a call slower, so as few as
-// possible are sent. One script call carries a batch of operations. The values that the operations share are sent once,
-// followed by the claim of each operation. Rarely used options come last, and only if an operation sets them. The
-// store's settings are not sent at all, because they are part of the scripts' text.
+// Builds the arguments of the lease scripts in lua/. Every argument makes a call slower, so as few as possible are
+// sent. One script call carries a batch of operations (batches.ts), and its ARGV has three parts:
+// 1. The values that all operations share, sent once. `LeaseScriptCalls` builds these.
+// 2. The claim of each operation, which is the id of its request for a lease.
+// 3. The rarely used options of each operation, only if one of them sets any. The `encode` functions build these.
+//
+// The store's settings are not sent at all, because they are part of the scripts' text.
 import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'
 import type { ScriptCall } from './batches.js'
 
@@ -23,15 +26,15 @@ export class LeaseScriptCalls {
     isRead: true,
   }
   readonly #retentionMs: number
-  readonly #inbox: string
-  readonly #floorOf: (name: string) => string
+  readonly #wakeUpChannel: string
+  readonly #tokenFloorKey: (recordKey: string) => string
   /** Nearly all acquires of a process share the same arguments, so the latest `ScriptCall` is reused. */
-  #last: { holder: string; ttlMs: number; pollMs: number | undefined; call: ScriptCall } | undefined
+  #lastAcquire: { holder: string; ttlMs: number; pollMs: number | undefined; call: ScriptCall } | undefined
 
-  constructor(retentionMs: number, inbox: string, floorOf: (name: string) => string) {
-    this.#floorOf = floorOf
+  constructor(retentionMs: number, wakeUpChannel: string, tokenFloorKey: (recordKey: string) => string) {
+    this.#tokenFloorKey = tokenFloorKey
     this.#retentionMs = retentionMs
-    this.#inbox = inbox
+    this.#wakeUpChannel = wakeUpChannel
   }
 
   /**
@@ -43,29 +46,30 @@ export class LeaseScriptCalls {
    * - the name of the Redis key that stores the lower bound for new tokens
    */
   acquire(holder: string, ttlMs: number, pollMs: number | undefined): ScriptCall {
-    const last = this.#last
+    const last = this.#lastAcquire
     if (last?.holder === holder && last.ttlMs === ttlMs && last.pollMs === pollMs) return last.call
-    const args = [holder, ...this.#ttls(ttlMs), pollMs === undefined ? '0' : `${pollMs} ${this.#inbox}`]
+
+    const args = [holder, ...this.#encodeTtls(ttlMs), pollMs === undefined ? '0' : `${pollMs} ${this.#wakeUpChannel}`]
     const id = `acquire ${ttlMs} ${pollMs} ${holder}`
     const call: ScriptCall = {
       id,
       label: 'an acquire',
       script: 'acquire',
       args,
-      argOfSlot: this.#floorOf,
+      argOfSlot: this.#tokenFloorKey,
       confirm: true,
       urgent: true,
     }
-    this.#last = { holder, ttlMs, pollMs, call }
+    this.#lastAcquire = { holder, ttlMs, pollMs, call }
     return call
   }
 
   /** The shared arguments of a renewal are the ttl of the lease, and the ttl of the Redis key that stores it. */
   renew(ttlMs: number): ScriptCall {
-    return { id: `renew ${ttlMs}`, label: 'a renewal', script: 'renew', args: this.#ttls(ttlMs), confirm: true }
+    return { id: `renew ${ttlMs}`, label: 'a renewal', script: 'renew', args: this.#encodeTtls(ttlMs), confirm: true }
   }
 
-  #ttls(ttlMs: number): string[] {
+  #encodeTtls(ttlMs: number): string[] {
     return [String(ttlMs), String(ttlMs + this.#retentionMs)]
   }
 }
@@ -73,6 +77,7 @@ export class LeaseScriptCalls {
 /**
  * Encodes the rarely used options of an acquire as one argument, which is empty if none is set. Two cases have a short
  * form: `tokenFloor` alone becomes `42`, and `replaces` alone becomes `=<claim>`. All other cases become JSON.
+ * `parseOptions` in lua/acquire.ts decodes them.
  */
 export function encodeAcquireOptions(request: Omit<AcquireRequest, 'key'>): string {
   const { replaces, tokenFloor, restores, limit = 1, meta = null } = request
@@ -80,6 +85,7 @@ export function encodeAcquireOptions(request: Omit<AcquireRequest, 'key'>): stri
     if (tokenFloor === undefined) return replaces === undefined ? '' : `=${replaces}`
     if (replaces === undefined && Number.isSafeInteger(tokenFloor) && tokenFloor > 0) return String(tokenFloor)
   }
+
   return JSON.stringify({
     replaces,
     floor: tokenFloor,
@@ -90,9 +96,9 @@ export function encodeAcquireOptions(request: Omit<AcquireRequest, 'key'>): stri
 }
 
 /**
- * Encodes the rarely used options of a renewal as one argument. A renewal that records a local handover sends the new
- * holder's token and the previous holder's claim. The final renewal of a claim, which may shorten the lease, sends the
- * word `last`.
+ * Encodes the rarely used options of a renewal as one argument:
+ * - `<new token> <previous claim>` records that the lease was handed over to a waiter in the same process.
+ * - `last` marks the final renewal of a claim, which may shorten the lease.
  */
 export function encodeRenewOptions({ succeeds, last }: RenewRequest): string {
   if (succeeds !== undefined) return `${succeeds.token} ${succeeds.claim}`

@@ -1,5 +1,6 @@
 // Converts the replies of the lease scripts to outcomes. A reply is a token, a code, or a list with the fields of
-// lua/replies.ts. Some clients return numbers as strings, and strings as buffers.
+// lua/replies.ts. Every field is converted, because some clients return numbers as strings, and strings as buffers.
+// A "foreign value" is data that Holdfast did not write, found under the Redis key of a lease.
 import { StoreError } from '../../../core/errors.js'
 import type {
   Grant,
@@ -15,31 +16,33 @@ import type {
 import { RESULT_CODE, toAcquireOutcome, toReleaseOutcome, toRenewOutcome } from '../../shared/result-codes.js'
 import { ACQUIRE_FIELDS, FOREIGN_FIELDS, HOLDER_FIELDS, RECORD_FIELDS, WAITER_FIELDS } from './lua/replies.js'
 
-/** Gives the elements of a list their names. */
-function named<Field extends string>(fields: readonly Field[], list: unknown): Partial<Record<Field, unknown>> {
+/** Turns a positional reply into an object: `['code', 'type']` and `[1, 'hash']` give `{ code: 1, type: 'hash' }`. */
+function nameFields<Field extends string>(fields: readonly Field[], list: unknown): Partial<Record<Field, unknown>> {
   const values: Partial<Record<Field, unknown>> = {}
-  for (const [place, field] of fields.entries()) values[field] = (list as readonly unknown[])[place]
+  for (const [index, field] of fields.entries()) values[field] = (list as readonly unknown[])[index]
   return values
 }
 
 export function parseAcquireReply(reply: unknown, key: string, ttlMs: number): Granted | Refused {
+  // For an uncontended grant, the reply is just the token.
   if (!Array.isArray(reply)) return { is: 'granted', token: Number(reply), ttlMs }
   checkNotForeignValue(reply, key)
-  const fields = named(ACQUIRE_FIELDS, reply)
-  const answer = {
+
+  const fields = nameFields(ACQUIRE_FIELDS, reply)
+  const parsedReply = {
     code: Number(fields.code ?? 0),
     token: Number(fields.token ?? 0),
     replaced: Number(fields.replaced ?? RESULT_CODE.replaced.notRequested),
     remainingMs: Number(fields.remainingMs ?? 0),
     holder: String(fields.holder ?? ''),
   }
-  return toAcquireOutcome(answer, key, ttlMs)
+  return toAcquireOutcome(parsedReply, key, ttlMs)
 }
 
 export function parseRenewReply(reply: unknown, { key, ttlMs }: RenewRequest): RenewOutcome {
   const code = Number(reply)
   return code === RESULT_CODE.foreign
-    ? { is: 'unknown', cause: foreign(key, 'something else') }
+    ? { is: 'unknown', cause: foreignValueError(key, 'something else') }
     : toRenewOutcome(code, ttlMs)
 }
 
@@ -67,11 +70,12 @@ export function parseReleaseAfterDisconnect(reply: unknown, grant: Grant): Relea
 export function parseLeaseRecord(reply: unknown, key: string): LeaseRecord | null {
   if (!Array.isArray(reply)) return null
   checkNotForeignValue(reply, key)
-  const fields = named(RECORD_FIELDS, reply)
-  const holders = (fields.holders as readonly unknown[]).map(readHolder)
+
+  const fields = nameFields(RECORD_FIELDS, reply)
+  const holders = (fields.holders as readonly unknown[]).map(parseHolder)
   return {
     key,
-    state: readFlag(fields.held) ? 'held' : 'free',
+    state: parseFlag(fields.held) ? 'held' : 'free',
     holder: String(fields.holder),
     claim: String(fields.claim),
     token: Number(fields.token),
@@ -79,24 +83,24 @@ export function parseLeaseRecord(reply: unknown, key: string): LeaseRecord | nul
     remainingMs: Number(fields.remainingMs),
     heldMs: Number(fields.heldMs),
     changes: Number(fields.changes),
-    revoked: readFlag(fields.revoked),
-    meta: readMeta(fields.meta),
-    waiters: (fields.waiters as readonly unknown[]).map(readWaiter),
+    revoked: parseFlag(fields.revoked),
+    meta: parseMeta(fields.meta),
+    waiters: (fields.waiters as readonly unknown[]).map(parseWaiter),
     ...(holders.length === 0 ? {} : { holders }),
   }
 }
 
-const readFlag = (flag: unknown): boolean => Number(flag) === 1
+const parseFlag = (flag: unknown): boolean => Number(flag) === 1
 
-const readMeta = (meta: unknown): Json => (String(meta) === '' ? null : JSON.parse(String(meta)))
+const parseMeta = (meta: unknown): Json => (String(meta) === '' ? null : JSON.parse(String(meta)))
 
-function readWaiter(reply: unknown): LeaseRecord['waiters'][number] {
-  const fields = named(WAITER_FIELDS, reply)
+function parseWaiter(reply: unknown): LeaseRecord['waiters'][number] {
+  const fields = nameFields(WAITER_FIELDS, reply)
   return { holder: String(fields.holder), waitedMs: Number(fields.waitedMs) }
 }
 
-function readHolder(reply: unknown): HolderRecord {
-  const fields = named(HOLDER_FIELDS, reply)
+function parseHolder(reply: unknown): HolderRecord {
+  const fields = nameFields(HOLDER_FIELDS, reply)
   return {
     holder: String(fields.holder),
     claim: String(fields.claim),
@@ -104,20 +108,19 @@ function readHolder(reply: unknown): HolderRecord {
     limit: Number(fields.limit),
     heldMs: Number(fields.heldMs),
     remainingMs: Number(fields.remainingMs),
-    meta: readMeta(fields.meta),
+    meta: parseMeta(fields.meta),
   }
 }
 
-/** Whether the key has a value that Holdfast did not write. */
 export function isForeignValueReply(reply: unknown): boolean {
-  return Array.isArray(reply) && Number(named(FOREIGN_FIELDS, reply).code) === RESULT_CODE.foreign
+  return Array.isArray(reply) && Number(nameFields(FOREIGN_FIELDS, reply).code) === RESULT_CODE.foreign
 }
 
 export function checkNotForeignValue(reply: unknown, key: string): void {
-  if (isForeignValueReply(reply)) throw foreign(key, named(FOREIGN_FIELDS, reply).type)
+  if (isForeignValueReply(reply)) throw foreignValueError(key, nameFields(FOREIGN_FIELDS, reply).type)
 }
 
-const foreign = (key: string, type: unknown) =>
+const foreignValueError = (key: string, type: unknown) =>
   new StoreError(
     `"${key}" has a value in Redis that Holdfast did not write (a ${String(type)}): pass redisStore a different prefix, or delete the value`,
     { outcome: 'none', permanent: true },

@@ -4,13 +4,13 @@
 import { buildScript } from '../driver/script.js'
 import type { Server } from '../driver/server.js'
 
-const SCRIPT = buildScript("return redis.call('TIME')")
+const TIME_SCRIPT = buildScript("return redis.call('TIME')")
 
 export async function readServerTimeMs(
   server: Server,
   redisKey: string,
-  what = 'a reading of the clock',
+  label = 'a reading of the clock',
 ): Promise<number> {
-  const [seconds, microseconds] = (await server.run(what, SCRIPT, [redisKey], [])) as unknown[]
+  const [seconds, microseconds] = (await server.run(label, TIME_SCRIPT, [redisKey], [])) as unknown[]
   return Number(String(seconds)) * 1_000 + Number(String(microseconds)) / 1_000
 }

@@ -1,4 +1,4 @@
-// Keeps tokens rising after the record of a key is gone (G2). A token is normally the server's time in µs. If the
+// Keeps fencing tokens rising after the record of a key is gone. A token is normally the server's time in µs. If the
 // record is gone and the clock steps back, a new token could be lower than an earlier token. To prevent that, a
 // separate Redis key stores a lower bound for new tokens, called the floor. Each prefix has one floor on a server, or
 // one floor for each slot in a Cluster. The floor is the time of the latest grant, or the highest token that was
@@ -10,14 +10,15 @@
 import { hashSlot, hashTagForSlot } from '../driver/slot.js'
 
 /**
- * Returns the Redis key of the floor that applies to the record `name`. No lease can collide with it, because lease
- * keys cannot contain NUL.
+ * Returns the Redis key of the floor that applies to a record. No lease can collide with it, because lease keys
+ * cannot contain NUL.
  */
-export function tokenFloorKey(prefix: string, name: string, isClustered: boolean): string {
+export function tokenFloorKey(prefix: string, recordKey: string, isClustered: boolean): string {
   if (!isClustered) return `${prefix}\0floor`
-  const slot = hashSlot(name)
-  const floor = `${prefix}\0floor{${hashTagForSlot(slot)}}`
+
+  const slot = hashSlot(recordKey)
+  const floorKey = `${prefix}\0floor{${hashTagForSlot(slot)}}`
   // An unmatched brace in the prefix disables the hash tag. The floor may then be in a different slot from the record,
   // where the script cannot reach it. The empty name tells the script to work without a floor.
-  return hashSlot(floor) === slot ? floor : ''
+  return hashSlot(floorKey) === slot ? floorKey : ''
 }

@@ -1,6 +1,7 @@
-// Wake-ups by Pub/Sub. Each store object has a channel of its own, called the inbox. A claim that waits in the queue of
-// a key is woken through the inbox of its store, so the message reaches no other process. A watcher that is not in the
-// queue is woken through a channel that is named after the key. In a Cluster, all watchers use the channel of the key.
+// Wakes waiting callers by Pub/Sub when a key may be free. `PushedWatches` tracks the waiters, and this file connects
+// it to Redis. There are two kinds of channels:
+// - A waiter in a key's queue is woken through its store's own channel, the inbox, so no other process is notified.
+// - Any other watcher is woken through a channel that is named after the key. In a Cluster, all waiters use this one.
 import type { Clock } from '../../../core/clock.js'
 import type { Random } from '../../../core/random.js'
 import { withTimeLimit } from '../../../core/time-limit.js'
@@ -21,15 +22,19 @@ interface WatchesOptions {
 }
 
 /**
- * Rejects if a step of a subscription gets no response. All later watchers would wait for that step, and probes begin
- * only after it. The wait must not keep the process alive after the store has closed.
+ * Rejects if a step of subscribing gets no response. Otherwise all later watchers would hang on that step, because the
+ * probes that detect a dead connection begin only after it. The timer must not keep the process alive.
  */
-function unlessLost(clock: Clock, step: Promise<unknown> | undefined, onLost?: () => void): Promise<unknown> {
-  const timedOut = (): Error => {
-    onLost?.()
+function withResponseTimeout(
+  clock: Clock,
+  step: Promise<unknown> | undefined,
+  onTimeout?: () => void,
+): Promise<unknown> {
+  const timeoutError = (): Error => {
+    onTimeout?.()
     return new Error(`no response to a subscription within ${FIRST_RESPONSE_TIMEOUT_MS} ms`)
   }
-  return withTimeLimit(clock, { ms: FIRST_RESPONSE_TIMEOUT_MS, timedOut, keepAlive: false }, () =>
+  return withTimeLimit(clock, { ms: FIRST_RESPONSE_TIMEOUT_MS, timedOut: timeoutError, keepAlive: false }, () =>
     Promise.resolve(step),
   )
 }
@@ -39,23 +44,28 @@ export const createWatches = ({ client, server, prefix, inbox, clock, random }: 
     clock,
     random,
     async open({ onMessage, onLost }) {
-      await unlessLost(clock, server.ready())
-      const listener = listenOnSharedConnection(
+      await withResponseTimeout(clock, server.ready())
+      const subscriber = listenOnSharedConnection(
         client,
         (events) => server.driver.subscriber(server.usesShardedPubSub, events),
         {
-          // PushedWatches expects `*key` or `!claim`. The scripts publish a bare `*` on the channel of the key, or `!0
-          // claim`. So add the key, or remove the number.
+          // Translates the scripts' messages for PushedWatches. `*` (wake all watchers of this channel's key) becomes
+          // `*<key>`, and `!0 <claim>` (wake the request with this id) becomes `!<claim>`.
           onMessage: (channel, message) =>
             onMessage(message === '*' ? `*${channel.slice(prefix.length)}` : message.replace(/^!\d+ /, '!')),
+          // Messages may have been missed. `true` says that the client has already reconnected.
           onUp: () => onLost(true),
         },
       )
-      const replace = (): void => {
-        listener.close(true)
+
+      const dropHalfOpenConnection = (): void => {
+        subscriber.close(true)
         onLost(false)
       }
-      return { ...listener, subscribe: (channel) => unlessLost(clock, listener.subscribe(channel), replace) }
+      return {
+        ...subscriber,
+        subscribe: (channel) => withResponseTimeout(clock, subscriber.subscribe(channel), dropHalfOpenConnection),
+      }
     },
     channelOf: (key, isQueued) => (isQueued && inbox !== '' ? inbox : prefix + key),
     watchKey: (key, claim) => server.run('a watch', 'watch', [prefix + key], [claim]),

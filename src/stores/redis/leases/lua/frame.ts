@@ -1,4 +1,8 @@
-// The two frames around an operation: a simple script, and a script that runs a batch and has a fast path.
+// Redis scripts cannot import code, so each lease script has to contain everything that it uses. This file has the two
+// templates that wrap an operation, such as acquire.ts, in the shared constants and functions.
+//
+// A record is the Redis string that stores one key's leases (layout.ts), and a state is that record decoded into a Lua
+// table. See test/stores/redis/rendered/leases/acquire.lua for a complete script.
 import { ALLOW_WRITES } from '../lua-maxmemory.js'
 import { LAYOUT, PEEK } from './layout.js'
 import { RECORD } from './record.js'
@@ -6,7 +10,7 @@ import { indentLua, sectionHeading } from './render.js'
 import { RESULT_CODES_LUA } from './replies.js'
 import { HOLDERS, QUEUE } from './rules.js'
 
-const START = `--
+const PREAMBLE = `--
 -- Lua needs definitions before their use, so the operation is the last section. Begin there, and read upwards.
 -- A constant appears as its name in a comment, followed by its value. G1, G2, ... are in docs/guarantees.md.
 ${RESULT_CODES_LUA}${LAYOUT}
@@ -28,21 +32,32 @@ interface Operation {
   readonly body: string
 }
 
+/** Renders a script that runs `body` once, after all shared definitions. */
 export function renderSimpleScript({ name, header, body }: Operation): string {
-  return header + START + SHARED_FUNCTIONS + sectionHeading(`The operation: ${name}`, `${name}.ts`) + body
+  return header + PREAMBLE + SHARED_FUNCTIONS + sectionHeading(`The operation: ${name}`, `${name}.ts`) + body
 }
 
 interface BatchedOperation extends Operation {
-  /** How many arguments the requests of a batch share. The claims follow them, and then the options (calls.ts). */
+  /** How many arguments a batch shares. Each request's claim (its id) follows, and then the options (../calls.ts). */
   readonly sharedArguments: number
   /** Runs once for the batch. */
   readonly setUp?: string
-  /** Can read `key`, `claim`, `place`, `bytes` and `isSimple`. Sets `answer`, unless it cannot decide. */
+  /**
+   * Sets `answer`, unless it cannot decide. Can read `key`, `claim`, `place` (the request's index in the batch),
+   * `bytes` (the start of the record) and `isSimple`.
+   */
   readonly fastPath: string
-  /** Defines a function with the operation's name. Its parameters are `(key, claim, place, bytes, rangeRefused)`. */
+  /**
+   * The slow (general) path: defines a function with the operation's name and the parameters
+   * `(key, claim, place, bytes, rangeRefused)`. The last is true if GETRANGE failed, for example because of an ACL.
+   */
   readonly body: string
 }
 
+/**
+ * Renders a script that handles one request per element of KEYS. Each request tries `fastPath`, and falls back to
+ * `body`. The records that `body` has changed are written once, after the loop.
+ */
 export function renderBatchedScript({
   name,
   header,
@@ -52,7 +67,7 @@ export function renderBatchedScript({
   body,
 }: BatchedOperation): string {
   const operation = sectionHeading(`The operation: ${name}`, `${name}.ts`) + body
-  const batch = `
+  const batchLoop = `
 -- Each request first tries a fast path, which builds no tables. It handles only a simple record: one without waiters,
 -- ended claims, shared holders, meta, a revocation or a watcher. The general path handles every record.
 local SHARED_ARGUMENTS = ${sharedArguments}
@@ -79,7 +94,7 @@ for place = 1, #keys do
     -- Defining functions takes time in each call, so those of the general path are defined only here. All following
     -- sections are inside this function, and the loop continues after them.
     local function defineGeneralPath()
-${SHARED_FUNCTIONS}${UNSAVED}${operation}
+${SHARED_FUNCTIONS}${WRITE_BUFFER}${operation}
       return ${name}
     end -- of defineGeneralPath
     generalPath = defineGeneralPath()
@@ -103,10 +118,12 @@ if writeUnsaved then
 end
 return reply
 `
-  return header + FAST_PATH_NOTE + START + setUp + sectionHeading('The batch and its fast path', 'frame.ts') + batch
+  return (
+    header + FAST_PATH_NOTE + PREAMBLE + setUp + sectionHeading('The batch and its fast path', 'frame.ts') + batchLoop
+  )
 }
 
-const UNSAVED = `${sectionHeading('The states of a batch', 'frame.ts')}
+const WRITE_BUFFER = `${sectionHeading('The states of a batch', 'frame.ts')}
 -- The requests of a batch on one key share its state, which is written once at the end.
 unsaved = {}
 

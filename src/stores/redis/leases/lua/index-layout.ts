@@ -1,20 +1,24 @@
-// The bytes of a large record, which has indexes. Older versions must be able to read it, so it is still a valid record
-// of layout.ts: the indexes hide in places that those versions ignore, and are dropped when such a version writes.
+// A record, the Redis string that stores one key's leases, has three lists: ended claims (request ids), the queue of
+// waiters, and shared holders. Decoding long lists in every call is slow, so a large record gets indexes, and a
+// directory of their offsets. This file defines those bytes for index-read.ts and index-write.ts.
+//
+// Older versions must be able to read such a record, so it still has the form of layout.ts: a fixed part, and a
+// MessagePack array called the tail. The indexes hide in places that those versions ignore, and drop when they write.
 import { sectionHeading } from './render.js'
 
 /** The sizes of the `struct` types: an unsigned integer and a double. */
-const BYTES = { I4: 4, d: 8 } as const
+const BYTES_BY_TYPE = { I4: 4, d: 8 } as const
 
-type Field = readonly [name: string, type: keyof typeof BYTES, meaning: string]
+type DirectoryField = readonly [name: string, type: keyof typeof BYTES_BY_TYPE, meaning: string]
 
 /** The directory's fields for the whole record, in stored order. Each becomes a field of `state`. */
-const STATE_FIELDS: readonly Field[] = [
+const STATE_FIELDS: readonly DirectoryField[] = [
   ['keptUntilUs', 'd', 'when Redis deletes the record'],
   ['frontSize', 'I4', 'the size of the front, with its spare bytes'],
 ]
 
 /** The directory's fields for one list, in stored order. Each becomes a field of `list`. */
-const LIST_FIELDS: readonly Field[] = [
+const LIST_FIELDS: readonly DirectoryField[] = [
   ['cellsStart', 'I4', 'the offset of the first cell'],
   ['firstOffset', 'I4', 'all cells before this offset are gaps'],
   ['cellsEnd', 'I4', 'the offset after the last cell, where the next entry goes'],
@@ -32,10 +36,11 @@ const LIST_FIELDS: readonly Field[] = [
   ['latestUs', 'd', 'an upper bound for the expiries'],
 ]
 
-const formatOf = (fields: readonly Field[]): string => `'>${fields.map(([, type]) => type).join('')}'`
-const bytesOf = (fields: readonly Field[]): number => fields.reduce((sum, [, type]) => sum + BYTES[type], 0)
-const legendOf = (fields: readonly Field[]): string =>
-  fields.map(([name, type, meaning]) => `--   ${name.padEnd(13)} ${BYTES[type]}  ${meaning}`).join('\n')
+const structFormat = (fields: readonly DirectoryField[]): string => `'>${fields.map(([, type]) => type).join('')}'`
+const totalBytes = (fields: readonly DirectoryField[]): number =>
+  fields.reduce((sum, [, type]) => sum + BYTES_BY_TYPE[type], 0)
+const renderLegend = (fields: readonly DirectoryField[]): string =>
+  fields.map(([name, type, meaning]) => `--   ${name.padEnd(13)} ${BYTES_BY_TYPE[type]}  ${meaning}`).join('\n')
 
 /** The fields as Lua variables, for `struct.pack` and `struct.unpack`. */
 export const STATE_VARIABLES: string = STATE_FIELDS.map(([name]) => `state.${name}`).join(', ')
@@ -96,15 +101,15 @@ local GAP_HEADER_BYTES = 15
 --   +-------+-------+-------+--------+-------------------------------------------+-------+
 --
 -- The fields of the state:
-${legendOf(STATE_FIELDS)}
+${renderLegend(STATE_FIELDS)}
 --
 -- The fields of each list:
-${legendOf(LIST_FIELDS)}
+${renderLegend(LIST_FIELDS)}
 
-local STATE_FORMAT = ${formatOf(STATE_FIELDS)}
-local STATE_BYTES = ${bytesOf(STATE_FIELDS)}
-local LIST_FORMAT = ${formatOf(LIST_FIELDS)}
-local LIST_BYTES = ${bytesOf(LIST_FIELDS)}
+local STATE_FORMAT = ${structFormat(STATE_FIELDS)}
+local STATE_BYTES = ${totalBytes(STATE_FIELDS)}
+local LIST_FORMAT = ${structFormat(LIST_FIELDS)}
+local LIST_BYTES = ${totalBytes(LIST_FIELDS)}
 local LIST_COUNT = 3
 
 -- Each list has two indexes. The buckets are a hash table with linear probing, which finds a cell by its claim. The log

@@ -1,8 +1,17 @@
-// Lua that writes an indexed record: `patch` changes it in place, and `writeIndexed` replaces it. index-layout.ts draws
-// the bytes. A function without `local` is declared in indexes.ts.
+// Rewriting a whole lease record is slow if its lists, such as the queue of waiters, are long. So a large record has
+// indexes and spare space, which let this Lua change it in place. index-layout.ts draws its three parts:
+// - The front has the lease's fixed fields, and a directory with the offsets of everything else.
+// - Each list is a row of cells. A cell has one MessagePack entry, or a gap (filler) where one was removed.
+// - Each list has two indexes: buckets (a hash table by claim, or request id) and a log (sorted by expiry).
+//
+// Functions without `local` are declared in indexes.ts.
 import { LIST_VARIABLES, STATE_VARIABLES } from './index-layout.js'
 import { indentLua, sectionHeading } from './render.js'
 
+/**
+ * Defines `patch(state, fixed)`, where `state` is the decoded record and `fixed` its encoded fixed fields. It checks
+ * that all changes fit, overwrites `list.changedCells`, appends the new `list.entries`, and updates the front.
+ */
 export const PATCH_INDEXED = `${sectionHeading('Changing an indexed record in place', 'index-write.ts')}
 local function writeRange(key, offset, bytes)
   redis.call('SETRANGE', key, offset, bytes)
@@ -138,6 +147,10 @@ function patch(state, fixed)
 end
 `
 
+/**
+ * Defines `writeIndexed`, which builds the record from scratch: when it first gets indexes, or cannot be patched.
+ * It computes all offsets first, and leaves each list room for `entryCount` further changes.
+ */
 export const WRITE_INDEXED = `${sectionHeading('Replacing an indexed record', 'index-write.ts')}
 -- Places the entries from list.cellsStart on, and sets the list's directory fields. Returns the bytes of the cells, and
 -- those of the two indexes.

@@ -1,4 +1,6 @@
-// The script that deletes old records, by the rule `isForgettable` of protocol/protocol.ts.
+// The script behind `store.prune()`, which deletes the records of unused keys before their TTL does. A record stays
+// while it has a holder, a waiter or an ended claim (a cancelled request that may still arrive). It also stays while
+// its fencing token, a time in µs, is ahead of the clock. record.ts defines `read` and `keptTtlMs`.
 import { renderSimpleScript } from './frame.js'
 
 const header = `

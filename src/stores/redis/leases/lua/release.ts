@@ -1,4 +1,5 @@
-// The script that implements `release` of protocol/protocol.ts.
+// The script that releases leases: `release` of protocol/protocol.ts, in Lua. A lease is identified by its claim, the
+// id of the request that acquired it. frame.ts assembles the fragments below into a loop over a batch of requests.
 import { renderBatchedScript } from './frame.js'
 import { WHY_LOST } from './rules.js'
 
@@ -15,6 +16,7 @@ local EXPIRES_OFFSET = '1' -- after the kind
 local ZERO_DOUBLE = '\0\0\0\0\0\0\0\0'
 `
 
+/** For an uncontended key, whose record (`bytes`) has only the fixed fields of layout.ts. */
 const fastPath = `
 -- The fast path of release only sets the expiry to 0. The claim stays in place, and counts as lastEnded from then on.
 if isSimple then
@@ -29,6 +31,7 @@ if isSimple then
 end
 `
 
+/** The slow (general) path. `freed` (rules.ts) wakes the next waiters, and `allowWrites` copes with `maxmemory`. */
 const body = `${WHY_LOST}
 local function release(key, claim, _place, bytes, rangeRefused)
   local state, foreignType = stateOf(key, bytes, rangeRefused)

@@ -3,7 +3,7 @@
 import { RESULT_CODE } from '../../../shared/result-codes.js'
 import { indentLua, sectionHeading } from './render.js'
 
-/** A grant ends after `replaced`. The fast path answers a grant with only the token, instead of a list. */
+/** The reply for a grant has only the first three fields. On the fast path it is just the token, instead of a list. */
 export const ACQUIRE_FIELDS = ['code', 'token', 'replaced', 'remainingMs', 'holder'] as const
 
 /** The reply for a value that Holdfast did not write. `type` is the result of the command TYPE. */
@@ -27,7 +27,10 @@ export const RECORD_FIELDS = [
 export const WAITER_FIELDS = ['holder', 'waitedMs'] as const
 export const HOLDER_FIELDS = ['holder', 'claim', 'token', 'limit', 'heldMs', 'remainingMs', 'meta'] as const
 
-/** Writes a Lua list with one named field per line, for a statement at this depth of indentation. */
+/**
+ * Renders a Lua list in the order of `fields`, with lines such as `lease[HOLDER], -- holder`. `depth` is the
+ * indentation of the surrounding statement.
+ */
 export function luaList<Field extends string>(
   depth: number,
   fields: readonly Field[],
@@ -37,6 +40,7 @@ export function luaList<Field extends string>(
   return indentLua(depth, ['{', ...lines, '}'].join('\n'))
 }
 
+/** The result codes as Lua constants. A key is "reserved" while it is free but kept for its first waiter. */
 export const RESULT_CODES_LUA = `${sectionHeading('Result codes', 'replies.ts')}
 local OK = ${RESULT_CODE.ok}
 local NOT_HELD = ${RESULT_CODE.notHeld} -- a revocation found no holder

@@ -1,4 +1,8 @@
-// The script that implements `revoke` of protocol/protocol.ts.
+// The script that takes a key away from its holders: `revoke` of protocol/protocol.ts, in Lua.
+//
+// `state` is the key's decoded record (record.ts), with the exclusive lease in `main` and those of a semaphore in
+// `shared`. Two helpers come from rules.ts. `forget` ends a claim (the id of a request for a lease) and, despite its
+// name, remembers it in `state.ended`. `freed` wakes the next waiters.
 import { renderSimpleScript } from './frame.js'
 import { DESCRIBE } from './inspect.js'
 import { FORGET } from './rules.js'

@@ -1,4 +1,5 @@
-// The script with which a client outside the queue asks for a wake-up.
+// A release normally wakes only the waiters in the key's queue. With this script, a client outside the queue asks for
+// a wake-up too. Its claim is the id of its request for the lease.
 import { renderSimpleScript } from './frame.js'
 
 const header = `

@@ -1,4 +1,5 @@
-// The script that implements `withdraw` of protocol/protocol.ts.
+// When a caller stops waiting, its acquire may be queued, granted or still on its way. This script cancels that request
+// (its claim) in all three cases. `forget` ends the claim and blocks it, and `freed` wakes the next waiters (rules.ts).
 import { renderSimpleScript } from './frame.js'
 import { FORGET } from './rules.js'
 
