@@ -1,4 +1,4 @@
-// A blocked event loop looks like a silent connection. This test has its own file, because it blocks its worker.
+// A blocked event loop looks like a hung connection. This test has its own file, because it blocks its worker.
 import { expect, it } from 'vitest'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { UNRESPONSIVE_AFTER_MS } from '../../../../src/stores/shared/connection-replacer.js'

@@ -37,7 +37,7 @@ describe.concurrent('the cache on redisConnection', { timeout: 2 * RESUME_MS }, 
     test.expect(await readAfterFailover(name, redisCacheStore, test)).toBe('fresh')
   })
 
-  it('a mutant that does not count the replacement as a break returns the invalidated value', async (test) => {
+  it('a mutant that does not count the replacement as a disconnect returns the invalidated value', async (test) => {
     const patch = ['../stores/redis/cache/connection-state.ts', 'current.breaks + 1', 'current.breaks'] as const
     const mutant = loadModules<{ redisCacheStore: typeof redisCacheStore }>(['../stores/redis/cache/store.ts'], patch)
     test.expect(await readAfterFailover('ioredis 6', mutant.redisCacheStore, test)).toBe('stale')

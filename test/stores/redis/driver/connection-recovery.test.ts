@@ -1,4 +1,4 @@
-// With `redisConnection` and clients without options, work resumes after each kind of failover and after silence.
+// With `redisConnection` and clients without options, work resumes after each kind of failover and after a hang.
 import { connect, createServer } from 'node:net'
 import { describe, it, type TestContext, vi } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
@@ -112,7 +112,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     test.expect((await waiting).token).toBeGreaterThan(lease.token)
   })
 
-  it.for(LIBRARIES)('%s: a command that waits for a silent first connection runs on the next', async (name, test) => {
+  it.for(LIBRARIES)('%s: a command that waits for a hung first connection runs on the next', async (name, test) => {
     const [hung, healthy] = await Promise.all([startServer(test), startServer(test)])
     await hung.freeze()
     const target = { port: hung.port }
@@ -123,7 +123,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     test.expect(await acquiring).toMatchObject({ is: 'granted' })
   })
 
-  it.for(LIBRARIES)('%s: a command on a silent connection is rejected, and is not resent', async (name, test) => {
+  it.for(LIBRARIES)('%s: a command on a hung connection is rejected, and is not resent', async (name, test) => {
     const server = await startServer(test)
     const proxy = await startProxy(server, test)
     const store = redisStore(connectionTo(name, proxy.port, test))

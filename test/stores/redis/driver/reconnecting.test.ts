@@ -1,4 +1,4 @@
-// A failover behind one address and a silent connection, with a plain client: its errors name the remedy, and the store
+// A failover behind one address and a hung connection, with a plain client: its errors name the remedy, and the store
 // replaces the connections that it has opened.
 import { Redis, type RedisOptions } from 'ioredis'
 import { createClient } from 'redis'
@@ -112,7 +112,7 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     test.expect(await messageOfFailure(() => store.inspect('key'))).toMatch(/redisConnection/)
   })
 
-  it('the error of a quorum whose connections are silent names redisConnection', async (test) => {
+  it('the error of a quorum whose connections are unresponsive names redisConnection', async (test) => {
     const addresses = await Promise.all([1, 2, 3].map(() => startAddress(test)))
     const store = quorumStore(
       addresses.map(({ url }) => redisStore(connect(url, {}, test))),

@@ -1,4 +1,4 @@
-// What the tests of failovers and silent connections share. They run concurrently, so each passes its context.
+// What the tests of failovers and hung connections share. They run concurrently, so each passes its context.
 import type { TestContext } from 'vitest'
 import { messageOf } from '../../../../src/core/causes.js'
 import { createLeases } from '../../../../src/index.js'

@@ -1,4 +1,4 @@
-// On a connection that has gone silent, the timeouts of records and of the cache advise redisConnection.
+// On an unresponsive connection, the timeouts of records and of the cache advise redisConnection.
 import { Redis } from 'ioredis'
 import { expect, it, onTestFinished } from 'vitest'
 import { messageOf } from '../../../../src/core/causes.js'
