@@ -1,5 +1,9 @@
-// Collects the current measurements of all clients and caches in the process. The measurements are added up by group:
-// for example, the locks `invoice:1` and `invoice:2` both count under `invoice`.
+// The OpenTelemetry SDK periodically requests the value of every counter and gauge. `MetricCollector` answers by taking
+// readings from all clients and caches in the process, and adding them up by group. For example, the locks `invoice:1`
+// and `invoice:2` both count under `invoice`. instruments.ts describes each metric.
+//
+// Prometheus detects an increase by comparing two samples, so it would miss the first event of a counter that first
+// appeared with the value 1. The `getOrCreate` calls whose result is unused create such counters in advance, at 0.
 
 import type { Attributes } from '@opentelemetry/api'
 import { getOrInsert } from '../core/maps.js'
@@ -8,10 +12,10 @@ import { isPermit, type MetricGroups } from './groups.js'
 import type { MetricPoint, ObservableMetricName } from './instruments.js'
 import { WARNING_EVENT_TYPES } from './warning-events.js'
 
-const RESULTS = { memory: 'memoryHits', store: 'hits', stale: 'staleHits', miss: 'misses' } as const
+const CACHE_COUNTER_BY_RESULT = { memory: 'memoryHits', store: 'hits', stale: 'staleHits', miss: 'misses' } as const
 
 /** The value that a gauge has without a measurement. Counters are missing here, because they keep their value. */
-const IDLE: Partial<Record<ObservableMetricName, number>> = {
+const IDLE_VALUES: Partial<Record<ObservableMetricName, number>> = {
   held: 0,
   oldestAge: 0,
   active: 0,
@@ -33,7 +37,7 @@ export class MetricPoints {
   /** Returns the point for this metric and these attributes. A missing point is created with its idle value. */
   getOrCreate(name: ObservableMetricName, attributes: Attributes): MetricPoint {
     const id = `${name}\0${Object.values(attributes).join('\0')}`
-    return getOrInsert(this.#points, id, () => ({ name, attributes, value: IDLE[name] ?? 0 }))
+    return getOrInsert(this.#points, id, () => ({ name, attributes, value: IDLE_VALUES[name] ?? 0 }))
   }
 
   /** Several measurements can belong to one point of a gauge. The highest one is kept. */
@@ -54,12 +58,10 @@ export class MetricCollector {
    */
   readonly totals = new MetricPoints()
   readonly #groups: MetricGroups
-  readonly #counted = new WeakMap<object, CacheTotals>()
+  readonly #previousCacheTotals = new WeakMap<object, CacheTotals>()
 
   constructor(groups: MetricGroups) {
     this.#groups = groups
-    // Prometheus detects an increase by comparing two samples. It would miss the first event of a counter that first
-    // appeared with the value 1. So the counters of rare events are created in advance, at 0.
     for (const type of WARNING_EVENT_TYPES) this.totals.getOrCreate('troubles', { 'error.type': type })
   }
 
@@ -68,25 +70,29 @@ export class MetricCollector {
    * lease would still count as held. So a series without a current measurement is reported with its idle value.
    */
   collect(): Iterable<MetricPoint> {
-    for (const point of this.totals.all()) point.value = IDLE[point.name] ?? point.value
+    for (const point of this.totals.all()) point.value = IDLE_VALUES[point.name] ?? point.value
+
     for (const reference of telemetry.readables) {
-      const readable = reference.deref()
-      for (const reading of readable?.readings() ?? []) this.#add(reading)
-      const store = readable?.storeReading?.()
+      const source = reference.deref()
+      for (const reading of source?.readings() ?? []) this.#addReading(reading)
+
+      const store = source?.storeReading?.()
+      // Stores with the same name share a point, which stays 1 only if all of them are up.
       if (store !== undefined)
         this.totals.getOrCreate('storeUp', { 'holdfast.store': store.name }).value *= Number(store.isUp)
     }
     return this.totals.all()
   }
 
-  #add(reading: MetricReading): void {
+  #addReading(reading: MetricReading): void {
     const { totals } = this
-    if (reading.is === 'stats') this.#addStats(reading.name, reading.stats, reading.runningLoads ?? 0)
+    if (reading.is === 'stats') this.#addCacheStats(reading.name, reading.stats, reading.runningLoads ?? 0)
     else if (reading.is === 'health') this.#addHealth(reading)
     else if ('ms' in reading) {
       const name = reading.is === 'follow-lag' ? 'followLag' : 'unsavedAge'
       totals.recordMax(name, this.#groups.cacheAttributes(reading.name), reading.ms / 1_000)
     } else {
+      // The reading is of a held lease, or of an active task (an election, a schedule or a partitioned job).
       const { is, name, kind } = reading
       const attributes = this.#groups.leaseAttributes(name, kind)
       // The processes that divide a set of partitions among themselves each hold a lease on the key `<name>#members`,
@@ -95,9 +101,10 @@ export class MetricCollector {
       totals.getOrCreate('held', attributes).value += is === 'held' && !isMembership && !isPermit(name, kind) ? 1 : 0
       if (is === 'task') totals.getOrCreate('active', attributes).value++
       else if (kind === 'lease') totals.recordMax('oldestAge', attributes, (reading.ageMs ?? 0) / 1_000)
+
       if (kind !== 'schedule') return
-      for (const because of ['too-late', 'still-running', 'store-failed'])
-        totals.getOrCreate('skips', { ...attributes, 'error.type': because })
+      for (const skipReason of ['too-late', 'still-running', 'store-failed'])
+        totals.getOrCreate('skips', { ...attributes, 'error.type': skipReason })
       if (telemetry.sets?.includes(attributes['holdfast.group'])) totals.getOrCreate('permitSkips', attributes)
     }
   }
@@ -113,19 +120,20 @@ export class MetricCollector {
   }
 
   /** `stats` has the running totals of one cache namespace. Adds their increase since the previous collection. */
-  #addStats(namespace: string, stats: Readonly<Record<CacheCounter, number>>, runningLoads: number): void {
+  #addCacheStats(namespace: string, stats: Readonly<Record<CacheCounter, number>>, runningLoads: number): void {
     const { totals } = this
-    const before = this.#counted.get(stats)
-    const now = { ...stats, returnedLoads: stats.loads - runningLoads - stats.failedLoads }
-    this.#counted.set(stats, now)
-    const more = (counter: keyof CacheTotals): number => now[counter] - (before?.[counter] ?? 0)
+    const previous = this.#previousCacheTotals.get(stats)
+    const current = { ...stats, returnedLoads: stats.loads - runningLoads - stats.failedLoads }
+    this.#previousCacheTotals.set(stats, current)
+    const increase = (counter: keyof CacheTotals): number => current[counter] - (previous?.[counter] ?? 0)
+
     const group = this.#groups.cacheAttributes(namespace)
-    for (const [result, counter] of Object.entries(RESULTS))
-      totals.getOrCreate('requests', { ...group, 'holdfast.cache.result': result }).value += more(counter)
-    totals.getOrCreate('loads', group).value += more('returnedLoads')
-    totals.getOrCreate('loads', { ...group, 'error.type': 'failed' }).value += more('failedLoads')
-    totals.getOrCreate('loads', { ...group, 'error.type': 'discarded' }).value += more('discardedLoads')
-    totals.getOrCreate('loadTime', group).value += more('loadMs') / 1_000
+    for (const [result, counter] of Object.entries(CACHE_COUNTER_BY_RESULT))
+      totals.getOrCreate('requests', { ...group, 'holdfast.cache.result': result }).value += increase(counter)
+    totals.getOrCreate('loads', group).value += increase('returnedLoads')
+    totals.getOrCreate('loads', { ...group, 'error.type': 'failed' }).value += increase('failedLoads')
+    totals.getOrCreate('loads', { ...group, 'error.type': 'discarded' }).value += increase('discardedLoads')
+    totals.getOrCreate('loadTime', group).value += increase('loadMs') / 1_000
     totals.getOrCreate('staleEntries', group)
   }
 }

@@ -8,16 +8,16 @@ import { type LeaseKind, telemetry } from '../core/telemetry.js'
 import { warn } from '../core/warnings.js'
 
 const GROUPS_MAX = 100
-/** A key without a prefix may be an id that `ID` does not match. Such keys leave half of the groups to other keys. */
-const PLAIN_GROUPS_MAX = 50
+/** A key without a prefix may be an id that `ID_START` misses, so such keys may use only half of the groups. */
+const UNPREFIXED_GROUPS_MAX = 50
 /** After this many keys such as `signup-ann` and `signup-bob`, further ones are counted under their first word. */
-const SIBLINGS_MAX = 10
+const SAME_FIRST_WORD_MAX = 10
 
 /**
  * Matches where an id begins: at a word that is a number, is hexadecimal, or is long and has digits between its
  * letters; or at the digits that end a word. Names such as `s3`, `2fa`, `i18n` and `oauth2` contain no match.
  */
-const ID = /(?<![a-z\d])(\d+(?![a-z\d])|[a-f\d]{8}|(?=[a-z]*\d+[a-z])[a-z\d]{8})|\d{2,}(?![a-z\d])/i
+const ID_START = /(?<![a-z\d])(\d+(?![a-z\d])|[a-f\d]{8}|(?=[a-z]*\d+[a-z])[a-z\d]{8})|\d{2,}(?![a-z\d])/i
 
 /** The attributes that every metric of a lease has. */
 export type LeaseAttributes = { readonly 'holdfast.group': string; readonly 'holdfast.kind': LeaseKind }
@@ -27,10 +27,10 @@ export class MetricGroups {
    * The group names in use. Each kind has its own limit, so an election gets its own group even if locks have reached
    * their limit.
    */
-  readonly #known = new Map<LeaseKind | 'cache', Set<string>>()
-  /** For each group of a lock without a prefix, the first word of that group. */
-  readonly #plain: string[] = []
-  readonly #warned = new Set<string>()
+  readonly #groupsByKind = new Map<LeaseKind | 'cache', Set<string>>()
+  /** One item for each group that was created for a lock without a prefix. */
+  readonly #unprefixedFirstWords: string[] = []
+  readonly #warnedKinds = new Set<string>()
 
   /**
    * The group depends on the kind of lease:
@@ -38,44 +38,50 @@ export class MetricGroups {
    * - The keys of partitions lose their suffix: `orders#3` and `orders#members` count under `orders`.
    * - An election or a schedule keeps its whole name. If the elections `mailer:eu` and `mailer:us` shared a group, the
    *   sum would not show which election has no leader.
-   * - The entries and permits of `scheduleEach` count under the name of their set.
+   * - The schedules and permits of a schedule set (`scheduleEach`) count under the name of the set.
    */
   leaseAttributes(key: string, kind: LeaseKind): LeaseAttributes {
-    const group = kind === 'lease' ? this.#ofLock(key) : this.#limited(kind, taskNameOf(key, kind))
+    const group = kind === 'lease' ? this.#chooseLockGroup(key) : this.#admitGroup(kind, toTaskName(key, kind))
     return { 'holdfast.group': group, 'holdfast.kind': kind }
   }
 
   cacheAttributes(namespace: string): { readonly 'holdfast.group': string } {
-    return { 'holdfast.group': this.#limited('cache', namespace) }
+    return { 'holdfast.group': this.#admitGroup('cache', namespace) }
   }
 
-  #ofLock(key: string): string {
+  #chooseLockGroup(key: string): string {
+    // The prefix ends at the first `:` or `/` after the first character. `prefixEnd` is 0 if there is none.
     const prefixEnd = key.search(/.[:/]/) + 1
     const prefix = prefixEnd > 0 ? key.slice(0, prefixEnd) : key
-    const known = this.#namesOf('lease')
-    if (known.has(prefix)) return prefix
+    const lockGroups = this.#getGroups('lease')
+    if (lockGroups.has(prefix)) return prefix
+
     const name = withoutId(prefix)
     if (name === '') return 'other'
-    if (prefixEnd > 0 || known.has(name)) return this.#limited('lease', name)
-    const word = name.replace(/(?<=.)[-_.\s=#].*/s, '')
-    if (this.#plain.filter((other) => other === word).length >= SIBLINGS_MAX) return this.#limited('lease', word)
-    if (this.#plain.length >= PLAIN_GROUPS_MAX) return this.#overflow('lease')
-    this.#plain.push(word)
-    return this.#limited('lease', name)
+    if (prefixEnd > 0 || lockGroups.has(name)) return this.#admitGroup('lease', name)
+
+    // This is a new name without a prefix. It may still contain an id, so stricter limits apply.
+    const firstWord = name.replace(/(?<=.)[-_.\s=#].*/s, '')
+    if (this.#unprefixedFirstWords.filter((other) => other === firstWord).length >= SAME_FIRST_WORD_MAX)
+      return this.#admitGroup('lease', firstWord)
+    if (this.#unprefixedFirstWords.length >= UNPREFIXED_GROUPS_MAX) return this.#fallBackToOther('lease')
+    this.#unprefixedFirstWords.push(firstWord)
+    return this.#admitGroup('lease', name)
   }
 
-  #namesOf(kind: LeaseKind | 'cache'): Set<string> {
-    return getOrInsert(this.#known, kind, () => new Set())
+  #getGroups(kind: LeaseKind | 'cache'): Set<string> {
+    return getOrInsert(this.#groupsByKind, kind, () => new Set())
   }
 
-  #limited(kind: LeaseKind | 'cache', name: string): string {
-    const names = this.#namesOf(kind)
-    if (names.size < GROUPS_MAX) names.add(name)
-    return names.has(name) ? name : this.#overflow(kind)
+  /** Returns `name` if it is a group already or there is room to add it, and otherwise `other`. */
+  #admitGroup(kind: LeaseKind | 'cache', name: string): string {
+    const groups = this.#getGroups(kind)
+    if (groups.size < GROUPS_MAX) groups.add(name)
+    return groups.has(name) ? name : this.#fallBackToOther(kind)
   }
 
-  #overflow(kind: LeaseKind | 'cache'): string {
-    if (!this.#warned.has(kind))
+  #fallBackToOther(kind: LeaseKind | 'cache'): string {
+    if (!this.#warnedKinds.has(kind))
       warn(systemClock, {
         code: 'HOLDFAST_TOO_MANY_GROUPS',
         key: kind,
@@ -85,23 +91,24 @@ export class MetricGroups {
             ? 'Put ids after a colon in keys, as in "invoice:42"'
             : `Use at most ${GROUPS_MAX} names of this kind in one process`,
       })
-    this.#warned.add(kind)
+    this.#warnedKinds.add(kind)
     return 'other'
   }
 }
 
-function taskNameOf(key: string, kind: LeaseKind): string {
+function toTaskName(key: string, kind: LeaseKind): string {
   if (kind === 'partition') return key.replace(/(?<=.)#(\d+|members)$/, '')
   if (kind !== 'schedule') return key
   return telemetry.sets?.find((set) => key.startsWith(`${set}:`) || key === set + PERMITS_SUFFIX) ?? key
 }
 
-/** A permit accompanies a run of its set. Counting it as held would count that run twice. */
+/** A run of a schedule set can hold a permit (a concurrency slot) too. Counting that would count the run twice. */
 export const isPermit = (key: string, kind: LeaseKind): boolean => kind === 'schedule' && key.endsWith(PERMITS_SUFFIX)
 
-/** An email address can contain separators itself, so only the first word before it is kept. */
+/** Cuts off an id and all that follows it: `invoice-42-pdf` becomes `invoice`, and `42` becomes an empty string. */
 function withoutId(prefix: string): string {
+  // An email address can contain separators itself, so `signup-ann-lee@example.com` keeps only its first word.
   const text = prefix.includes('@') ? (/^[^-_\s=#@]*(?=[-_\s=#])/.exec(prefix)?.[0] ?? '') : prefix
-  const end = text.search(ID)
-  return end < 0 ? text : text.slice(0, end).replace(/[-_.\s=#]+$/, '')
+  const idIndex = text.search(ID_START)
+  return idIndex < 0 ? text : text.slice(0, idIndex).replace(/[-_.\s=#]+$/, '')
 }

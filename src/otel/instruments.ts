@@ -1,15 +1,16 @@
-// The metrics, with their units and buckets.
+// Defines every OpenTelemetry metric. Histograms are recorded as things happen. All other metrics are observable, which
+// means that the SDK requests their values at each collection.
 import type { Attributes, Histogram, MeterProvider, Observable } from '@opentelemetry/api'
 
-const SECONDS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 2.5, 5, 10, 30, 120, 600, 3_600]
+const DURATION_BUCKETS_SECONDS = [0.001, 0.005, 0.025, 0.1, 0.5, 1, 2.5, 5, 10, 30, 120, 600, 3_600]
 /**
- * Buckets for the fraction of the ttl that remains when a lease is renewed. Do not remove 0.25: the alert for late
+ * Buckets for the fraction of the TTL that remains when a lease is renewed. Do not remove 0.25: the alert for late
  * renewals uses that bucket.
  */
-const SHARES = [0.1, 0.25, 0.4]
+const TTL_FRACTION_BUCKETS = [0.1, 0.25, 0.4]
 
-/** The observable metrics, whose values the SDK requests at each collection. Columns: name, type, unit, description. */
-const OBSERVED = {
+/** Keyed by the name that the code uses. Columns: exported name (after `holdfast.`), type, unit, description. */
+const OBSERVABLE_METRICS = {
   held: ['lease.held', 'UpDownCounter', '{lease}', 'Leases that this process holds'],
   waiting: ['lease.waiting', 'UpDownCounter', '{caller}', 'Callers waiting for a key'],
   oldestAge: ['lease.oldest.age', 'Gauge', 's', 'Age of the oldest lock that this process holds'],
@@ -33,7 +34,7 @@ const OBSERVED = {
   unsavedAge: ['cache.unsaved.age', 'Gauge', 's', 'Age of the oldest write that write-behind has not saved'],
 } as const
 
-export type ObservableMetricName = keyof typeof OBSERVED
+export type ObservableMetricName = keyof typeof OBSERVABLE_METRICS
 
 export interface MetricPoint {
   readonly name: ObservableMetricName
@@ -50,8 +51,9 @@ export interface Histograms {
 /** Creates all metrics and returns the histograms. The SDK gets the values of the other metrics from `collect`. */
 export function createInstruments(provider: MeterProvider, collect: () => Iterable<MetricPoint>): Histograms {
   const meter = provider.getMeter('holdfast')
+
   const observables = new Map<string, Observable>()
-  for (const [id, [name, type, unit, description]] of Object.entries(OBSERVED))
+  for (const [id, [name, type, unit, description]] of Object.entries(OBSERVABLE_METRICS))
     observables.set(id, meter[`createObservable${type}`](`holdfast.${name}`, { unit, description }))
   meter.addBatchObservableCallback(
     (result) => {
@@ -60,11 +62,17 @@ export function createInstruments(provider: MeterProvider, collect: () => Iterab
     },
     [...observables.values()],
   )
+
   const histogram = (name: string, unit: string, explicitBucketBoundaries: number[], description: string) =>
     meter.createHistogram(`holdfast.lease.${name}`, { unit, description, advice: { explicitBucketBoundaries } })
   return {
-    wait: histogram('wait.duration', 's', SECONDS, 'How long callers waited for a key'),
-    hold: histogram('hold.duration', 's', SECONDS, 'How long keys were held'),
-    renewal: histogram('renewal.remaining', '1', SHARES, 'Fraction of the TTL that was left at a renewal'),
+    wait: histogram('wait.duration', 's', DURATION_BUCKETS_SECONDS, 'How long callers waited for a key'),
+    hold: histogram('hold.duration', 's', DURATION_BUCKETS_SECONDS, 'How long keys were held'),
+    renewal: histogram(
+      'renewal.remaining',
+      '1',
+      TTL_FRACTION_BUCKETS,
+      'Fraction of the TTL that was left at a renewal',
+    ),
   }
 }

@@ -1,5 +1,8 @@
 // Clients and caches call this observer when something happens, such as a wait, a renewal or the end of a lease. The
-// observer turns those calls into OpenTelemetry metrics and spans.
+// observer turns those calls into OpenTelemetry metrics and spans. `TelemetryObserver` documents each hook.
+//
+// A lease's `kind` is `lease` for an ordinary lock. The other kinds belong to tasks: elections, schedules and
+// partitions. Its `grant` object serves here only to identify the lease from one hook to the next.
 import { context, type MeterProvider, metrics, ROOT_CONTEXT } from '@opentelemetry/api'
 import { systemClock } from '../core/clock.js'
 import type { LeaseKind, ObservedLease, ObservedRun, ObservedWait, TelemetryObserver } from '../core/telemetry.js'
@@ -9,7 +12,7 @@ import { createInstruments, type Histograms } from './instruments.js'
 import { LeaseSpans, traceIdempotentRun } from './spans.js'
 import { WARNING_EVENT_TYPES, WRITE_REJECTED } from './warning-events.js'
 
-const PROVIDER_CHECK_MS = 1_000
+const PROVIDER_CHECK_INTERVAL_MS = 1_000
 
 export class OtelObserver implements TelemetryObserver {
   readonly #groups = new MetricGroups()
@@ -19,62 +22,66 @@ export class OtelObserver implements TelemetryObserver {
   #instruments: { readonly provider: MeterProvider; readonly histograms: Histograms } | undefined
 
   /**
-   * The application may set its meter provider after it has imported this module. `#histograms` notices the new
+   * The application may set its meter provider after it has imported this module. `#ensureInstruments` notices the new
    * provider when a duration is recorded. But a process that only uses the cache, or only waits to become leader, may
-   * never record a duration. So a timer calls `#histograms` too.
+   * never record a duration. So a timer calls it too.
    */
   constructor() {
-    const check = (nextMs: number): void => {
-      this.#histograms()
-      systemClock.setTimer(nextMs, () => check(PROVIDER_CHECK_MS)).keepAlive(false)
+    const checkProvider = (nextDelayMs: number): void => {
+      this.#ensureInstruments()
+      systemClock.setTimer(nextDelayMs, () => checkProvider(PROVIDER_CHECK_INTERVAL_MS)).keepAlive(false)
     }
-    check(0)
+    checkProvider(0)
   }
 
   waitBegan(key: string, kind: LeaseKind): ObservedWait {
     const attributes = this.#groups.leaseAttributes(key, kind)
-    const waiting = this.#collector.totals.getOrCreate('waiting', attributes)
+    const waiterCount = this.#collector.totals.getOrCreate('waiting', attributes)
     // Created with the first wait, so that Prometheus sees the counter at 0 before the first refusal.
     const refusals = kind === 'lease' ? this.#collector.totals.getOrCreate('refusals', attributes) : { value: 0 }
+
     const parent = context.active()
-    const startMs = systemClock.monoMs()
+    const startedAtMs = systemClock.monoMs()
     let previousHolder: string | undefined
-    let isOver = false
-    waiting.value++
-    const finish = (): void => {
-      if (!isOver) waiting.value--
-      isOver = true
+    let hasEnded = false
+    waiterCount.value++
+
+    const stopCountingWaiter = (): void => {
+      if (!hasEnded) waiterCount.value--
+      hasEnded = true
     }
-    // The wait time is recorded only for ordinary locks, because the standby process of a task can wait for days.
-    const end = (lease: ObservedLease | undefined, error?: string): void => {
-      finish()
+    const endWait = (lease: ObservedLease | undefined, errorType?: string): void => {
+      stopCountingWaiter()
       if (kind === 'schedule' && lease !== undefined && !isPermit(key, kind)) this.#spans.scheduleGranted(lease)
+
+      // The wait time is recorded only for ordinary locks, because the standby process of a task can wait for days.
       if (kind !== 'lease') return
-      if (error === 'LEASE_HELD') refusals.value++
-      const waitedMs = systemClock.monoMs() - startMs
-      this.#histograms().wait.record(waitedMs / 1_000, withError(attributes, error))
+      if (errorType === 'LEASE_HELD') refusals.value++
+      const waitedMs = systemClock.monoMs() - startedAtMs
+      this.#ensureInstruments().wait.record(waitedMs / 1_000, withErrorType(attributes, errorType))
       this.#spans.waitEnded(
         { parent, key, group: attributes['holdfast.group'], waitedMs, previousHolder },
         lease,
-        error,
+        errorType,
       )
     }
+
     return {
       heldBy(holder) {
         previousHolder = holder
       },
-      granted: (lease) => end(lease),
-      gaveUp: (code) => end(undefined, code),
+      granted: (lease) => endWait(lease),
+      gaveUp: (code) => endWait(undefined, code),
       dropped(isRefused) {
         if (isRefused) refusals.value++
-        finish()
+        stopCountingWaiter()
       },
     }
   }
 
   runWork<T>(grant: object | undefined, work: () => T): T {
-    const groupOf = ({ key, kind }: ObservedLease) => this.#groups.leaseAttributes(key, kind)['holdfast.group']
-    return grant === undefined ? work() : this.#spans.runWork(grant, work, groupOf)
+    const getGroup = ({ key, kind }: ObservedLease) => this.#groups.leaseAttributes(key, kind)['holdfast.group']
+    return grant === undefined ? work() : this.#spans.runWork(grant, work, getGroup)
   }
 
   runOnce<T>(run: ObservedRun, work: () => T): T {
@@ -86,8 +93,8 @@ export class OtelObserver implements TelemetryObserver {
   }
 
   renewal({ key, kind }: ObservedLease, remainingShare: number, hasFailed: boolean): void {
-    const attributes = withError(this.#groups.leaseAttributes(key, kind), hasFailed ? 'failed' : undefined)
-    this.#histograms().renewal.record(remainingShare, attributes)
+    const attributes = withErrorType(this.#groups.leaseAttributes(key, kind), hasFailed ? 'failed' : undefined)
+    this.#ensureInstruments().renewal.record(remainingShare, attributes)
   }
 
   workFailed(grants: readonly object[], error: unknown): void {
@@ -98,11 +105,13 @@ export class OtelObserver implements TelemetryObserver {
   }
 
   holdEnded(lease: ObservedLease, heldMs: number, lostReason: string | undefined): void {
+    // A permit is the concurrency slot of a scheduled run, which is already recorded through its own lease.
     if (isPermit(lease.key, lease.kind)) return
-    const error = lostReason ?? (this.#failedGrants.has(lease.grant) ? 'failed' : undefined)
-    this.#histograms().hold.record(
+
+    const errorType = lostReason ?? (this.#failedGrants.has(lease.grant) ? 'failed' : undefined)
+    this.#ensureInstruments().hold.record(
       heldMs / 1_000,
-      withError(this.#groups.leaseAttributes(lease.key, lease.kind), error),
+      withErrorType(this.#groups.leaseAttributes(lease.key, lease.kind), errorType),
     )
     this.#spans.holdEnded(lease.grant, lostReason)
   }
@@ -116,17 +125,19 @@ export class OtelObserver implements TelemetryObserver {
     this.#collector.totals.getOrCreate('permitSkips', this.#groups.leaseAttributes(key, 'schedule')).value++
   }
 
+  /** Counts an event that has a warning. */
   trouble(event: { readonly type: string }): void {
     const { totals } = this.#collector
     const { type, key, because, namespace } = event as Record<'type' | 'key' | 'because' | 'namespace', string>
     totals.getOrCreate('troubles', { 'error.type': type }).value++
     if (type === 'run-skipped')
-      totals.getOrCreate('skips', withError(this.#groups.leaseAttributes(key, 'schedule'), because)).value++
+      totals.getOrCreate('skips', withErrorType(this.#groups.leaseAttributes(key, 'schedule'), because)).value++
     if (type === 'stale-entry') totals.getOrCreate('staleEntries', this.#groups.cacheAttributes(namespace)).value++
   }
 
+  /** Receives the events that were emitted without a warning, some of which still count as failures. */
   event(event: { readonly type: string }): void {
-    // `lost` has no warning only if a lease with `renew: false` has expired as intended.
+    // A `lost` event arrives here only if a lease with `renew: false` has expired as intended.
     if (event.type !== 'lost' && WARNING_EVENT_TYPES.has(event.type)) this.trouble(event)
   }
 
@@ -134,7 +145,7 @@ export class OtelObserver implements TelemetryObserver {
    * Instruments that were created before the global provider was set never report anything. So the instruments are
    * created again whenever the provider changes.
    */
-  #histograms(): Histograms {
+  #ensureInstruments(): Histograms {
     const provider = metrics.getMeterProvider()
     if (this.#instruments?.provider !== provider)
       this.#instruments = { provider, histograms: createInstruments(provider, () => this.#collector.collect()) }
@@ -142,5 +153,5 @@ export class OtelObserver implements TelemetryObserver {
   }
 }
 
-const withError = <Attributes extends object>(attributes: Attributes, error: string | undefined): Attributes =>
-  error === undefined ? attributes : { ...attributes, 'error.type': error }
+const withErrorType = <Attributes extends object>(attributes: Attributes, errorType: string | undefined): Attributes =>
+  errorType === undefined ? attributes : { ...attributes, 'error.type': errorType }

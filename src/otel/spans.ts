@@ -1,5 +1,11 @@
-// The spans of waits, holds, scheduled runs and idempotent runs. Elections and partitions get none, because they can
-// wait and hold for days.
+// Creates the OpenTelemetry spans. A group is a key without its id, such as `invoice` for `invoice:42`.
+//
+//   wait for <group>   a caller's wait for a lock
+//   hold <group>       the time from getting a lock until it is released or lost
+//   run <group>        a scheduled run, as the root of a new trace
+//   once               the work for an idempotency key
+//
+// Elections and partitions get no spans, because they can wait and hold for days.
 import { type Context, context, ROOT_CONTEXT, type Span, SpanStatusCode, trace } from '@opentelemetry/api'
 import { systemClock } from '../core/clock.js'
 import type { ObservedLease, ObservedRun } from '../core/telemetry.js'
@@ -17,48 +23,52 @@ export interface EndedWait {
 const tracer = () => trace.getTracer('holdfast')
 
 export class LeaseSpans {
-  /** The open span of each lease, by its grant. */
-  readonly #open = new WeakMap<object, Span>()
+  /** Both maps are keyed by the lease's `grant` object. */
+  readonly #openSpans = new WeakMap<object, Span>()
   /** A schedule also takes its lease without running anything, so its span starts only with the work. */
-  readonly #schedules = new WeakMap<object, ObservedLease>()
+  readonly #scheduleLeases = new WeakMap<object, ObservedLease>()
 
-  waitEnded(wait: EndedWait, lease: ObservedLease | undefined, error: string | undefined): void {
+  /** Records the wait as a backdated span. If the caller got the lease, also starts the span of the hold. */
+  waitEnded(wait: EndedWait, lease: ObservedLease | undefined, errorType: string | undefined): void {
     const { parent, key, group, waitedMs, previousHolder } = wait
-    const named = { 'holdfast.key': key, 'holdfast.token': lease?.token }
+    const leaseAttributes = { 'holdfast.key': key, 'holdfast.token': lease?.token }
     const nowMs = systemClock.wallMs()
     const options = {
       startTime: nowMs - waitedMs,
-      attributes: { ...named, 'holdfast.previous_holder': previousHolder },
+      attributes: { ...leaseAttributes, 'holdfast.previous_holder': previousHolder },
     }
-    markError(tracer().startSpan(`wait for ${group}`, options, parent), error).end(nowMs)
+    markIfFailed(tracer().startSpan(`wait for ${group}`, options, parent), errorType).end(nowMs)
+
     if (lease !== undefined)
-      this.#open.set(lease.grant, tracer().startSpan(`hold ${group}`, { attributes: named }, parent))
+      this.#openSpans.set(lease.grant, tracer().startSpan(`hold ${group}`, { attributes: leaseAttributes }, parent))
   }
 
   scheduleGranted(lease: ObservedLease): void {
-    this.#schedules.set(lease.grant, lease)
+    this.#scheduleLeases.set(lease.grant, lease)
   }
 
-  runWork<T>(grant: object, work: () => T, groupOf: (lease: ObservedLease) => string): T {
-    const schedule = this.#schedules.get(grant)
+  /** Calls `work` inside the lease's span. For a schedule, first replaces any open span with a new one for this run. */
+  runWork<T>(grant: object, work: () => T, getGroup: (lease: ObservedLease) => string): T {
+    const schedule = this.#scheduleLeases.get(grant)
     if (schedule !== undefined) {
       const attributes = { 'holdfast.key': schedule.key, 'holdfast.token': schedule.token }
       this.holdEnded(grant, undefined)
-      this.#open.set(grant, tracer().startSpan(`run ${groupOf(schedule)}`, { attributes }, ROOT_CONTEXT))
+      this.#openSpans.set(grant, tracer().startSpan(`run ${getGroup(schedule)}`, { attributes }, ROOT_CONTEXT))
     }
-    const span = this.#open.get(grant)
-    return span === undefined ? work() : inside(span, work)
+
+    const span = this.#openSpans.get(grant)
+    return span === undefined ? work() : runInSpan(span, work)
   }
 
   workFailed(grant: object, error: unknown): void {
-    const span = this.#open.get(grant)
-    if (span !== undefined) markError(span, classOf(error))
+    const span = this.#openSpans.get(grant)
+    if (span !== undefined) markIfFailed(span, errorClassName(error))
   }
 
   holdEnded(grant: object, lostReason: string | undefined): void {
-    const span = this.#open.get(grant)
-    this.#open.delete(grant)
-    if (span !== undefined) markError(span, lostReason).end()
+    const span = this.#openSpans.get(grant)
+    this.#openSpans.delete(grant)
+    if (span !== undefined) markIfFailed(span, lostReason).end()
   }
 }
 
@@ -66,20 +76,21 @@ export class LeaseSpans {
 export function traceIdempotentRun<T>({ key, token, attempt }: ObservedRun, work: () => T): T {
   const attributes = { 'holdfast.key': key, 'holdfast.token': token, 'holdfast.attempt': attempt }
   const span = tracer().startSpan('once', { attributes })
-  const fail = (error: unknown): void => markError(span, classOf(error)).end()
+  const endWithError = (error: unknown): void => markIfFailed(span, errorClassName(error)).end()
+
   try {
-    const result = inside(span, work)
-    if (result instanceof Promise) result.then(() => span.end(), fail)
+    const result = runInSpan(span, work)
+    if (result instanceof Promise) result.then(() => span.end(), endWithError)
     else span.end()
     return result
   } catch (error) {
-    fail(error)
+    endWithError(error)
     throw error
   }
 }
 
-/** A query builder runs its query whenever `then` is called. It becomes a promise here, so that it runs in the span. */
-const inside = <T>(span: Span, work: () => T): T =>
+/** A query builder runs its query when `then` is called. Converting it to a promise here runs the query in the span. */
+const runInSpan = <T>(span: Span, work: () => T): T =>
   context.with(trace.setSpan(context.active(), span), () => {
     const result = work()
     const isThenable = typeof (result as Partial<PromiseLike<unknown>> | undefined)?.then === 'function'
@@ -87,8 +98,10 @@ const inside = <T>(span: Span, work: () => T): T =>
   })
 
 /** The message is left out, because it can contain secrets. `_OTHER` is OpenTelemetry's value for an unknown type. */
-const classOf = (error: unknown): string => (error instanceof Object && error.constructor?.name) || '_OTHER'
+const errorClassName = (error: unknown): string => (error instanceof Object && error.constructor?.name) || '_OTHER'
 
-function markError(span: Span, error: string | undefined): Span {
-  return error === undefined ? span : span.setAttribute('error.type', error).setStatus({ code: SpanStatusCode.ERROR })
+function markIfFailed(span: Span, errorType: string | undefined): Span {
+  return errorType === undefined
+    ? span
+    : span.setAttribute('error.type', errorType).setStatus({ code: SpanStatusCode.ERROR })
 }

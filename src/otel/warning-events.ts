@@ -1,4 +1,4 @@
-// Says which events mean trouble. `holdfast.troubles` counts them by type.
+// Lists the events that report a failure or a warning. The `holdfast.troubles` metric counts them by type.
 
 /** A fence throws an error and emits no event. Its rejected writes are counted under this type. */
 export const WRITE_REJECTED = 'write-rejected'
