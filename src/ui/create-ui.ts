@@ -1,5 +1,5 @@
-// `createUi` makes the HTTP request handler that serves the dashboard page. The handler accepts both Node's requests
-// and web-standard requests.
+// `createUi` makes the HTTP request handler that serves the web UI. This file adapts both Node's requests and
+// web-standard requests to routes.ts, which answers them with data from a `Dashboard`.
 import type { ClientInternals, LockClient } from '../client/client.js'
 import { checkBoolean } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
@@ -8,6 +8,7 @@ import { DEFAULT_THRESHOLDS } from '../tasks/health/problems.js'
 import { Dashboard, type DashboardOptions } from './dashboard.js'
 import { type RouteResponse, route } from './routes.js'
 
+/** How long the store is still polled after the last visit. */
 const LINGER_MS = 3_600_000
 
 /** Options of `createUi`. */
@@ -64,7 +65,7 @@ export function getClientInternals(leases: LockClient): ClientInternals {
   return internals
 }
 
-/** `settings` lets the command-line tool set options that `createUi` does not offer. */
+/** `settings` lets the CLI set options that `createUi` does not offer. */
 export function createDashboard(leases: LockClient, settings: Partial<DashboardOptions>): Dashboard {
   const internals = getClientInternals(leases)
   const { store, prefix } = internals.context
@@ -77,20 +78,22 @@ export function createUiHandler(dashboard: Dashboard): Ui {
   const handle = ({ method = 'GET', url = '', headers }: UiRequest, response: UiResponse): void => {
     const header = (name: string): string | undefined => headers[name]?.toString()
     route(dashboard, { method, url, header })
-      .then((answer) => sendNodeResponse(answer, response))
+      .then((routeResponse) => sendNodeResponse(routeResponse, response))
       // Sending runs the hooks of other middlewares. An unhandled rejection would end the process.
       .catch((error: unknown) => (response as { destroy?(error: unknown): void }).destroy?.(error))
   }
+
   const fetch = async ({ method, url, headers }: Request): Promise<Response> => {
     const header = (name: string) => headers.get(name) ?? (name === 'host' ? new URL(url).host : undefined)
     const { body, ...init } = await route(dashboard, { method, url, header })
     return new Response(method === 'HEAD' ? null : body, init)
   }
+
   return Object.assign(handle, { fetch })
 }
 
 export function sendNodeResponse({ status, headers, body }: RouteResponse, response: UiResponse): void {
-  // Other code, such as a timeout middleware, may have sent a response while the page waited for the store.
+  // Other code, such as a timeout middleware, may have sent a response while this handler waited for the store.
   if (response.headersSent) return
   response.statusCode = status
   for (const [name, value] of Object.entries(headers)) response.setHeader(name, value)

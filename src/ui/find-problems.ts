@@ -1,4 +1,4 @@
-// `findProblems` gives a program the problems that the page and `holdfast check` show.
+// `findProblems` gives a program the problems that the web UI and `holdfast check` show.
 import type { LockClient } from '../client/client.js'
 import { ClosedError } from '../core/errors.js'
 import { HealthReader, storeDownSnapshot } from '../tasks/health/health-reader.js'
@@ -31,9 +31,10 @@ export interface Problem {
 export async function findProblems(leases: LockClient): Promise<Problem[]> {
   const { context } = getClientInternals(leases)
   if (context.closed) throw new ClosedError()
-  const facts = await new HealthReader(context).read().catch((error: unknown) => {
+
+  const health = await new HealthReader(context).read().catch((error: unknown) => {
     if (context.closed) throw new ClosedError()
     return storeDownSnapshot(error, context.timeline.wallMs)
   })
-  return detectProblems(facts, DEFAULT_THRESHOLDS, context.prefix)
+  return detectProblems(health, DEFAULT_THRESHOLDS, context.prefix)
 }

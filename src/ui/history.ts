@@ -1,30 +1,32 @@
-// The history that the dashboard shows: the latest record of each key, and its terms. Here, a term is the time for
-// which one holder had the key. A store does not say how a lease ended. The ending is inferred from the last poll that
-// saw the lease and the first poll that did not.
+// The web UI draws a timeline of who held each key, but a store reports only the current state. So the history is
+// reconstructed in memory by comparing successive polls (listings of all keys).
+//
+// A term is the period for which one holder had a key. It begins when a new fencing token appears, and ends when that
+// token is gone. How it ended is inferred from the last poll that saw the lease and the first poll that did not.
 import type { LeaseRecord } from '../protocol/contract.js'
 import { LATE_RENEWAL_TTL_FRACTION } from '../tasks/health/records.js'
 import { parseListProblem } from '../tasks/health/set-record.js'
 import type { RunStatus } from '../tasks/health/status.js'
 import type { LeaseEnding, Term } from './views.js'
 
-const KEPT_MS = 86_400_000
+const RETENTION_MS = 86_400_000
 const TERMS_PER_KEY_MAX = 200
 const TERMS_MAX = 50_000
 /**
- * A holder normally renews when 50 % of its ttl is left. Below 40 %, the renewal counts as overdue. If an overdue lease
+ * A holder normally renews when 50 % of its TTL is left. Below 40 %, the renewal counts as overdue. If an overdue lease
  * disappears around its expiry time, the history assumes that the lease expired and was not released.
  */
-const OVERDUE_SHARE = 0.4
+const OVERDUE_TTL_FRACTION = 0.4
 /**
  * The largest error that is expected in `remainingMs`. etcd reports only whole seconds. NATS and Kubernetes report no
- * expiry at all. With these two, the client counts the ttl from the poll that first saw a renewal, and that poll comes
+ * expiry at all. With these two, the client counts the TTL from the poll that first saw a renewal, and that poll comes
  * some time after the renewal.
  */
 const EXPIRY_ERROR_MS = 1_000
 /** If a caller gives up and tries again within this time, the two attempts count as one wait. */
-const BREAK_MS = 10_000
-/** A run starts within this time of the grant of its lease. */
-const SAME_START_MS = 900
+const WAIT_GAP_MS_MAX = 10_000
+/** A scheduled run starts within this time of the grant of its lease. */
+const RUN_START_TOLERANCE_MS = 900
 
 export interface ObservedTerm extends Term {
   end: Term['end']
@@ -45,11 +47,12 @@ export interface ObservedTerm extends Term {
 export class KeyHistory {
   /** Undefined if the last poll did not list the key. */
   record: LeaseRecord | undefined
+  /** When the key was last read. */
   seenMs = Number.NEGATIVE_INFINITY
   /** Oldest first. */
   terms: ObservedTerm[] = []
   #waiting: { readonly sinceMs: number; readonly seenMs: number } | undefined
-  #changes: number | undefined
+  #lastGrantCount: number | undefined
 
   get openTerms(): ObservedTerm[] {
     return this.terms.filter(({ end }) => end === undefined)
@@ -66,42 +69,50 @@ export class KeyHistory {
    */
   observe(record: LeaseRecord | undefined, atMs: number): void {
     if (atMs < this.seenMs) return
-    // The health record of a set has no terms, so the history drops its key when it expires.
+
+    // End the terms whose holders are gone. The health record of a schedule set looks like a lease, but gets no terms,
+    // so that the history drops its key when it expires.
     const isLease = record?.state === 'held' && parseListProblem(record.key, record) === undefined
     const holders = isLease ? (record.holders ?? [record]) : []
-    const tokens = new Set(holders.map(({ token }) => token))
-    const open = new Map(this.openTerms.map((term) => [term.token, term]))
-    const arrived = holders.filter(({ token }) => !open.has(token))
-    const nextStartMs = record?.holders === undefined && arrived[0] ? atMs - arrived[0].heldMs : atMs
-    for (const term of open.values()) if (!tokens.has(term.token)) term.end = this.#endOf(term, atMs, nextStartMs)
+    const heldTokens = new Set(holders.map(({ token }) => token))
+    const openTermsByToken = new Map(this.openTerms.map((term) => [term.token, term]))
+    const newHolders = holders.filter(({ token }) => !openTermsByToken.has(token))
+    // Only a semaphore has `record.holders`. On other keys, the old term must have ended before the new one began.
+    const nextStartMs = record?.holders === undefined && newHolders[0] ? atMs - newHolders[0].heldMs : atMs
+    for (const term of openTermsByToken.values())
+      if (!heldTokens.has(term.token)) term.end = this.#inferTermEnd(term, atMs, nextStartMs)
 
+    // Begin or update the terms of the current holders.
     if (record?.state === 'held') {
-      const { ttlMs, changes } = record
-      let unseen = Math.max(0, changes - (this.#changes ?? changes) - arrived.length)
+      const { ttlMs, changes: grantCount } = record
+      // Grants that the new holders do not account for went to holders that came and went between two polls.
+      let unseen = Math.max(0, grantCount - (this.#lastGrantCount ?? grantCount) - newHolders.length)
       for (const { holder, token, heldMs, remainingMs } of holders) {
         const startMs = atMs - heldMs
-        const facts = { remainingMs, ttlMs, isRenewed: false, isRevoked: false }
-        const term = open.get(token) ?? this.#begin({ holder, token, startMs, unseen, end: undefined, ...facts })
-        if (!open.has(token)) unseen = 0
-        // Suppose that a holder releases before its `minHoldMs` has passed. Its client then extends the lease one last
-        // time, and lets the lease expire. That extension must not count as a renewal. Usually the extension changes
-        // the ttl, and the first condition excludes it. After very short work, the ttl can stay the same. The second
-        // condition covers that case. `heldMs + remainingMs - ttlMs` is the time from the grant to the latest
-        // extension. If that time is at most a quarter of the ttl, the extension came too early to be a renewal.
+        const leaseState = { remainingMs, ttlMs, isRenewed: false, isRevoked: false }
+        const term =
+          openTermsByToken.get(token) ??
+          this.#beginTerm({ holder, token, startMs, unseen, end: undefined, ...leaseState })
+        if (!openTermsByToken.has(token)) unseen = 0
+
+        // If a holder releases before its `minHoldMs` has passed, its client extends the lease one last time and lets
+        // it expire. That must not count as a renewal. Such an extension either changes the TTL or, after very short
+        // work, comes too early: `heldMs + remainingMs - ttlMs` is the time from the grant to the latest extension.
         term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
         term.remainingMs = remainingMs
         term.isRevoked ||= record.revoked
         if (term.isRenewed && remainingMs < ttlMs * LATE_RENEWAL_TTL_FRACTION)
           term.unrenewedMs = Math.max(term.unrenewedMs ?? 0, ttlMs - remainingMs)
       }
-      this.#changes = changes
+      this.#lastGrantCount = grantCount
     }
-    this.#seeWaiters(record?.waiters ?? [], atMs)
+
+    this.#observeWaiters(record?.waiters ?? [], atMs)
     this.record = record
     this.seenMs = atMs
   }
 
-  /** Notes each term's run. The store records only a schedule's last runs, and a timeline reaches back further. */
+  /** Saves each term's run, because the store keeps only a schedule's last runs and a timeline reaches back further. */
   attachRuns(runs: readonly RunStatus[]): void {
     for (const term of this.terms) term.run = findRunForTerm(term, runs)
   }
@@ -110,41 +121,42 @@ export class KeyHistory {
    * Adds a term, and removes any earlier term with the same token. Such a duplicate arises when a quorum omits a live
    * lease from one listing. The history ends the term by mistake, and the next listing shows the lease again.
    */
-  #begin(term: ObservedTerm): ObservedTerm {
+  #beginTerm(term: ObservedTerm): ObservedTerm {
     this.terms = [...this.terms.filter(({ token }) => token !== term.token), term]
-    const oldest = this.terms.length > TERMS_PER_KEY_MAX ? this.terms.findIndex(({ end }) => end !== undefined) : -1
-    if (oldest >= 0) this.terms.splice(oldest, 1)
+    const oldestEndedIndex =
+      this.terms.length > TERMS_PER_KEY_MAX ? this.terms.findIndex(({ end }) => end !== undefined) : -1
+    if (oldestEndedIndex >= 0) this.terms.splice(oldestEndedIndex, 1)
     return term
   }
 
-  #endOf(term: ObservedTerm, atMs: number, nextStartMs: number): NonNullable<Term['end']> {
+  #inferTermEnd(term: ObservedTerm, atMs: number, nextStartMs: number): NonNullable<Term['end']> {
     const { seenMs } = this
-    const goneMs = Math.max(seenMs, nextStartMs)
-    const how = endingOf(term, atMs - seenMs)
+    const latestEndAtMs = Math.max(seenMs, nextStartMs)
+    const how = inferEnding(term, atMs - seenMs)
     if (how === 'stopped-renewing' || how === 'expired')
-      return { how, atMs: Math.min(seenMs + term.remainingMs, goneMs) }
+      return { how, atMs: Math.min(seenMs + term.remainingMs, latestEndAtMs) }
     if (how === 'unknown') return { how, atMs: seenMs }
+
     // A queued caller gets the key at the moment of the release. So if callers were queued, this term ended when the
-    // next term began. If no caller was queued, the release came at an unknown time between `seenMs` and `goneMs`. The
-    // estimate is halfway between the two.
-    const wasHandedOver = goneMs < atMs && (this.record?.waiters.length ?? 0) > 0
-    return { how, atMs: wasHandedOver ? goneMs : (seenMs + goneMs) / 2 }
+    // next term began. Otherwise the time of the release is unknown, and is estimated as the middle of its range.
+    const wasHandedOver = latestEndAtMs < atMs && (this.record?.waiters.length ?? 0) > 0
+    return { how, atMs: wasHandedOver ? latestEndAtMs : (seenMs + latestEndAtMs) / 2 }
   }
 
-  #seeWaiters(waiters: LeaseRecord['waiters'], atMs: number): void {
+  #observeWaiters(waiters: LeaseRecord['waiters'], atMs: number): void {
     if (waiters.length > 0) {
       const longestMs = waiters.reduce((longest, { waitedMs }) => Math.max(longest, waitedMs), 0)
       this.#waiting = { sinceMs: Math.min(this.#waiting?.sinceMs ?? atMs, atMs - longestMs), seenMs: atMs }
-    } else if (atMs - (this.#waiting?.seenMs ?? atMs) >= BREAK_MS) this.#waiting = undefined
+    } else if (atMs - (this.#waiting?.seenMs ?? atMs) >= WAIT_GAP_MS_MAX) this.#waiting = undefined
   }
 }
 
 /** The run of the term's holder that started closest to the term. It may be the one that the term already has. */
 export function findRunForTerm(term: Term, runs: readonly RunStatus[]): Term['run'] {
-  const distanceOf = ({ startMs }: Pick<RunStatus, 'startMs'>): number => Math.abs(startMs - term.startMs)
+  const startDistanceMs = ({ startMs }: Pick<RunStatus, 'startMs'>): number => Math.abs(startMs - term.startMs)
   let { run } = term
   for (const { holder, startMs, outcome } of runs) {
-    const isCloser = distanceOf({ startMs }) <= (run === undefined ? SAME_START_MS : distanceOf(run))
+    const isCloser = startDistanceMs({ startMs }) <= (run === undefined ? RUN_START_TOLERANCE_MS : startDistanceMs(run))
     if (holder === term.holder && isCloser) run = { startMs, outcome }
   }
   return run
@@ -155,9 +167,9 @@ export const isBeingRenewed = ({ remainingMs, ttlMs, isRenewed, isRevoked }: Obs
   isRenewed && !isRevoked && remainingMs >= ttlMs * LATE_RENEWAL_TTL_FRACTION
 
 /** Infers how a lease ended. `gapMs` is the time from the last poll that saw the lease to the poll that missed it. */
-function endingOf({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm, gapMs: number): LeaseEnding {
+function inferEnding({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm, gapMs: number): LeaseEnding {
   if (isRevoked) return 'revoked'
-  const isOverdue = remainingMs < ttlMs * OVERDUE_SHARE
+  const isOverdue = remainingMs < ttlMs * OVERDUE_TTL_FRACTION
   if (isOverdue && remainingMs <= gapMs + EXPIRY_ERROR_MS) return isRenewed ? 'stopped-renewing' : 'expired'
   return remainingMs > gapMs ? 'released' : 'unknown'
 }
@@ -176,20 +188,24 @@ export class StoreHistory {
 
   /**
    * Call this after a complete listing of the store, with the time at which the listing began. It marks every key that
-   * the listing omitted as free. It then drops the terms that ended more than `KEPT_MS` ago. If more than `TERMS_MAX`
-   * terms remain, it also drops the terms that ended first.
+   * the listing omitted as free. It then drops the terms that ended more than `RETENTION_MS` ago. If more than
+   * `TERMS_MAX` terms remain, it also drops the terms that ended first.
    */
-  finishListing(listed: ReadonlySet<string>, startMs: number): void {
-    const ends: number[] = []
-    let count = 0
+  finishListing(listedKeys: ReadonlySet<string>, listedAtMs: number): void {
+    const endTimesMs: number[] = []
+    let termCount = 0
     for (const [key, history] of this.keys) {
-      if (history.record !== undefined && !listed.has(key)) history.observe(undefined, startMs)
-      count += history.terms.length
-      for (const { end } of history.terms) if (end !== undefined) ends.push(end.atMs)
+      if (history.record !== undefined && !listedKeys.has(key)) history.observe(undefined, listedAtMs)
+      termCount += history.terms.length
+      for (const { end } of history.terms) if (end !== undefined) endTimesMs.push(end.atMs)
     }
-    const excess = Math.min(count - TERMS_MAX, ends.length)
-    const cutMs = Math.max(startMs - KEPT_MS, excess > 0 ? (Float64Array.from(ends).sort()[excess - 1] as number) : 0)
-    const isDropped = ({ end }: Term): boolean => end !== undefined && end.atMs <= cutMs
+
+    const excessTerms = Math.min(termCount - TERMS_MAX, endTimesMs.length)
+    const cutoffAtMs = Math.max(
+      listedAtMs - RETENTION_MS,
+      excessTerms > 0 ? (Float64Array.from(endTimesMs).sort()[excessTerms - 1] as number) : 0,
+    )
+    const isDropped = ({ end }: Term): boolean => end !== undefined && end.atMs <= cutoffAtMs
     for (const [key, history] of this.keys) {
       if (history.terms.some(isDropped)) history.terms = history.terms.filter((term) => !isDropped(term))
       if (history.terms.length === 0 && history.record === undefined) this.keys.delete(key)

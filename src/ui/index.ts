@@ -1,3 +1,3 @@
-// `holdfast/ui`: a page that shows locks, leaders, schedules and partitions, and their problems for programs.
+// `holdfast/ui`: the web UI for locks, leaders, schedules and partitions, and a function that lists their problems.
 export { createUi, type Ui, type UiOptions, type UiRequest, type UiResponse } from './create-ui.js'
 export { findProblems, type Problem } from './find-problems.js'

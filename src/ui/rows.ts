@@ -1,4 +1,6 @@
-// Turns the store's keys into the rows of the page. A schedule or a partitioned job has several keys and one row.
+// Turns the polled history of the store's keys into the rows of the web UI. A row shows a lock (of the kind `lease`) or
+// a task: an election, a schedule or a partitioned job. A task has several keys, such as `orders#0` and `orders#plan`,
+// which are combined into one row.
 import { getOrInsert } from '../core/maps.js'
 import { inferRunAwaitingPermit } from '../tasks/health/permit-waits.js'
 import { PROBLEM_NAMES, type Problem } from '../tasks/health/problem-names.js'
@@ -8,11 +10,12 @@ import { findRunForTerm, type KeyHistory, type StoreHistory } from './history.js
 import type { PartitionsView, ProblemView, Row, RowKind, ScheduleView, Term } from './views.js'
 
 const WAITERS_SHOWN = 10
-const ORDER: readonly RowKind[] = ['leader', 'schedule', 'partition', 'lease']
+const KIND_ORDER: readonly RowKind[] = ['leader', 'schedule', 'partition', 'lease']
 
 /** The state of the store at one poll. */
 export interface PollSnapshot {
   readonly history: StoreHistory
+  /** Whether the store queues its waiters. Otherwise it cannot report them. */
   readonly hasQueues: boolean
   readonly nowMs: number
   /** The problems of each key, most urgent first. */
@@ -25,27 +28,30 @@ export interface PollSnapshot {
  */
 export function buildAllRows(snapshot: PollSnapshot): { readonly current: Row[]; readonly ended: string[] } {
   const { history } = snapshot
-  const names = new Set<string>()
-  for (const key of history.keys.keys()) names.add(resolveTaskName(key, history.recordOf))
+  const rowNames = new Set<string>()
+  for (const key of history.keys.keys()) rowNames.add(resolveTaskName(key, history.recordOf))
+
   const current: Row[] = []
   const ended: string[] = []
-  for (const name of names) {
+  for (const name of rowNames) {
     const record = history.keys.get(name)?.record
     if (record?.state === 'held' || record?.waiters.length || findTaskStatus(snapshot, name) !== undefined)
       current.push(buildRow(snapshot, name))
     else if (history.keys.has(name)) ended.push(name)
   }
+
+  // Sort by the most urgent problem, then by kind, then rows with waiters first, then by key.
   current.sort(
     (a, b) =>
-      urgencyOf(a.problems[0]) - urgencyOf(b.problems[0]) ||
-      ORDER.indexOf(a.kind) - ORDER.indexOf(b.kind) ||
+      urgencyRank(a.problems[0]) - urgencyRank(b.problems[0]) ||
+      KIND_ORDER.indexOf(a.kind) - KIND_ORDER.indexOf(b.kind) ||
       Number(Boolean(b.waiting?.count)) - Number(Boolean(a.waiting?.count)) ||
       (a.key < b.key ? -1 : 1),
   )
   return { current, ended }
 }
 
-const urgencyOf = (problem: Problem | undefined): number =>
+const urgencyRank = (problem: Problem | undefined): number =>
   problem === undefined ? PROBLEM_NAMES.length : PROBLEM_NAMES.indexOf(problem.name)
 
 /** Returns undefined for a lock. */
@@ -55,44 +61,48 @@ export const findTaskStatus = ({ history, nowMs }: PollSnapshot, key: string): T
 export function buildRow(snapshot: PollSnapshot, key: string): Row {
   const { history, hasQueues, problems } = snapshot
   const task = findTaskStatus(snapshot, key)
-  const own = history.keys.get(key)
-  const nowMs = Math.max(snapshot.nowMs, own?.seenMs ?? 0)
-  const waiters = own?.record?.waiters ?? []
-  const holders = (own?.openTerms ?? []).map(({ holder, startMs }) => ({ holder, sinceMs: startMs }))
-  const names = waiters.slice(0, WAITERS_SHOWN).map(({ holder }) => holder)
+  const keyHistory = history.keys.get(key)
+  const nowMs = Math.max(snapshot.nowMs, keyHistory?.seenMs ?? 0)
+  const waiters = keyHistory?.record?.waiters ?? []
+  const holders = (keyHistory?.openTerms ?? []).map(({ holder, startMs }) => ({ holder, sinceMs: startMs }))
+  const waiterNames = waiters.slice(0, WAITERS_SHOWN).map(({ holder }) => holder)
+
   return {
     key,
     kind: task?.kind ?? 'lease',
     holders,
-    limit: own?.record?.holders?.[0]?.limit ?? 1,
-    waiting: hasQueues ? { count: waiters.length, sinceMs: own?.waitingSinceMs ?? nowMs, holders: names } : undefined,
-    isStopping: own?.record?.revoked === true,
-    schedule: task?.kind === 'schedule' ? summaryOf(task, nowMs) : undefined,
-    partitions: task?.kind === 'partition' ? ownersOf(partitionsOf(history, key)) : undefined,
+    limit: keyHistory?.record?.holders?.[0]?.limit ?? 1,
+    waiting: hasQueues
+      ? { count: waiters.length, sinceMs: keyHistory?.waitingSinceMs ?? nowMs, holders: waiterNames }
+      : undefined,
+    isStopping: keyHistory?.record?.revoked === true,
+    schedule: task?.kind === 'schedule' ? buildScheduleView(task, nowMs) : undefined,
+    partitions: task?.kind === 'partition' ? buildPartitionsView(getPartitionHistories(history, key)) : undefined,
     problems: problems.get(key) ?? [],
   }
 }
 
 /**
  * Returns the terms of a row, oldest first. A term is the period for which one holder had the key. Terms that had ended
- * by `afterMs` are left out. If more than `most` terms remain, those that ended first are left out too.
+ * by `afterMs` are left out. If more than `maxTerms` remain, those that ended first are left out too.
  */
-export function collectTerms(snapshot: PollSnapshot, { key, kind }: Row, afterMs: number, most: number): Term[] {
+export function collectTerms(snapshot: PollSnapshot, { key, kind }: Row, afterMs: number, maxTerms: number): Term[] {
   const { history } = snapshot
-  const histories = kind === 'partition' ? partitionsOf(history, key) : [history.keys.get(key)]
-  const seen = histories.flatMap((each, partition) =>
-    (each?.terms ?? []).map(({ holder, token, startMs, unseen, unrenewedMs, run, end }): Term => {
+  const histories = kind === 'partition' ? getPartitionHistories(history, key) : [history.keys.get(key)]
+  const observedTerms = histories.flatMap((keyHistory, partition) =>
+    (keyHistory?.terms ?? []).map(({ holder, token, startMs, unseen, unrenewedMs, run, end }): Term => {
       const term = { holder, token, startMs, unseen, unrenewedMs, run, end }
       return kind === 'partition' ? { ...term, partition } : term
     }),
   )
   const task = kind === 'schedule' ? findTaskStatus(snapshot, key) : undefined
-  const terms = task?.kind === 'schedule' ? withRuns(seen, task) : seen
-  const endOf = ({ end }: Term): number => end?.atMs ?? Number.MAX_SAFE_INTEGER
+  const terms = task?.kind === 'schedule' ? withRuns(observedTerms, task) : observedTerms
+
+  const endTimeMs = ({ end }: Term): number => end?.atMs ?? Number.MAX_SAFE_INTEGER
   return terms
-    .filter((term) => endOf(term) > afterMs)
-    .sort((a, b) => endOf(a) - endOf(b))
-    .slice(-most)
+    .filter((term) => endTimeMs(term) > afterMs)
+    .sort((a, b) => endTimeMs(a) - endTimeMs(b))
+    .slice(-maxTerms)
     .sort((a, b) => a.startMs - b.startMs)
 }
 
@@ -101,36 +111,38 @@ export function collectTerms(snapshot: PollSnapshot, { key, kind }: Row, afterMs
  * first poll.
  */
 function withRuns(terms: readonly Term[], { runs }: ScheduleStatus): Term[] {
-  const seen = terms.map((term) => ({ ...term, run: findRunForTerm(term, runs) }))
-  const unseen = runs.flatMap(({ holder, startMs, durationMs = 0, outcome }): Term[] => {
-    if (outcome === 'running' || seen.some(({ run }) => run?.startMs === startMs)) return []
+  const observedTerms = terms.map((term) => ({ ...term, run: findRunForTerm(term, runs) }))
+  const missedTerms = runs.flatMap(({ holder, startMs, durationMs = 0, outcome }): Term[] => {
+    if (outcome === 'running' || observedTerms.some(({ run }) => run?.startMs === startMs)) return []
     const end = { atMs: startMs + durationMs, how: 'released' } as const
+    // No poll saw this run's token, so its start time identifies the term instead.
     return [{ holder, token: startMs, startMs, unseen: 0, run: { startMs, outcome }, end }]
   })
-  return [...seen, ...unseen]
+  return [...observedTerms, ...missedTerms]
 }
 
-function partitionsOf(history: StoreHistory, name: string): (KeyHistory | undefined)[] {
+function getPartitionHistories(history: StoreHistory, name: string): (KeyHistory | undefined)[] {
   const length = partitionCount(name, history.recordOf)
-  return Array.from({ length }, (_, number) => history.keys.get(`${name}#${number}`))
+  return Array.from({ length }, (_, partition) => history.keys.get(`${name}#${partition}`))
 }
 
-function summaryOf(facts: ScheduleStatus, nowMs: number): ScheduleView {
-  const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = facts
-  const { nextAttemptMs, mayWaitForPermit, isRemoved } = facts
-  const permit = mayWaitForPermit && { mayWaitForPermit, waitingRun: inferRunAwaitingPermit(facts, nowMs) }
-  const next = { nextMs, nextAttemptMs, ...permit, ...(isRemoved && { isRemoved }) }
-  return { lastRun: runs[0], pattern, timezone, ...next, pausedMs, requestedMs, retryMs, retryableMs }
+function buildScheduleView(status: ScheduleStatus, nowMs: number): ScheduleView {
+  const { runs, pattern, timezone, nextMs, pausedMs, requestedMs, retryMs, retryableMs } = status
+  const { nextAttemptMs, mayWaitForPermit, isRemoved } = status
+  const permitFields = mayWaitForPermit && { mayWaitForPermit, waitingRun: inferRunAwaitingPermit(status, nowMs) }
+  const nextRunFields = { nextMs, nextAttemptMs, ...permitFields, ...(isRemoved && { isRemoved }) }
+  return { lastRun: runs[0], pattern, timezone, ...nextRunFields, pausedMs, requestedMs, retryMs, retryableMs }
 }
 
-function ownersOf(histories: readonly (KeyHistory | undefined)[]): PartitionsView {
-  const owned = new Map<string, number[]>()
+function buildPartitionsView(histories: readonly (KeyHistory | undefined)[]): PartitionsView {
+  const partitionsByOwner = new Map<string, number[]>()
   const unowned: number[] = []
   for (const [partition, history] of histories.entries()) {
     const record = history?.record
     if (record?.state !== 'held') unowned.push(partition)
-    else getOrInsert(owned, record.holder, () => []).push(partition)
+    else getOrInsert(partitionsByOwner, record.holder, () => []).push(partition)
   }
-  const owners = [...owned].map(([holder, partitions]) => ({ holder, partitions }))
+
+  const owners = [...partitionsByOwner].map(([holder, partitions]) => ({ holder, partitions }))
   return { count: histories.length, owners: owners.sort((a, b) => (a.holder < b.holder ? -1 : 1)), unowned }
 }
