@@ -1,4 +1,5 @@
-// The buttons of a key. Those that stop a holder or free a key name the token that the user saw.
+// The action buttons on a key's page, and their confirmation dialogs. A request to stop a holder or release a key
+// includes the fencing token that the user saw, so that the server can ignore it if the holder has changed since.
 import type { ComponentChildren } from 'preact'
 import { useEffect, useRef, useState } from 'preact/hooks'
 import { formatRoughDuration } from '../src/tasks/health/format.js'
@@ -8,12 +9,12 @@ import { escapeUnprintable, formatTimestamp } from './format.js'
 
 type Action = LeaseAction | TaskAction
 
-const CHANGED_HANDS = 'Nothing was done, because the holder has changed. Check the current holder and try again.'
+const HOLDER_CHANGED = 'Nothing was done, because the holder has changed. Check the current holder and try again.'
 
-const RESULTS: Record<Action, [done: string, nothingToDo: string]> = {
-  stop: ['The holder was asked to stop. It will notice at its next renewal.', CHANGED_HANDS],
-  free: ['The key was released.', CHANGED_HANDS],
-  // The page shows a request for as long as it waits.
+const RESULT_MESSAGES: Record<Action, [done: string, nothingToDo: string]> = {
+  stop: ['The holder was asked to stop. It will notice at its next renewal.', HOLDER_CHANGED],
+  free: ['The key was released.', HOLDER_CHANGED],
+  // These two need no success message, because key-page.tsx shows a notice for as long as the run is pending.
   runNow: ['', 'A run was already requested.'],
   retry: ['', 'There is no run to retry, or a run was already requested.'],
   pause: ['The schedule was paused. Any run in progress will continue.', 'The schedule was already paused.'],
@@ -21,18 +22,19 @@ const RESULTS: Record<Action, [done: string, nothingToDo: string]> = {
   forget: ['Its records were deleted.', 'It has no records.'],
 }
 
-/** A question is about the holder at the time when it was asked. */
-type Question = { action: 'free'; token: number; ttlMs: number; holder: string } | { action: 'forget' }
+/** The action that awaits confirmation. It keeps the holder from when the dialog opened, whatever later polls show. */
+type Confirmation = { action: 'free'; token: number; ttlMs: number; holder: string } | { action: 'forget' }
 
 type ActionsProps = { view: KeyView; nowMs: number; onResult(text: string): void }
 
 export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps) {
-  const [question, setQuestion] = useState<Question>()
+  const [confirmation, setConfirmation] = useState<Confirmation>()
   const { key, kind, holders, schedule, partitions } = row
-  const run = (action: Action, token?: number) => {
+
+  const runAction = (action: Action, token?: number) => {
     if (action === 'forget') onResult('Checking that no process is using it. This can take 30 seconds.')
     void postAction(action, key, token)
-      .then((isDone) => RESULTS[action][isDone ? 0 : 1], describeRequestError)
+      .then((isDone) => RESULT_MESSAGES[action][isDone ? 0 : 1], describeRequestError)
       .then(onResult)
   }
   const button = (text: string, onClick: () => void, { isDisabled = false, isBad = false } = {}) => (
@@ -40,74 +42,87 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
       {text}
     </button>
   )
+
   const isInUse = holders.length > 0 || (partitions?.owners.length ?? 0) > 0
-  const isRequested = schedule?.requestedMs !== undefined
+  const isRunRequested = schedule?.requestedMs !== undefined
   const holder = holders.map(({ holder }) => holder).join(', ')
-  const dialog = { name: key, onClose: () => setQuestion(undefined) }
+  const dialogProps = { name: key, onClose: () => setConfirmation(undefined) }
+
   return (
     <div class="actions">
       {schedule?.retryableMs !== undefined &&
-        button(`Retry the run scheduled for ${formatTimestamp(schedule.retryableMs, nowMs)}`, () => run('retry'), {
-          isDisabled: isRequested,
-        })}
-      {schedule && button('Run now', () => run('runNow'), { isDisabled: isRequested })}
+        button(
+          `Retry the run scheduled for ${formatTimestamp(schedule.retryableMs, nowMs)}`,
+          () => runAction('retry'),
+          {
+            isDisabled: isRunRequested,
+          },
+        )}
+      {schedule && button('Run now', () => runAction('runNow'), { isDisabled: isRunRequested })}
       {schedule &&
-        (schedule.pausedMs === undefined ? button('Pause', () => run('pause')) : button('Resume', () => run('resume')))}
+        (schedule.pausedMs === undefined
+          ? button('Pause', () => runAction('pause'))
+          : button('Resume', () => runAction('resume')))}
       {kind !== 'partition' && (
         <>
-          {button('Ask to stop', () => lease && run('stop', lease.token), { isDisabled: !lease })}
-          {button('Force release…', () => lease && setQuestion({ action: 'free', ...lease, holder }), {
+          {button('Ask to stop', () => lease && runAction('stop', lease.token), { isDisabled: !lease })}
+          {button('Force release…', () => lease && setConfirmation({ action: 'free', ...lease, holder }), {
             isDisabled: !lease,
             isBad: true,
           })}
         </>
       )}
       {kind !== 'lease' &&
-        button('Forget…', () => setQuestion({ action: 'forget' }), { isDisabled: isInUse, isBad: true })}
-      {question?.action === 'free' && (
-        <Confirm
-          {...dialog}
+        button('Forget…', () => setConfirmation({ action: 'forget' }), { isDisabled: isInUse, isBad: true })}
+      {confirmation?.action === 'free' && (
+        <ConfirmDialog
+          {...dialogProps}
           title={`Force release ${escapeUnprintable(key)}?`}
           verb="Release the key"
-          onYes={() => run('free', question.token)}
+          onYes={() => runAction('free', confirmation.token)}
         >
-          {escapeUnprintable(question.holder)} may still be working. Until it notices (up to{' '}
-          {formatRoughDuration(question.ttlMs)}), two processes can work at the same time. Only fenced writes are safe.
-        </Confirm>
+          {escapeUnprintable(confirmation.holder)} may still be working. Until it notices (up to{' '}
+          {formatRoughDuration(confirmation.ttlMs)}), two processes can work at the same time. Only fenced writes are
+          safe.
+        </ConfirmDialog>
       )}
-      {question?.action === 'forget' && (
-        <Confirm
-          {...dialog}
+      {confirmation?.action === 'forget' && (
+        <ConfirmDialog
+          {...dialogProps}
           title={`Forget ${escapeUnprintable(key)}?`}
           verb="Delete its records"
-          onYes={() => run('forget')}
+          onYes={() => runAction('forget')}
         >
           Do this after you have removed it from the code. This deletes its history and paused state. Nothing is deleted
           while a process still uses it.
-        </Confirm>
+        </ConfirmDialog>
       )}
     </div>
   )
 }
 
-interface ConfirmProps {
+interface ConfirmDialogProps {
+  /** The key, which the user must type to confirm. */
   name: string
   title: string
+  /** The label of the submit button. */
   verb: string
   children: ComponentChildren
   onYes(): void
   onClose(): void
 }
 
-function Confirm({ name, title, verb, children, onYes, onClose }: ConfirmProps) {
+function ConfirmDialog({ name, title, verb, children, onYes, onClose }: ConfirmDialogProps) {
   const dialog = useRef<HTMLDialogElement>(null)
-  const [typed, setTyped] = useState('')
+  const [typedKey, setTypedKey] = useState('')
   useEffect(() => dialog.current?.showModal(), [])
+
   const submit = (event: Event) => {
     event.preventDefault()
     dialog.current?.close()
     onYes()
   }
+
   return (
     <dialog ref={dialog} aria-labelledby="question" onClose={onClose}>
       <form onSubmit={submit}>
@@ -115,13 +130,17 @@ function Confirm({ name, title, verb, children, onYes, onClose }: ConfirmProps) 
         <p>{children}</p>
         <label>
           Type the key to confirm
-          <input value={typed} autocomplete="off" onInput={({ currentTarget }) => setTyped(currentTarget.value)} />
+          <input
+            value={typedKey}
+            autocomplete="off"
+            onInput={({ currentTarget }) => setTypedKey(currentTarget.value)}
+          />
         </label>
         <div class="actions">
           <button type="button" onClick={() => dialog.current?.close()}>
             Cancel
           </button>
-          <button type="submit" class="is-bad" disabled={typed !== escapeUnprintable(name)}>
+          <button type="submit" class="is-bad" disabled={typedKey !== escapeUnprintable(name)}>
             {verb}
           </button>
         </div>

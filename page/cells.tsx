@@ -1,4 +1,4 @@
-// How a schedule and a partitioned job are summed up, in the list and on their own page.
+// Small components that summarize a schedule or a partitioned job. The list and the page of a key both use them.
 
 import { formatCount, formatRoughDuration } from '../src/tasks/health/format.js'
 import type { RunStatus } from '../src/tasks/health/status.js'
@@ -37,38 +37,50 @@ export function OutcomeTag({ run: { outcome, isShutdown } }: { run: RunStatus })
 }
 
 export function formatRunDuration(run: RunStatus | undefined, nowMs: number): string {
-  const ms = run?.outcome === 'running' ? nowMs - run.startMs : run?.durationMs
-  return ms === undefined
+  const durationMs = run?.outcome === 'running' ? nowMs - run.startMs : run?.durationMs
+  return durationMs === undefined
     ? ''
-    : ms < 1_000 && run?.outcome !== 'running'
-      ? `${Math.round(ms)} ms`
-      : formatRoughDuration(ms)
+    : durationMs < 1_000 && run?.outcome !== 'running'
+      ? `${Math.round(durationMs)} ms`
+      : formatRoughDuration(durationMs)
 }
 
+/** Shows the first that applies: the schedule was removed, a manual run is pending, it is paused, or its next time. */
 export function NextRunText({ schedule, nowMs }: { schedule: ScheduleView; nowMs: number }) {
-  const { nextMs, pausedMs, requestedMs, retryMs, isRemoved, waitingRun } = schedule
+  const {
+    nextMs: nextRunAtMs,
+    pausedMs: pausedAtMs,
+    requestedMs: requestedAtMs,
+    retryMs,
+    isRemoved,
+    waitingRun,
+  } = schedule
   if (isRemoved) return <span class="tag">removed</span>
-  const paused = pausedMs !== undefined && <span class="tag">paused since {formatTimestamp(pausedMs, nowMs)}</span>
-  if (requestedMs !== undefined) {
+
+  const pausedTag = pausedAtMs !== undefined && (
+    <span class="tag">paused since {formatTimestamp(pausedAtMs, nowMs)}</span>
+  )
+  if (requestedAtMs !== undefined) {
     return (
       <>
-        <span class="tag">{`${retryMs === undefined ? 'requested' : 'retry requested'} ${formatRoughDuration(nowMs - requestedMs)} ago`}</span>{' '}
-        {paused}
+        <span class="tag">{`${retryMs === undefined ? 'requested' : 'retry requested'} ${formatRoughDuration(nowMs - requestedAtMs)} ago`}</span>{' '}
+        {pausedTag}
         {waitingRun === 'request' && <div class="quiet">waiting for a concurrency slot</div>}
       </>
     )
   }
-  if (paused) return paused
-  if (nextMs === undefined) return <span class="quiet">unknown</span>
+
+  if (pausedTag) return pausedTag
+  if (nextRunAtMs === undefined) return <span class="quiet">unknown</span>
   return (
     <>
-      <DueText dueMs={nextMs} schedule={schedule} nowMs={nowMs} />
+      <DueText dueMs={nextRunAtMs} schedule={schedule} nowMs={nowMs} />
       {waitingRun === 'restart' && <div class="quiet">restart waiting for a concurrency slot</div>}
     </>
   )
 }
 
-/** A time that has only just passed is `due`: the page may not have seen its run yet. */
+/** A time that has just passed shows as "due" rather than "due since", because no poll may have seen its run yet. */
 export function DueText({ dueMs, schedule, nowMs }: { dueMs: number; schedule: ScheduleView; nowMs: number }) {
   const isPaused = schedule.pausedMs !== undefined
   if (nowMs - dueMs > 10_000 && !isPaused) {
@@ -79,17 +91,18 @@ export function DueText({ dueMs, schedule, nowMs }: { dueMs: number; schedule: S
       </>
     )
   }
-  const wait = dueMs - nowMs >= 500 ? `in ${formatRoughDuration(dueMs - nowMs)}` : 'due'
+
+  const countdown = dueMs - nowMs >= 500 ? `in ${formatRoughDuration(dueMs - nowMs)}` : 'due'
   return (
     <>
-      {formatTimestamp(dueMs, nowMs)} <span class="quiet">{isPaused ? 'paused' : wait}</span>
+      {formatTimestamp(dueMs, nowMs)} <span class="quiet">{isPaused ? 'paused' : countdown}</span>
     </>
   )
 }
 
-/** This is text, because a bar of shares beside the timelines would look like successive owners. */
+/** Each owner's number of partitions. This is text, because a bar would look like a timeline of successive owners. */
 export function PartitionShares({ partitions: { owners, unowned } }: { partitions: PartitionsView }) {
-  const more = owners.length - OWNERS_SHOWN
+  const hiddenOwnerCount = owners.length - OWNERS_SHOWN
   return (
     <>
       {owners.slice(0, OWNERS_SHOWN).map(({ holder, partitions }) => (
@@ -97,7 +110,9 @@ export function PartitionShares({ partitions: { owners, unowned } }: { partition
           <ProcessLabel name={holder} /> <span class="quiet">owns {partitions.length}</span>
         </div>
       ))}
-      {more > 0 && <div class="quiet">and {formatCount(more, 'more process', 'more processes')}</div>}
+      {hiddenOwnerCount > 0 && (
+        <div class="quiet">and {formatCount(hiddenOwnerCount, 'more process', 'more processes')}</div>
+      )}
       {unowned.length > 0 && <div class="quiet">{unowned.length} without an owner</div>}
     </>
   )

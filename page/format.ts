@@ -1,16 +1,17 @@
-// Names, times and colours, as the page shows them.
+// Formats names, times and numbers for the web UI, and assigns a colour to each process.
 import type { RowKind } from '../src/ui/views.js'
 
-const COLOURS = 8
-const colours = new Map<string, number>()
+/** style.css defines `colour-0` to `colour-7`. */
+const COLOUR_COUNT = 8
+const colourByProcess = new Map<string, number>()
 
-/** The class with the colour of a process. It stays the same in all views. */
+/** Returns the CSS class for the colour of a process, which stays the same in all views. */
 export function processColourClass(holder: string): string {
-  if (!colours.has(holder)) colours.set(holder, colours.size % COLOURS)
-  return `colour-${colours.get(holder)}`
+  if (!colourByProcess.has(holder)) colourByProcess.set(holder, colourByProcess.size % COLOUR_COUNT)
+  return `colour-${colourByProcess.get(holder)}`
 }
 
-/** Writes characters that are invisible, or that reorder text, as codes. */
+/** Replaces characters that are invisible, or that reorder text, with escapes such as `\u{202e}`. */
 export const escapeUnprintable = (text: string): string =>
   text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu, (character) => `\\u{${character.codePointAt(0)?.toString(16)}}`)
 
@@ -37,7 +38,7 @@ export const formatTimeOfDay = (ms: number): string => {
   return [date.getHours(), date.getMinutes(), date.getSeconds()].map((part) => String(part).padStart(2, '0')).join(':')
 }
 
-/** With the day, unless that is today. */
+/** Returns `14:05:09` for a time today, and `2 Jan, 14:05:09` for another day. */
 export function formatTimestamp(ms: number, nowMs: number): string {
   const day = new Date(ms).toDateString() // Fri Jan 02 2026
   if (day === new Date(nowMs).toDateString()) return formatTimeOfDay(ms)
@@ -49,7 +50,7 @@ export const withCommas = (count: number): string => String(count).replace(/\B(?
 /** `[0, 1, 2, 5]` becomes `0–2, 5`. */
 export function formatNumberRanges(numbers: readonly number[]): string {
   const set = new Set(numbers)
-  const lasts = numbers.filter((number) => !set.has(number + 1))
-  const firsts = numbers.filter((number) => !set.has(number - 1))
-  return firsts.map((first, i) => (first === lasts[i] ? first : `${first}–${lasts[i]}`)).join(', ')
+  const rangeEnds = numbers.filter((number) => !set.has(number + 1))
+  const rangeStarts = numbers.filter((number) => !set.has(number - 1))
+  return rangeStarts.map((first, i) => (first === rangeEnds[i] ? first : `${first}–${rangeEnds[i]}`)).join(', ')
 }

@@ -1,4 +1,4 @@
-// The parts that both views have: the header, the state of the connection, and the legend.
+// The layout around the list and the page of a key: the header, the state of the connection, and the timelines' legend.
 import type { ComponentChildren } from 'preact'
 import { useEffect, useState } from 'preact/hooks'
 import { formatRoughDuration } from '../src/tasks/health/format.js'
@@ -8,7 +8,7 @@ import { escapeUnprintable, processColourClass } from './format.js'
 
 export function Frame({ polled, children }: { polled: PollResult<PollStatus>; children: ComponentChildren }) {
   const { view, failure, nowMs } = polled
-  const trouble = failure ?? view?.error
+  const requestOrStoreError = failure ?? view?.error
   return (
     <>
       <header>
@@ -18,7 +18,7 @@ export function Frame({ polled, children }: { polled: PollResult<PollStatus>; ch
             Holdfast
           </a>
           {view && <span class="store">{escapeUnprintable(view.store)}</span>}
-          <span class={trouble ? 'age is-failing' : 'age'}>{ageText(view?.polledMs, nowMs)}</span>
+          <span class={requestOrStoreError ? 'age is-failing' : 'age'}>{formatDataAge(view?.polledMs, nowMs)}</span>
         </div>
       </header>
       <main>
@@ -48,7 +48,7 @@ function Footer() {
   )
 }
 
-function ageText(polledMs: number | undefined, nowMs: number): string {
+function formatDataAge(polledMs: number | undefined, nowMs: number): string {
   if (polledMs === undefined) return 'Reading the store…'
   return nowMs - polledMs < 4_000 ? 'Live' : `Updated ${formatRoughDuration(nowMs - polledMs)} ago`
 }

@@ -1,4 +1,6 @@
-// The problems: in the list each leads to its key, and there it comes with advice.
+// Shows detected problems, such as a failed run. In the list of all keys, a problem links to its key, and similar
+// problems are folded into one expandable line. On the page of a key, a problem comes with advice. So does `Store down`
+// everywhere, whose key is empty.
 
 import { describeStuckKey } from '../src/tasks/health/format.js'
 import type { ProblemName } from '../src/tasks/health/problem-names.js'
@@ -42,6 +44,7 @@ interface ProblemsProps {
   nowMs: number
   /** How many problems there are, including those that `problems` leaves out. */
   count?: number
+  /** True on the page of a key. */
   isOfKey?: boolean
 }
 
@@ -49,13 +52,13 @@ export function Problems(props: ProblemsProps) {
   if (props.problems.length === 0) return null
   return (
     <section class="card problems" aria-label="Problems">
-      <Lines {...props} />
+      <ProblemLines {...props} />
     </section>
   )
 }
 
-function Lines({ problems, nowMs, count = 0, isOfKey = false }: ProblemsProps) {
-  const more = problems.reduce((left, { fold }) => left - (fold?.count ?? 1), count)
+function ProblemLines({ problems, nowMs, count = 0, isOfKey = false }: ProblemsProps) {
+  const omittedCount = problems.reduce((remaining, { fold }) => remaining - (fold?.count ?? 1), count)
   return (
     <ul>
       {problems.map((problem) => {
@@ -63,27 +66,27 @@ function Lines({ problems, nowMs, count = 0, isOfKey = false }: ProblemsProps) {
         return (
           <li key={name + (fold?.prefix ?? key)}>
             {fold ? (
-              <Folded problem={problem} fold={fold} nowMs={nowMs} />
+              <FoldedProblems problem={problem} fold={fold} nowMs={nowMs} />
             ) : isOfKey || key === '' ? (
-              <Explained problem={problem} nowMs={nowMs} />
+              <ProblemWithAdvice problem={problem} nowMs={nowMs} />
             ) : (
               <a class="problem" href={linkTo(key)}>
                 <strong class="warning">{name}</strong>
                 <span class="key">{escapeUnprintable(key)}</span>
-                <span>{detailOf(problem, nowMs)}</span>
+                <span>{formatDetail(problem, nowMs)}</span>
               </a>
             )}
           </li>
         )
       })}
-      {more > 0 && <li class="problem">and {withCommas(more)} more</li>}
+      {omittedCount > 0 && <li class="problem">and {withCommas(omittedCount)} more</li>}
     </ul>
   )
 }
 
 type LineProps = { problem: ProblemView; nowMs: number }
 
-const Folded = ({ problem, fold, nowMs }: LineProps & { fold: ProblemGroup }) => (
+const FoldedProblems = ({ problem, fold, nowMs }: LineProps & { fold: ProblemGroup }) => (
   <details>
     <summary class="problem">
       <strong class="warning">{problem.name}</strong>
@@ -92,18 +95,18 @@ const Folded = ({ problem, fold, nowMs }: LineProps & { fold: ProblemGroup }) =>
         <span class="tag">{withCommas(fold.count)} keys</span>
       </span>
       <span>
-        <span class="quiet">For example, {escapeUnprintable(problem.key)}:</span> {detailOf(problem, nowMs)}
+        <span class="quiet">For example, {escapeUnprintable(problem.key)}:</span> {formatDetail(problem, nowMs)}
       </span>
     </summary>
-    <Lines problems={fold.problems} count={fold.count} nowMs={nowMs} />
+    <ProblemLines problems={fold.problems} count={fold.count} nowMs={nowMs} />
   </details>
 )
 
-const Explained = ({ problem, nowMs }: LineProps) => (
+const ProblemWithAdvice = ({ problem, nowMs }: LineProps) => (
   <div class="problem is-explained">
     <strong class="warning">{problem.name}</strong>
     <span>
-      {detailOf(problem, nowMs)}
+      {formatDetail(problem, nowMs)}
       <span class="advice">{ADVICE[problem.name]}</span>
       {problem.command && (
         <span class="advice">
@@ -115,5 +118,6 @@ const Explained = ({ problem, nowMs }: LineProps) => (
   </div>
 )
 
-const detailOf = ({ detail, hold }: ProblemView, nowMs: number): string =>
+/** The text for a stuck key is built here from `hold`, so that its duration keeps ticking between polls. */
+const formatDetail = ({ detail, hold }: ProblemView, nowMs: number): string =>
   escapeUnprintable(hold ? describeStuckKey(hold.holder, nowMs - hold.sinceMs, hold.waiters) : detail)

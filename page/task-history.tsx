@@ -1,4 +1,5 @@
-// What the store has recorded about a task: the last runs of a schedule, and the last terms of an election.
+// The table of a schedule's recent runs, or of an election's recent terms (periods with one leader). Unlike the
+// timeline, which is built from polls, it shows what the task itself has recorded in the store.
 import type { ComponentChildren } from 'preact'
 import { formatRoughDuration } from '../src/tasks/health/format.js'
 import type { TaskStatus, TermEnding } from '../src/tasks/health/status.js'
@@ -7,7 +8,7 @@ import { escapeUnprintable, formatTimestamp } from './format.js'
 import { ProcessLabel } from './frame.js'
 import { Table } from './table.js'
 
-const ENDINGS: Record<TermEnding, string> = {
+const ENDING_LABELS: Record<TermEnding, string> = {
   stopped: 'stopped',
   returned: 'returned',
   failed: 'failed',
@@ -16,20 +17,20 @@ const ENDINGS: Record<TermEnding, string> = {
   died: 'died',
 }
 
-interface Line {
+interface HistoryRow {
   readonly startMs: number
   readonly holder: string
-  readonly took: string
+  readonly duration: string
   readonly outcome: ComponentChildren
   readonly error: string | undefined
 }
 
-function linesOf(task: TaskStatus, nowMs: number): Line[] {
+function buildHistoryRows(task: TaskStatus, nowMs: number): HistoryRow[] {
   if (task.kind === 'partition') return []
   if (task.kind === 'schedule') {
     return task.runs.map((run) => ({
       ...run,
-      took: formatRunDuration(run, nowMs),
+      duration: formatRunDuration(run, nowMs),
       outcome: (
         <>
           <OutcomeTag run={run} />{' '}
@@ -41,30 +42,33 @@ function linesOf(task: TaskStatus, nowMs: number): Line[] {
       ),
     }))
   }
+
+  // The current term has no `ending`, and lasts until now. An ended term without an `endMs` gets no duration.
   return task.terms.map(({ ending, endMs = ending === undefined ? nowMs : undefined, ...term }) => {
     const colour = ending === undefined ? 'is-good' : ending === 'stopped' || ending === 'returned' ? '' : 'is-bad'
-    const outcome = <span class={`tag ${colour}`}>{ending === undefined ? 'current' : ENDINGS[ending]}</span>
-    return { ...term, took: endMs === undefined ? '' : formatRoughDuration(endMs - term.startMs), outcome }
+    const outcome = <span class={`tag ${colour}`}>{ending === undefined ? 'current' : ENDING_LABELS[ending]}</span>
+    return { ...term, duration: endMs === undefined ? '' : formatRoughDuration(endMs - term.startMs), outcome }
   })
 }
 
 export function TaskHistory({ task, nowMs }: { task: TaskStatus; nowMs: number }) {
-  const lines = linesOf(task, nowMs)
+  const rows = buildHistoryRows(task, nowMs)
   const title = task.kind === 'schedule' ? 'Recent runs' : 'Recent leaders'
-  if (lines.length === 0) return null
+  if (rows.length === 0) return null
+
   return (
     <section class="card" aria-label={title}>
       <div class="tools">
         <h2>{title}</h2>
       </div>
       <Table name="past" headings={['Started', 'Process', 'Duration', 'Outcome']}>
-        {lines.map(({ startMs, holder, took, outcome, error }) => (
+        {rows.map(({ startMs, holder, duration, outcome, error }) => (
           <tr key={startMs}>
             <td>{formatTimestamp(startMs, nowMs)}</td>
             <td>
               <ProcessLabel name={holder} />
             </td>
-            <td>{took}</td>
+            <td>{duration}</td>
             <td>
               {outcome} {error !== undefined && <span class="error">{escapeUnprintable(error)}</span>}
             </td>

@@ -1,4 +1,5 @@
-// Bars that show which process held a key when. Screen readers skip them, because a table says the same.
+// Draws a key's history as a Gantt chart. Each bar is a term: the period for which one process held the key. Screen
+// readers skip the chart, because a table has the same information.
 import type { PollStatus, Term } from '../src/ui/views.js'
 import { OUTCOME_LABELS } from './cells.js'
 import { escapeUnprintable, formatTimeOfDay, processColourClass } from './format.js'
@@ -6,31 +7,33 @@ import { ProcessLabel } from './frame.js'
 
 const LANES_MAX = 5
 const PROCESSES_MAX = 20
-const TICKS = 6
+const TICK_COUNT = 6
 /** Partitions that a process gets or loses within this time have moved together. */
-const TOGETHER_MS = 1_500
+const MOVED_TOGETHER_MS = 1_500
 
+/** The chart covers the `rangeMs` before `nowMs`. Times outside `sinceMs` to `untilMs` are drawn as not observed. */
 export interface TimeRange {
   readonly nowMs: number
   readonly rangeMs: number
-  /** The page knows nothing of the time before, except how long the first holders had held their keys. */
+  /** When polling began. All that is known of earlier times is how long the first holders had held their keys. */
   readonly sinceMs: number
-  /** The page knows nothing of the time after. It is `nowMs`, unless the polls fail or lag behind. */
+  /** Equals `nowMs`, unless the polls fail or lag behind. */
   readonly untilMs: number
 }
 
-const CURRENT_MS = 5_000
+const STALE_AFTER_MS = 5_000
 
 /** False if the polls fail or lag behind. */
 export const isDataFresh = ({ sinceMs, polledMs = sinceMs, error }: PollStatus, nowMs: number): boolean =>
-  error === undefined && nowMs - polledMs < CURRENT_MS
+  error === undefined && nowMs - polledMs < STALE_AFTER_MS
 
 export function buildTimeRange(status: PollStatus, nowMs: number, rangeMs: number): TimeRange {
   const { sinceMs, polledMs = sinceMs } = status
   return { nowMs, rangeMs, sinceMs, untilMs: isDataFresh(status, nowMs) ? nowMs : polledMs }
 }
 
-const percent = ({ nowMs, rangeMs }: TimeRange, ms: number): number =>
+/** The horizontal position of a time, from 0 at the start of the range to 100 for now. */
+const toPercent = ({ nowMs, rangeMs }: TimeRange, ms: number): number =>
   Math.min(100, Math.max(0, 100 - (100 * (nowMs - ms)) / rangeMs))
 
 export interface TermGroup extends Term {
@@ -43,41 +46,50 @@ export function groupPartitionTerms(terms: readonly Term[]): TermGroup[] {
   const groups: TermGroup[] = []
   for (const term of terms) {
     const { holder, partition, startMs, end } = term
-    const isTogether = (group: Term): boolean =>
-      startMs - group.startMs < TOGETHER_MS &&
+    const hasMovedWith = (group: Term): boolean =>
+      startMs - group.startMs < MOVED_TOGETHER_MS &&
       group.holder === holder &&
       group.end?.how === end?.how &&
-      Math.abs((group.end?.atMs ?? 0) - (end?.atMs ?? 0)) < TOGETHER_MS
+      Math.abs((group.end?.atMs ?? 0) - (end?.atMs ?? 0)) < MOVED_TOGETHER_MS
+
+    // A partition joins a matching group. If there is none, `?.push` gives undefined and it starts a new group.
     if (partition === undefined) groups.push({ ...term, partitions: [] })
-    else if (groups.find(isTogether)?.partitions.push(partition) === undefined)
+    else if (groups.find(hasMovedWith)?.partitions.push(partition) === undefined)
       groups.push({ ...term, partitions: [partition] })
   }
+
   for (const { partitions } of groups) partitions.sort((a, b) => a - b)
   return groups
 }
 
-/** Terms that overlap get separate lanes. */
+/** One strip of bars. Each term takes the first free lane, where an overlap of up to 600 ms still counts as free. */
 export function Track({ terms, range }: { terms: readonly Term[]; range: TimeRange }) {
-  const laneEnds: number[] = []
+  const laneEndTimesMs: number[] = []
   const bars = terms.map((term) => {
-    const free = laneEnds.findIndex((endMs) => endMs <= term.startMs + 600)
-    const lane = free < 0 ? laneEnds.length : free
-    laneEnds[lane] = term.end?.atMs ?? Number.POSITIVE_INFINITY
+    const freeLane = laneEndTimesMs.findIndex((endMs) => endMs <= term.startMs + 600)
+    const lane = freeLane < 0 ? laneEndTimesMs.length : freeLane
+    laneEndTimesMs[lane] = term.end?.atMs ?? Number.POSITIVE_INFINITY
     return { term, lane: lane % LANES_MAX }
   })
-  const height = 100 / Math.min(laneEnds.length, LANES_MAX)
+  const laneHeight = 100 / Math.min(laneEndTimesMs.length, LANES_MAX)
+
   return (
     <div class="track" aria-hidden="true">
-      <span class="unknown" style={{ width: `${percent(range, range.sinceMs)}%` }} />
-      <span class="unknown is-recent" style={{ width: `${100 - percent(range, range.untilMs)}%` }} />
+      <span class="unknown" style={{ width: `${toPercent(range, range.sinceMs)}%` }} />
+      <span class="unknown is-recent" style={{ width: `${100 - toPercent(range, range.untilMs)}%` }} />
       {bars.map(({ term: { holder, token, partition, startMs, run, end }, lane }) => {
         const isUnsuccessful = run !== undefined && run.outcome !== 'ok' && run.outcome !== 'running'
-        const [from, to] = [percent(range, startMs), percent(range, end?.atMs ?? range.untilMs)]
+        const [from, to] = [toPercent(range, startMs), toPercent(range, end?.atMs ?? range.untilMs)]
         return (
           <span
             key={`${partition} ${token}`}
             class={`term ${processColourClass(holder)} is-${end?.how ?? 'held'} ${isUnsuccessful ? 'is-unsuccessful' : ''}`}
-            style={{ right: `${100 - to}%`, width: `${to - from}%`, top: `${lane * height}%`, height: `${height}%` }}
+            style={{
+              right: `${100 - to}%`,
+              width: `${to - from}%`,
+              top: `${lane * laneHeight}%`,
+              height: `${laneHeight}%`,
+            }}
             title={`${escapeUnprintable(holder)}, from ${formatTimeOfDay(startMs)}${run ? `: ${OUTCOME_LABELS[run.outcome]}` : ''}`}
           />
         )
@@ -89,9 +101,12 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: TimeRan
 /** One line for each process, and a time axis. */
 export function Timeline({ terms, range }: { terms: readonly Term[]; range: TimeRange }) {
   const holders = [...new Set(terms.map(({ holder }) => holder))].slice(-PROCESSES_MAX)
+
+  // Ticks fall on whole minutes or seconds. Those within 6 % of either edge are not drawn.
   const unitMs = range.rangeMs > 60_000 ? 60_000 : 1_000
-  const stepMs = Math.ceil(range.rangeMs / TICKS / unitMs) * unitMs
-  const ticks = Array.from({ length: TICKS }, (_, i) => (Math.floor(range.nowMs / stepMs) - i) * stepMs)
+  const stepMs = Math.ceil(range.rangeMs / TICK_COUNT / unitMs) * unitMs
+  const tickTimesMs = Array.from({ length: TICK_COUNT }, (_, i) => (Math.floor(range.nowMs / stepMs) - i) * stepMs)
+
   return (
     <div class="timeline" aria-hidden="true">
       {holders.map((name) => (
@@ -103,10 +118,10 @@ export function Timeline({ terms, range }: { terms: readonly Term[]; range: Time
       <div class="line">
         <span />
         <div class="axis">
-          {ticks
-            .filter((ms) => Math.abs(percent(range, ms) - 50) < 44)
+          {tickTimesMs
+            .filter((ms) => Math.abs(toPercent(range, ms) - 50) < 44)
             .map((ms) => (
-              <span key={ms} class={(ms / stepMs) % 2 ? 'is-minor' : ''} style={{ left: `${percent(range, ms)}%` }}>
+              <span key={ms} class={(ms / stepMs) % 2 ? 'is-minor' : ''} style={{ left: `${toPercent(range, ms)}%` }}>
                 {formatTimeOfDay(ms).slice(0, stepMs < 60_000 ? 8 : 5)}
               </span>
             ))}
