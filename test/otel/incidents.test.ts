@@ -175,10 +175,10 @@ beforeAll(async () => {
 interface Incident {
   readonly title: string
   play(fleet: Fleet): Promise<void>
-  /** What the page and the command say. */
+  /** What the web UI and the CLI say. */
   readonly problems: readonly string[]
   readonly alerts: readonly string[]
-  /** How long the page may need. By default its first response counts. */
+  /** How long the web UI may need. By default its first response counts. */
   readonly pageMs?: number
 }
 
@@ -277,7 +277,7 @@ const INCIDENTS: Incident[] = [
     alerts: [],
   },
   {
-    // No wait reaches the hour after which the page and the command show it.
+    // No wait reaches the hour after which the web UI and the CLI show it.
     title: 'a set that skips runs for want of a permit, while others succeed',
     async play(fleet) {
       const list = () => [1, 2, 3].map((id) => ({ id, cron: '*/2 * * * *' }))
@@ -470,7 +470,7 @@ const INCIDENTS: Incident[] = [
   },
 ]
 
-it.each(INCIDENTS)('the page, the command and the alerts agree on $title', async (incident) => {
+it.each(INCIDENTS)('the web UI, the CLI and the alerts agree on $title', async (incident) => {
   const { play, problems, alerts, pageMs = 0 } = incident
   const fleet = new Fleet()
   await play(fleet)

@@ -1,4 +1,4 @@
-// The generated files of the page.
+// The generated files of the web UI.
 import { readFileSync } from 'node:fs'
 import { gzipSync } from 'node:zlib'
 import { expect, it } from 'vitest'

@@ -1,4 +1,4 @@
-// An operator follows the page from a problem to the process that causes it.
+// An operator follows the web UI from a problem to the process that causes it.
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -16,7 +16,7 @@ import { pass, waitUntil } from '../servers/waiting.js'
 import { keyOf } from './answers.js'
 import { newPage } from './browser.js'
 
-/** Opens the page with short thresholds, and starts one process for each fault. */
+/** Opens the web UI with short thresholds, and starts one process for each fault. */
 async function stage(...faults: string[]) {
   const [page, redis] = [await newPage(), await RedisServer.start()]
   const client = new Redis(redis.port, '127.0.0.1')

@@ -1,4 +1,4 @@
-// The parts of the page that a first visitor could misread, in Chromium.
+// The parts of the web UI that a first visitor could misread, in Chromium.
 import type { Page } from 'playwright-core'
 import { expect, it, vi } from 'vitest'
 import { createLeases } from '../../src/index.js'

@@ -1,4 +1,4 @@
-// What the page's server answers, in virtual time: history, problems, cost and protection.
+// What the web UI's server answers, in virtual time: history, problems, cost and protection.
 import { describe, expect, it, vi } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
 import { createLeases, type LeaseStore, StoreError, scheduleEach } from '../../src/index.js'
@@ -34,7 +34,7 @@ function world(actions = false) {
     const leases = createLeases({ store: cut, clock, holder, prefix: 'shop/', closeStore: false, onEvent() {} })
     return Object.assign(leases, { crash: () => (isDown = true) })
   }
-  /** Lets time pass with a browser open. Returns every problem that the page has shown meanwhile. */
+  /** Lets time pass with a browser open. Returns every problem that the web UI has shown meanwhile. */
   const watch = async (ms: number): Promise<string[]> => {
     const seen = new Set<string>()
     for (let leftMs = ms; leftMs > 0; leftMs -= 2_000) {

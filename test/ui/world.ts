@@ -1,4 +1,4 @@
-// Serves the page of a memory store in virtual time, and opens it in Chromium.
+// Serves the web UI of a memory store in virtual time, and opens it in Chromium.
 import { once } from 'node:events'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'

@@ -1,4 +1,4 @@
-// A process for the page to watch. It prints when it gets and releases the key, and ends in order at SIGTERM.
+// A process for the web UI to watch. It prints when it gets and releases the key, and ends in order at SIGTERM.
 import { once } from 'node:events'
 import { createLeases } from 'holdfast'
 import { redisStore } from 'holdfast/redis'
