@@ -1,4 +1,11 @@
-// Acquires, renews and releases an uncontended key with one write each, instead of two.
+// Changing a lease normally takes two writes: one that gets the document with the server's time, and a compare-and-swap
+// on its version (the slow path, in driver/documents.ts). For an uncontended key, this fast path needs only one:
+//
+// - An acquire stores the request itself if the key is unused. Readers compute the resulting state (layout.ts).
+// - A renewal also stores its request, if the document still has the version that this process has cached.
+// - A release computes the new state from the cached one, and stores it on the same condition.
+//
+// A claim is the random id of one request for a lease, and identifies its holder.
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Random } from '../../../core/random.js'
@@ -17,40 +24,48 @@ import type { DriverRequest, MongodbDriver } from '../driver/driver.js'
 import { DUPLICATE_KEY, errorCodeOf } from '../driver/failure.js'
 import { applyStoredRequest, buildRequestUpdate, LEASE_LAYOUT } from './layout.js'
 
-/** A lease without waiters, which certainly has not expired before `untilMs` on the local clock. */
-interface Uncontended {
+/** An exclusive lease without waiters. */
+interface UncontendedLease {
   readonly snapshot: DocumentSnapshot<protocol.KeyState>
+  /** Until this monotonic time, halfway to its expiry, the lease has certainly not expired on the server. */
   readonly untilMs: number
 }
 
 export class FastPath {
   readonly documents: VersionedDocuments<protocol.KeyState>
   readonly #random: Random
-  /** The keys that were busy when this process last saw them. */
-  readonly #busy = new BoundedMap<Uncontended | null>(10_000)
+  /** The keys that were in use when this process last saw them. Null means that the key needs the slow path. */
+  readonly #busyKeys = new BoundedMap<UncontendedLease | null>(10_000)
 
   constructor(driver: MongodbDriver, random: Random) {
-    this.documents = new VersionedDocuments(driver, { ...LEASE_LAYOUT, onSettled: this.#remember.bind(this) }, random)
+    this.documents = new VersionedDocuments(
+      driver,
+      { ...LEASE_LAYOUT, onSettled: this.#cacheSnapshot.bind(this) },
+      random,
+    )
     this.#random = random
   }
 
-  /** Returns undefined if the acquire needs a whole step. */
+  /** Returns undefined if the acquire needs the slow path. */
   async acquire(
-    asked: AcquireRequest,
-    request: DriverRequest,
+    acquireRequest: AcquireRequest,
+    driverRequest: DriverRequest,
   ): Promise<protocol.KeyTransition<Granted | Refused> | undefined> {
-    const { key, claim, holder, ttlMs, meta = null, limit = 1, replaces } = asked
-    if (limit > 1 || replaces !== undefined || this.#busy.has(key)) return undefined
+    const { key, claim, holder, ttlMs, meta = null, limit = 1, replaces } = acquireRequest
+    if (limit > 1 || replaces !== undefined || this.#busyKeys.has(key)) return undefined
+
     const { driver } = this.documents
-    const sentMs = driver.clock.monoMs()
+    const sentAtMs = driver.clock.monoMs()
+    // `lastEnded` keeps a delayed retry of a claim that has already been released off the fast path.
     const filter = { _id: key, format: LEASE_LAYOUT.format, busy: { $ne: true }, lastEnded: { $ne: claim } }
     const update = buildRequestUpdate({ acquire: { claim, holder, ttlMs, meta } }, { version: this.#random.claim() })
+
     try {
-      const document = await driver.send({ ...request, writes: true }, (collection, limits, db) => {
+      const document = await driver.send({ ...driverRequest, writes: true }, (collection, limits, db) => {
         checkDriverVersion(db)
         return collection.findOneAndUpdate(filter, update, { ...UPSERT_OPTIONS, ...limits })
       })
-      this.#remember(key, this.documents.parseSnapshot(key, document), sentMs)
+      this.#cacheSnapshot(key, this.documents.parseSnapshot(key, document), sentAtMs)
       return applyStoredRequest(document) as protocol.KeyTransition<Granted | Refused>
     } catch (error) {
       // If the key is busy, the filter matches nothing, and the upsert collides with the key's document.
@@ -59,62 +74,80 @@ export class FastPath {
     }
   }
 
+  /** A `last` renewal can shorten the lease, and takes the slow path. */
   canRenew({ key, claim, last }: RenewRequest): boolean {
-    return last !== true && this.#busy.get(key)?.snapshot.state.claim === claim
+    return last !== true && this.#busyKeys.get(key)?.snapshot.state.claim === claim
   }
 
   /**
-   * Stores the renewals in one command, each on its remembered version, and reads the documents back. A lease is
-   * missing from the result if its document had another version.
+   * Stores the renewals in one command, each conditional on its cached version, and reads the documents back. A lease
+   * is missing from the result if its document had another version.
    */
-  async renew(leases: readonly RenewRequest[], request: DriverRequest): Promise<Map<RenewRequest, RenewOutcome>> {
+  async renew(leases: readonly RenewRequest[], driverRequest: DriverRequest): Promise<Map<RenewRequest, RenewOutcome>> {
     const { documents } = this
-    const sentMs = documents.driver.clock.monoMs()
-    const version = this.#random.claim()
-    const sent = new Map<string, RenewRequest>()
+    const sentAtMs = documents.driver.clock.monoMs()
+    const newVersion = this.#random.claim()
+
+    const sentLeaseByKey = new Map<string, RenewRequest>()
     const operations = leases.flatMap((lease) => {
       const { key, claim, ttlMs } = lease
-      const before = this.#busy.get(key)?.snapshot
-      if (before === undefined || sent.has(key)) return []
-      sent.set(key, lease)
-      const update = buildRequestUpdate({ renew: { claim, ttlMs } }, { version, state: JSON.stringify(before.state) })
-      return { updateOne: { filter: { _id: key, version: before.version }, update } }
+      const cachedSnapshot = this.#busyKeys.get(key)?.snapshot
+      if (cachedSnapshot === undefined || sentLeaseByKey.has(key)) return []
+      sentLeaseByKey.set(key, lease)
+      const update = buildRequestUpdate(
+        { renew: { claim, ttlMs } },
+        { version: newVersion, state: JSON.stringify(cachedSnapshot.state) },
+      )
+      return { updateOne: { filter: { _id: key, version: cachedSnapshot.version }, update } }
     })
+
     const outcomes = new Map<RenewRequest, RenewOutcome>()
     if (operations.length === 0) return outcomes
-    const writing = { ...request, writes: true }
-    await documents.driver.send(writing, (to, limits) => to.bulkWrite(operations, { ordered: false, ...limits }))
-    const stored = await documents.readAll(writing, { _id: { $in: [...sent.keys()] } }, { clock: 'stamp' })
-    for (const [key, after] of stored) {
-      const lease = sent.get(key) as RenewRequest
-      const isOwn = after.version === version
-      // The stamp of another write can be older than this call, so it says nothing about the time that is left.
-      this.#remember(key, after, isOwn ? sentMs : Number.NEGATIVE_INFINITY)
-      if (isOwn) outcomes.set(lease, protocol.renew(after.state, lease, after.nowMs).answer)
+
+    const writeRequest = { ...driverRequest, writes: true }
+    await documents.driver.send(writeRequest, (collection, limits) =>
+      collection.bulkWrite(operations, { ordered: false, ...limits }),
+    )
+
+    const snapshots = await documents.readAll(
+      writeRequest,
+      { _id: { $in: [...sentLeaseByKey.keys()] } },
+      { clock: 'stamp' },
+    )
+    for (const [key, snapshot] of snapshots) {
+      const lease = sentLeaseByKey.get(key) as RenewRequest
+      const wasApplied = snapshot.version === newVersion
+      // The timestamp of another write can be older than this call, so it does not show how long the lease has left.
+      this.#cacheSnapshot(key, snapshot, wasApplied ? sentAtMs : Number.NEGATIVE_INFINITY)
+      if (wasApplied) outcomes.set(lease, protocol.renew(snapshot.state, lease, snapshot.nowMs).answer)
     }
     return outcomes
   }
 
-  /** Swaps on the remembered version. Returns undefined if the release needs a whole step. */
+  /** Returns undefined if the release needs the slow path. */
   async release(
     key: string,
     claim: string,
-    request: DriverRequest,
+    driverRequest: DriverRequest,
   ): Promise<protocol.KeyTransition<ReleaseOutcome> | undefined> {
-    const known = this.#busy.get(key)
-    if (known?.snapshot.state.claim !== claim || this.documents.driver.clock.monoMs() >= known.untilMs) return undefined
-    this.#busy.delete(key)
-    const { state, nowMs } = known.snapshot
-    const step = protocol.release(state, claim, nowMs)
-    if ((await this.documents.compareAndSwap(key, request, known.snapshot, step.state)) === undefined) return undefined
-    if (!protocol.isForgettable(step.state, nowMs)) this.#busy.set(key, null)
-    return step
+    const cachedLease = this.#busyKeys.get(key)
+    if (cachedLease?.snapshot.state.claim !== claim || this.documents.driver.clock.monoMs() >= cachedLease.untilMs)
+      return undefined
+
+    this.#busyKeys.delete(key)
+    const { state, nowMs } = cachedLease.snapshot
+    const transition = protocol.release(state, claim, nowMs)
+    if ((await this.documents.compareAndSwap(key, driverRequest, cachedLease.snapshot, transition.state)) === undefined)
+      return undefined
+
+    if (!protocol.isForgettable(transition.state, nowMs)) this.#busyKeys.set(key, null)
+    return transition
   }
 
-  #remember(key: string, snapshot: DocumentSnapshot<protocol.KeyState>, sentMs: number): void {
+  #cacheSnapshot(key: string, snapshot: DocumentSnapshot<protocol.KeyState>, sentAtMs: number): void {
     const { state, nowMs } = snapshot
     const isUncontended = protocol.isHeldExclusively(state, nowMs) && state.queue.length === 0
-    if (protocol.isForgettable(state, nowMs)) this.#busy.delete(key)
-    else this.#busy.set(key, isUncontended ? { snapshot, untilMs: sentMs + (state.expiresMs - nowMs) / 2 } : null)
+    if (protocol.isForgettable(state, nowMs)) this.#busyKeys.delete(key)
+    else this.#busyKeys.set(key, isUncontended ? { snapshot, untilMs: sentAtMs + (state.expiresMs - nowMs) / 2 } : null)
   }
 }

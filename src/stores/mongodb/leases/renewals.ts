@@ -1,4 +1,7 @@
-// Sends the renewals of a call in portions, so that the finished ones are reported before the call times out.
+// One call can renew many leases, which must neither exhaust the connection pool nor all time out together. So the
+// renewals are sent in batches with limited concurrency, and the finished ones are reported before the call times out.
+//
+// Uncontended leases share a bulk write (the fast path). The others need a compare-and-swap per key (the slow path).
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import { JobQueue } from '../../../core/job-queue.js'
@@ -10,13 +13,13 @@ import type { DriverRequest } from '../driver/driver.js'
 import type { FastPath } from './fast-path.js'
 
 /** Leaves most of the driver's default pool of 100 connections to the application. */
-const AT_ONCE = 16
-const PORTION = 50
-/** No portion starts after this share of its call's timeout. The client sends the remaining renewals again. */
-const START_WITHIN = 0.5
+const CONCURRENCY_MAX = 16
+const BATCH_SIZE = 50
+/** No batch starts after this fraction of its call's timeout. Holdfast's client retries the remaining renewals. */
+const START_DEADLINE_FRACTION = 0.5
 
 export class RenewalBatcher {
-  readonly #queue = new JobQueue(AT_ONCE)
+  readonly #queue = new JobQueue(CONCURRENCY_MAX)
   readonly #fastPath: FastPath
   readonly #clock: Clock
 
@@ -25,56 +28,56 @@ export class RenewalBatcher {
     this.#clock = clock
   }
 
-  /** `step` renews a lease that the fast path cannot. */
+  /** Returns an outcome for each lease, in order. */
   send(
     leases: readonly RenewRequest[],
     request: DriverRequest,
     timeoutMs: number | undefined,
-    step: (lease: RenewRequest) => Promise<RenewOutcome>,
+    renewOnSlowPath: (lease: RenewRequest) => Promise<RenewOutcome>,
   ): Promise<RenewOutcome[]> {
-    const lastStartMs = this.#clock.monoMs() + START_WITHIN * (timeoutMs ?? Number.POSITIVE_INFINITY)
-    const inTurn = <T>(run: () => Promise<T>): Promise<T> =>
+    const startDeadlineMonoMs = this.#clock.monoMs() + START_DEADLINE_FRACTION * (timeoutMs ?? Number.POSITIVE_INFINITY)
+    const enqueue = <T>(run: () => Promise<T>): Promise<T> =>
       new Promise((resolve, reject) =>
         this.#queue.add(async () =>
-          this.#clock.monoMs() > lastStartMs ? reject(postponedError()) : run().then(resolve, reject),
+          this.#clock.monoMs() > startDeadlineMonoMs ? reject(postponedError()) : run().then(resolve, reject),
         ),
       )
 
-    const portions = new Map<RenewRequest, Promise<Map<RenewRequest, RenewOutcome>>>()
-    const uncontended = leases.filter((lease) => this.#fastPath.canRenew(lease))
-    for (const portion of splitIntoChunks(uncontended, PORTION)) {
-      const outcomes = inTurn(() => this.#renewPortion(portion, request))
-      for (const lease of portion) portions.set(lease, outcomes)
+    const batchOutcomesByLease = new Map<RenewRequest, Promise<Map<RenewRequest, RenewOutcome>>>()
+    const fastPathLeases = leases.filter((lease) => this.#fastPath.canRenew(lease))
+    for (const batch of splitIntoChunks(fastPathLeases, BATCH_SIZE)) {
+      const outcomes = enqueue(() => this.#renewBatch(batch, request))
+      for (const lease of batch) batchOutcomesByLease.set(lease, outcomes)
     }
-    // The holders of a semaphore share a document. Their steps start together, and so share a swap.
-    const others = groupBy(
-      leases.filter((lease) => !portions.has(lease)),
+
+    // The holders of a semaphore share a document. Their renewals start together, so that they can share a write.
+    const slowPathLeasesByKey = groupBy(
+      leases.filter((lease) => !batchOutcomesByLease.has(lease)),
       ({ key }) => key,
     )
-    const stepsOf = memoize((key: string) =>
-      inTurn(async () => {
-        const steps = new Map(others.get(key)?.map((lease) => [lease, step(lease)]))
-        await Promise.allSettled(steps.values())
-        return steps
+    const renewKeyOnce = memoize((key: string) =>
+      enqueue(async () => {
+        const outcomeByLease = new Map(slowPathLeasesByKey.get(key)?.map((lease) => [lease, renewOnSlowPath(lease)]))
+        await Promise.allSettled(outcomeByLease.values())
+        return outcomeByLease
       }),
     )
+
     return renewEach(leases, async (lease) => {
-      const outcomes = await (portions.get(lease) ?? stepsOf(lease.key))
-      return outcomes.get(lease) ?? inTurn(() => step(lease))
+      const outcomes = await (batchOutcomesByLease.get(lease) ?? renewKeyOnce(lease.key))
+      // A lease has no outcome if the fast path found that its document had changed.
+      return outcomes.get(lease) ?? enqueue(() => renewOnSlowPath(lease))
     })
   }
 
   /**
-   * After a timeout, the client repeats renewals that are still in flight, and these find a new version. Without the
-   * second attempt each would need a whole step, which would slow a slow server further.
+   * Tries the fast path twice. After a timeout, the client retries renewals that are still in flight, and the retries
+   * find a changed document. Sending them all down the slow path would add load to a server that is already slow.
    */
-  async #renewPortion(
-    portion: readonly RenewRequest[],
-    request: DriverRequest,
-  ): Promise<Map<RenewRequest, RenewOutcome>> {
-    const first = await this.#fastPath.renew(portion, request)
-    const left = portion.filter((lease) => !first.has(lease) && this.#fastPath.canRenew(lease))
-    return new Map([...first, ...(await this.#fastPath.renew(left, request))])
+  async #renewBatch(batch: readonly RenewRequest[], request: DriverRequest): Promise<Map<RenewRequest, RenewOutcome>> {
+    const firstOutcomes = await this.#fastPath.renew(batch, request)
+    const leasesToRetry = batch.filter((lease) => !firstOutcomes.has(lease) && this.#fastPath.canRenew(lease))
+    return new Map([...firstOutcomes, ...(await this.#fastPath.renew(leasesToRetry, request))])
   }
 }
 

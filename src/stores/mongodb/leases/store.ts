@@ -1,4 +1,10 @@
-// The store of leases in MongoDB, with one document for each key. protocol.ts decides, by the server's clock.
+// Stores leases (locks that expire) in MongoDB.
+//
+// - Storage: each key has one document with its holders and its queue of waiters (layout.ts).
+// - Atomicity: an operation gets the document with the server's time, applies a pure function of protocol/protocol.ts,
+//   and stores the result with compare-and-swap (`runStep`). Uncontended keys need only one write (fast-path.ts).
+// - Fencing tokens: the server's time in microseconds, and always above the key's previous token.
+// - Waiting: waiters in this process are woken directly, and other processes poll (waiters.ts).
 
 import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
@@ -83,46 +89,47 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
   const retentionMs = checkInteger('retentionMs', options.retentionMs ?? DAY_MS)
   const endedRetentionMs = checkInteger('endedRetentionMs', options.endedRetentionMs ?? STORE_RULES.endedRetentionMs)
   const rules = { ...STORE_RULES, endedRetentionMs }
+
   const fastPath = new FastPath(driver, random)
   const { documents } = fastPath
-  const pruning = new Pruner(prunableDocuments(documents, expiryAfter(retentionMs)), {
+  const pruner = new Pruner(prunableDocuments(documents, buildPrunePolicy(retentionMs)), {
     clock,
     name: 'the leases in MongoDB',
   })
-  const renewals = new RenewalBatcher(fastPath, clock)
-  const waiters = new WaiterPoller(documents, random)
+  const renewalBatcher = new RenewalBatcher(fastPath, clock)
+  const waiterPoller = new WaiterPoller(documents, random)
   // A change stream would be faster, but occupies a connection of the pool and needs a replica set.
   const watches = new PolledWatches({
     clock,
     intervalMs: 50,
     batchMax: 500,
     skipsStandbys: true,
-    poll: (watched) => waiters.poll(watched),
+    poll: (watched) => waiterPoller.poll(watched),
   })
-  let closed = false
+  let isClosed = false
 
-  function begin(what: string, call?: CallOptions): DriverRequest {
-    if (closed) throw closedError('mongodb')
-    return driver.createRequest(what, call)
+  function beginRequest(label: string, call?: CallOptions): DriverRequest {
+    if (isClosed) throw closedError('mongodb')
+    return driver.createRequest(label, call)
   }
 
-  /** Wakes the waiters of this process that a stored step names. */
-  function finish<Answer>(key: string, { answer, wake = [] }: protocol.KeyTransition<Answer>): Answer {
-    waiters.forgetSnapshot(key)
+  /** Call this after storing a transition. Wakes the local waiters that it names, and returns its answer. */
+  function wakeWaiters<Answer>(key: string, { answer, wake = [] }: protocol.KeyTransition<Answer>): Answer {
+    waiterPoller.forgetSnapshot(key)
     for (const claim of wake) watches.wake(key, claim)
     return answer
   }
 
-  async function step<Answer>(
+  async function runStep<Answer>(
     key: string,
-    request: DriverRequest,
+    driverRequest: DriverRequest,
     decide: (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>,
   ): Promise<Answer> {
-    const done = await documents.runStep(key, request, (before, nowMs) => {
-      const decided = decide(before, nowMs)
-      return { state: decided.state, answer: decided }
+    const storedTransition = await documents.runStep(key, driverRequest, (state, nowMs) => {
+      const transition = decide(state, nowMs)
+      return { state: transition.state, answer: transition }
     })
-    return finish(key, done)
+    return wakeWaiters(key, storedTransition)
   }
 
   return withOptionChecks<MongodbStore>({
@@ -130,83 +137,92 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
     contract: 1,
     capabilities: mongodbCapabilities,
 
-    async acquire(asked, call) {
-      const request = begin('an acquire', call)
-      const { key } = asked
-      const refused = await waiters.refreshQueueEntry(asked, call)
-      if (refused !== undefined) return refused
-      const fast = await fastPath.acquire(asked, request)
-      const answer = fast
-        ? finish(key, fast)
-        : await step(key, request, (state, nowMs) => protocol.acquire(state, asked, nowMs, rules))
-      pruning.countWrite()
-      return answer
+    async acquire(acquireRequest, call) {
+      const driverRequest = beginRequest('an acquire', call)
+      const { key } = acquireRequest
+
+      // Try the cheaper cases first: a waiter that only stays in the queue, and then an unused key.
+      const refusal = await waiterPoller.refreshQueueEntry(acquireRequest, call)
+      if (refusal !== undefined) return refusal
+
+      const fastTransition = await fastPath.acquire(acquireRequest, driverRequest)
+      const outcome = fastTransition
+        ? wakeWaiters(key, fastTransition)
+        : await runStep(key, driverRequest, (state, nowMs) => protocol.acquire(state, acquireRequest, nowMs, rules))
+      pruner.countWrite()
+      return outcome
     },
 
     async renew(leases, call) {
       setTimeoutReason(call, () => explainFullPool(driver.db))
-      const request = begin('a renewal', call)
-      return renewals.send(leases, request, call?.timeoutMs, (lease) =>
-        step(lease.key, request, (state, nowMs) => protocol.renew(state, lease, nowMs)),
+      const driverRequest = beginRequest('a renewal', call)
+      return renewalBatcher.send(leases, driverRequest, call?.timeoutMs, (lease) =>
+        runStep(lease.key, driverRequest, (state, nowMs) => protocol.renew(state, lease, nowMs)),
       )
     },
 
     async release({ key, claim }, call) {
-      const request = begin('a release', call)
-      const fast = await fastPath.release(key, claim, request)
-      return fast ? finish(key, fast) : step(key, request, (state, nowMs) => protocol.release(state, claim, nowMs))
+      const driverRequest = beginRequest('a release', call)
+      const fastTransition = await fastPath.release(key, claim, driverRequest)
+      return fastTransition
+        ? wakeWaiters(key, fastTransition)
+        : runStep(key, driverRequest, (state, nowMs) => protocol.release(state, claim, nowMs))
     },
 
     withdraw: async (key, claim, call) =>
-      step(key, begin('a withdrawal', call), (state, nowMs) => protocol.withdraw(state, claim, nowMs, rules)),
+      runStep(key, beginRequest('a withdrawal', call), (state, nowMs) => protocol.withdraw(state, claim, nowMs, rules)),
 
     async inspect(key, call) {
-      const seen = await documents.read(key, begin('an inspection', call))
-      return seen === undefined ? null : protocol.record(key, seen.state, seen.nowMs)
+      const snapshot = await documents.read(key, beginRequest('an inspection', call))
+      return snapshot === undefined ? null : protocol.record(key, snapshot.state, snapshot.nowMs)
     },
 
-    async *list({ prefix = '', free = false } = {}) {
+    async *list({ prefix = '', free: includeFree = false } = {}) {
       const $regex = `^${prefix.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')}`
-      for (let after = '', count = KEYS_PER_PAGE; count === KEYS_PER_PAGE; ) {
-        const filter = { _id: { $gt: after, $regex }, ...(!free && { busy: true }) }
-        const page = await documents.readAll(begin('a listing'), filter, { sort: { _id: 1 }, limit: KEYS_PER_PAGE })
-        count = page.size
+      for (let afterKey = '', pageSize = KEYS_PER_PAGE; pageSize === KEYS_PER_PAGE; ) {
+        const filter = { _id: { $gt: afterKey, $regex }, ...(!includeFree && { busy: true }) }
+        const page = await documents.readAll(beginRequest('a listing'), filter, {
+          sort: { _id: 1 },
+          limit: KEYS_PER_PAGE,
+        })
+        pageSize = page.size
         for (const [key, { state, nowMs }] of page) {
           const record = protocol.record(key, state, nowMs)
-          if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
-          after = key
+          if (record !== null && (includeFree || record.state === 'held' || record.waiters.length > 0)) yield record
+          afterKey = key
         }
       }
     },
 
     async revoke(key, { force = false } = {}, call) {
-      const request = begin('a revocation', call)
-      // A stamp would create the document of a misspelt key, and the collection in a wrong database.
-      if ((await documents.read(key, request)) === undefined) return null
-      return step(key, request, (state, nowMs) => {
-        const revoked = protocol.revoke(state, force, nowMs, rules)
-        return { ...revoked, answer: revoked.answer ? protocol.record(key, state, nowMs) : null }
+      const driverRequest = beginRequest('a revocation', call)
+      // Read first: `runStep` would create a document for a misspelt key, or the collection in a wrong database.
+      if ((await documents.read(key, driverRequest)) === undefined) return null
+      return runStep(key, driverRequest, (state, nowMs) => {
+        const transition = protocol.revoke(state, force, nowMs, rules)
+        return { ...transition, answer: transition.answer ? protocol.record(key, state, nowMs) : null }
       })
     },
 
     watch: (key, { claim, signal }) => watches.watch(key, claim, signal),
 
-    timeMs: async (_key, call) => driver.readServerTimeMs(begin('a reading of the clock', call)),
+    timeMs: async (_key, call) => driver.readServerTimeMs(beginRequest('a reading of the clock', call)),
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
-      begin('pruning')
-      return pruneAll(prunableDocuments(documents, expiryAfter(checkInteger('olderThanMs', olderThanMs)), call))
+      // Called only to throw if the store is closed.
+      beginRequest('pruning')
+      return pruneAll(prunableDocuments(documents, buildPrunePolicy(checkInteger('olderThanMs', olderThanMs)), call))
     },
 
     async close() {
-      closed = true
+      isClosed = true
       watches.close()
-      await pruning.close()
+      await pruner.close()
     },
   })
 }
 
-const expiryAfter = (retentionMs: number): PrunePolicy<protocol.KeyState> => ({
+const buildPrunePolicy = (retentionMs: number): PrunePolicy<protocol.KeyState> => ({
   indexedField: 'stamp',
   cutoffAt: (nowMs) => new Date(Math.max(0, nowMs - retentionMs)),
   canDelete: protocol.isForgettable,
