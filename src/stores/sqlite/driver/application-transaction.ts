@@ -1,4 +1,5 @@
-// Helpers for fences and idempotency records that run in the application's own transaction.
+// Fence checks and idempotency records must commit together with the application's writes, so they run on its own
+// connection. These helpers check that a transaction is open there, take the write lock, and create missing tables.
 
 import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
@@ -11,19 +12,25 @@ import { warnIfCanLoseWrites } from './version.js'
 /** The application's connection, of any supported driver. */
 export type SqliteTransactionDatabase = Omit<SqliteDatabase, 'close'>
 
-/** Quotes an SQL identifier. */
-export function quoteIdentifier(option: string, name: unknown): string {
+/** Validates and quotes an SQL identifier. `optionName` is for the error message. */
+export function quoteIdentifier(optionName: string, name: unknown): string {
   if (typeof name !== 'string' || name === '' || name.includes('\0') || /^sqlite_/i.test(name)) {
-    throw new InvalidArgumentError(option, name, 'must be a valid SQLite name: not empty, not starting with sqlite_')
+    throw new InvalidArgumentError(
+      optionName,
+      name,
+      'must be a valid SQLite name: not empty, not starting with sqlite_',
+    )
   }
   return `"${name.replaceAll('"', '""')}"`
 }
 
 /** Throws for a closed connection. On a closed libsql connection, reading `inTransaction` would crash the process. */
-function inTransaction(db: SqliteTransactionDatabase): boolean {
+function isInTransaction(db: SqliteTransactionDatabase): boolean {
   if (db.open === false || db.isOpen === false) throw new InvalidArgumentError('db', db, 'must be an open connection')
-  const answer = db.inTransaction ?? db.isTransaction
-  if (answer !== undefined) return answer
+
+  const driverFlag = db.inTransaction ?? db.isTransaction
+  if (driverFlag !== undefined) return driverFlag
+
   try {
     db.exec('BEGIN') // older versions of node:sqlite have no flag, but BEGIN fails inside a transaction
   } catch {
@@ -33,27 +40,28 @@ function inTransaction(db: SqliteTransactionDatabase): boolean {
   return false
 }
 
-/** Throws InvalidArgumentError outside a transaction. `what` names the operation in the error message. */
-export function checkInTransaction(db: SqliteTransactionDatabase, what: string): void {
-  if (!inTransaction(db)) {
-    const expected = `must be inside a transaction, so that ${what} and your writes commit together (a synchronous driver ends its transaction at the first await)`
+/** Throws InvalidArgumentError outside a transaction. `label` names the operation in the error message. */
+export function checkInTransaction(db: SqliteTransactionDatabase, label: string): void {
+  if (!isInTransaction(db)) {
+    const expected = `must be inside a transaction, so that ${label} and your writes commit together (a synchronous driver ends its transaction at the first await)`
     throw new InvalidArgumentError('db', db, expected)
   }
   warnIfCanLoseWrites(db)
 }
 
 /**
- * Takes the write lock of an open transaction, or throws BUSY. If a prepared statement fails with BUSY instead, libsql
- * leaves it unfinished, and commits none of the application's later writes. `table` is quoted.
+ * Works around libsql: if a prepared statement fails with BUSY, libsql leaves it unfinished, and commits none of the
+ * application's later writes. So this takes the write lock beforehand, or throws BUSY, with a no-op DELETE in `exec`.
  */
-export function takeWriteLock(db: SqliteTransactionDatabase, table: string): void {
+export function takeWriteLock(db: SqliteTransactionDatabase, quotedTable: string): void {
   // Of the drivers, only libsql has `sync`. The others need not pay for the statement.
-  if ('sync' in db) db.exec(`DELETE FROM ${table} WHERE 0`)
+  if ('sync' in db) db.exec(`DELETE FROM ${quotedTable} WHERE 0`)
 }
 
 /** A table of Holdfast in the application's database. */
 interface ApplicationTable {
   readonly name: string
+  /** The CREATE TABLE statement. */
   readonly create: string
   /** The consequence of dropping the table, for the warning. */
   readonly loss: string
@@ -66,25 +74,27 @@ type WithTable = <Result>(db: SqliteTransactionDatabase, run: () => Result) => R
  * Returns a wrapper for operations on the table. When an operation (`run`) fails because the table is missing, the
  * wrapper creates the table and repeats the operation.
  */
-export function createTableOnDemand({ name, create, loss, clock }: ApplicationTable): WithTable {
+export function createTableOnDemand({ name, create: createSql, loss, clock }: ApplicationTable): WithTable {
   /**
    * For each connection, SQLite's `schema_version` at a time when the table existed. The table can disappear in two
    * ways. If it is dropped, the version rises, and the user is warned of lost data. If the transaction that created the
    * table is rolled back, the version falls, and no warning is needed.
    */
-  const existedAt = new WeakMap<SqliteTransactionDatabase, number>()
-  const schemaVersion = (db: SqliteTransactionDatabase) =>
+  const versionWithTable = new WeakMap<SqliteTransactionDatabase, number>()
+  const readSchemaVersion = (db: SqliteTransactionDatabase) =>
     Number(prepareReader(db, 'PRAGMA schema_version').first()?.[0])
+
   return (db, run) => {
     try {
       const result = run()
-      if (!existedAt.has(db)) existedAt.set(db, schemaVersion(db))
+      if (!versionWithTable.has(db)) versionWithTable.set(db, readSchemaVersion(db))
       return result
     } catch (error) {
       if (!isMissingTable(error)) throw error
-      const wasDropped = schemaVersion(db) > (existedAt.get(db) ?? Number.POSITIVE_INFINITY)
-      db.exec(create)
-      existedAt.set(db, schemaVersion(db))
+
+      const wasDropped = readSchemaVersion(db) > (versionWithTable.get(db) ?? Number.POSITIVE_INFINITY)
+      db.exec(createSql)
+      versionWithTable.set(db, readSchemaVersion(db))
       if (wasDropped) warn(clock, tablesRepairedWarning({ name: 'the table', loss }, [name]))
       return run()
     }

@@ -10,17 +10,19 @@ export const SQLITE_PACKAGES = ['@photostructure/sqlite', 'better-sqlite3', 'lib
 export function loadDefaultDriver(): unknown {
   const builtIn = process.getBuiltinModule?.('node:sqlite') as { DatabaseSync?: unknown } | undefined
   if (builtIn?.DatabaseSync !== undefined) return builtIn.DatabaseSync
+
   let advice = `run npm install ${SQLITE_PACKAGES[0]}`
-  for (const load of applicationRequires()) {
-    for (const name of SQLITE_PACKAGES.filter((one) => resolved(load, one) !== undefined)) {
+  for (const requireModule of createApplicationRequires()) {
+    for (const name of SQLITE_PACKAGES.filter((packageName) => tryResolve(requireModule, packageName) !== undefined)) {
       try {
-        const driver = load(name)
+        const driver = requireModule(name)
         return driver.DatabaseSync ?? driver
       } catch (error) {
         advice = `reinstall ${name}, which cannot be loaded (${messageOf(error).split('\n')[0]})`
       }
     }
   }
+
   const expected = `is required, because Node has no built-in SQLite before 22.13: ${advice}, or pass a driver's class`
   throw new InvalidArgumentError('Database', undefined, expected)
 }
@@ -29,18 +31,19 @@ export function loadDefaultDriver(): unknown {
  * Packages are searched from the main script, and then from the working directory: the script may belong to a tool
  * that is installed elsewhere, and `node -e` has none.
  */
-function applicationRequires(): NodeJS.Require[] {
-  const modules = process.getBuiltinModule?.('node:module')
-  if (modules === undefined) return []
-  const inFolder = modules.createRequire(`${process.cwd()}/`)
+function createApplicationRequires(): NodeJS.Require[] {
+  const nodeModule = process.getBuiltinModule?.('node:module')
+  if (nodeModule === undefined) return []
+
+  const requireFromCwd = nodeModule.createRequire(`${process.cwd()}/`)
   const [, script = ''] = process.argv
-  const file = isAbsolute(script) ? resolved(inFolder, script) : undefined // Follows a symbolic link.
-  return file === undefined ? [inFolder] : [modules.createRequire(file), inFolder]
+  const scriptPath = isAbsolute(script) ? tryResolve(requireFromCwd, script) : undefined // Follows a symbolic link.
+  return scriptPath === undefined ? [requireFromCwd] : [nodeModule.createRequire(scriptPath), requireFromCwd]
 }
 
-function resolved(load: NodeJS.Require, name: string): string | undefined {
+function tryResolve(requireModule: NodeJS.Require, name: string): string | undefined {
   try {
-    return load.resolve(name)
+    return requireModule.resolve(name)
   } catch {
     return undefined
   }

@@ -1,11 +1,12 @@
-// Turns the errors of the SQLite drivers into a StoreError that names the file and says what to do.
+// Each SQLite driver reports result codes in its own way. This file normalizes them, decides which errors can be
+// retried, and wraps errors in a StoreError that names the file and says what to do.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 
 /** The primary result codes of SQLite that the store distinguishes. */
-type Code = 'BUSY' | 'LOCKED' | 'READONLY' | 'IOERR' | 'CORRUPT' | 'FULL' | 'CANTOPEN' | 'NOTADB' | 'OTHER'
+type ResultCode = 'BUSY' | 'LOCKED' | 'READONLY' | 'IOERR' | 'CORRUPT' | 'FULL' | 'CANTOPEN' | 'NOTADB' | 'OTHER'
 
-const BY_NUMBER = new Map<number, Code>([
+const CODE_BY_NUMBER = new Map<number, ResultCode>([
   [5, 'BUSY'],
   [6, 'LOCKED'],
   [8, 'READONLY'],
@@ -16,8 +17,8 @@ const BY_NUMBER = new Map<number, Code>([
   [26, 'NOTADB'],
 ])
 
-/** The primary code of a driver's error. Extended codes (BUSY_SNAPSHOT, IOERR_WRITE) map to their primary code. */
-export function errorCodeOf(error: unknown): Code {
+/** Returns the primary code of a driver's error. For an extended code, such as BUSY_SNAPSHOT, that is its low byte. */
+export function errorCodeOf(error: unknown): ResultCode {
   if (typeof error !== 'object' || error === null) return 'OTHER'
   const { code, errcode, rawCode, message } = error as {
     code?: unknown
@@ -25,15 +26,18 @@ export function errorCodeOf(error: unknown): Code {
     rawCode?: unknown
     message?: unknown
   }
-  const number = typeof errcode === 'number' ? errcode : rawCode // node:sqlite, libsql
-  if (typeof number === 'number') return BY_NUMBER.get(number & 0xff) ?? 'OTHER'
+
+  const numericCode = typeof errcode === 'number' ? errcode : rawCode // node:sqlite, libsql
+  if (typeof numericCode === 'number') return CODE_BY_NUMBER.get(numericCode & 0xff) ?? 'OTHER'
+
   if (typeof code === 'string' && code.startsWith('SQLITE_')) {
     const name = code.split('_')[1] ?? '' // better-sqlite3
-    for (const known of BY_NUMBER.values()) if (known === name) return known
+    for (const knownCode of CODE_BY_NUMBER.values()) if (knownCode === name) return knownCode
   }
+
   // libsql, when it cannot open: 'ConnectionFailed("... /path: 14")', without a code.
-  const opening = typeof message === 'string' ? /^ConnectionFailed\(.*: (\d+)"\)$/.exec(message) : null
-  return opening === null ? 'OTHER' : (BY_NUMBER.get(Number(opening[1]) & 0xff) ?? 'OTHER')
+  const openFailureMatch = typeof message === 'string' ? /^ConnectionFailed\(.*: (\d+)"\)$/.exec(message) : null
+  return openFailureMatch === null ? 'OTHER' : (CODE_BY_NUMBER.get(Number(openFailureMatch[1]) & 0xff) ?? 'OTHER')
 }
 
 /** Whether another connection has the lock, so that a retry can succeed. */
@@ -60,13 +64,11 @@ export function outcomeAfterError(error: unknown): 'none' | 'unknown' {
   return code === 'IOERR' || code === 'OTHER' ? 'unknown' : 'none'
 }
 
-/**
- * node:sqlite throws for an integer beyond 2^53 - 1. The other drivers round the integer, and `decode` detects that.
- */
+/** node:sqlite throws for an integer beyond 2^53 - 1. The other drivers round it, which `parseLeaseRow` detects. */
 export const isOutOfRange = (error: unknown): boolean =>
   error instanceof RangeError && (error as { code?: unknown }).code === 'ERR_OUT_OF_RANGE'
 
-const ADVICE: Record<Code, (path: string) => string> = {
+const ADVICE_BY_CODE: Record<ResultCode, (path: string) => string> = {
   BUSY: (path) => `another process has locked ${path}: try again`,
   LOCKED: (path) => `another process has locked ${path}: try again`,
   READONLY: (path) =>
@@ -84,8 +86,8 @@ const ADVICE: Record<Code, (path: string) => string> = {
 /** Wraps an error of the driver. A HoldfastError is returned unchanged. */
 export function toStoreError(error: unknown, path: string, outcome: 'none' | 'unknown'): HoldfastError {
   if (error instanceof HoldfastError) return error
-  const unknown = outcome === 'unknown' ? '; whether the last command was applied is unknown' : ''
-  return new StoreError(`${ADVICE[errorCodeOf(error)](path)}${unknown} (${messageOf(error)})`, {
+  const outcomeNote = outcome === 'unknown' ? '; whether the last command was applied is unknown' : ''
+  return new StoreError(`${ADVICE_BY_CODE[errorCodeOf(error)](path)}${outcomeNote} (${messageOf(error)})`, {
     outcome,
     cause: error,
   })

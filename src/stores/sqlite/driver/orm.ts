@@ -12,7 +12,7 @@ export interface SynchronousDrizzle {
   all(query: never): unknown[]
 }
 
-/** Yields the text and the values of each statement, and receives its rows. */
+/** An operation that yields statements and receives their rows: `const rows = yield ['SELECT … = ?', key]`. */
 export type SqlSteps<Result> = Generator<readonly [string, ...SqliteValue[]], Result, readonly RowValues[]>
 
 export const isAsynchronousOrm = (db: unknown): boolean =>
@@ -25,15 +25,15 @@ export const isMissingTableInOrm = (error: unknown): boolean => describeCauses(e
 /** Runs the steps through `db`, which belongs to an ORM. Returns a promise unless the ORM is synchronous. */
 export function runThroughOrm<Result>(db: unknown, steps: SqlSteps<Result>): Result | Promise<Result> {
   const orm = detectOrm(db) as OrmAdapter
-  const send = ([text, ...values]: readonly [string, ...SqliteValue[]]) =>
+  const sendStatement = ([text, ...values]: readonly [string, ...SqliteValue[]]) =>
     orm.send(db, { engine: 'sqlite', text, values, returnsRows: /^SELECT|\bRETURNING \w+$/.test(text) })
-  const rowsOf = (answer: unknown): RowValues[] => (Array.isArray(answer) ? answer.map(Object.values) : [])
+  const toRows = (reply: unknown): RowValues[] => (Array.isArray(reply) ? reply.map(Object.values) : [])
 
   async function runAsynchronously(): Promise<Result> {
     let step = steps.next()
     while (!step.done) {
-      step = await Promise.resolve(send(step.value)).then(
-        (answer) => steps.next(rowsOf(answer)),
+      step = await Promise.resolve(sendStatement(step.value)).then(
+        (reply) => steps.next(toRows(reply)),
         (error) => steps.throw(error),
       )
     }
@@ -43,14 +43,14 @@ export function runThroughOrm<Result>(db: unknown, steps: SqlSteps<Result>): Res
 
   let step = steps.next()
   while (!step.done) {
-    let answer: unknown
+    let reply: unknown
     try {
-      answer = send(step.value)
+      reply = sendStatement(step.value)
     } catch (error) {
       step = steps.throw(error)
       continue
     }
-    step = steps.next(rowsOf(answer))
+    step = steps.next(toRows(reply))
   }
   return step.value
 }
@@ -59,6 +59,8 @@ export function runThroughOrm<Result>(db: unknown, steps: SqlSteps<Result>): Res
 export function* checkOrmTransaction(tx: unknown): SqlSteps<void> {
   const orm = detectTransactionOrm(tx)
   if (orm?.acceptsStatementsAfterEnd !== true) return
+
+  // This ORM would still run statements on a transaction that has ended, so ask SQLite whether one is open.
   try {
     yield ['BEGIN'] // fails inside a transaction
   } catch {

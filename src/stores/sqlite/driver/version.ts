@@ -7,7 +7,7 @@
 import { prepareReader, type SqliteDatabase } from './client.js'
 
 /** The ranges of versions with the fix, in SQLite's numbering: 3.51.3 is 3051003. */
-const FIXED = [
+const FIXED_VERSION_RANGES = [
   [3_044_006, 3_044_999],
   [3_050_007, 3_050_999],
   [3_051_003, Number.POSITIVE_INFINITY],
@@ -25,24 +25,26 @@ const FIXED = [
  */
 export function sqliteCanLoseWrites(version: string): boolean {
   const [major = 0, minor = 0, patch = 0] = version.split('.').map(Number)
-  const number = major * 1_000_000 + minor * 1_000 + patch
-  return !FIXED.some(([first, last]) => number >= first && number <= last)
+  const versionNumber = major * 1_000_000 + minor * 1_000 + patch
+  return !FIXED_VERSION_RANGES.some(([first, last]) => versionNumber >= first && versionNumber <= last)
 }
 
 /** The version of SQLite that a connection runs on. */
 export const readSqliteVersion = (db: Pick<SqliteDatabase, 'prepare'>): string =>
   String(prepareReader(db, 'SELECT sqlite_version()').first()?.[0])
 
-const checked = new WeakSet<object>()
-let warned = false
+const checkedConnections = new WeakSet<object>()
+let hasWarned = false
 
 /** Warns once per process if the database has a write-ahead log and an affected SQLite version. */
 export function warnIfCanLoseWrites(db: Pick<SqliteDatabase, 'prepare'>): void {
-  if (warned || checked.has(db)) return
-  checked.add(db)
+  if (hasWarned || checkedConnections.has(db)) return
+  checkedConnections.add(db)
+
   const version = readSqliteVersion(db)
   if (!sqliteCanLoseWrites(version) || prepareReader(db, 'PRAGMA journal_mode').first()?.[0] !== 'wal') return
-  warned = true
+
+  hasWarned = true
   process.emitWarning(
     `SQLite ${version} can lose committed writes when several processes use one database. Holdfast guards its own files, not those of the application. Use a driver with SQLite 3.51.3 or newer: node:sqlite of Node 22.22.3 or 24.15, @photostructure/sqlite 1.2, or better-sqlite3 12.8`,
     { type: 'HoldfastWarning', code: 'HOLDFAST_SQLITE_VERSION' },

@@ -1,10 +1,11 @@
 // Queues the writes of this process for SQLite's write lock. SQLite's own busy handler blocks the event loop and is
 // unfair: one process can commit thousands of transactions while another commits only one.
 //
-// Writes that are queued together share a transaction. While another process has the lock, the queue retries every 1 to
-// 2 ms. The delay never grows, because a process with a long delay would keep losing the lock to faster processes. A
-// process that writes continuously could also starve the others. So once it detects other writers, it makes regular
-// pauses.
+// - Group commit: writes that are queued together share a transaction.
+// - Retries: while another process has the lock, the queue retries every 1 to 2 ms. The delay never grows, because a
+//   process with a long delay would keep losing the lock to faster processes.
+// - Fairness: after a burst of continuous writing, the queue lets the event loop run. If other processes are writing
+//   too, it also leaves the lock free for a moment, so that they do not starve.
 
 import type { Clock, Timer } from '../../../core/clock.js'
 import { ClosedError, HoldfastError, StoreError } from '../../../core/errors.js'
@@ -18,13 +19,13 @@ import { isBusy, isRetryable, outcomeAfterError, toStoreError } from './failure.
 export const LOCK_WAIT_MS = 5_000
 
 /** How long a transaction may stay open. It is then committed, even if more jobs are queued. */
-const TRANSACTION_MS = 2
+const TRANSACTION_MS_MAX = 2
 
 /** How long the process may keep writing before it yields to the event loop and to other processes. */
-const BURST_MS = 5
+const BURST_MS_MAX = 5
 
 /** The pause in which another process can take the lock. A waiting process retries at least once per pause. */
-const GAP_MS = 2
+const FAIRNESS_PAUSE_MS = 2
 
 /** The range of the delay before a retry, when another process has the lock. */
 const RETRY_MS_MIN = 1
@@ -33,10 +34,9 @@ const RETRY_MS_MAX = 2
 /** How long the lock counts as contended after another process was last seen writing. */
 const CONTENDED_MS = 100
 
-/** A burst is a series of writes in quick succession. A pause of this length between writes ends the burst. */
-const PAUSE_MS = 1
+/** A gap of this length between two writes ends a burst. */
+const BURST_GAP_MS = 1
 
-/** One write operation. */
 export interface WriteOperation<Value> {
   /**
    * Runs inside a transaction, and may run again after a rollback. After a HoldfastError, the queue still commits the
@@ -52,7 +52,7 @@ interface Job {
   run(connection: FileConnection): void
   /** Returns whether the fast path has completed the job. */
   fastPath(connection: FileConnection): boolean
-  /** After the commit. */
+  /** Resolves the caller's promise, after the commit. */
   done(): void
   fail(error: HoldfastError): void
   readonly queuedMonoMs: number
@@ -60,11 +60,6 @@ interface Job {
   readonly call: CallOptions | undefined
 }
 
-/**
- * The queue of one process for the write lock. A queued write normally starts in a microtask. After BURST_MS of
- * writing, the queue lets the event loop run before it continues. If other processes are writing too, the queue also
- * leaves the lock free for GAP_MS.
- */
 export class WriteQueue {
   readonly #connections: ConnectionManager
   readonly #path: string
@@ -72,17 +67,17 @@ export class WriteQueue {
   readonly #random: Random
 
   #jobs: Job[] = []
-  #scheduled: 'no' | 'soon' | 'after this turn of the loop' = 'no' // when `#flush` will be called
-  #timer: Timer | undefined
-  #closed = false
-  #unbatchedJobs = 0 // After a batch has failed, this many jobs get a transaction each.
-  #busyError: unknown // The error of the most recent attempt to write, if that attempt has to be retried.
+  #flushScheduled: 'no' | 'soon' | 'after this turn of the loop' = 'no' // 'soon' means by a microtask or a timer.
+  #flushTimer: Timer | undefined
+  #isClosed = false
+  #unbatchedJobCount = 0 // After a batch has failed, this many jobs get a transaction each.
+  #lastRetryableError: unknown // The error of the most recent attempt to write, if that attempt has to be retried.
 
-  #loopTurnMonoMs: number | undefined // when this process first wrote in this turn of the event loop
-  #burstMonoMs = 0 // when the current burst of writes began
-  #wroteMonoMs = 0
+  #loopTurnStartMonoMs: number | undefined // when this process first wrote in this turn of the event loop
+  #burstStartMonoMs = 0
+  #lastWriteMonoMs = 0
   #contendedUntilMonoMs = 0
-  #dataVersion: unknown
+  #lastDataVersion: unknown // SQLite's `data_version`, which changes when another connection commits.
 
   constructor(options: { connections: ConnectionManager; path: string; clock: Clock; random: Random }) {
     this.#connections = options.connections
@@ -99,14 +94,14 @@ export class WriteQueue {
     return new Promise((resolve, reject) => {
       const queuedMonoMs = this.#clock.monoMs()
       let value: Value
-      this.#submit({
+      this.#enqueueJob({
         run(connection) {
           value = work.fastPath?.(connection) ?? work.run(connection)
         },
         fastPath(connection) {
-          const fastPath = work.fastPath?.(connection)
-          if (fastPath !== undefined) value = fastPath
-          return fastPath !== undefined
+          const fastResult = work.fastPath?.(connection)
+          if (fastResult !== undefined) value = fastResult
+          return fastResult !== undefined
         },
         done: () => resolve(value),
         fail: reject,
@@ -121,7 +116,7 @@ export class WriteQueue {
   async read<Value>(query: (connection: FileConnection) => Value, call?: CallOptions): Promise<Value> {
     const deadlineMonoMs = this.#clock.monoMs() + (call?.timeoutMs ?? LOCK_WAIT_MS)
     while (true) {
-      if (this.#closed) throw closed(this.#path)
+      if (this.#isClosed) throw closedError(this.#path)
       try {
         return query(this.#connections.get())
       } catch (error) {
@@ -129,64 +124,71 @@ export class WriteQueue {
         this.#connections.discard()
         if (!isRetryable(error) || this.#clock.monoMs() >= deadlineMonoMs) throw toStoreError(error, this.#path, 'none')
       }
-      await sleep(this.#clock, this.#retryMs())
-      if (call?.signal?.aborted) throw aborted(call.signal)
+
+      await sleep(this.#clock, this.#randomRetryDelayMs())
+      if (call?.signal?.aborted) throw abortedError(call.signal)
     }
   }
 
   /** Rejects all queued and future calls. */
   close(): void {
-    this.#closed = true
-    this.#timer?.cancel()
+    this.#isClosed = true
+    this.#flushTimer?.cancel()
     const jobs = this.#jobs
     this.#jobs = []
-    for (const job of jobs) job.fail(closed(this.#path))
+    for (const job of jobs) job.fail(closedError(this.#path))
   }
 
-  #submit(job: Job): void {
-    if (this.#closed) {
-      job.fail(closed(this.#path))
+  #enqueueJob(job: Job): void {
+    if (this.#isClosed) {
+      job.fail(closedError(this.#path))
       return
     }
+
     this.#jobs.push(job)
-    if (this.#scheduled !== 'no') return
-    this.#scheduled = 'soon'
+    if (this.#flushScheduled !== 'no') return
+    this.#flushScheduled = 'soon'
     queueMicrotask(this.#flush) // deferred, so that jobs of the same tick share a transaction
   }
 
+  /** Writes one batch of jobs, and schedules another flush if any remain. */
   readonly #flush = (): void => {
-    this.#scheduled = 'no'
+    this.#flushScheduled = 'no'
     const nowMonoMs = this.#clock.monoMs()
     this.#rejectOverdue(nowMonoMs)
     if (this.#jobs.length === 0) return
-    const connection = this.#connection(nowMonoMs)
+
+    const connection = this.#connectOrPostpone(nowMonoMs)
     if (connection === undefined) return
-    const [first, second] = this.#jobs
+
+    const [firstJob, secondJob] = this.#jobs
     // The fast path runs a lone job as one statement, without `begin`. It is skipped while other processes are writing.
     // The statement would probably fail with BUSY, and the connection would then have to be reopened. When `begin`
     // fails with BUSY, the connection stays usable.
-    const alone = second === undefined && nowMonoMs >= this.#contendedUntilMonoMs ? first : undefined
-    if (alone === undefined || !this.#fastPath(connection, alone, nowMonoMs)) {
-      if (!this.#begin(connection, nowMonoMs)) return
+    const fastPathJob = secondJob === undefined && nowMonoMs >= this.#contendedUntilMonoMs ? firstJob : undefined
+    if (fastPathJob === undefined || !this.#tryFastPath(connection, fastPathJob, nowMonoMs)) {
+      if (!this.#tryBeginTransaction(connection, nowMonoMs)) return
       const jobs = this.#jobs
       this.#jobs = []
-      const left = this.#transaction(connection, jobs, nowMonoMs)
-      if (left.length > 0) this.#jobs = [...left, ...this.#jobs]
+      const remainingJobs = this.#runAndCommit(connection, jobs, nowMonoMs)
+      if (remainingJobs.length > 0) this.#jobs = [...remainingJobs, ...this.#jobs]
     }
-    this.#wroteMonoMs = this.#clock.monoMs()
-    if (this.#jobs.length > 0 && this.#scheduled === 'no') this.#afterLoopTurn()
-    else this.#noticeLoopTurn(nowMonoMs)
+
+    this.#lastWriteMonoMs = this.#clock.monoMs()
+    if (this.#jobs.length > 0 && this.#flushScheduled === 'no') this.#flushAfterLoopTurn()
+    else this.#trackLoopTurn(nowMonoMs)
   }
 
   /** Rejects the jobs that have timed out or were aborted. They have written nothing. */
   #rejectOverdue(nowMonoMs: number): void {
-    const gone = (job: Job) => nowMonoMs >= job.deadlineMonoMs || this.#isAborted(job)
-    if (!this.#jobs.some(gone)) return
+    const isOverdue = (job: Job) => nowMonoMs >= job.deadlineMonoMs || this.#isAborted(job)
+    if (!this.#jobs.some(isOverdue)) return
+
     const jobs = this.#jobs
-    this.#jobs = jobs.filter((job) => !gone(job))
-    for (const job of jobs.filter(gone)) {
-      if (this.#isAborted(job)) job.fail(aborted(job.call?.signal))
-      else job.fail(timedOut(this.#path, nowMonoMs - job.queuedMonoMs, this.#busyError))
+    this.#jobs = jobs.filter((job) => !isOverdue(job))
+    for (const job of jobs.filter(isOverdue)) {
+      if (this.#isAborted(job)) job.fail(abortedError(job.call?.signal))
+      else job.fail(timeoutError(this.#path, nowMonoMs - job.queuedMonoMs, this.#lastRetryableError))
     }
   }
 
@@ -196,7 +198,7 @@ export class WriteQueue {
    * that is already aborted. So the getter is read only after the queue has had to wait for a retry.
    */
   #isAborted({ call }: Job): boolean {
-    if (call === undefined || (this.#busyError === undefined && !Object.hasOwn(call, 'signal'))) return false
+    if (call === undefined || (this.#lastRetryableError === undefined && !Object.hasOwn(call, 'signal'))) return false
     return call.signal?.aborted === true
   }
 
@@ -204,54 +206,57 @@ export class WriteQueue {
    * Returns the connection, or undefined if the queue cannot write at the moment. That happens when a pause is due or
    * the file cannot be opened. In both cases, this method has scheduled another flush or rejected the jobs.
    */
-  #connection(nowMonoMs: number): FileConnection | undefined {
-    if (this.#loopTurnMonoMs !== undefined && nowMonoMs - this.#loopTurnMonoMs >= BURST_MS) {
-      this.#afterLoopTurn()
+  #connectOrPostpone(nowMonoMs: number): FileConnection | undefined {
+    if (this.#loopTurnStartMonoMs !== undefined && nowMonoMs - this.#loopTurnStartMonoMs >= BURST_MS_MAX) {
+      this.#flushAfterLoopTurn()
       return undefined
     }
+
     try {
       const connection = this.#connections.get()
       if (!this.#shouldPause(connection, nowMonoMs)) return connection
-      this.#afterMs(GAP_MS)
+      this.#flushAfterDelay(FAIRNESS_PAUSE_MS)
     } catch (error) {
-      this.#handleError(error, nowMonoMs, 'none')
+      this.#retryOrFailAll(error, nowMonoMs, 'none')
     }
     return undefined
   }
 
   /** Takes the write lock. If another process has it, schedules a retry and returns false. */
-  #begin(connection: FileConnection, nowMonoMs: number): boolean {
+  #tryBeginTransaction(connection: FileConnection, nowMonoMs: number): boolean {
     try {
       connection.begin()
-      this.#busyError = undefined
+      this.#lastRetryableError = undefined
       return true
     } catch (error) {
       if (isBusy(error)) this.#retryLater(error, nowMonoMs)
-      else this.#handleError(error, nowMonoMs, 'none')
+      else this.#retryOrFailAll(error, nowMonoMs, 'none')
       return false
     }
   }
 
-  /** Tries a single job on the fast path. Returns false if the job needs a transaction. */
-  #fastPath(connection: FileConnection, job: Job, nowMonoMs: number): boolean {
+  /** Returns false if the job needs a transaction, and true if it has been settled or scheduled for a retry. */
+  #tryFastPath(connection: FileConnection, job: Job, nowMonoMs: number): boolean {
     try {
       if (!job.fastPath(connection)) return false
     } catch (error) {
-      this.#handleError(error, nowMonoMs, outcomeAfterError(error))
+      this.#retryOrFailAll(error, nowMonoMs, outcomeAfterError(error))
       return true
     }
-    this.#busyError = undefined
+
+    this.#lastRetryableError = undefined
     this.#jobs = []
     job.done()
     return true
   }
 
-  #handleError(error: unknown, nowMonoMs: number, outcome: 'none' | 'unknown'): void {
+  #retryOrFailAll(error: unknown, nowMonoMs: number, outcome: 'none' | 'unknown'): void {
     this.#connections.discard()
     if (isRetryable(error)) {
       this.#retryLater(error, nowMonoMs)
       return
     }
+
     const jobs = this.#jobs
     this.#jobs = []
     for (const job of jobs) job.fail(toStoreError(error, this.#path, outcome))
@@ -259,127 +264,134 @@ export class WriteQueue {
 
   /** Whether to pause for other processes after a long burst. Queries the file once per burst. */
   #shouldPause(connection: FileConnection, nowMonoMs: number): boolean {
-    if (nowMonoMs - this.#wroteMonoMs >= PAUSE_MS) {
-      this.#burstMonoMs = nowMonoMs
+    if (nowMonoMs - this.#lastWriteMonoMs >= BURST_GAP_MS) {
+      this.#burstStartMonoMs = nowMonoMs
       return false
     }
-    if (nowMonoMs - this.#burstMonoMs < BURST_MS) return false
-    this.#burstMonoMs = nowMonoMs
+    if (nowMonoMs - this.#burstStartMonoMs < BURST_MS_MAX) return false
+
+    this.#burstStartMonoMs = nowMonoMs
     const version = connection.dataVersion()
-    if (this.#dataVersion !== undefined && version !== this.#dataVersion)
+    if (this.#lastDataVersion !== undefined && version !== this.#lastDataVersion)
       this.#contendedUntilMonoMs = nowMonoMs + CONTENDED_MS
-    this.#dataVersion = version
+    this.#lastDataVersion = version
     return nowMonoMs < this.#contendedUntilMonoMs
   }
 
   #retryLater(error: unknown, nowMonoMs: number): void {
-    this.#busyError = error
+    this.#lastRetryableError = error
     this.#contendedUntilMonoMs = nowMonoMs + CONTENDED_MS
-    this.#afterMs(this.#retryMs())
+    this.#flushAfterDelay(this.#randomRetryDelayMs())
   }
 
   /** Runs jobs in the open transaction and commits. Returns the jobs that still have to run. */
-  #transaction(connection: FileConnection, jobs: readonly Job[], startMonoMs: number): readonly Job[] {
-    const ran: Job[] = []
-    let next = 0
+  #runAndCommit(connection: FileConnection, jobs: readonly Job[], startMonoMs: number): readonly Job[] {
+    const jobsInTransaction: Job[] = []
+    let nextIndex = 0
+
     try {
       for (const job of jobs) {
-        next++
+        nextIndex++
         try {
           job.run(connection)
-          ran.push(job)
+          jobsInTransaction.push(job)
         } catch (error) {
           if (!(error instanceof HoldfastError)) {
-            ran.push(job)
+            jobsInTransaction.push(job)
             throw error
           }
           job.fail(error) // this job wrote nothing, so the others can still commit
         }
-        if (this.#unbatchedJobs > 0 || this.#clock.monoMs() - startMonoMs >= TRANSACTION_MS) break
+        if (this.#unbatchedJobCount > 0 || this.#clock.monoMs() - startMonoMs >= TRANSACTION_MS_MAX) break
       }
     } catch (error) {
-      return [...this.#rolledBack(ran, error, startMonoMs), ...jobs.slice(next)]
+      return [...this.#rollBackJobs(jobsInTransaction, error, startMonoMs), ...jobs.slice(nextIndex)]
     }
+
     try {
       connection.commit()
     } catch (error) {
-      if (isBusy(error)) return [...this.#rolledBack(ran, error, startMonoMs), ...jobs.slice(next)]
+      if (isBusy(error)) return [...this.#rollBackJobs(jobsInTransaction, error, startMonoMs), ...jobs.slice(nextIndex)]
       this.#connections.discard()
-      for (const job of ran) job.fail(toStoreError(error, this.#path, 'unknown'))
-      return jobs.slice(next)
+      for (const job of jobsInTransaction) job.fail(toStoreError(error, this.#path, 'unknown'))
+      return jobs.slice(nextIndex)
     }
-    if (this.#unbatchedJobs > 0) this.#unbatchedJobs--
-    for (const job of ran) job.done()
-    return next < jobs.length ? jobs.slice(next) : EMPTY
+
+    if (this.#unbatchedJobCount > 0) this.#unbatchedJobCount--
+    for (const job of jobsInTransaction) job.done()
+    return nextIndex < jobs.length ? jobs.slice(nextIndex) : NO_JOBS
   }
 
   /**
    * Returns the jobs to repeat after a rollback. If a retry cannot fix the error, one of the jobs may have caused it.
    * Each job is then repeated in its own transaction, so that a bad job cannot fail the others.
    */
-  #rolledBack(jobs: readonly Job[], error: unknown, nowMonoMs: number): readonly Job[] {
+  #rollBackJobs(jobs: readonly Job[], error: unknown, nowMonoMs: number): readonly Job[] {
     this.#connections.discard()
     if (isRetryable(error)) {
       this.#retryLater(error, nowMonoMs)
       return jobs
     }
+
     if (jobs.length > 1) {
-      this.#unbatchedJobs = jobs.length
+      this.#unbatchedJobCount = jobs.length
       return jobs
     }
-    if (this.#unbatchedJobs > 0) this.#unbatchedJobs--
+
+    if (this.#unbatchedJobCount > 0) this.#unbatchedJobCount--
     for (const job of jobs) job.fail(toStoreError(error, this.#path, 'none'))
-    return EMPTY
+    return NO_JOBS
   }
 
-  #retryMs(): number {
+  #randomRetryDelayMs(): number {
     return RETRY_MS_MIN + (RETRY_MS_MAX - RETRY_MS_MIN) * this.#random.unit()
   }
 
-  #afterMs(delayMs: number): void {
-    this.#scheduled = 'soon'
-    this.#timer = this.#clock.setTimer(delayMs, this.#flush)
+  #flushAfterDelay(delayMs: number): void {
+    this.#flushScheduled = 'soon'
+    this.#flushTimer = this.#clock.setTimer(delayMs, this.#flush)
   }
 
   /**
    * Flushes after the event loop has run timers and I/O. Otherwise a loop of awaited writes would run entirely in
    * microtasks, and block the event loop.
    */
-  #afterLoopTurn(): void {
-    this.#scheduled = 'after this turn of the loop'
-    this.#noticeLoopTurn(this.#clock.monoMs())
+  #flushAfterLoopTurn(): void {
+    this.#flushScheduled = 'after this turn of the loop'
+    this.#trackLoopTurn(this.#clock.monoMs())
   }
 
-  #noticeLoopTurn(nowMonoMs: number): void {
-    if (this.#loopTurnMonoMs !== undefined) return
-    this.#loopTurnMonoMs = nowMonoMs
-    setImmediate(this.#loopTurned)
+  /** Records when writing began in this turn of the event loop, and arranges a callback for the end of the turn. */
+  #trackLoopTurn(nowMonoMs: number): void {
+    if (this.#loopTurnStartMonoMs !== undefined) return
+    this.#loopTurnStartMonoMs = nowMonoMs
+    setImmediate(this.#onLoopTurnEnd)
   }
 
-  readonly #loopTurned = (): void => {
-    this.#loopTurnMonoMs = undefined
-    if (this.#scheduled === 'after this turn of the loop') this.#flush()
+  readonly #onLoopTurnEnd = (): void => {
+    this.#loopTurnStartMonoMs = undefined
+    if (this.#flushScheduled === 'after this turn of the loop') this.#flush()
   }
 }
 
-const EMPTY: readonly Job[] = []
+const NO_JOBS: readonly Job[] = []
 
-const closed = (path: string) =>
+const closedError = (path: string) =>
   new StoreError(`the store of ${path} is closed: create a new one, or close it after its last use`, {
     outcome: 'none',
     cause: new ClosedError('this store is closed'),
   })
 
-const aborted = (signal: AbortSignal | undefined) =>
+const abortedError = (signal: AbortSignal | undefined) =>
   new StoreError('the call was aborted before it was sent', { outcome: 'none', cause: signal?.reason })
 
-function timedOut(path: string, waitedMs: number, busy: unknown): StoreError {
-  const why =
-    busy === undefined
+function timeoutError(path: string, waitedMs: number, busyError: unknown): StoreError {
+  const explanation =
+    busyError === undefined
       ? 'this process was busy with other work: look for code that blocks the event loop'
       : 'another process holds its write lock: look for a transaction that stays open'
-  return new StoreError(`${path} could not be written for ${Math.round(waitedMs)} ms: ${why}`, {
+  return new StoreError(`${path} could not be written for ${Math.round(waitedMs)} ms: ${explanation}`, {
     outcome: 'none',
-    cause: busy,
+    cause: busyError,
   })
 }

@@ -1,4 +1,5 @@
-// Reads and writes the idempotency records of `onceInTransaction` through the transaction of an ORM.
+// Reads and writes the idempotency records of `onceInTransaction` through the transaction of an ORM. The functions are
+// generators that yield `[sql, ...values]` and receive the rows, so they serve synchronous and asynchronous ORMs alike.
 import type { Clock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import type { RecordState, RecordTransition } from '../../../idempotency/protocol.js'
@@ -12,55 +13,59 @@ export type DecideRecord<Answer> = (record: RecordState | undefined, nowMs: numb
 interface RecordsTable {
   readonly name: string
   readonly sql: RecordsSql
+  /** The consequence of dropping the table, for the warning. */
   readonly loss: string
   readonly clock: Clock
   /** The maximum number of expired records that one operation deletes. */
   readonly prunedMax: number
 }
 
-type OrmStep = <Answer>(tx: unknown, key: string, rule: DecideRecord<Answer>) => Answer | Promise<Answer>
+type OrmStepRunner = <Answer>(tx: unknown, key: string, decide: DecideRecord<Answer>) => Answer | Promise<Answer>
 
-/** Returns a function that reads a record, applies a rule and writes the result. */
-export function createOrmStepRunner({ name, sql, loss, clock, prunedMax }: RecordsTable): OrmStep {
+/** Returns a function that runs one step: it reads a record, applies `decide` and writes the result. */
+export function createOrmStepRunner({ name, sql, loss, clock, prunedMax }: RecordsTable): OrmStepRunner {
   /**
    * The value that SQLite's `schema_version` had when the table was known to exist. If the table is missing later, the
    * version shows why. A higher version means that the table was dropped, which causes a warning. A lower version means
    * that the transaction that created the table was rolled back, which needs no warning.
    */
-  let existedAt: number | undefined
+  let versionWithTable: number | undefined
 
-  function* schemaVersion(): SqlSteps<number> {
+  function* readSchemaVersion(): SqlSteps<number> {
     return Number((yield ['SELECT schema_version FROM pragma_schema_version'])[0]?.[0])
   }
 
   /**
-   * Must run before the record is read, because the DELETE takes the database's write lock. If two requests with the
-   * same key run at once, the second request waits here until the first has committed. The second request then finds
-   * the stored record. If it began with a read instead, it would get an older snapshot and miss that record.
+   * Takes the write lock by deleting expired records, and creates the table and its index if necessary.
+   *
+   * This must precede the read. Of two concurrent requests with the same key, the second then waits here until the
+   * first has committed. If it began with a read, it would get an older snapshot and miss the first one's record.
    */
-  function* deleteExpired(): SqlSteps<void> {
+  function* lockAndPrepareTable(): SqlSteps<void> {
     try {
       yield [sql.deleteExpired, Math.floor(clock.wallMs()), prunedMax]
-      if (existedAt !== undefined) return
+      if (versionWithTable !== undefined) return
     } catch (error) {
       if (!isMissingTableInOrm(error)) throw error
-      const wasDropped = existedAt !== undefined && (yield* schemaVersion()) > existedAt
+      const wasDropped = versionWithTable !== undefined && (yield* readSchemaVersion()) > versionWithTable
       yield [sql.createTable]
       if (wasDropped) warn(clock, tablesRepairedWarning({ name: 'the table', loss }, [name]))
     }
+
     yield [sql.createIndex]
-    existedAt = yield* schemaVersion()
+    versionWithTable = yield* readSchemaVersion()
   }
 
-  function* step<Answer>(tx: unknown, key: string, rule: DecideRecord<Answer>): SqlSteps<Answer> {
+  function* runStep<Answer>(tx: unknown, key: string, decide: DecideRecord<Answer>): SqlSteps<Answer> {
     yield* checkOrmTransaction(tx)
-    yield* deleteExpired()
+    yield* lockAndPrepareTable()
+
     const [row] = yield [sql.loadAsJson, key]
-    const before = parseRecordRow(row && JSON.parse(String(row[0])))
-    const { record, answer } = rule(before, Math.floor(clock.wallMs()))
-    if (record !== before && record !== undefined) yield [sql.save, ...encodeRecordRow(key, record)]
+    const storedRecord = parseRecordRow(row && JSON.parse(String(row[0])))
+    const { record, answer } = decide(storedRecord, Math.floor(clock.wallMs()))
+    if (record !== storedRecord && record !== undefined) yield [sql.save, ...encodeRecordRow(key, record)]
     return answer
   }
 
-  return (tx, key, rule) => runThroughOrm(tx, step(tx, key, rule))
+  return (tx, key, decide) => runThroughOrm(tx, runStep(tx, key, decide))
 }

@@ -1,19 +1,21 @@
-// Runs an uncontended acquire, renewal or release as a single statement. The general path is a transaction that reads
-// the row, applies protocol/protocol.ts and writes the row back, which takes twice as long. Each statement here changes
-// the row only in cases where the general path would have the same result. In all other cases the statement changes
-// nothing, and the store falls back to the general path. A property test compares the two paths.
+// Runs an uncontended acquire, renewal or release as a single statement. The slow path is a transaction that reads the
+// row, applies protocol/protocol.ts and writes the row back, which takes twice as long. Each statement here either has
+// the same result, or changes nothing, and the store then takes the slow path. A property test compares the two.
 //
 // A process reads the clock before its statement takes the write lock. If the process is paused in between, another
 // process may write the key with a later time. So each statement requires that the row's last write (`at_ms`) is no
-// later than the time that was read. This keeps the writes of a key in time order (G1, G4).
+// later than the time that was read. This keeps the writes of a key in time order.
 import type { Granted, ReleaseOutcome, RenewOutcome } from '../../../protocol/contract.js'
 import type { SqliteDatabase, SqliteStatement } from '../driver/client.js'
 
 /**
- * (key, token, claim, holder, ttl, now, expiry, now, offset, token): grants the key if it is free and has neither
- * waiters nor withdrawn claims.
+ * Takes (key, token, claim, holder, ttl, now, expiry, now, offset, token). The claim is the request's random id.
+ * The SELECT follows the column order in schema.ts. Grants the key if:
+ * - it is free, with no waiters (`queue`) and no cancelled or revoked claims (`ended`),
+ * - this claim has not just released it (`last_ended`), and
+ * - the fencing token is above the key's last token, and above those of all deleted rows (`pruned_token`).
  */
-const ACQUIRE = `INSERT INTO holdfast_lease
+const ACQUIRE_SQL = `INSERT INTO holdfast_lease
   SELECT ?, ?, ?, ?, ?, ?, ?, 0, 1, NULL, '', NULL, NULL, 0, ? FROM holdfast_file WHERE offset_ms = ? AND pruned_token < ?
   ON CONFLICT (key) DO UPDATE SET token = excluded.token, claim = excluded.claim, holder = excluded.holder,
     ttl_ms = excluded.ttl_ms, granted_ms = excluded.granted_ms, expires_ms = excluded.expires_ms, revoked = 0,
@@ -22,15 +24,15 @@ const ACQUIRE = `INSERT INTO holdfast_lease
     AND last_ended <> excluded.claim AND ended IS NULL AND queue IS NULL`
 
 /**
- * (now + ttl, ttl, now, key, claim, now, now, offset): renews the lease if this claim holds the key and has not been
+ * Takes (expiry, ttl, now, key, claim, now, now, offset). Renews the lease if this claim holds the key and has not been
  * revoked.
  */
-const RENEW = `UPDATE holdfast_lease SET expires_ms = max(expires_ms, ?), ttl_ms = ?, at_ms = ?
+const RENEW_SQL = `UPDATE holdfast_lease SET expires_ms = max(expires_ms, ?), ttl_ms = ?, at_ms = ?
   WHERE key = ? AND claim = ? AND expires_ms > ? AND at_ms <= ? AND revoked = 0
     AND (SELECT offset_ms FROM holdfast_file) = ?`
 
-/** (now, key, claim, now, now, offset): releases the key if this claim holds it and no caller is waiting. */
-const RELEASE = `UPDATE holdfast_lease SET claim = '', expires_ms = 0, revoked = 0, last_ended = claim, at_ms = ?
+/** Takes (now, key, claim, now, now, offset). Releases the key if this claim holds it and no caller is waiting. */
+const RELEASE_SQL = `UPDATE holdfast_lease SET claim = '', expires_ms = 0, revoked = 0, last_ended = claim, at_ms = ?
   WHERE key = ? AND claim = ? AND expires_ms > ? AND at_ms <= ? AND queue IS NULL
     AND (SELECT offset_ms FROM holdfast_file) = ?`
 
@@ -60,9 +62,9 @@ export class FastPath {
   readonly #release: SqliteStatement
 
   constructor(db: SqliteDatabase) {
-    this.#acquire = db.prepare(ACQUIRE)
-    this.#renew = db.prepare(RENEW)
-    this.#release = db.prepare(RELEASE)
+    this.#acquire = db.prepare(ACQUIRE_SQL)
+    this.#renew = db.prepare(RENEW_SQL)
+    this.#release = db.prepare(RELEASE_SQL)
   }
 
   acquire(

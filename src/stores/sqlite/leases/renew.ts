@@ -1,4 +1,4 @@
-// Renews many leases in a few short transactions.
+// Renews many leases at once. SQLite has a single write lock, so the renewals are split into short transactions.
 
 import { HoldfastError } from '../../../core/errors.js'
 import { splitIntoChunks } from '../../../core/lists.js'
@@ -15,17 +15,18 @@ const BATCH_SIZE = 200
  * several batches, the call resolves, and the leases of a failed batch get the outcome `unknown`.
  */
 export async function renewAll(
-  writes: WriteQueue,
+  writeQueue: WriteQueue,
   leases: readonly RenewRequest[],
   call?: CallOptions,
 ): Promise<RenewOutcome[]> {
-  const write = (batch: readonly RenewRequest[]) =>
-    writes.write({ run: (connection) => renewBatch(connection, batch) }, call)
-  if (leases.length > 0 && leases.length <= BATCH_SIZE) return await write(leases)
-  const batches = splitIntoChunks(leases, BATCH_SIZE).map((batch) =>
-    write(batch).catch((cause) => batch.map((): RenewOutcome => ({ is: 'unknown', cause }))),
+  const writeBatch = (batch: readonly RenewRequest[]) =>
+    writeQueue.write({ run: (connection) => renewBatch(connection, batch) }, call)
+  if (leases.length > 0 && leases.length <= BATCH_SIZE) return await writeBatch(leases)
+
+  const batchOutcomes = splitIntoChunks(leases, BATCH_SIZE).map((batch) =>
+    writeBatch(batch).catch((cause) => batch.map((): RenewOutcome => ({ is: 'unknown', cause }))),
   )
-  return (await Promise.all(batches)).flat()
+  return (await Promise.all(batchOutcomes)).flat()
 }
 
 /**
@@ -34,30 +35,36 @@ export async function renewAll(
  */
 function renewBatch(connection: FileConnection, leases: readonly RenewRequest[]): RenewOutcome[] {
   const outcomes: RenewOutcome[] = []
-  const byKey = new Map<string, Map<number, RenewRequest>>()
-  for (const [i, lease] of leases.entries()) {
+  const slowPathLeasesByKey = new Map<string, Map<number, RenewRequest>>()
+
+  for (const [index, lease] of leases.entries()) {
     const { key, claim, ttlMs, last } = lease
-    const renewed =
-      last || byKey.has(key) ? undefined : connection.fastPath.renew(key, claim, ttlMs, connection.fastPathTime())
-    if (renewed !== undefined) outcomes[i] = renewed
-    else byKey.set(key, (byKey.get(key) ?? new Map()).set(i, lease))
+    // A `last` renewal can shorten the lease, which the fast path's UPDATE never does.
+    const fastOutcome =
+      last || slowPathLeasesByKey.has(key)
+        ? undefined
+        : connection.fastPath.renew(key, claim, ttlMs, connection.fastPathTime())
+    if (fastOutcome !== undefined) outcomes[index] = fastOutcome
+    else slowPathLeasesByKey.set(key, (slowPathLeasesByKey.get(key) ?? new Map()).set(index, lease))
   }
-  for (const [key, group] of byKey) {
+
+  for (const [key, leaseByIndex] of slowPathLeasesByKey) {
     try {
-      connection.runStep(key, (before, nowMs) => {
-        let state = before
-        for (const [i, { claim, ttlMs, last = false }] of group) {
-          const step = protocol.renew(state, { claim, ttlMs, last }, nowMs)
-          outcomes[i] = step.answer
-          state = step.state
+      connection.runStep(key, (storedState, nowMs) => {
+        let state = storedState
+        for (const [index, { claim, ttlMs, last = false }] of leaseByIndex) {
+          const transition = protocol.renew(state, { claim, ttlMs, last }, nowMs)
+          outcomes[index] = transition.answer
+          state = transition.state
         }
         return { state, answer: undefined }
       })
     } catch (cause) {
       // An unreadable row fails only the renewals of its own key.
       if (!(cause instanceof HoldfastError)) throw cause
-      for (const i of group.keys()) outcomes[i] = { is: 'unknown', cause }
+      for (const index of leaseByIndex.keys()) outcomes[index] = { is: 'unknown', cause }
     }
   }
+
   return outcomes
 }

@@ -22,8 +22,8 @@ export const WAL_CHECKPOINT_BYTES = CHECKPOINT_PAGES * PAGE_BYTES
 
 /**
  * `holdfast_lease` has one row for each key, with the key's state as protocol/protocol.ts defines it. `meta`, `ended`
- * and `queue` are JSON, or NULL if empty. `at_ms` is when the row was last written. shared-holders.ts describes the row
- * of a key with several holders.
+ * (cancelled or revoked requests) and `queue` (waiters) are JSON, or NULL if empty. `at_ms` is when the row was last
+ * written. shared-holders.ts describes the row of a key with several holders.
  *
  * `holdfast_file` has one row. All stored times are the machine's clock in ms plus `offset_ms`. When the machine's
  * clock has been set back, the store raises `offset_ms` to compensate. `pruned_token` is the highest token of any
@@ -67,33 +67,36 @@ PRAGMA user_version = ${FORMAT_VERSION};
 export const CREATE_META_TABLE_SQL =
   'CREATE TABLE IF NOT EXISTS holdfast_meta (name TEXT PRIMARY KEY, value TEXT NOT NULL) STRICT'
 export const MARK_HAS_RECORDS_SQL = `${CREATE_META_TABLE_SQL}; INSERT OR IGNORE INTO holdfast_meta VALUES ('has_records', '')`
-const HAS_RECORDS = "FROM holdfast_meta WHERE name = 'has_records'"
+const FROM_RECORDS_MARKER_SQL = "FROM holdfast_meta WHERE name = 'has_records'"
 
-/** The consequence of losing each table. */
-const LOSSES: Readonly<Record<string, string>> = {
+/** For the warning that is printed when a dropped table is recreated. */
+const CONSEQUENCE_BY_LOST_TABLE: Readonly<Record<string, string>> = {
   holdfast_lease: 'Holders lose their leases at their next renewal',
   holdfast_file: 'Tokens of deleted keys keep increasing unless the system clock steps back',
   holdfast_record: 'A repeated `once` runs its function again',
 }
 
-export const describeLoss = (tables: readonly string[]): string => tables.map((table) => LOSSES[table]).join('. ')
+export const describeLoss = (tables: readonly string[]): string =>
+  tables.map((table) => CONSEQUENCE_BY_LOST_TABLE[table]).join('. ')
 
 /**
  * Returns the tables that were dropped. `holdfast_file` also counts as lost if its only row was deleted. For a file
  * that Holdfast never used, the list is empty.
  */
 export function findLostTables(db: SqliteDatabase): string[] {
-  if (pragma(db, 'application_id') !== APPLICATION_ID) return []
-  const hasRow = (from: string) => prepareReader(db, `SELECT 1 ${from}`).all().length > 0
-  const exists = (table: string) => hasRow(`FROM sqlite_schema WHERE name = '${table}'`)
-  const lost: string[] = []
-  if (!exists('holdfast_lease')) lost.push('holdfast_lease')
-  if (!exists('holdfast_file') || !hasRow('FROM holdfast_file')) lost.push('holdfast_file')
-  // Another process may be creating `holdfast_record` at this moment. That process creates the table first, and then
-  // adds the row `has_records`. So look for the row first. In the opposite order, this code could miss the table, then
-  // find the row, and wrongly report the table as lost.
-  if (exists('holdfast_meta') && hasRow(HAS_RECORDS) && !exists('holdfast_record')) lost.push('holdfast_record')
-  return lost
+  if (readPragma(db, 'application_id') !== APPLICATION_ID) return []
+
+  const hasRow = (fromClause: string) => prepareReader(db, `SELECT 1 ${fromClause}`).all().length > 0
+  const tableExists = (table: string) => hasRow(`FROM sqlite_schema WHERE name = '${table}'`)
+
+  const lostTables: string[] = []
+  if (!tableExists('holdfast_lease')) lostTables.push('holdfast_lease')
+  if (!tableExists('holdfast_file') || !hasRow('FROM holdfast_file')) lostTables.push('holdfast_file')
+  // Check the marker before the table. Another process may be creating the table and then the marker right now, so in
+  // the opposite order, this could miss the table, find the marker, and wrongly report a loss.
+  if (tableExists('holdfast_meta') && hasRow(FROM_RECORDS_MARKER_SQL) && !tableExists('holdfast_record'))
+    lostTables.push('holdfast_record')
+  return lostTables
 }
 
 /**
@@ -102,21 +105,23 @@ export function findLostTables(db: SqliteDatabase): string[] {
  * discard the connection.
  */
 export function prepareFile(db: SqliteDatabase, path: string, synchronous: 'normal' | 'full'): string[] {
-  const found = identify(db)
-  checkIdentity(found, path)
-  if (found.tables === 0) db.exec(`PRAGMA page_size = ${PAGE_BYTES}`)
+  const identity = readFileIdentity(db)
+  checkFileIdentity(identity, path)
+
+  if (identity.tables === 0) db.exec(`PRAGMA page_size = ${PAGE_BYTES}`)
   db.exec('PRAGMA journal_mode = WAL')
-  if (pragma(db, 'journal_mode') !== 'wal') {
+  if (readPragma(db, 'journal_mode') !== 'wal') {
     throw new StoreError(
       `${path} cannot use a write-ahead log: put it on a local file system that supports shared memory`,
       { outcome: 'none' },
     )
   }
   db.exec(`PRAGMA synchronous = ${synchronous}; PRAGMA wal_autocheckpoint = ${CHECKPOINT_PAGES}`)
-  return found.tables === 0 || findLostTables(db).length > 0 ? install(db, path) : []
+
+  return identity.tables === 0 || findLostTables(db).length > 0 ? createMissingTables(db, path) : []
 }
 
-interface Identity {
+interface FileIdentity {
   readonly applicationId: unknown
   readonly version: unknown
   readonly tables: unknown
@@ -127,16 +132,16 @@ interface Identity {
  * read first, this code could see no id and then some tables. It would mistake the file for the database of another
  * application.
  */
-const identify = (db: SqliteDatabase): Identity => ({
+const readFileIdentity = (db: SqliteDatabase): FileIdentity => ({
   tables: prepareReader(db, 'SELECT count(*) FROM sqlite_schema').first()?.[0],
-  applicationId: pragma(db, 'application_id'),
-  version: pragma(db, 'user_version'),
+  applicationId: readPragma(db, 'application_id'),
+  version: readPragma(db, 'user_version'),
 })
 
-const pragma = (db: SqliteDatabase, name: string) => prepareReader(db, `PRAGMA ${name}`).first()?.[0]
+const readPragma = (db: SqliteDatabase, name: string) => prepareReader(db, `PRAGMA ${name}`).first()?.[0]
 
-function checkIdentity({ applicationId, version, tables }: Identity, path: string): void {
-  if (tables === 0) return
+function checkFileIdentity({ applicationId, version, tables: tableCount }: FileIdentity, path: string): void {
+  if (tableCount === 0) return
   if (applicationId !== APPLICATION_ID) {
     throw new InvalidArgumentError(
       'path',
@@ -144,6 +149,7 @@ function checkIdentity({ applicationId, version, tables }: Identity, path: strin
       'must be a separate file, not an application database, whose transactions would block the leases',
     )
   }
+
   if (typeof version === 'number' && version <= FORMAT_VERSION) return
   throw new StoreError(
     `${path} has format ${version}, but this version of Holdfast supports only ${FORMAT_VERSION}: upgrade Holdfast, or use another file`,
@@ -151,17 +157,18 @@ function checkIdentity({ applicationId, version, tables }: Identity, path: strin
   )
 }
 
-function install(db: SqliteDatabase, path: string): string[] {
+function createMissingTables(db: SqliteDatabase, path: string): string[] {
   db.exec('BEGIN IMMEDIATE')
   try {
     // Another process may have created or repaired the tables before this one got the lock.
-    checkIdentity(identify(db), path)
-    const lost = findLostTables(db)
+    checkFileIdentity(readFileIdentity(db), path)
+    const lostTables = findLostTables(db)
+
     db.exec(SCHEMA)
     // The next write of an idempotency record creates `holdfast_record` and the row `has_records` again.
-    if (lost.includes('holdfast_record')) db.exec(`DELETE ${HAS_RECORDS}`)
+    if (lostTables.includes('holdfast_record')) db.exec(`DELETE ${FROM_RECORDS_MARKER_SQL}`)
     db.exec('COMMIT')
-    return lost
+    return lostTables
   } catch (error) {
     rollbackQuietly(db)
     throw error

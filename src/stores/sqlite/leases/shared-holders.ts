@@ -8,7 +8,7 @@
 // The whole list is rewritten, so an acquire takes longer the more holders the key has.
 import type { KeyState } from '../../../protocol/protocol.js'
 
-/** The claim in the row of a key with shared holders. The client's random claims never contain a `#`. */
+/** Marks a shared key, in the column for the holder's random id (its claim). Real claims never contain a `#`. */
 export const SHARED_CLAIM = '#shared'
 
 export function packSharedHolders(state: KeyState): KeyState {
@@ -27,11 +27,11 @@ export function unpackSharedHolders(row: KeyState): KeyState {
 }
 
 /** Takes the `meta` column of a shared key, and returns it with each holder's expiry `byMs` later. */
-export function extendSharedHolders(column: string, byMs: number): string {
+export function extendSharedHolders(metaJson: string, byMs: number): string {
   try {
-    const { meta, shared } = JSON.parse(column) as Pick<KeyState, 'meta' | 'shared'>
+    const { meta, shared } = JSON.parse(metaJson) as Pick<KeyState, 'meta' | 'shared'>
     return JSON.stringify({ meta, shared: shared.map((holder) => ({ ...holder, expiresMs: holder.expiresMs + byMs })) })
   } catch {
-    return column // A damaged row must fail only the calls for its own key.
+    return metaJson // A damaged row must fail only the calls for its own key.
   }
 }

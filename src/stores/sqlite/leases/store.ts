@@ -1,5 +1,10 @@
-// Leases in an SQLite file that the processes of a machine share. Each operation reads the key's row, applies a
-// function of protocol/protocol.ts and writes the row back. SQLite's write lock makes these steps atomic.
+// Stores leases (locks that expire) in an SQLite file that the processes of one machine share.
+//
+// - Storage: each key has one row with its holders and its queue of waiters (schema.ts).
+// - Atomicity: an operation reads the row, applies a pure function of protocol/protocol.ts and writes the row back, all
+//   under SQLite's write lock (`runStep`). Uncontended keys need only one statement (fast-path.ts).
+// - Fencing tokens: the machine's time in microseconds, and always above the key's previous token.
+// - Waiting: waiters in this process are woken directly, and other processes poll the file (watch.ts).
 
 import { stat } from 'node:fs/promises'
 import { checkDuration } from '../../../core/checks.js'
@@ -113,36 +118,42 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
   checkOptions(options, ['path', 'Database', 'synchronous', 'retentionMs', 'endedRetentionMs', 'clock'])
   const { clock = systemClock, synchronous = 'normal' } = options
   const retentionMs = checkDuration('retentionMs', options.retentionMs ?? DAY_MS, { allowsInfinity: true })
-  const microseconds = microsecondClock()
+
+  const toMicroseconds = microsecondClock()
   const rules: protocol.StoreRules = {
-    nextToken: (previous, floor, nowMs) => protocol.microsecondToken(previous, floor, microseconds(nowMs)),
+    nextToken: (previousToken, tokenFloor, nowMs) =>
+      protocol.microsecondToken(previousToken, tokenFloor, toMicroseconds(nowMs)),
     endedRetentionMs: checkDuration('endedRetentionMs', options.endedRetentionMs ?? protocol.ENDED_RETENTION_MS, {
       allowsInfinity: true,
     }),
   }
 
-  const { path, connections, writes } = openFile(options, { synchronous, clock })
+  const { path, connections, writes: writeQueue } = openFile(options, { synchronous, clock })
   const watches = createWatches(connections, clock)
-  const pruning = new Pruner(prunableLeases(writes, retentionMs), { clock, name: 'the leases in SQLite' })
+  const pruner = new Pruner(prunableLeases(writeQueue, retentionMs), { clock, name: 'the leases in SQLite' })
 
-  /** Applies one operation to one key. Concurrent operations may share a transaction. */
-  async function step<Answer>(
+  /** Tries `fastPath`, or else applies `decide`, and wakes local waiters. Concurrent steps may share a transaction. */
+  async function runStep<Answer>(
     key: string,
-    run: Transition<Answer>,
+    decide: DecideStep<Answer>,
     call?: CallOptions,
-    fastPath?: FastStep<Answer>,
+    fastPath?: FastPathStep<Answer>,
   ): Promise<Answer> {
-    const work: WriteOperation<Outcome<Answer>> = { run: (connection) => connection.runStep(key, run) }
-    if (fastPath !== undefined) work.fastPath = fastPath
-    const { answer, wake } = await writes.write(work, call)
+    const operation: WriteOperation<StepOutcome<Answer>> = { run: (connection) => connection.runStep(key, decide) }
+    if (fastPath !== undefined) operation.fastPath = fastPath
+    const { answer, wake } = await writeQueue.write(operation, call)
+
     for (const claim of wake ?? []) watches.wake(key, claim)
-    pruning.countWrite()
+    pruner.countWrite()
     return answer
   }
 
-  function fastAcquire(connection: FileConnection, request: AcquireRequest): Outcome<Granted | Refused> | undefined {
+  function fastAcquire(
+    connection: FileConnection,
+    request: AcquireRequest,
+  ): StepOutcome<Granted | Refused> | undefined {
     const time = connection.fastPathTime()
-    const answer = connection.fastPath.acquire(request, microseconds(time.nowMs), time)
+    const answer = connection.fastPath.acquire(request, toMicroseconds(time.nowMs), time)
     return answer && { answer }
   }
 
@@ -154,7 +165,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
 
     async acquire(request, call) {
       if (request.claim === SHARED_CLAIM) throw new InvalidArgumentError('claim', request.claim, 'is reserved')
-      return await step<Granted | Refused>(
+      return await runStep<Granted | Refused>(
         request.key,
         (state, nowMs) => protocol.acquire(state, request, nowMs, rules),
         call,
@@ -162,10 +173,10 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
       )
     },
 
-    renew: (leases, call) => renewAll(writes, leases, call),
+    renew: (leases, call) => renewAll(writeQueue, leases, call),
 
     release: ({ key, claim }, call) =>
-      step(
+      runStep(
         key,
         (state, nowMs) => protocol.release(state, claim, nowMs),
         call,
@@ -173,31 +184,31 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
       ),
 
     withdraw: (key, claim, call) =>
-      step<void>(key, (state, nowMs) => protocol.withdraw(state, claim, nowMs, rules), call),
+      runStep<void>(key, (state, nowMs) => protocol.withdraw(state, claim, nowMs, rules), call),
 
     inspect: (key, call) =>
-      writes.read((connection) => {
+      writeQueue.read((connection) => {
         const { state, nowMs } = connection.loadKeyState(key)
         return protocol.record(key, state, nowMs)
       }, call),
 
     async *list(listOptions) {
-      let after = ''
+      let afterKey = ''
       while (true) {
-        const page = await writes.read((connection) => readPage(connection, after, listOptions))
+        const page = await writeQueue.read((connection) => readPage(connection, afterKey, listOptions))
         for (const record of page.records) yield record
         if (page.last === undefined) return
-        after = page.last
+        afterKey = page.last
       }
     },
 
     revoke: (key, { force = false } = {}, call) =>
-      step<LeaseRecord | null>(
+      runStep<LeaseRecord | null>(
         key,
         (state, nowMs) => {
-          const before = protocol.record(key, state, nowMs)
-          const next = protocol.revoke(state, force, nowMs, rules)
-          return { ...next, answer: next.answer ? before : null }
+          const recordBeforeRevoke = protocol.record(key, state, nowMs)
+          const transition = protocol.revoke(state, force, nowMs, rules)
+          return { ...transition, answer: transition.answer ? recordBeforeRevoke : null }
         },
         call,
       ),
@@ -210,44 +221,54 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
     },
 
     async prune({ olderThanMs = retentionMs } = {}, call) {
-      return pruneAll(prunableLeases(writes, checkDuration('olderThanMs', olderThanMs, { allowsInfinity: true }), call))
+      return pruneAll(
+        prunableLeases(writeQueue, checkDuration('olderThanMs', olderThanMs, { allowsInfinity: true }), call),
+      )
     },
 
     async close() {
       watches.close()
-      await pruning.close()
-      writes.close()
+      await pruner.close()
+      writeQueue.close()
       connections.discard()
     },
   })
 }
 
-type Transition<Answer> = (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>
+type DecideStep<Answer> = (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>
 
-type Outcome<Answer> = { answer: Answer; wake?: readonly string[] }
+/** `wake` lists the waiters to wake, by claim (the id of their request). `''` wakes every watcher of the key. */
+type StepOutcome<Answer> = { answer: Answer; wake?: readonly string[] }
 
-type FastStep<Answer> = (connection: FileConnection) => Outcome<Answer> | undefined
+/** Returns undefined, with nothing changed, if the fast path does not apply. */
+type FastPathStep<Answer> = (connection: FileConnection) => StepOutcome<Answer> | undefined
 
 const fitsFastPath = ({ replaces, tokenFloor, meta, limit = 1 }: AcquireRequest) =>
   limit === 1 && replaces === undefined && tokenFloor === undefined && (meta === undefined || meta === null)
 
-function fastRelease(connection: FileConnection, key: string, claim: string): Outcome<ReleaseOutcome> | undefined {
+function fastRelease(connection: FileConnection, key: string, claim: string): StepOutcome<ReleaseOutcome> | undefined {
   const answer = connection.fastPath.release(key, claim, connection.fastPathTime())
   return answer && { answer, wake: [''] }
 }
 
-/** Reads one page of keys after `after`. `last` is the cursor for the next page, undefined at the end. */
-function readPage(connection: FileConnection, after: string, { prefix = '', free = false }: ListOptions = {}) {
-  const rows = connection.read(sql.LIST_PAGE, after, prefix, after, prefix, free ? 1 : 0, ROWS_PER_PAGE)
+/** Reads one page of keys after `afterKey`. `last` is the cursor for the next page, undefined at the end. */
+function readPage(
+  connection: FileConnection,
+  afterKey: string,
+  { prefix = '', free: includeFree = false }: ListOptions = {},
+) {
+  const rows = connection.read(sql.LIST_PAGE, afterKey, prefix, afterKey, prefix, includeFree ? 1 : 0, ROWS_PER_PAGE)
   const nowMs = connection.nowMs()
+
   const records: LeaseRecord[] = []
   for (const row of rows) {
     const key = row[sql.KEY_COLUMN_INDEX] as string
     if (!key.startsWith(prefix)) return { records, last: undefined }
-    const { state, writtenAtMs: atMs } = sql.parseLeaseRow(row)
-    const record = protocol.record(key, state, Math.max(nowMs, atMs))
-    if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) records.push(record)
+    const { state, writtenAtMs } = sql.parseLeaseRow(row)
+    const record = protocol.record(key, state, Math.max(nowMs, writtenAtMs))
+    if (record !== null && (includeFree || record.state === 'held' || record.waiters.length > 0)) records.push(record)
   }
+
   const last = rows.length < ROWS_PER_PAGE ? undefined : (rows.at(-1)?.[sql.KEY_COLUMN_INDEX] as string)
   return { records, last }
 }
