@@ -1,4 +1,5 @@
-// How to reach etcd: the options that the store and the fence share, and their checks.
+// Defines and validates the connection options that the etcd store and the etcd fence share. Neither uses a client
+// library: they call etcd's HTTP/JSON API with `fetch`.
 import { InvalidArgumentError } from '../../../core/errors.js'
 
 /** The part of `fetch` that the store uses. Pass your own to configure TLS. */
@@ -34,7 +35,7 @@ export interface EtcdConnection {
   readonly password?: string
 }
 
-/** The checked options. */
+/** `EtcdConnection` after validation, with its defaults applied. */
 export interface ConnectionSettings {
   /** The URL of the API at each endpoint. */
   readonly urls: readonly string[]
@@ -45,12 +46,12 @@ export interface ConnectionSettings {
 /** Throws InvalidArgumentError for invalid options. */
 export function resolveConnectionSettings({
   endpoints,
-  fetch: own,
+  fetch: customFetch,
   user,
   password,
 }: EtcdConnection): ConnectionSettings {
-  if (own !== undefined && typeof own !== 'function') {
-    throw new InvalidArgumentError('fetch', own, 'must be a function with the signature of fetch')
+  if (customFetch !== undefined && typeof customFetch !== 'function') {
+    throw new InvalidArgumentError('fetch', customFetch, 'must be a function with the signature of fetch')
   }
   if ((user === undefined) !== (password === undefined)) {
     throw new InvalidArgumentError('user', user, 'and password must be set together')
@@ -61,24 +62,27 @@ export function resolveConnectionSettings({
   if (password !== undefined && typeof password !== 'string') {
     throw new InvalidArgumentError('password', typeof password, 'must be a string')
   }
+
   return {
-    urls: urlsOf(endpoints),
-    fetch: own ?? ((url, init) => fetch(url, init)),
+    urls: toApiUrls(endpoints),
+    fetch: customFetch ?? ((url, init) => fetch(url, init)),
     login: user === undefined ? undefined : { name: user, password },
   }
 }
 
-/** The API is below `/v3`, unless the endpoint itself ends with a version. */
-function urlsOf(endpoints: unknown): readonly string[] {
-  const expected = 'must be a list of the client URLs of the members, such as ["http://127.0.0.1:2379"]'
+/** Turns `http://host:2379/` into `http://host:2379/v3`. An endpoint that already ends with a version keeps it. */
+function toApiUrls(endpoints: unknown): readonly string[] {
+  const requirement = 'must be a list of the client URLs of the members, such as ["http://127.0.0.1:2379"]'
   if (!Array.isArray(endpoints) || endpoints.length === 0) {
-    throw new InvalidArgumentError('endpoints', endpoints, expected)
+    throw new InvalidArgumentError('endpoints', endpoints, requirement)
   }
+
   return endpoints.map((endpoint: unknown) => {
     if (typeof endpoint !== 'string' || !/^https?:\/\/[^/?#@]+(\/[^?#]*)?$/.test(endpoint) || !URL.canParse(endpoint)) {
-      throw new InvalidArgumentError('endpoints', endpoint, `${expected}, without credentials or a query string`)
+      throw new InvalidArgumentError('endpoints', endpoint, `${requirement}, without credentials or a query string`)
     }
-    const base = endpoint.replace(/(?<!\/)\/+$/, '')
-    return /\/v3(alpha|beta)?$/.test(base) ? base : `${base}/v3`
+    // Strip trailing slashes.
+    const baseUrl = endpoint.replace(/(?<!\/)\/+$/, '')
+    return /\/v3(alpha|beta)?$/.test(baseUrl) ? baseUrl : `${baseUrl}/v3`
   })
 }

@@ -1,11 +1,13 @@
-// Turns a failed request into a StoreError. The error says whether etcd may have applied the request, and gives the
-// user advice. Requests go through the gateway: the part of an etcd server that translates HTTP and JSON into gRPC.
+// Turns a failed request into a StoreError with advice for the user. The error's `outcome` tells the caller whether the
+// request certainly had no effect (`none`) or may have been applied (`unknown`).
+//
+// Requests go through the gateway: the part of an etcd server that translates HTTP and JSON into gRPC.
 
 import { causeChain, messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import { wasNeverSent } from '../../../core/socket-errors.js'
 
-interface Advice {
+interface KnownError {
   readonly serverMessage: RegExp
   /** `none` if etcd returns this error before it proposes the request to the cluster. */
   readonly outcome: 'none' | 'unknown'
@@ -14,13 +16,13 @@ interface Advice {
   readonly permanent?: boolean
 }
 
-/** The error messages of etcd, each with advice for the user. */
-const ADVICE: readonly Advice[] = [
+/** The first matching entry applies. */
+const KNOWN_ERRORS: readonly KnownError[] = [
   { serverMessage: /requested lease not found/, outcome: 'none', advice: 'the etcd lease has expired: try again' },
   {
     serverMessage: /database space exceeded/,
-    // etcd may have applied the request, so the fence changes this to `unknown`. In the store, `unknown` would retire
-    // the etcd lease that held locks share, at a time when no new one can be created.
+    // etcd may in fact have applied the request, so fence.ts changes this to `unknown`. The lease store must not: after
+    // an unknown outcome it stops renewing the etcd lease that its locks share, and a full etcd cannot create another.
     outcome: 'none',
     advice:
       'etcd is out of space (alarm NOSPACE) and rejects writes: compact, defragment, then disarm the alarm, or raise --quota-backend-bytes',
@@ -90,16 +92,16 @@ const ADVICE: readonly Advice[] = [
 ]
 
 /** The gRPC code with which the gateway reports a failure of its own connection to etcd. */
-const UNAVAILABLE = 14
+const GRPC_UNAVAILABLE = 14
 /**
  * Matches the messages which say that the gateway could not connect to etcd, so the request was not applied. After any
  * other failure of the gateway, the request may have been applied.
  */
-const NOT_CONNECTED =
+const GATEWAY_CONNECT_FAILURE =
   /"(transport: (Error while dialing|authentication handshake failed|failed to write client preface)|error reading server preface)/
 
 /** The request was not sent because of a certificate, a port without TLS, or a URL that `fetch` refuses. */
-const NO_TLS =
+const TLS_OR_URL_FAILURE =
   /^(ERR_TLS.*|ERR_SSL.*|CERT_.*|DEPTH_ZERO.*|SELF_SIGNED.*|UNABLE_TO_.*): |before secure TLS connection|bad port|Invalid URL/
 
 /** An error that etcd returned, with its original message. */
@@ -118,47 +120,53 @@ export class SetupError extends StoreError {
   override name = 'SetupError'
 }
 
-/** The error for an unsuccessful HTTP response. */
-export function responseError(text: string, status: number, what: string, endpoint: string): StoreError {
-  const { serverMessage, code } = errorIn(text)
-  const known = ADVICE.find((one) => one.serverMessage.test(serverMessage))
-  if (known !== undefined) {
-    const { outcome, advice, permanent } = known
-    return new EtcdError(`etcd rejected ${what}: ${advice} (${serverMessage})`, serverMessage, outcome, permanent)
+/** The error for an unsuccessful HTTP response. `label` names the operation, such as "an acquire". */
+export function responseError(body: string, status: number, label: string, endpoint: string): StoreError {
+  const { serverMessage, code } = parseErrorBody(body)
+  const knownError = KNOWN_ERRORS.find((candidate) => candidate.serverMessage.test(serverMessage))
+  if (knownError !== undefined) {
+    const { outcome, advice, permanent } = knownError
+    return new EtcdError(`etcd rejected ${label}: ${advice} (${serverMessage})`, serverMessage, outcome, permanent)
   }
+
   const isFromEtcd = serverMessage.startsWith('etcdserver')
-  const setup = (advice: string, outcome: 'none' | 'unknown' = 'none') =>
-    new SetupError(`${endpoint} cannot serve ${what}: ${advice} (HTTP ${status}: ${serverMessage.trim()})`, { outcome })
-  if (code === UNAVAILABLE && !isFromEtcd) {
+  const setupError = (advice: string, outcome: 'none' | 'unknown' = 'none') =>
+    new SetupError(`${endpoint} cannot serve ${label}: ${advice} (HTTP ${status}: ${serverMessage.trim()})`, {
+      outcome,
+    })
+  if (code === GRPC_UNAVAILABLE && !isFromEtcd) {
     const advice =
       'its JSON gateway cannot connect to etcd itself; with --client-cert-auth, the server certificate must also be valid for clients (extendedKeyUsage clientAuth)'
-    return setup(advice, NOT_CONNECTED.test(serverMessage) ? 'none' : 'unknown')
+    return setupError(advice, GATEWAY_CONNECT_FAILURE.test(serverMessage) ? 'none' : 'unknown')
   }
   if ([404, 405, 501].includes(status) && !isFromEtcd)
-    return setup(
+    return setupError(
       'no JSON gateway of etcd 3.4 or later was found: set --enable-grpc-gateway, or, behind a proxy, include the path in `endpoints`',
     )
-  if (status === 421) return setup('it does not serve this host name: add it to --host-whitelist, or use TLS')
+  if (status === 421) return setupError('it does not serve this host name: add it to --host-whitelist, or use TLS')
+
   const outcome = status === 401 || status === 403 ? 'none' : 'unknown'
   return new EtcdError(
-    `etcd failed to serve ${what}: ${serverMessage} (HTTP ${status}); check the logs of etcd and of any proxy`,
+    `etcd failed to serve ${label}: ${serverMessage} (HTTP ${status}); check the logs of etcd and of any proxy`,
     serverMessage,
     outcome,
   )
 }
 
-/** The error for a connection that failed. */
-export function connectionError(error: unknown, what: string, endpoint: string): HoldfastError {
+/** The error for a `fetch` that threw. A HoldfastError is passed through. */
+export function connectionError(error: unknown, label: string, endpoint: string): HoldfastError {
   if (error instanceof HoldfastError) return error
+
   // `fetch` reports every failure as "fetch failed", with the socket's error as its cause.
   const causes = causeChain(error)
-  const code: unknown = causes.map((cause) => Object(cause).code).find((one) => typeof one === 'string')
-  const text = `${code === undefined ? '' : `${code}: `}${messageOf(causes[1] ?? error)}`
-  const unsent = `${what} was not sent: no connection to etcd at ${endpoint} (${text}); check that etcd is running and that the endpoints and fetch options are correct`
-  if (NO_TLS.test(text)) return new SetupError(unsent, { outcome: 'none', cause: error })
-  if (wasNeverSent(error)) return new StoreError(unsent, { outcome: 'none', cause: error })
+  const code: unknown = causes.map((cause) => Object(cause).code).find((candidate) => typeof candidate === 'string')
+  const detail = `${code === undefined ? '' : `${code}: `}${messageOf(causes[1] ?? error)}`
+
+  const notSentMessage = `${label} was not sent: no connection to etcd at ${endpoint} (${detail}); check that etcd is running and that the endpoints and fetch options are correct`
+  if (TLS_OR_URL_FAILURE.test(detail)) return new SetupError(notSentMessage, { outcome: 'none', cause: error })
+  if (wasNeverSent(error)) return new StoreError(notSentMessage, { outcome: 'none', cause: error })
   return new StoreError(
-    `the connection to etcd at ${endpoint} was lost during ${what} (${text}): check etcd and the network`,
+    `the connection to etcd at ${endpoint} was lost during ${label} (${detail}): check etcd and the network`,
     {
       outcome: 'unknown',
       cause: error,
@@ -183,11 +191,11 @@ export function withOutcome(error: unknown, outcome: 'none' | 'unknown'): unknow
 }
 
 /** Parses an error of the gateway. Its fields differ between etcd 3.4 and 3.6. */
-function errorIn(text: string): { readonly serverMessage: string; readonly code?: unknown } {
+function parseErrorBody(body: string): { readonly serverMessage: string; readonly code?: unknown } {
   try {
-    const { error, message, code } = JSON.parse(text) as { error?: unknown; message?: unknown; code?: unknown }
+    const { error, message, code } = JSON.parse(body) as { error?: unknown; message?: unknown; code?: unknown }
     if (typeof message === 'string') return { serverMessage: message, code }
     if (typeof error === 'string') return { serverMessage: error, code }
   } catch {}
-  return { serverMessage: text.slice(0, 200) }
+  return { serverMessage: body.slice(0, 200) }
 }

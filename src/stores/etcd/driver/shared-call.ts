@@ -1,5 +1,6 @@
-// A call whose result several operations need, such as a login. The call has its own timeout, and each caller has its
-// own deadline. When a caller's deadline passes, that caller stops waiting, and the call continues for the others.
+// Concurrent operations often need the result of the same request, such as a login, so they share one call (single
+// flight). The call has its own timeout. When a caller's deadline passes, that caller stops waiting, and the call
+// continues for the others.
 
 import type { Clock } from '../../../core/clock.js'
 import type { StoreError } from '../../../core/errors.js'
@@ -10,11 +11,11 @@ export class SharedCall<Value> {
   value: Value | undefined
   /** The call has failed or a caller has waited too long for it, so later callers must start a new one. */
   hasFailed = false
-  readonly #work: Promise<Value>
+  readonly #promise: Promise<Value>
 
-  constructor(work: Promise<Value>) {
-    this.#work = work
-    work.then(
+  constructor(promise: Promise<Value>) {
+    this.#promise = promise
+    promise.then(
       (value) => {
         this.value = value
         this.hasFailed = false
@@ -27,25 +28,28 @@ export class SharedCall<Value> {
 
   /** Waits for the result. Rejects with `timeoutError()` at the caller's deadline or when its signal aborts. */
   waitUntil(
-    { deadlineMonoMs: untilMonoMs, failOverAfterMs: overdueMs, signal }: Deadline,
+    { deadlineMonoMs, failOverAfterMs, signal }: Deadline,
     clock: Clock,
     timeoutError: () => StoreError,
   ): Promise<Value> {
     return new Promise((resolve, reject) => {
-      const end = () => {
+      const stopWaiting = () => {
         if (signal?.aborted !== true) this.hasFailed = true
-        done()
+        cleanUp()
         reject(timeoutError())
       }
-      const timer = clock.setTimer(Math.max(0, untilMonoMs - clock.monoMs()), end)
-      const overdue = overdueMs === undefined ? undefined : clock.setTimer(overdueMs, () => (this.hasFailed = true))
-      const done = () => {
-        overdue?.cancel()
-        timer.cancel()
-        signal?.removeEventListener('abort', end)
+      const deadlineTimer = clock.setTimer(Math.max(0, deadlineMonoMs - clock.monoMs()), stopWaiting)
+      // After a failover, later callers must not join this call, which is still waiting for the slow endpoint.
+      const failOverTimer =
+        failOverAfterMs === undefined ? undefined : clock.setTimer(failOverAfterMs, () => (this.hasFailed = true))
+      const cleanUp = () => {
+        failOverTimer?.cancel()
+        deadlineTimer.cancel()
+        signal?.removeEventListener('abort', stopWaiting)
       }
-      signal?.addEventListener('abort', end, { once: true })
-      this.#work.finally(done).then(resolve, reject)
+
+      signal?.addEventListener('abort', stopWaiting, { once: true })
+      this.#promise.finally(cleanUp).then(resolve, reject)
     })
   }
 }

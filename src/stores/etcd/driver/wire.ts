@@ -1,46 +1,48 @@
-// The message format of etcd's JSON gateway. Keys and values are base64; ids and revisions are 64-bit decimal strings.
-// Only a revision that serves as a token is converted to a number.
+// Types and builders for the messages of etcd's JSON gateway (its HTTP API). Keys and values travel as base64. The
+// builders take keys that are already encoded, and values as plain text.
+//
+// Lease ids and revisions (etcd's cluster-wide write counter) are 64-bit integers, so they stay decimal strings. Only a
+// revision that serves as a fencing token is converted to a number.
 import { StoreError } from '../../../core/errors.js'
 
 const encoder = new TextEncoder()
 const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 
 /** ASCII text needs no conversion to UTF-8. */
-const ASCII = /^[\0-\x7f]*$/
+const ASCII_ONLY = /^[\0-\x7f]*$/
 
-/** Text as base64 of its UTF-8. */
 export function toBase64(text: string): string {
-  if (ASCII.test(text)) return btoa(text)
-  let units = ''
-  for (const byte of encoder.encode(text)) units += String.fromCharCode(byte)
-  return btoa(units)
+  if (ASCII_ONLY.test(text)) return btoa(text)
+  let binaryString = ''
+  for (const byte of encoder.encode(text)) binaryString += String.fromCharCode(byte)
+  return btoa(binaryString)
 }
 
-/** The inverse of `encode`. */
 export function fromBase64(base64: string | undefined): string {
   if (base64 === undefined) return ''
-  return decoder.decode(Uint8Array.from(atob(base64), (unit) => unit.charCodeAt(0)))
+  return decoder.decode(Uint8Array.from(atob(base64), (char) => char.charCodeAt(0)))
 }
 
-/** Parses the body of a response. */
-export function parseJsonResponse<Answer>(text: string, what: string): Answer {
+/** `label` names the operation in the error, such as "an acquire". */
+export function parseJsonResponse<Reply>(text: string, label: string): Reply {
   try {
-    return JSON.parse(text) as Answer
+    return JSON.parse(text) as Reply
   } catch (cause) {
     throw new StoreError(
-      `the response to ${what} is not JSON (${text.slice(0, 100)}): check that the endpoint, and any proxy, points to etcd`,
+      `the response to ${label} is not JSON (${text.slice(0, 100)}): check that the endpoint, and any proxy, points to etcd`,
       { outcome: 'unknown', cause },
     )
   }
 }
 
-/** Parses a stored value. Holdfast stores a JSON object here, so any other value is foreign and causes a StoreError. */
+/** Parses a value that Holdfast stores as a JSON object. Throws StoreError for anything else. */
 export function parseStoredValue<Value extends object>({ key, value }: KeyValue): Value {
   let parsedValue: unknown
   try {
     parsedValue = JSON.parse(fromBase64(value))
   } catch {}
   if (typeof parsedValue === 'object' && parsedValue !== null) return parsedValue as Value
+
   throw new StoreError(
     `"${fromBase64(key)}" in etcd has a value that Holdfast did not write: set a different prefix, or delete the key`,
     { outcome: 'none', permanent: true },
@@ -87,13 +89,14 @@ export type Compare = Readonly<Record<string, string>>
 /** One step of a transaction. */
 export type TxnOp = Readonly<Record<string, unknown>>
 
+/** etcd atomically runs `success` if all comparisons hold, and `failure` otherwise. */
 export interface Txn {
   readonly compare?: readonly Compare[]
   readonly success?: readonly TxnOp[]
   readonly failure?: readonly TxnOp[]
 }
 
-/** A key, or all keys of a range; both as base64. */
+/** One key, or the keys from `key` up to but excluding `range_end`. */
 export interface KeyRange {
   readonly key: string
   readonly range_end?: string
@@ -129,17 +132,16 @@ export const isAttachedToLease = (key: string, lease: string): Compare => ({ key
 export const put = (key: string, value: string, lease?: string): TxnOp => ({
   request_put: lease === undefined ? { key, value: toBase64(value) } : { key, value: toBase64(value), lease },
 })
-export const get = (range: KeyRange, more: Readonly<Record<string, unknown>> = {}): TxnOp => ({
-  request_range: { ...range, ...more },
+export const get = (range: KeyRange, options: Readonly<Record<string, unknown>> = {}): TxnOp => ({
+  request_range: { ...range, ...options },
 })
 export const del = (range: KeyRange): TxnOp => ({ request_delete_range: range })
 export const nestedTxn = (txn: Txn): TxnOp => ({ request_txn: txn })
 
-/** Sorts keys by their create revision. */
+/** Options for `get` that sort keys by their create revision. */
 export const OLDEST_FIRST = { sort_order: 'ASCEND', sort_target: 'CREATE' } as const
 export const NEWEST_FIRST = { sort_order: 'DESCEND', sort_target: 'CREATE' } as const
 
-/** `before` and `after` return the neighbouring revisions. */
 export const previousRevision = (revision: string): string => String(BigInt(revision) - 1n)
 export const nextRevision = (revision: string): string => String(BigInt(revision) + 1n)
 

@@ -17,22 +17,22 @@ import type { Gateway } from '../driver/gateway.js'
 import { del, nestedTxn, type Txn, type TxnOp, type TxnResponse, toBase64 } from '../driver/wire.js'
 import { runTxn, TXN_PATH } from './snapshot.js'
 
-/** The largest batch. With small batches the server works on one while this process builds the next. */
-const BATCH_MAX = 32
+/** With small batches, the server works on one while this process builds the next. */
+const BATCH_SIZE_MAX = 32
 
 /**
  * etcd's error for exceeding --max-txn-ops. The server adds two numbers and compares the sum with that limit: the
  * transactions in the batch, and the operations in the largest of them.
  */
-const TOO_MANY = /too many operations/
-const TOO_LARGE = /too many operations|too large|larger than max/
+const TOO_MANY_OPS_ERROR = /too many operations/
+const ANY_SIZE_LIMIT_ERROR = /too many operations|too large|larger than max/
 
-interface Member {
+interface PendingTxn {
   readonly what: string
   readonly key: string
   readonly txn: Txn
   readonly deadline: Deadline
-  resolve(answer: TxnResponse): void
+  resolve(reply: TxnResponse): void
   reject(error: unknown): void
 }
 
@@ -40,9 +40,9 @@ export class TxnBatcher {
   readonly #gateway: Gateway
   readonly #clock: Clock
   readonly #permissionCheck: readonly TxnOp[]
-  #inFlight = 0
-  #waiting: Member[] = []
-  #sizeMax = BATCH_MAX
+  #requestsInFlight = 0
+  #queue: PendingTxn[] = []
+  #batchSizeLimit = BATCH_SIZE_MAX
 
   constructor(gateway: Gateway, clock: Clock, prefix: string) {
     this.#gateway = gateway
@@ -55,66 +55,75 @@ export class TxnBatcher {
   }
 
   /** Runs a transaction that touches only `key`. It succeeds or fails as if it had been sent alone. */
-  run(what: string, key: string, txn: Txn, deadline: Deadline): Promise<TxnResponse> {
-    if (deadline.signal !== undefined) return this.#counted(runTxn(this.#gateway, what, txn, deadline))
+  run(label: string, key: string, txn: Txn, deadline: Deadline): Promise<TxnResponse> {
+    if (deadline.signal !== undefined) return this.#trackInFlight(runTxn(this.#gateway, label, txn, deadline))
+
     return new Promise((resolve, reject) => {
-      if (this.#waiting.push({ what, key, txn, deadline, resolve, reject }) > 1) return
-      if (this.#inFlight === 0) queueMicrotask(this.#flush)
-      else atEndOfTurn(this.#flush)
+      // Only the first queued transaction schedules the flush.
+      if (this.#queue.push({ what: label, key, txn, deadline, resolve, reject }) > 1) return
+      if (this.#requestsInFlight === 0) queueMicrotask(this.#flushQueue)
+      else atEndOfTurn(this.#flushQueue)
     })
   }
 
-  readonly #flush = (): void => {
-    let waiting = this.#waiting
-    this.#waiting = []
+  /** Splits the queue into batches with at most one transaction per key, because etcd rejects two writes to a key. */
+  readonly #flushQueue = (): void => {
+    let unsent = this.#queue
+    this.#queue = []
     const nowMonoMs = this.#clock.monoMs()
-    while (waiting.length > 0) {
-      const batch: Member[] = []
-      const left: Member[] = []
-      const keys = new Set<string>()
-      for (const member of waiting) {
-        if (member.deadline.deadlineMonoMs <= nowMonoMs) void this.#sendAlone(member)
-        else if (batch.length === this.#sizeMax || keys.has(member.key)) left.push(member)
-        else batch.push(member)
-        keys.add(member.key)
+
+    while (unsent.length > 0) {
+      const batch: PendingTxn[] = []
+      const deferred: PendingTxn[] = []
+      const seenKeys = new Set<string>()
+      for (const pending of unsent) {
+        if (pending.deadline.deadlineMonoMs <= nowMonoMs) void this.#runUnbatched(pending)
+        else if (batch.length === this.#batchSizeLimit || seenKeys.has(pending.key)) deferred.push(pending)
+        else batch.push(pending)
+        seenKeys.add(pending.key)
       }
-      void this.#counted(this.#send(batch))
-      waiting = left
+      void this.#trackInFlight(this.#sendBatch(batch))
+      unsent = deferred
     }
   }
 
-  async #send(batch: readonly Member[]): Promise<void> {
+  async #sendBatch(batch: readonly PendingTxn[]): Promise<void> {
     const [first] = batch
     if (first === undefined) return
-    if (batch.length === 1) return await this.#sendAlone(first)
-    const what = batch.every((member) => member.what === first.what) ? first.what : 'a transaction'
-    const open = new Set(batch)
-    const untilMonoMs = batch.reduce((latest, { deadline }) => Math.max(latest, deadline.deadlineMonoMs), 0)
-    const done = this.#timeOutMembers(open, untilMonoMs)
+    if (batch.length === 1) return await this.#runUnbatched(first)
+
+    const label = batch.every((pending) => pending.what === first.what) ? first.what : 'a transaction'
+    const stillWaiting = new Set(batch)
+    const latestMonoMs = batch.reduce((latest, { deadline }) => Math.max(latest, deadline.deadlineMonoMs), 0)
+    const cancelTimeouts = this.#startTxnTimeouts(stillWaiting, latestMonoMs)
+
     try {
       const body = JSON.stringify({ success: [...batch.map(({ txn }) => nestedTxn(txn)), ...this.#permissionCheck] })
-      const text = await this.#gateway.postToCurrentEndpoint(what, TXN_PATH, body, {
+      const text = await this.#gateway.postToCurrentEndpoint(label, TXN_PATH, body, {
         ...first.deadline,
-        deadlineMonoMs: untilMonoMs,
+        deadlineMonoMs: latestMonoMs,
       })
-      const { header, responses = [] } = this.#gateway.parseResponse<TxnResponse>(text, what)
+
+      const { header, responses = [] } = this.#gateway.parseResponse<TxnResponse>(text, label)
       for (const [i, { resolve, reject }] of batch.entries()) {
-        const answer = responses[i]?.response_txn
-        if (answer !== undefined) resolve({ ...answer, header: header ?? {} })
+        const reply = responses[i]?.response_txn
+        if (reply !== undefined) resolve({ ...reply, header: header ?? {} })
         else
           reject(
-            new StoreError(`the response of etcd has no result for ${what}: check any proxy in front of etcd`, {
+            new StoreError(`the response of etcd has no result for ${label}: check any proxy in front of etcd`, {
               outcome: 'unknown',
             }),
           )
       }
     } catch (error) {
-      done()
-      const left = [...open]
-      if (!(error instanceof StoreError) || error.outcome === 'unknown') for (const { reject } of left) reject(error)
-      else await this.#resend(left, error)
+      cancelTimeouts()
+      const unsettled = [...stillWaiting]
+      // After an unknown outcome, etcd may have applied the batch, so it must not be resent.
+      if (!(error instanceof StoreError) || error.outcome === 'unknown')
+        for (const { reject } of unsettled) reject(error)
+      else await this.#resendInParts(unsettled, error)
     } finally {
-      done()
+      cancelTimeouts()
     }
   }
 
@@ -122,15 +131,16 @@ export class TxnBatcher {
    * Resends the transactions of a batch that etcd has not applied. A batch that was too large is split in half. After
    * any other error each transaction is sent alone, so that one bad transaction does not make the others fail.
    */
-  async #resend(batch: readonly Member[], error: StoreError): Promise<void> {
+  async #resendInParts(batch: readonly PendingTxn[], error: StoreError): Promise<void> {
     const serverMessage = error instanceof EtcdError ? error.serverMessage : ''
-    if (!TOO_LARGE.test(serverMessage)) {
-      await Promise.all(batch.map((member) => this.#sendAlone(member)))
+    if (!ANY_SIZE_LIMIT_ERROR.test(serverMessage)) {
+      await Promise.all(batch.map((pending) => this.#runUnbatched(pending)))
       return
     }
+
     const half = Math.ceil(batch.length / 2)
-    if (TOO_MANY.test(serverMessage)) this.#sizeMax = Math.min(this.#sizeMax, half)
-    await Promise.all([this.#send(batch.slice(0, half)), this.#send(batch.slice(half))])
+    if (TOO_MANY_OPS_ERROR.test(serverMessage)) this.#batchSizeLimit = Math.min(this.#batchSizeLimit, half)
+    await Promise.all([this.#sendBatch(batch.slice(0, half)), this.#sendBatch(batch.slice(half))])
   }
 
   /**
@@ -138,38 +148,42 @@ export class TxnBatcher {
    * method sets a timer so that the other transactions still time out at their own deadlines. Returns a function that
    * cancels the timer.
    */
-  #timeOutMembers(open: Set<Member>, latestMonoMs: number): () => void {
+  #startTxnTimeouts(stillWaiting: Set<PendingTxn>, latestMonoMs: number): () => void {
     const endpoint = this.#gateway.endpoint
     let timer: Timer | undefined
-    const arm = () => {
-      const ends = [...open]
+    const scheduleNextTimeout = () => {
+      const earlierDeadlines = [...stillWaiting]
         .map(({ deadline }) => deadline.deadlineMonoMs)
-        .filter((untilMonoMs) => untilMonoMs < latestMonoMs)
-      timer = ends.length === 0 ? undefined : this.#clock.setTimer(Math.min(...ends) - this.#clock.monoMs(), end)
+        .filter((deadlineMonoMs) => deadlineMonoMs < latestMonoMs)
+      timer =
+        earlierDeadlines.length === 0
+          ? undefined
+          : this.#clock.setTimer(Math.min(...earlierDeadlines) - this.#clock.monoMs(), rejectOverdue)
     }
-    const end = () => {
+    const rejectOverdue = () => {
       const nowMonoMs = this.#clock.monoMs()
-      for (const member of open) {
-        if (member.deadline.deadlineMonoMs > nowMonoMs) continue
-        open.delete(member)
-        member.reject(this.#gateway.failOverAfterTimeout(endpoint, member.what))
+      for (const pending of stillWaiting) {
+        if (pending.deadline.deadlineMonoMs > nowMonoMs) continue
+        stillWaiting.delete(pending)
+        pending.reject(this.#gateway.failOverAfterTimeout(endpoint, pending.what))
       }
-      arm()
+      scheduleNextTimeout()
     }
-    arm()
+
+    scheduleNextTimeout()
     return () => timer?.cancel()
   }
 
-  async #sendAlone({ what, txn, deadline, resolve, reject }: Member): Promise<void> {
-    await runTxn(this.#gateway, what, txn, deadline).then(resolve, reject)
+  async #runUnbatched({ what: label, txn, deadline, resolve, reject }: PendingTxn): Promise<void> {
+    await runTxn(this.#gateway, label, txn, deadline).then(resolve, reject)
   }
 
-  async #counted<Value>(work: Promise<Value>): Promise<Value> {
-    this.#inFlight++
+  async #trackInFlight<Value>(work: Promise<Value>): Promise<Value> {
+    this.#requestsInFlight++
     try {
       return await work
     } finally {
-      this.#inFlight--
+      this.#requestsInFlight--
     }
   }
 }

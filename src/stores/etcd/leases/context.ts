@@ -1,9 +1,9 @@
 // The state that the operations of one etcd store share. The caches in this state exist only to avoid reads. A stale
 // entry is harmless, because every transaction checks its conditions in etcd.
 //
-// An "etcd lease" is the server's own ttl object. When an etcd lease expires, etcd deletes the keys attached to it.
-//
-// Ended claims take space until their retention is over, which is long if the process runs schedules or elections.
+// - A claim is the id of one request for a lease. It holds a key, or waits in the key's queue.
+// - An etcd lease is the server's own TTL object. When it expires, etcd deletes the keys attached to it.
+// - A marker is an etcd key that records the end of a claim, so that a delayed acquire for that claim is refused.
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock, Timer } from '../../../core/clock.js'
@@ -19,6 +19,7 @@ export interface StoreContext {
   readonly gateway: Gateway
   readonly batcher: TxnBatcher
   readonly leasePool: LeasePool
+  /** The etcd leases that held keys share. */
   readonly sharedLeases: SharedLeases
   /** The etcd leases of queue entries. */
   readonly queueLeases: SharedLeases
@@ -26,6 +27,7 @@ export interface StoreContext {
   readonly clock: Clock
   /** Measures elapsed time, including the sleep of the machine. */
   readonly timeline: Timeline
+  /** The configured minimum lifetime of a marker. */
   readonly endedRetentionMs: number
   /** The etcd lease and the ttl of each claim that holds a key. */
   readonly heldClaims: ClaimCache<{ readonly etcdLease: EtcdLease; readonly ttlMs: number }>
@@ -33,7 +35,7 @@ export interface StoreContext {
   readonly queueRevisions: ClaimCache<string>
   /** The etcd lease of each waiting claim's queue entry, and the timer that deletes the entry if polls stop. */
   readonly queuedClaims: ClaimCache<{ readonly etcdLease: SharedLease; readonly expiry?: Timer }>
-  /** Keys whose last acquire was refused. Their next acquire will probably be refused too. */
+  /** Keys whose last acquire was refused, so that the next probably will be too. Stored under the empty claim. */
   readonly contendedKeys: ClaimCache<true>
   /** The longest ttl requested through this store. */
   longestTtlMs: number
@@ -52,27 +54,23 @@ export function takeEtcdLease(
 
 /** Forgets a claim that has certainly ended. Returns its etcd lease, if known. */
 export function forgetClaim(
-  { heldClaims: held }: StoreContext,
+  { heldClaims }: StoreContext,
   key: string,
   claim: string,
 ): { etcdLease: EtcdLease; ttlMs: number } | undefined {
-  const mine = held.get(key, claim)
-  if (mine !== undefined) unregisterClaim(mine.etcdLease, key, claim)
-  held.delete(key, claim)
-  return mine
+  const heldClaim = heldClaims.get(key, claim)
+  if (heldClaim !== undefined) unregisterClaim(heldClaim.etcdLease, key, claim)
+  heldClaims.delete(key, claim)
+  return heldClaim
 }
 
 /** Forgets a claim whose queue entry has certainly been deleted. */
-export function forgetWaiter(
-  { queueRevisions: places, queuedClaims: queued }: StoreContext,
-  key: string,
-  claim: string,
-): void {
-  const entry = queued.get(key, claim)
-  entry?.expiry?.cancel()
-  if (entry !== undefined) unregisterClaim(entry.etcdLease, key, claim)
-  queued.delete(key, claim)
-  places.delete(key, claim)
+export function forgetWaiter({ queueRevisions, queuedClaims }: StoreContext, key: string, claim: string): void {
+  const queuedClaim = queuedClaims.get(key, claim)
+  queuedClaim?.expiry?.cancel()
+  if (queuedClaim !== undefined) unregisterClaim(queuedClaim.etcdLease, key, claim)
+  queuedClaims.delete(key, claim)
+  queueRevisions.delete(key, claim)
 }
 
 /**
@@ -80,37 +78,33 @@ export function forgetWaiter(
  * and their keep-alives would keep the key locked. So that etcd lease is retired: it gets no more keep-alives. The
  * same applies to the claim's queue entry.
  */
-export function retireClaimLeases(
-  { heldClaims: held, queuedClaims: queued }: StoreContext,
-  key: string,
-  claim: string,
-): void {
-  const mine = held.get(key, claim)
-  if (mine !== undefined) retireIfShared(mine.etcdLease)
-  const entry = queued.get(key, claim)
-  if (entry !== undefined) retireIfShared(entry.etcdLease)
+export function retireClaimLeases({ heldClaims, queuedClaims }: StoreContext, key: string, claim: string): void {
+  const heldClaim = heldClaims.get(key, claim)
+  if (heldClaim !== undefined) retireIfShared(heldClaim.etcdLease)
+  const queuedClaim = queuedClaims.get(key, claim)
+  if (queuedClaim !== undefined) retireIfShared(queuedClaim.etcdLease)
 }
 
-/**
- * etcd remembers an ended claim in order to refuse an acquire for that claim that arrives late. Each remembered claim
- * takes space, so a long ttl extends the retention to at most 12 hours. No network delays a request for longer.
- */
-const RETENTION_MS_MAX = 43_200_000
+/** Markers take space in etcd, and no network delays a request for longer than these 12 hours. */
+const MARKER_RETENTION_MS_MAX = 43_200_000
 
 /**
- * How long etcd must remember an ended claim: twice the longest ttl (capped at 12 hours), but at least
- * `endedRetentionMs`.
+ * How long etcd must keep a marker: twice the longest TTL (capped at 12 hours), but at least `endedRetentionMs`. This
+ * is long in a process that runs schedules or elections.
  */
 export function markerRetentionMs(context: StoreContext, ttlMs = 0): number {
-  return Math.max(context.endedRetentionMs, Math.min(RETENTION_MS_MAX, 2 * Math.max(ttlMs, context.longestTtlMs)))
+  return Math.max(
+    context.endedRetentionMs,
+    Math.min(MARKER_RETENTION_MS_MAX, 2 * Math.max(ttlMs, context.longestTtlMs)),
+  )
 }
 
-/** The most entries in one cache. A full cache evicts its oldest entry. After a miss, an operation reads from etcd. */
-const CACHED_MAX = 100_000
+/** A full cache evicts its oldest entry. After a miss, an operation reads from etcd. */
+const CACHE_ENTRIES_MAX = 100_000
 
 /** A bounded cache with one value per key and claim. */
 export class ClaimCache<Value> {
-  readonly #values = new BoundedMap<Value>(CACHED_MAX)
+  readonly #values = new BoundedMap<Value>(CACHE_ENTRIES_MAX)
 
   get(key: string, claim: string): Value | undefined {
     return this.#values.get(`${key}\0${claim}`)

@@ -1,5 +1,6 @@
-// Lists and prunes keys. Each key that has been granted has a record in etcd that describes its latest grant. The
-// records are read in pages, sorted by name. For each page, one transaction then reads the holders and the waiters.
+// Lists leases, and deletes the leftovers of old ones. Every key that has been granted has a record, `<prefix>r/<key>`,
+// which describes its latest grant and never expires. Both operations scan these records in pages, sorted by name.
+// Holders and waiters are stored in other etcd keys (names.ts), so one more transaction per page reads them.
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
 import { mapConcurrently } from '../../shared/versioned/parallel.js'
 import type { RangeResponse } from '../driver/wire.js'
@@ -16,34 +17,36 @@ import {
   toLeaseRecord,
 } from './snapshot.js'
 
-/** The keys per page. Each key needs three reads, and by default etcd allows 128 operations in a transaction. */
-const PAGE = 40
-const ASKED_AT_ONCE = 16
+/** Each key needs three reads, and by default etcd allows 128 operations in a transaction. */
+const KEYS_PER_PAGE = 40
+const TTL_READ_CONCURRENCY = 16
 
-interface Listed {
+interface ListedKey {
   readonly key: string
   readonly snapshot: KeySnapshot
   readonly record: KeyValue
 }
 
-async function* pages(context: StoreContext, prefix: string): AsyncGenerator<Listed[]> {
+async function* readPages(context: StoreContext, prefix: string): AsyncGenerator<ListedKey[]> {
   const { gateway } = context
-  const name = `${context.prefix}r/`
-  const range = prefixRange(name + prefix)
-  for (let key: string | undefined = range.key; key !== undefined; ) {
+  const recordPrefix = `${context.prefix}r/`
+  const range = prefixRange(recordPrefix + prefix)
+
+  for (let cursor: string | undefined = range.key; cursor !== undefined; ) {
     // Keys are sorted by default. With an explicit `sort_order`, etcd would read all remaining records for each page.
-    const ask = { ...range, key, limit: String(PAGE) }
-    const page: RangeResponse = await gateway.read('a list', '/kv/range', ask, gateway.createDeadline(undefined))
-    const kvs = page.kvs ?? []
-    const keys = kvs.map((kv) => fromBase64(kv.key).slice(name.length))
-    const success = keys.flatMap((one) => {
-      const names = buildNames(context.prefix, one)
+    const request = { ...range, key: cursor, limit: String(KEYS_PER_PAGE) }
+    const page: RangeResponse = await gateway.read('a list', '/kv/range', request, gateway.createDeadline(undefined))
+    const records = page.kvs ?? []
+
+    const keys = records.map((kv) => fromBase64(kv.key).slice(recordPrefix.length))
+    const reads = keys.flatMap((key) => {
+      const names = buildNames(context.prefix, key)
       return [get({ key: names.held }), get({ key: names.lastReleased }), get(names.queue, OLDEST_FIRST)]
     })
-    if (kvs.length > 0) {
-      const answer = await runReadTxn(gateway, 'a list', success, gateway.createDeadline(undefined))
-      const responses = answer.responses ?? []
-      yield kvs.map((record, i) => ({
+    if (records.length > 0) {
+      const reply = await runReadTxn(gateway, 'a list', reads, gateway.createDeadline(undefined))
+      const responses = reply.responses ?? []
+      yield records.map((record, i) => ({
         key: keys[i] ?? '',
         record,
         snapshot: {
@@ -56,8 +59,10 @@ async function* pages(context: StoreContext, prefix: string): AsyncGenerator<Lis
         },
       }))
     }
-    const lastKey = kvs[kvs.length - 1]?.key
-    key = page.more === true && lastKey !== undefined ? btoa(`${atob(lastKey)}\0`) : undefined
+
+    // Appending NUL gives the smallest key after the last one. Keys are in base64.
+    const lastKey = records[records.length - 1]?.key
+    cursor = page.more === true && lastKey !== undefined ? btoa(`${atob(lastKey)}\0`) : undefined
   }
 }
 
@@ -65,28 +70,28 @@ export async function* listLeases(
   context: StoreContext,
   { prefix = '', free = false }: ListOptions,
 ): AsyncGenerator<LeaseRecord> {
-  for await (const page of pages(context, prefix)) {
-    const wanted = page.filter(({ snapshot }) => free || snapshot.held !== undefined || snapshot.queue.length > 0)
-    const records = await mapConcurrently(wanted, ASKED_AT_ONCE, async ({ key, snapshot }) => {
-      const lease = snapshot.held?.kv.lease
-      const left =
-        lease === undefined
+  for await (const page of readPages(context, prefix)) {
+    const keysToList = page.filter(({ snapshot }) => free || snapshot.held !== undefined || snapshot.queue.length > 0)
+    const records = await mapConcurrently(keysToList, TTL_READ_CONCURRENCY, async ({ key, snapshot }) => {
+      const etcdLeaseId = snapshot.held?.kv.lease
+      const holderTtl =
+        etcdLeaseId === undefined
           ? undefined
-          : await context.leasePool.readTtl(lease, context.gateway.createDeadline(undefined))
-      return toLeaseRecord(key, snapshot, left, context.clock.wallMs())
+          : await context.leasePool.readTtl(etcdLeaseId, context.gateway.createDeadline(undefined))
+      return toLeaseRecord(key, snapshot, holderTtl, context.clock.wallMs())
     })
     for (const record of records) if (record !== null) yield record
   }
 }
 
-/** Deletes the records of free keys whose last grant is older than `olderThanMs`. */
+/** Deletes the records of free keys whose last grant is older than `olderThanMs`, and returns their number. */
 export async function pruneLeases(context: StoreContext, olderThanMs: number): Promise<number> {
   const { gateway, clock } = context
-  let count = 0
-  for await (const page of pages(context, '')) {
+  let deletedCount = 0
+  for await (const page of readPages(context, '')) {
     for (const { key, snapshot, record } of page) {
-      const value = snapshot.grant?.value
-      const ageMs = clock.wallMs() - (value?.atMs ?? 0)
+      const latestGrant = snapshot.grant?.value
+      const ageMs = clock.wallMs() - (latestGrant?.atMs ?? 0)
       if (
         snapshot.held !== undefined ||
         snapshot.queue.length > 0 ||
@@ -94,8 +99,10 @@ export async function pruneLeases(context: StoreContext, olderThanMs: number): P
         ageMs < olderThanMs
       )
         continue
+
+      // The conditions protect a key that has been acquired, or has gained a waiter, since the page was read.
       const names = buildNames(context.prefix, key)
-      const answer = await runTxn(
+      const reply = await runTxn(
         gateway,
         'a pruning',
         {
@@ -104,8 +111,8 @@ export async function pruneLeases(context: StoreContext, olderThanMs: number): P
         },
         gateway.createDeadline(undefined),
       )
-      if (answer.succeeded === true) count++
+      if (reply.succeeded === true) deletedCount++
     }
   }
-  return count
+  return deletedCount
 }

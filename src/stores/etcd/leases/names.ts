@@ -1,50 +1,51 @@
-// The names of the etcd keys that store one lock. Each name starts with the store's prefix.
-// - `h/<key>` (`held`) exists while the key is held, and expires with the holder's etcd lease. Its value is one letter
-//   followed by the claim. The letter is normally 'c', and 'r' after a revocation.
-// - `h/<key>\0<claim>` (`waiting`) is the queue entry of one waiter. The queue is ordered by create revision.
-// - `r/<key>` (`record`) describes the latest grant. Its revision is the fencing token. Its version is the number of
-//   grants.
-// - `l/<key>` (`last`) contains the claim that most recently released the key. It is kept for a limited time.
-// - `t/<key>\0<claim>` (`ended`) marks a claim that was withdrawn or revoked by force. It is kept for a limited time.
+// The storage layout: the etcd keys that make up one lock, and their values. Each name starts with the store's prefix.
+// A claim is the id of one request for the lock, and an etcd lease is the server's own TTL object.
 //
-// The key of a lock cannot contain NUL (`\0`), so `h/<key>\0<claim>` is never the name of another lock (guarantee G11).
-// The queue entries sort directly after `held`, so one comparison of a range can test for "no holder and no waiter".
+// The key of a lock cannot contain NUL (`\0`), so `h/<key>\0<claim>` is never the name of another lock.
 import { type KeyRange, toBase64 } from '../driver/wire.js'
 
+/** The value of `held` is one of these letters, followed by the holder's claim. */
 export const HELD_PREFIX = 'c'
 export const REVOKED_PREFIX = 'r'
 
+/** All names are in base64, as etcd's JSON API expects. */
 export interface KeyNames {
+  /** `h/<key>` exists while the lock is held, and expires with the holder's etcd lease. */
   readonly held: string
+  /** `r/<key>` describes the latest grant. Its revision is the fencing token, and its version counts the grants. */
   readonly record: string
+  /** `l/<key>` contains the claim that most recently released the lock. It is kept for a limited time. */
   readonly lastReleased: string
+  /** All queue entries. Waiters are served in the order of their entries' create revisions. */
   readonly queue: KeyRange
-  /** The holder and the queue. */
+  /** Queue entries sort directly after `held`, so one comparison of this range tests for "no holder and no waiter". */
   readonly holderAndQueue: KeyRange
+  /** `t/<key>\0<claim>` marks a claim that was withdrawn or revoked by force. It is kept for a limited time. */
   endedMarker(claim: string): string
+  /** `h/<key>\0<claim>` represents one waiter. */
   queueEntry(claim: string): string
 }
 
 export function buildNames(prefix: string, key: string): KeyNames {
-  const name = `${prefix}h/${key}`
-  const held = toBase64(name)
-  const range_end = toBase64(`${name}\x01`)
+  const heldName = `${prefix}h/${key}`
+  const held = toBase64(heldName)
+  const range_end = toBase64(`${heldName}\x01`)
   return {
     held,
     record: toBase64(`${prefix}r/${key}`),
     lastReleased: toBase64(`${prefix}l/${key}`),
-    queue: { key: toBase64(`${name}\0`), range_end },
+    queue: { key: toBase64(`${heldName}\0`), range_end },
     holderAndQueue: { key: held, range_end },
     endedMarker: (claim) => toBase64(`${prefix}t/${key}\0${claim}`),
-    queueEntry: (claim) => toBase64(`${name}\0${claim}`),
+    queueEntry: (claim) => toBase64(`${heldName}\0${claim}`),
   }
 }
 
-/** The range of all etcd keys with this prefix. */
-export function prefixRange(text: string): KeyRange {
-  const bytes = [...new TextEncoder().encode(text)]
-  const last = bytes.pop() ?? 0 // never 0xff: this is UTF-8
-  return { key: toBase64(text), range_end: btoa(String.fromCharCode(...bytes, last + 1)) }
+/** The range of all etcd keys with this prefix. Its exclusive end has the last byte incremented: `ab` to `ac`. */
+export function prefixRange(prefix: string): KeyRange {
+  const bytes = [...new TextEncoder().encode(prefix)]
+  const lastByte = bytes.pop() ?? 0 // never 0xff: this is UTF-8
+  return { key: toBase64(prefix), range_end: btoa(String.fromCharCode(...bytes, lastByte + 1)) }
 }
 
 /** The value of an `r/` key. */

@@ -1,6 +1,9 @@
-// The queue of waiters for a key. Each waiter has an entry in etcd, and the entries are ordered by create revision. An
-// entry is attached to an etcd lease that lasts two poll intervals. Each poll of the waiter keeps the etcd lease alive.
-// The entries of one process share their etcd leases (shared-leases.ts), so many polls need only one keep-alive.
+// The FIFO queue of a key's waiters. Each waiter, identified by its claim, has an entry in etcd, and
+// the entries are ordered by create revision. A dead waiter must not block the others, so an entry is attached to an
+// etcd lease (the server's TTL object) that lasts two poll intervals, and each poll keeps it alive.
+//
+// The entries of one process share etcd leases (shared-leases.ts), so many polls need only one keep-alive. A shared
+// etcd lease that may carry an abandoned entry is "retired": it gets no more keep-alives.
 //
 // If a client finds the key free but another waiter is first in the queue, the client reserves the key for that waiter.
 // It does so by moving the waiter's entry to an etcd lease of only one poll interval. If the waiter does not come for
@@ -17,48 +20,62 @@ import { buildNames, type KeyNames, type WaiterValue } from './names.js'
 import { retireIfShared, unregisterClaim } from './shared-leases.js'
 import { type QueueEntry, runTxn } from './snapshot.js'
 
-/** Queues the claim, or keeps its entry alive. Returns `again` if the key may have become free meanwhile. */
+/** Queues the claim, or keeps its entry alive. `again` tells the caller to retry, because the key may now be free. */
 export async function joinQueue(
   context: StoreContext,
   names: KeyNames,
   request: AcquireRequest,
   pollMs: number,
-  own: QueueEntry | undefined,
+  existingEntry: QueueEntry | undefined,
   deadline: Deadline,
 ): Promise<'waiting' | 'again'> {
   const { key, claim, holder } = request
-  const name = names.queueEntry(claim)
-  const { queueLeases, queuedClaims: queued } = context
-  const known = queued.get(key, claim)?.etcdLease
-  if (known !== undefined && own?.kv.lease === known.id && own.value.pollMs >= pollMs) {
-    if (await queueLeases.extend(known, 2 * pollMs, key, claim, deadline)) return 'waiting'
+  const entryKey = names.queueEntry(claim)
+  const { queueLeases, queuedClaims } = context
+
+  // Fast path: the entry exists, and only needs a keep-alive.
+  const currentLease = queuedClaims.get(key, claim)?.etcdLease
+  if (
+    currentLease !== undefined &&
+    existingEntry?.kv.lease === currentLease.id &&
+    existingEntry.value.pollMs >= pollMs
+  ) {
+    if (await queueLeases.extend(currentLease, 2 * pollMs, key, claim, deadline)) return 'waiting'
   }
+
+  // Create the entry, or move it to another etcd lease. A move keeps its create revision, and so its queue position.
   const etcdLease = await queueLeases.take(2 * pollMs, key, claim, deadline)
   cancelQueueEntryExpiry(context, request)
-  queued.set(key, claim, { etcdLease })
-  const sinceMs = own?.value.sinceMs ?? context.clock.wallMs()
+  queuedClaims.set(key, claim, { etcdLease })
+  const sinceMs = existingEntry?.value.sinceMs ?? context.clock.wallMs()
   const value: WaiterValue = { holder, pollMs, sinceMs, raftTerm: etcdLease.raftTerm }
-  const there = own === undefined ? isAbsent({ key: name }) : isCreatedAt(name, own.kv.create_revision ?? '0')
+  const isSameEntry =
+    existingEntry === undefined
+      ? isAbsent({ key: entryKey })
+      : isCreatedAt(entryKey, existingEntry.kv.create_revision ?? '0')
   const txn = {
-    compare: [there, isAbsent({ key: names.endedMarker(claim) })],
-    success: [put(name, JSON.stringify(value), etcdLease.id), get({ key: names.held })],
+    compare: [isSameEntry, isAbsent({ key: names.endedMarker(claim) })],
+    success: [put(entryKey, JSON.stringify(value), etcdLease.id), get({ key: names.held })],
   }
-  const answer = await context.batcher.run('a place in the queue', names.held, txn, deadline).catch((error) => {
+  const reply = await context.batcher.run('a place in the queue', names.held, txn, deadline).catch((error) => {
     // The write may still arrive after the wait has ended. Keep-alives for other waiters must not preserve that entry.
     if (mayHaveBeenApplied(error) || isEtcdLeaseNotFound(error)) retireIfShared(etcdLease)
     if (!isEtcdLeaseNotFound(error)) throw error
   })
-  if (answer?.succeeded !== true) return 'again'
-  if (known !== undefined) unregisterClaim(known, key, claim)
+  if (reply?.succeeded !== true) return 'again'
+
+  if (currentLease !== undefined) unregisterClaim(currentLease, key, claim)
   // A concurrent request may have granted the key and unregistered the claim. The entry exists, so it must be tracked.
   queueLeases.recordRenewal(etcdLease, key, claim)
-  context.queueRevisions.set(key, claim, own?.kv.create_revision ?? answer.header?.revision ?? '0')
-  return (answer.responses?.[1]?.response_range?.kvs ?? []).length > 0 || own !== undefined ? 'waiting' : 'again'
+  context.queueRevisions.set(key, claim, existingEntry?.kv.create_revision ?? reply.header?.revision ?? '0')
+  return (reply.responses?.[1]?.response_range?.kvs ?? []).length > 0 || existingEntry !== undefined
+    ? 'waiting'
+    : 'again'
 }
 
-/** Called when a poll begins. A poll can wait for seconds while etcd elects a leader, and must not cost the place. */
-export function cancelQueueEntryExpiry({ queuedClaims: queued }: StoreContext, { key, claim }: AcquireRequest): void {
-  queued.get(key, claim)?.expiry?.cancel()
+/** Called when a poll begins. A poll can take seconds while etcd elects a leader, and the entry must survive that. */
+export function cancelQueueEntryExpiry({ queuedClaims }: StoreContext, { key, claim }: AcquireRequest): void {
+  queuedClaims.get(key, claim)?.expiry?.cancel()
 }
 
 /**
@@ -67,43 +84,45 @@ export function cancelQueueEntryExpiry({ queuedClaims: queued }: StoreContext, {
  * the entry expires later, because a claim without polls retires the etcd lease.
  */
 export function scheduleQueueEntryExpiry(context: StoreContext, { key, claim }: AcquireRequest): void {
-  const { queuedClaims: queued, clock, batcher, gateway } = context
-  const entry = queued.get(key, claim)
-  if (entry === undefined) return
-  entry.expiry?.cancel()
-  const { etcdLease } = entry
+  const { queuedClaims, clock, batcher, gateway } = context
+  const queuedClaim = queuedClaims.get(key, claim)
+  if (queuedClaim === undefined) return
+  queuedClaim.expiry?.cancel()
+
+  const { etcdLease } = queuedClaim
   const expiry = clock.setTimer(etcdLease.ttlSeconds * 1_000, () => {
     const names = buildNames(context.prefix, key)
-    const name = names.queueEntry(claim)
-    const txn = { compare: [isAttachedToLease(name, etcdLease.id)], success: [del({ key: name })] }
+    const entryKey = names.queueEntry(claim)
+    const txn = { compare: [isAttachedToLease(entryKey, etcdLease.id)], success: [del({ key: entryKey })] }
     if (!gateway.isClosed) batcher.run('an expiry', names.held, txn, gateway.createDeadline(undefined)).catch(() => {})
   })
   expiry.keepAlive(false)
-  queued.set(key, claim, { etcdLease, expiry })
+  queuedClaims.set(key, claim, { etcdLease, expiry })
 }
 
 /** Reserves a free key for the first waiter. Returns the remaining ms, or undefined if the state has changed. */
 export async function reserveForFirstWaiter(
   context: StoreContext,
   names: KeyNames,
-  head: QueueEntry | undefined,
+  firstWaiter: QueueEntry | undefined,
   deadline: Deadline,
 ): Promise<number | undefined> {
-  if (head === undefined) return undefined
-  if (head.value.reserved === true) {
-    const leftMs = await context.leasePool.readRemainingMs(head.kv.lease ?? '0', deadline)
-    return leftMs === 0 ? undefined : leftMs
+  if (firstWaiter === undefined) return undefined
+  if (firstWaiter.value.reserved === true) {
+    const remainingMs = await context.leasePool.readRemainingMs(firstWaiter.kv.lease ?? '0', deadline)
+    return remainingMs === 0 ? undefined : remainingMs
   }
-  const etcdLease = await context.leasePool.create(toTtlSeconds(head.value.pollMs), deadline)
-  const value: WaiterValue = { ...head.value, reserved: true }
-  const answer = await runTxn(
+
+  const etcdLease = await context.leasePool.create(toTtlSeconds(firstWaiter.value.pollMs), deadline)
+  const value: WaiterValue = { ...firstWaiter.value, reserved: true }
+  const reply = await runTxn(
     context.gateway,
     'a reservation',
     {
-      compare: [isModifiedAt(head.kv.key, head.kv.mod_revision ?? '0'), isAbsent({ key: names.held })],
-      success: [put(head.kv.key, JSON.stringify(value), etcdLease.id)],
+      compare: [isModifiedAt(firstWaiter.kv.key, firstWaiter.kv.mod_revision ?? '0'), isAbsent({ key: names.held })],
+      success: [put(firstWaiter.kv.key, JSON.stringify(value), etcdLease.id)],
     },
     deadline,
   )
-  return answer.succeeded === true ? context.leasePool.estimateRemainingMs(etcdLease) : undefined
+  return reply.succeeded === true ? context.leasePool.estimateRemainingMs(etcdLease) : undefined
 }

@@ -1,6 +1,7 @@
-// Renews leases in batches. Each held key is attached to an "etcd lease", the server's own ttl object. A renewal first
-// sends keep-alives for the etcd leases, and then reads whether each key is still attached. In the opposite order, a
-// claim could be withdrawn or revoked just after the read and still be reported as renewed.
+// Renews leases in batches. Each held key names its holder's claim (request id), and expires with an "etcd lease", the
+// server's own TTL object. A key is renewed in one of two ways:
+// - `renewInPlace` sends a keep-alive for its etcd lease. This is the usual case.
+// - `renewByMoving` attaches the key to another etcd lease, if the current one cannot be used.
 
 import { StoreError } from '../../../core/errors.js'
 import { splitIntoChunks } from '../../../core/lists.js'
@@ -24,15 +25,15 @@ import { retireIfShared, type SharedLease, unregisterClaim } from './shared-leas
 import { encodeHeldClaim, parseHolder, readSnapshot, runReadTxn, runTxn, whyLost } from './snapshot.js'
 
 /** As many operations as a transaction may have by default (--max-txn-ops). */
-const READ_AT_ONCE = 128
-const REQUESTS_AT_ONCE = 16
+const READS_PER_TXN_MAX = 128
+const REQUEST_CONCURRENCY = 16
 /** Each move is a nested transaction, whose operations count towards --max-txn-ops too. */
-const MOVED_AT_ONCE = 64
-/** The maximum number of attempts. A renewal starts over if, for example, its key has moved to another etcd lease. */
-const TRIES = 4
+const MOVES_PER_TXN_MAX = 64
+/** A renewal starts over if, for example, its key has moved to another etcd lease. */
+const ATTEMPTS_MAX = 4
 
 /** An unfinished renewal, with the etcd lease to which its key was last known to be attached. */
-interface Pending {
+interface PendingRenewal {
   readonly lease: RenewRequest
   readonly index: number
   /** The etcd lease, if this process created it. */
@@ -41,36 +42,37 @@ interface Pending {
   readonly id: string | undefined
 }
 
-type Staying = Pending & { readonly etcdLease: EtcdLease }
+type InPlaceRenewal = PendingRenewal & { readonly etcdLease: EtcdLease }
 
-interface Moving {
-  readonly renewal: Pending
+interface KeyMove {
+  readonly renewal: PendingRenewal
   readonly from: string
 }
 
 /** The renewal must be retried. The key is attached to the etcd lease `id`. */
-interface Again {
+interface RetryNeeded {
   readonly is: 'again'
   readonly id: string
 }
 
-type Settle = (renewal: Pending, result: RenewOutcome | Again) => void
+type SettleRenewal = (renewal: PendingRenewal, result: RenewOutcome | RetryNeeded) => void
 
 export async function renew(
   context: StoreContext,
   leases: readonly RenewRequest[],
   deadline: Deadline,
 ): Promise<RenewOutcome[]> {
-  const cause = new StoreError(`the key was changed ${TRIES} times during its renewal: try again`, {
+  const cause = new StoreError(`the key was changed ${ATTEMPTS_MAX} times during its renewal: try again`, {
     outcome: 'unknown',
   })
   const outcomes: RenewOutcome[] = leases.map(() => ({ is: 'unknown', cause }))
-  let pending: Pending[] = leases.map((lease, index) => ({
+  let pending: PendingRenewal[] = leases.map((lease, index) => ({
     lease,
     index,
     etcdLease: context.heldClaims.get(lease.key, lease.claim)?.etcdLease,
     id: undefined,
   }))
+
   // Several claims can share an etcd lease. If one claim has gone a whole ttl without a renewal, `isUsable` below
   // considers that claim abandoned and stops the keep-alives of the etcd lease. A claim in this batch may be late, but
   // is not abandoned. So its renewal is recorded before `isUsable` runs.
@@ -78,68 +80,87 @@ export async function renew(
     if (isShared(etcdLease) && lease.shares === true)
       context.sharedLeases.recordRenewal(etcdLease, lease.key, lease.claim)
   }
-  for (let attempt = 1; pending.length > 0 && attempt <= TRIES; attempt++) {
-    const used = new Set(pending.map(({ etcdLease }) => etcdLease))
+
+  for (let attempt = 1; pending.length > 0 && attempt <= ATTEMPTS_MAX; attempt++) {
+    const currentLeases = new Set(pending.map(({ etcdLease }) => etcdLease))
     const isUsable = (etcdLease: EtcdLease) =>
       isShared(etcdLease)
         ? context.sharedLeases.revalidate(etcdLease)
         : context.leasePool.isFromCurrentRaftTerm(etcdLease)
-    const usable = new Set([...used].filter((etcdLease) => etcdLease !== undefined && isUsable(etcdLease)))
-    const staying: Staying[] = []
-    const going: Pending[] = []
+    const usableLeases = new Set(
+      [...currentLeases].filter((etcdLease) => etcdLease !== undefined && isUsable(etcdLease)),
+    )
+
+    const toKeepAlive: InPlaceRenewal[] = []
+    const toMove: PendingRenewal[] = []
     for (const renewal of pending) {
       const { lease, etcdLease } = renewal
-      const stays =
+      const canStay =
         lease.last !== true &&
         etcdLease !== undefined &&
-        usable.has(etcdLease) &&
+        usableLeases.has(etcdLease) &&
         etcdLease.ttlSeconds * 1_000 >= lease.ttlMs &&
         (etcdLease.sharedUsage === undefined || lease.shares === true)
-      if (stays) staying.push({ ...renewal, etcdLease })
-      else going.push(renewal)
+      if (canStay) toKeepAlive.push({ ...renewal, etcdLease })
+      else toMove.push(renewal)
     }
-    const again: Pending[] = []
-    const settle: Settle = (renewal, result) => {
+
+    const toRetry: PendingRenewal[] = []
+    const settle: SettleRenewal = (renewal, result) => {
       if (result.is !== 'again') outcomes[renewal.index] = result
       else
-        again.push(renewal.etcdLease?.id === result.id ? renewal : { ...renewal, etcdLease: undefined, id: result.id })
+        toRetry.push(
+          renewal.etcdLease?.id === result.id ? renewal : { ...renewal, etcdLease: undefined, id: result.id },
+        )
     }
-    await Promise.all([keepAlive(context, staying, deadline, settle), move(context, going, deadline, settle)])
-    pending = again
+    await Promise.all([
+      renewInPlace(context, toKeepAlive, deadline, settle),
+      renewByMoving(context, toMove, deadline, settle),
+    ])
+    pending = toRetry
   }
+
   for (const [index, { key, claim }] of leases.entries()) {
     if (outcomes[index]?.is === 'lost') forgetClaim(context, key, claim)
   }
   return outcomes
 }
 
-/** Keeps the etcd leases alive, then checks that the keys are still attached to them. */
-async function keepAlive(
+/**
+ * Keeps the etcd leases alive, then checks that the keys are still attached to them. In the opposite order, a claim
+ * could be withdrawn or revoked just after the check and still be reported as renewed.
+ */
+async function renewInPlace(
   context: StoreContext,
-  staying: readonly Staying[],
+  toKeepAlive: readonly InPlaceRenewal[],
   deadline: Deadline,
-  settle: Settle,
+  settle: SettleRenewal,
 ): Promise<void> {
-  if (staying.length === 0) return
-  const sentMs = context.timeline.now()
-  const isDue = ({ lease, etcdLease }: Staying) =>
-    etcdLease.sharedUsage === undefined || earliestExpiryAtMs(etcdLease) < sentMs + lease.ttlMs
+  if (toKeepAlive.length === 0) return
+  const sentAtMs = context.timeline.now()
+  const needsKeepAlive = ({ lease, etcdLease }: InPlaceRenewal) =>
+    etcdLease.sharedUsage === undefined || earliestExpiryAtMs(etcdLease) < sentAtMs + lease.ttlMs
   try {
-    const due = [...new Set(staying.filter(isDue).map(({ etcdLease }) => etcdLease))]
-    const gone = new Set(await context.leasePool.keepAllAlive(due, deadline))
-    const now = await readHolders(context, staying, deadline)
-    await mapConcurrently([...staying.entries()], REQUESTS_AT_ONCE, async ([i, renewal]) => {
+    const dueLeases = [...new Set(toKeepAlive.filter(needsKeepAlive).map(({ etcdLease }) => etcdLease))]
+    const expiredLeases = new Set(await context.leasePool.keepAllAlive(dueLeases, deadline))
+
+    const holders = await readHolders(context, toKeepAlive, deadline)
+    await mapConcurrently([...toKeepAlive.entries()], REQUEST_CONCURRENCY, async ([i, renewal]) => {
       const { lease, etcdLease } = renewal
-      const attachedId = etcdLeaseIdOf(now[i]?.kv, lease.claim)
-      if (attachedId === undefined) settle(renewal, await lost(context, lease, deadline))
-      // `gone` has the etcd leases that the keep-alive reported as expired. If the key is still attached to such an
-      // etcd lease, the report came from a former etcd leader. The renewal is then retried.
-      else if (attachedId !== etcdLease.id || gone.has(etcdLease) || !isExpiryReliable(etcdLease, now[i]?.header))
+      const attachedId = attachedIdIfHeld(holders[i]?.kv, lease.claim)
+      if (attachedId === undefined) settle(renewal, await readLostOutcome(context, lease, deadline))
+      // If the key is still attached to an etcd lease that the keep-alive reported as expired, the report came from a
+      // former etcd leader. The renewal is then retried.
+      else if (
+        attachedId !== etcdLease.id ||
+        expiredLeases.has(etcdLease) ||
+        !isExpiryReliable(etcdLease, holders[i]?.header)
+      )
         settle(renewal, { is: 'again', id: attachedId })
-      else settle(renewal, renewed(lease, etcdLease, sentMs))
+      else settle(renewal, renewedOutcome(lease, etcdLease, sentAtMs))
     })
   } catch (cause) {
-    for (const renewal of staying) settle(renewal, { is: 'unknown', cause })
+    for (const renewal of toKeepAlive) settle(renewal, { is: 'unknown', cause })
   }
 }
 
@@ -150,45 +171,50 @@ async function keepAlive(
  * - Its etcd lease was created under a former etcd leader, so a keep-alive cannot be trusted.
  * - This process does not know the etcd lease: another process acquired the key, or a response was lost.
  */
-async function move(
+async function renewByMoving(
   context: StoreContext,
-  going: readonly Pending[],
+  toMove: readonly PendingRenewal[],
   deadline: Deadline,
-  settle: Settle,
+  settle: SettleRenewal,
 ): Promise<void> {
-  await mapConcurrently(splitIntoChunks(going, MOVED_AT_ONCE), REQUESTS_AT_ONCE, async (part) => {
+  await mapConcurrently(splitIntoChunks(toMove, MOVES_PER_TXN_MAX), REQUEST_CONCURRENCY, async (batch) => {
     try {
-      await movePart(context, part, deadline, settle)
+      await moveBatch(context, batch, deadline, settle)
     } catch (cause) {
-      for (const renewal of part) settle(renewal, { is: 'unknown', cause })
+      for (const renewal of batch) settle(renewal, { is: 'unknown', cause })
     }
   })
 }
 
-async function movePart(
+async function moveBatch(
   context: StoreContext,
-  part: readonly Pending[],
+  batch: readonly PendingRenewal[],
   deadline: Deadline,
-  settle: Settle,
+  settle: SettleRenewal,
 ): Promise<void> {
-  const sentMs = context.timeline.now()
-  const unknown = part.filter(({ etcdLease, id }) => etcdLease === undefined && id === undefined)
-  const found = await readHolders(context, unknown, deadline)
-  const known = new Map(unknown.map((renewal, i) => [renewal, etcdLeaseIdOf(found[i]?.kv, renewal.lease.claim)]))
-  const moving = new Map<string, Moving>()
-  for (const renewal of part) {
-    const from = renewal.etcdLease?.id ?? renewal.id ?? known.get(renewal)
-    if (from === undefined) settle(renewal, await lost(context, renewal.lease, deadline))
+  const sentAtMs = context.timeline.now()
+
+  // 1. Find the etcd lease to which each key is attached now.
+  const toLookUp = batch.filter(({ etcdLease, id }) => etcdLease === undefined && id === undefined)
+  const holders = await readHolders(context, toLookUp, deadline)
+  const attachedIds = new Map(
+    toLookUp.map((renewal, i) => [renewal, attachedIdIfHeld(holders[i]?.kv, renewal.lease.claim)]),
+  )
+  const movesByKey = new Map<string, KeyMove>()
+  for (const renewal of batch) {
+    const from = renewal.etcdLease?.id ?? renewal.id ?? attachedIds.get(renewal)
+    if (from === undefined) settle(renewal, await readLostOutcome(context, renewal.lease, deadline))
     // etcd refuses a transaction that writes a key twice, so a second renewal of the key waits for the next attempt.
-    else if (moving.has(renewal.lease.key)) settle(renewal, { is: 'again', id: from })
-    else moving.set(renewal.lease.key, { renewal, from })
+    else if (movesByKey.has(renewal.lease.key)) settle(renewal, { is: 'again', id: from })
+    else movesByKey.set(renewal.lease.key, { renewal, from })
   }
-  const moves = [...moving.values()]
+  const moves = [...movesByKey.values()]
   if (moves.length === 0) return
-  // If this process does not know the key's current etcd lease, that etcd lease may have more time left than the
-  // requested ttl. A move must not shorten a lease, so the new etcd lease gets the longer of the two times. The
-  // exception is the holder's final renewal (`last`), which always gets the requested ttl.
-  const ttls = await Promise.all(
+
+  // 2. Get the new etcd leases. If this process does not know the current one, it may outlast the requested ttl. A
+  // move must not shorten a lease, so the new etcd lease gets the longer of the two times. The exception is the
+  // holder's final renewal (`last`), which always gets the requested ttl.
+  const targetTtlsMs = await Promise.all(
     moves.map(async ({ renewal: { lease, etcdLease }, from }) =>
       etcdLease === undefined && lease.last !== true
         ? Math.max(lease.ttlMs, await context.leasePool.readRemainingMs(from, deadline))
@@ -199,49 +225,56 @@ async function movePart(
     moves.map(({ renewal: { lease } }, i) =>
       lease.last === true
         ? context.leasePool.create(toTtlSeconds(lease.ttlMs), deadline)
-        : takeEtcdLease(context, { ...lease, ttlMs: ttls[i] as number }, deadline),
+        : takeEtcdLease(context, { ...lease, ttlMs: targetTtlsMs[i] as number }, deadline),
     ),
   )
+
+  // 3. Move each key, provided that its holder and its etcd lease are unchanged.
   const success = moves.map(({ renewal: { lease }, from }, i) => {
     const { held } = buildNames(context.prefix, lease.key)
     const value = encodeHeldClaim(lease.claim)
     const compare = [hasValue(held, value), isAttachedToLease(held, from)]
     return nestedTxn({ compare, success: [put(held, value, targets[i]?.id)], failure: [get({ key: held })] })
   })
-  let answer: TxnResponse
+  let reply: TxnResponse
   try {
-    answer = await runTxn(context.gateway, 'a renewal', { success }, deadline)
+    reply = await runTxn(context.gateway, 'a renewal', { success }, deadline)
   } catch (error) {
     for (const target of targets) retireIfShared(target)
     throw error
   }
+
+  // 4. Record the moves that succeeded, and give back the etcd leases of the others.
   for (const [i, { renewal }] of moves.entries()) {
     const { key, claim } = renewal.lease
-    const ttlMs = ttls[i] as number
+    const ttlMs = targetTtlsMs[i] as number
     const target = targets[i] as EtcdLease
-    const inner = answer.responses?.[i]?.response_txn
-    if (inner?.succeeded === true) {
+    const moveReply = reply.responses?.[i]?.response_txn
+    if (moveReply?.succeeded === true) {
       if (renewal.etcdLease !== undefined && renewal.etcdLease !== target)
         unregisterClaim(renewal.etcdLease, key, claim)
       context.heldClaims.set(key, claim, { etcdLease: target, ttlMs })
-      if (isExpiryReliable(target, answer.header)) settle(renewal, renewed(renewal.lease, target, sentMs))
+      if (isExpiryReliable(target, reply.header)) settle(renewal, renewedOutcome(renewal.lease, target, sentAtMs))
       else settle({ ...renewal, etcdLease: target }, { is: 'again', id: target.id })
       continue
     }
+
     unregisterClaim(target, key, claim)
     context.leasePool.recycle(target, ttlMs)
-    const attachedId = etcdLeaseIdOf(inner?.responses?.[0]?.response_range?.kvs?.[0], claim)
+    const attachedId = attachedIdIfHeld(moveReply?.responses?.[0]?.response_range?.kvs?.[0], claim)
     settle(
       renewal,
-      attachedId === undefined ? await lost(context, renewal.lease, deadline) : { is: 'again', id: attachedId },
+      attachedId === undefined
+        ? await readLostOutcome(context, renewal.lease, deadline)
+        : { is: 'again', id: attachedId },
     )
   }
 }
 
-/** Builds the result of a renewal. Its ttl is measured from `sentMs`, and is at least the requested ttl. */
-const renewed = ({ ttlMs }: RenewRequest, etcdLease: EtcdLease, sentMs: number): RenewOutcome => ({
+/** The ttl of the result is measured from `sentAtMs`, and is at least the requested ttl. */
+const renewedOutcome = ({ ttlMs }: RenewRequest, etcdLease: EtcdLease, sentAtMs: number): RenewOutcome => ({
   is: 'renewed',
-  ttlMs: Math.max(ttlMs, Math.floor(earliestExpiryAtMs(etcdLease) - sentMs)),
+  ttlMs: Math.max(ttlMs, Math.floor(earliestExpiryAtMs(etcdLease) - sentAtMs)),
 })
 
 const isShared = (etcdLease: EtcdLease | undefined): etcdLease is SharedLease => etcdLease?.sharedUsage !== undefined
@@ -253,7 +286,7 @@ export async function renewOne(context: StoreContext, lease: RenewRequest, deadl
 }
 
 /** The id of the key's etcd lease, if this claim holds the key and is not revoked. */
-function etcdLeaseIdOf(kv: KeyValue | undefined, claim: string): string | undefined {
+function attachedIdIfHeld(kv: KeyValue | undefined, claim: string): string | undefined {
   const held = parseHolder(kv)
   return held?.claim === claim && !held.revoked ? held.kv.lease : undefined
 }
@@ -261,20 +294,24 @@ function etcdLeaseIdOf(kv: KeyValue | undefined, claim: string): string | undefi
 /** Reads the holder's entry of each key, with the header of the response that contained it. */
 async function readHolders(
   context: StoreContext,
-  pending: readonly Pending[],
+  pending: readonly PendingRenewal[],
   deadline: Deadline,
 ): Promise<{ readonly kv: KeyValue | undefined; readonly header: ResponseHeader | undefined }[]> {
   const keys = pending.map(({ lease }) => lease.key)
-  const found: Awaited<ReturnType<typeof readHolders>> = []
-  for (const part of splitIntoChunks(keys, READ_AT_ONCE)) {
-    const success = part.map((key) => get({ key: buildNames(context.prefix, key).held }))
-    const { header, responses = [] } = await runReadTxn(context.gateway, 'a renewal', success, deadline)
-    for (const i of part.keys()) found.push({ kv: responses[i]?.response_range?.kvs?.[0], header })
+  const holders: Awaited<ReturnType<typeof readHolders>> = []
+  for (const batch of splitIntoChunks(keys, READS_PER_TXN_MAX)) {
+    const reads = batch.map((key) => get({ key: buildNames(context.prefix, key).held }))
+    const { header, responses = [] } = await runReadTxn(context.gateway, 'a renewal', reads, deadline)
+    for (const i of batch.keys()) holders.push({ kv: responses[i]?.response_range?.kvs?.[0], header })
   }
-  return found
+  return holders
 }
 
-async function lost(context: StoreContext, { key, claim }: RenewRequest, deadline: Deadline): Promise<RenewOutcome> {
+async function readLostOutcome(
+  context: StoreContext,
+  { key, claim }: RenewRequest,
+  deadline: Deadline,
+): Promise<RenewOutcome> {
   const snapshot = await readSnapshot(context.gateway, buildNames(context.prefix, key), claim, deadline, 1)
   return { is: 'lost', reason: whyLost(snapshot, claim) }
 }

@@ -1,5 +1,5 @@
 // Attaches many keys of this process to one etcd lease (the server's own ttl object), so that one keep-alive renews
-// them all.
+// them all. Each key is registered under its holder's claim (the id of its request for the lock).
 //
 // A keep-alive extends every attached key, even a key whose holder has stopped renewing. Such a key would stay locked
 // as long as the other keys are renewed. So as soon as an etcd lease might have such a key, the etcd lease is
@@ -26,7 +26,7 @@ export interface SharedLease extends EtcdLease {
 }
 
 /** Limits how many keys the server must delete in one step when the etcd lease expires. */
-const CLAIMS_MAX = 1_000
+const CLAIMS_PER_LEASE_MAX = 1_000
 
 /** The timing of one kind of shared etcd lease. */
 export interface SharingPolicy {
@@ -36,7 +36,7 @@ export interface SharingPolicy {
   isFresh(etcdLease: EtcdLease, ttlMs: number, nowMs: number): boolean
 }
 
-/** A held key must last for its whole ttl (G1). */
+/** A held key must last for its whole ttl, or it could get a second holder. */
 export const HELD_KEY_POLICY: SharingPolicy = {
   etcdLeaseSeconds: (seconds) => seconds + spareSeconds(seconds),
   isFresh: (etcdLease, ttlMs, nowMs) => earliestExpiryAtMs(etcdLease) >= nowMs + ttlMs,
@@ -48,41 +48,45 @@ export const HELD_KEY_POLICY: SharingPolicy = {
  */
 export const QUEUE_ENTRY_POLICY: SharingPolicy = {
   etcdLeaseSeconds: (seconds) => seconds,
-  isFresh: ({ keepAliveAnsweredAtMs: answeredMs }, _ttlMs, nowMs) => nowMs - answeredMs < 100,
+  isFresh: ({ keepAliveAnsweredAtMs }, _ttlMs, nowMs) => nowMs - keepAliveAnsweredAtMs < 100,
 }
 
 export class SharedLeases {
   readonly #gateway: Gateway
   readonly #pool: LeasePool
   readonly #timeline: Timeline
-  readonly #sharing: SharingPolicy
-  /** The etcd lease for new claims, by ttl in seconds. */
-  readonly #current = new Map<number, SharedCall<SharedLease>>()
-  readonly #keeping = new Map<SharedLease, SharedCall<boolean>>()
+  readonly #policy: SharingPolicy
+  /** The etcd lease that new claims join. */
+  readonly #currentByTtlSeconds = new Map<number, SharedCall<SharedLease>>()
+  readonly #keepAlivesInFlight = new Map<SharedLease, SharedCall<boolean>>()
 
-  constructor(gateway: Gateway, pool: LeasePool, timeline: Timeline, sharing: SharingPolicy) {
+  constructor(gateway: Gateway, pool: LeasePool, timeline: Timeline, policy: SharingPolicy) {
     this.#gateway = gateway
     this.#pool = pool
     this.#timeline = timeline
-    this.#sharing = sharing
+    this.#policy = policy
   }
 
   /** Returns an etcd lease that lasts for at least `ttlMs` from now, and registers the claim with it. */
   async take(ttlMs: number, key: string, claim: string, deadline: Deadline): Promise<SharedLease> {
-    const seconds = toTtlSeconds(ttlMs)
+    const ttlSeconds = toTtlSeconds(ttlMs)
     for (;;) {
-      const known = this.#current.get(seconds)
-      const made = known === undefined || known.hasFailed ? this.#make(seconds, deadline) : known
-      const etcdLease = made.value ?? (await this.#gateway.joinSharedCall('an etcd lease', made, deadline))
+      const currentCall = this.#currentByTtlSeconds.get(ttlSeconds)
+      const leaseCall =
+        currentCall === undefined || currentCall.hasFailed ? this.#startNewLease(ttlSeconds, deadline) : currentCall
+      const etcdLease = leaseCall.value ?? (await this.#gateway.joinSharedCall('an etcd lease', leaseCall, deadline))
+
       const isUsable =
         this.revalidate(etcdLease) &&
-        etcdLease.sharedUsage.renewedAtMsByClaim.size < CLAIMS_MAX &&
+        etcdLease.sharedUsage.renewedAtMsByClaim.size < CLAIMS_PER_LEASE_MAX &&
         earliestExpiryAtMs(etcdLease) > this.#timeline.now()
-      if (isUsable && (this.#isFresh(etcdLease, ttlMs) || (await this.#keep(etcdLease, deadline)))) {
+      if (isUsable && (this.#isFresh(etcdLease, ttlMs) || (await this.#keepAlive(etcdLease, deadline)))) {
         this.recordRenewal(etcdLease, key, claim)
         return etcdLease
       }
-      if (this.#current.get(seconds) === made) this.#current.delete(seconds)
+
+      // Try again with a new etcd lease, unless a concurrent call has already replaced this one.
+      if (this.#currentByTtlSeconds.get(ttlSeconds) === leaseCall) this.#currentByTtlSeconds.delete(ttlSeconds)
     }
   }
 
@@ -95,21 +99,25 @@ export class SharedLeases {
     deadline: Deadline,
   ): Promise<boolean> {
     this.recordRenewal(etcdLease, key, claim)
-    return this.revalidate(etcdLease) && (this.#isFresh(etcdLease, ttlMs) || (await this.#keep(etcdLease, deadline)))
+    return (
+      this.revalidate(etcdLease) && (this.#isFresh(etcdLease, ttlMs) || (await this.#keepAlive(etcdLease, deadline)))
+    )
   }
 
   /** Whether the etcd lease may be kept alive. Retires it if it is too old or has an abandoned claim. */
   revalidate(etcdLease: SharedLease): boolean {
-    const { sharedUsage: usage, ttlSeconds: seconds, createdAtMs: madeMs } = etcdLease
+    const { sharedUsage, ttlSeconds, createdAtMs } = etcdLease
     const nowMs = this.#timeline.now()
-    if (nowMs - madeMs > Math.max(REUSE_AGE_MS_MAX, 10_000 * seconds)) usage.isRetired = true
-    if (usage.isRetired || !this.#pool.isFromCurrentRaftTerm(etcdLease)) return false
+    // The age limit is at least ten TTLs.
+    if (nowMs - createdAtMs > Math.max(REUSE_AGE_MS_MAX, 10_000 * ttlSeconds)) sharedUsage.isRetired = true
+    if (sharedUsage.isRetired || !this.#pool.isFromCurrentRaftTerm(etcdLease)) return false
+
     // If a claim has gone a whole ttl without a renewal, its holder has stopped, or its release may have failed. The
     // key may still be attached, and must be allowed to expire.
-    for (const renewedMs of usage.renewedAtMsByClaim.values()) {
-      if (nowMs - renewedMs > seconds * 1_000) usage.isRetired = true
+    for (const renewedAtMs of sharedUsage.renewedAtMsByClaim.values()) {
+      if (nowMs - renewedAtMs > ttlSeconds * 1_000) sharedUsage.isRetired = true
     }
-    return !usage.isRetired
+    return !sharedUsage.isRetired
   }
 
   /** Notes that the claim still uses the etcd lease. */
@@ -118,37 +126,37 @@ export class SharedLeases {
   }
 
   #isFresh(etcdLease: SharedLease, ttlMs: number): boolean {
-    return this.#sharing.isFresh(etcdLease, ttlMs, this.#timeline.now())
+    return this.#policy.isFresh(etcdLease, ttlMs, this.#timeline.now())
   }
 
-  /** Concurrent callers share one keep-alive. */
-  #keep(etcdLease: SharedLease, deadline: Deadline): Promise<boolean> {
-    let keeping = this.#keeping.get(etcdLease)
-    if (keeping === undefined || keeping.hasFailed) {
-      const begun = this.#gateway.startSharedCall(deadline, (all) =>
-        this.#pool.keepOneAlive(etcdLease, all).finally(() => {
-          if (this.#keeping.get(etcdLease) === begun) this.#keeping.delete(etcdLease)
+  /** Concurrent callers share one keep-alive. Returns false if the etcd lease has expired. */
+  #keepAlive(etcdLease: SharedLease, deadline: Deadline): Promise<boolean> {
+    let keepAliveCall = this.#keepAlivesInFlight.get(etcdLease)
+    if (keepAliveCall === undefined || keepAliveCall.hasFailed) {
+      const newCall = this.#gateway.startSharedCall(deadline, (sharedDeadline) =>
+        this.#pool.keepOneAlive(etcdLease, sharedDeadline).finally(() => {
+          if (this.#keepAlivesInFlight.get(etcdLease) === newCall) this.#keepAlivesInFlight.delete(etcdLease)
         }),
       )
-      this.#keeping.set(etcdLease, begun)
-      keeping = begun
+      this.#keepAlivesInFlight.set(etcdLease, newCall)
+      keepAliveCall = newCall
     }
-    return this.#gateway.joinSharedCall('a keep-alive', keeping, deadline)
+    return this.#gateway.joinSharedCall('a keep-alive', keepAliveCall, deadline)
   }
 
-  #make(seconds: number, deadline: Deadline): SharedCall<SharedLease> {
-    const made = this.#gateway.startSharedCall(deadline, async (all): Promise<SharedLease> => {
-      const etcdLease = await this.#pool.create(this.#sharing.etcdLeaseSeconds(seconds), all)
+  #startNewLease(ttlSeconds: number, deadline: Deadline): SharedCall<SharedLease> {
+    const leaseCall = this.#gateway.startSharedCall(deadline, async (sharedDeadline): Promise<SharedLease> => {
+      const etcdLease = await this.#pool.create(this.#policy.etcdLeaseSeconds(ttlSeconds), sharedDeadline)
       return { ...etcdLease, sharedUsage: { renewedAtMsByClaim: new Map(), isRetired: false } }
     })
-    this.#current.set(seconds, made)
-    return made
+    this.#currentByTtlSeconds.set(ttlSeconds, leaseCall)
+    return leaseCall
   }
 }
 
 /** Unregisters a claim from the etcd lease. The caller must be sure that the key is not attached and never will be. */
-export function unregisterClaim({ sharedUsage: usage }: EtcdLease, key: string, claim: string): void {
-  usage?.renewedAtMsByClaim.delete(`${key}\0${claim}`)
+export function unregisterClaim({ sharedUsage }: EtcdLease, key: string, claim: string): void {
+  sharedUsage?.renewedAtMsByClaim.delete(`${key}\0${claim}`)
 }
 
 /**
@@ -156,6 +164,6 @@ export function unregisterClaim({ sharedUsage: usage }: EtcdLease, key: string, 
  * outcome, such as an acquire that timed out. That request may have left a key attached without a holder. Further
  * keep-alives would keep that key locked.
  */
-export function retireIfShared({ sharedUsage: usage }: EtcdLease): void {
-  if (usage !== undefined) usage.isRetired = true
+export function retireIfShared({ sharedUsage }: EtcdLease): void {
+  if (sharedUsage !== undefined) sharedUsage.isRetired = true
 }

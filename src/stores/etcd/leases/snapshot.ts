@@ -1,4 +1,5 @@
-// Reads the state of one key in a single transaction, and interprets it.
+// The state of one lock is spread over several etcd keys (names.ts). This file reads them in a single transaction, so
+// that they form a consistent snapshot. From a snapshot, it derives why a lease was lost and what `inspect` reports.
 
 import type { LeaseRecord, StoreLostReason } from '../../../protocol/contract.js'
 import type { Deadline } from '../driver/deadline.js'
@@ -19,20 +20,19 @@ import {
 import { type EtcdLeaseTtl, spareSeconds, toTtlSeconds } from './lease-pool.js'
 import { type GrantValue, HELD_PREFIX, type KeyNames, REVOKED_PREFIX, type WaiterValue } from './names.js'
 
-/** A waiter's entry in the queue. */
 export interface QueueEntry {
   readonly claim: string
   readonly value: WaiterValue
   readonly kv: KeyValue
 }
 
-/**
- * The state of a key, read on behalf of one claim. `ended` says whether that claim has ended, and `own` is that claim's
- * entry in the queue. `last` is the claim that released the key most recently.
- */
+/** The state of a key, read on behalf of one claim (the id of one request for a lease). */
 export interface KeySnapshot {
+  /** The current holder. Undefined if the key is free. */
   readonly held: { readonly claim: string; readonly revoked: boolean; readonly kv: KeyValue } | undefined
+  /** The latest grant, which remains after its lease has ended. `changes` counts the key's grants. */
   readonly grant: { readonly value: GrantValue; readonly token: number; readonly changes: number } | undefined
+  /** Empty if no recent release is on record. */
   readonly lastReleasedClaim: string
   /** `withdrawn` or `revoked` if the claim has ended in that way, otherwise empty. */
   readonly endedReason: string
@@ -40,14 +40,14 @@ export interface KeySnapshot {
   readonly ownQueueEntry: QueueEntry | undefined
 }
 
-/** The operations that read a snapshot, with the first `waiters` entries of the queue. */
-export const buildSnapshotReads = (names: KeyNames, claim: string, waiters: number): TxnOp[] => [
+/** `parseSnapshot` depends on the order of these reads. */
+export const buildSnapshotReads = (names: KeyNames, claim: string, waitersMax: number): TxnOp[] => [
   get({ key: names.held }),
   get({ key: names.record }),
   get({ key: names.lastReleased }),
   get({ key: names.endedMarker(claim) }),
   get({ key: names.queueEntry(claim) }),
-  get(names.queue, { ...OLDEST_FIRST, limit: String(waiters) }),
+  get(names.queue, { ...OLDEST_FIRST, limit: String(waitersMax) }),
 ]
 
 /** Reads the newest queue entry. If `revision` is given, entries created after that revision are ignored. */
@@ -58,17 +58,17 @@ export const buildNewestWaiterRead = (names: KeyNames, revision: string | undefi
     ...(revision === undefined ? {} : { max_create_revision: revision }),
   })
 
-/** Parses the responses to `snapshotReads`. */
-export function parseSnapshot(answers: readonly OpResponse[], claim: string): KeySnapshot {
-  const first = (place: number) => answers[place]?.response_range?.kvs?.[0]
-  const own = first(4)
+/** Parses the responses to `buildSnapshotReads`. */
+export function parseSnapshot(replies: readonly OpResponse[], claim: string): KeySnapshot {
+  const first = (place: number) => replies[place]?.response_range?.kvs?.[0]
+  const ownEntry = first(4)
   return {
     held: parseHolder(first(0)),
     grant: parseGrant(first(1)),
     lastReleasedClaim: fromBase64(first(2)?.value),
     endedReason: fromBase64(first(3)?.value),
-    ownQueueEntry: own === undefined ? undefined : { claim, value: parseStoredValue(own), kv: own },
-    queue: parseQueueEntries(answers[5]),
+    ownQueueEntry: ownEntry === undefined ? undefined : { claim, value: parseStoredValue(ownEntry), kv: ownEntry },
+    queue: parseQueueEntries(replies[5]),
   }
 }
 
@@ -83,42 +83,42 @@ export function parseGrant(kv: KeyValue | undefined): KeySnapshot['grant'] {
   return { value: parseStoredValue(kv), token: parseToken(kv.mod_revision), changes: Number(kv.version ?? 0) }
 }
 
-export const parseQueueEntries = (answer: OpResponse | undefined): QueueEntry[] =>
-  (answer?.response_range?.kvs ?? []).map((kv) => {
+export const parseQueueEntries = (reply: OpResponse | undefined): QueueEntry[] =>
+  (reply?.response_range?.kvs ?? []).map((kv) => {
     const key = fromBase64(kv.key)
     return { claim: key.slice(key.indexOf('\0') + 1), value: parseStoredValue(kv), kv }
   })
 
 export const TXN_PATH = '/kv/txn'
 
-export const runTxn = (gateway: Gateway, what: string, txn: Txn, deadline: Deadline): Promise<TxnResponse> =>
-  gateway.request<TxnResponse>(what, TXN_PATH, txn, deadline)
+export const runTxn = (gateway: Gateway, label: string, txn: Txn, deadline: Deadline): Promise<TxnResponse> =>
+  gateway.request<TxnResponse>(label, TXN_PATH, txn, deadline)
 
 /** Several reads at one revision. */
 export const runReadTxn = (
   gateway: Gateway,
-  what: string,
+  label: string,
   reads: readonly TxnOp[],
   deadline: Deadline,
-): Promise<TxnResponse> => gateway.read<TxnResponse>(what, TXN_PATH, { success: reads }, deadline)
+): Promise<TxnResponse> => gateway.read<TxnResponse>(label, TXN_PATH, { success: reads }, deadline)
 
-/** Reads the current state of the key. */
 export async function readSnapshot(
   gateway: Gateway,
   names: KeyNames,
   claim: string,
   deadline: Deadline,
-  waiters = 1_000,
+  waitersMax = 1_000,
 ): Promise<KeySnapshot> {
-  const answer = await runReadTxn(gateway, 'a read', buildSnapshotReads(names, claim, waiters), deadline)
-  return parseSnapshot(answer.responses ?? [], claim)
+  const reply = await runReadTxn(gateway, 'a read', buildSnapshotReads(names, claim, waitersMax), deadline)
+  return parseSnapshot(reply.responses ?? [], claim)
 }
 
-/** Returns why a claim has lost the key. */
 export function whyLost(snapshot: KeySnapshot, claim: string): StoreLostReason {
   if (snapshot.held?.claim === claim) return snapshot.held.revoked ? 'revoked' : 'expired'
   if (snapshot.endedReason !== '') return snapshot.endedReason === 'revoked' ? 'revoked' : 'released'
   if (snapshot.lastReleasedClaim === claim) return 'released'
+
+  // The lease counts as `taken` only if another claim got the key, and is not known to have released it.
   if (snapshot.held === undefined && (snapshot.grant === undefined || snapshot.grant.value.claim === claim))
     return 'expired'
   return snapshot.held === undefined && snapshot.grant?.value.claim === snapshot.lastReleasedClaim ? 'expired' : 'taken'
@@ -133,44 +133,49 @@ export const wasReleasedBy = (snapshot: KeySnapshot, claim: string): boolean =>
  * But a renewal can ask for a different ttl, and then may move the key to a longer or shorter etcd lease (the server's
  * own ttl object). If the etcd lease does not match the stored ttl, the ttl of the etcd lease is reported.
  */
-function ttlOf({ held, grant }: KeySnapshot, left: EtcdLeaseTtl | undefined): number {
+function reportedTtlMs({ held, grant }: KeySnapshot, holderTtl: EtcdLeaseTtl | undefined): number {
   const grantedMs = grant?.value.ttlMs ?? 0
-  // An etcd lease has a ttl of 0 if it was deleted after the key was read, as by the next write of a schedule's record.
-  if (left === undefined || left.ttlMs === 0 || held?.revoked === true) return grantedMs
+  // etcd reports a ttl of 0 if the etcd lease was deleted after the key was read, for example by a schedule's update.
+  if (holderTtl === undefined || holderTtl.ttlMs === 0 || held?.revoked === true) return grantedMs
+
   const seconds = toTtlSeconds(grantedMs)
-  const isAsGranted = left.ttlMs >= seconds * 1_000 && left.ttlMs <= (seconds + spareSeconds(seconds)) * 1_000
-  return isAsGranted ? grantedMs : left.ttlMs
+  const matchesGrant =
+    holderTtl.ttlMs >= seconds * 1_000 && holderTtl.ttlMs <= (seconds + spareSeconds(seconds)) * 1_000
+  return matchesGrant ? grantedMs : holderTtl.ttlMs
 }
 
-/** The record that `inspect` returns. `left` describes the holder's etcd lease. */
+/** The record that `inspect` returns. Null if the key has neither a grant nor waiters. */
 export function toLeaseRecord(
   key: string,
   snapshot: KeySnapshot,
-  left: EtcdLeaseTtl | undefined,
+  holderTtl: EtcdLeaseTtl | undefined,
   wallMs: number,
 ): LeaseRecord | null {
   if (snapshot.grant === undefined && snapshot.queue.length === 0) return null
+
   const { value, token = 0, changes = 0 } = snapshot.grant ?? {}
   const isHeld = snapshot.held !== undefined
   return {
     key,
     state: isHeld ? 'held' : 'free',
     holder: value?.holder ?? '',
+    // A free key keeps showing the claim of an expired lease, but not that of a released one.
     claim:
       snapshot.held?.claim ?? (value === undefined || snapshot.lastReleasedClaim === value.claim ? '' : value.claim),
     token,
-    ttlMs: ttlOf(snapshot, left),
-    remainingMs: left?.remainingMs ?? 0,
+    ttlMs: reportedTtlMs(snapshot, holderTtl),
+    remainingMs: holderTtl?.remainingMs ?? 0,
     heldMs: isHeld ? Math.max(0, wallMs - (value?.atMs ?? wallMs)) : 0,
     changes,
     revoked: snapshot.held?.revoked ?? false,
     meta: (value?.meta ?? null) as LeaseRecord['meta'],
-    waiters: snapshot.queue.map((place) => ({
-      holder: place.value.holder,
-      waitedMs: Math.max(0, wallMs - place.value.sinceMs),
+    waiters: snapshot.queue.map((entry) => ({
+      holder: entry.value.holder,
+      waitedMs: Math.max(0, wallMs - entry.value.sinceMs),
     })),
   }
 }
 
+/** The two forms of the value that `parseHolder` reads. */
 export const encodeHeldClaim = (claim: string) => HELD_PREFIX + claim
 export const encodeRevokedClaim = (claim: string) => REVOKED_PREFIX + claim

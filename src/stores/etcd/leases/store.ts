@@ -1,5 +1,9 @@
-// The lease store for etcd. A conditional transaction grants a key (G1), its revision is the token (G2), and the etcd
-// lease to which the key is attached decides expiry (G4).
+// The lease store for etcd. This file wires up the parts, and each operation has its own file.
+//
+// - A lock is an etcd key that contains the holder's claim, the id of its request (names.ts has the layout). The key
+//   expires with an "etcd lease", the server's own TTL object, which renewals keep alive.
+// - An acquire is one conditional transaction, which makes it atomic. Its revision is the fencing token.
+// - Waiters queue in etcd. Each watches the holder or the waiter ahead, and wakes up when that key is deleted.
 
 import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
@@ -98,15 +102,16 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
   checkOptions(options, ['endpoints', 'fetch', 'user', 'password', 'prefix', 'endedRetentionMs', 'clock', 'random'])
   const { clock = systemClock, random = systemRandom, prefix = 'holdfast/' } = options
   checkKey('prefix', prefix, 128)
+
   const gateway = new Gateway(options, clock)
   const timeline = new Timeline(clock)
-  const pool = new LeasePool(gateway, timeline)
+  const leasePool = new LeasePool(gateway, timeline)
   const context: StoreContext = {
     gateway,
     batcher: new TxnBatcher(gateway, clock, prefix),
-    leasePool: pool,
-    sharedLeases: new SharedLeases(gateway, pool, timeline, HELD_KEY_POLICY),
-    queueLeases: new SharedLeases(gateway, pool, timeline, QUEUE_ENTRY_POLICY),
+    leasePool,
+    sharedLeases: new SharedLeases(gateway, leasePool, timeline, HELD_KEY_POLICY),
+    queueLeases: new SharedLeases(gateway, leasePool, timeline, QUEUE_ENTRY_POLICY),
     prefix,
     clock,
     timeline,
@@ -120,7 +125,7 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
   const watchers = new Set<Watcher>()
   const sharedWatch = new SharedWatch(gateway, clock, prefix, () => watchers.size)
 
-  function check(): void {
+  function checkOpen(): void {
     if (gateway.isClosed) throw closedError('etcd')
   }
 
@@ -131,23 +136,23 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
     prefix,
 
     async acquire(request, call) {
-      check()
+      checkOpen()
       context.longestTtlMs = Math.max(context.longestTtlMs, request.ttlMs)
       return await acquire(context, request, gateway.createDeadline(call))
     },
 
     async renew(leases, call) {
-      check()
+      checkOpen()
       const outcomes = await renew(context, leases, gateway.createDeadline(call))
-      const [only] = outcomes
-      if (outcomes.length === 1 && only?.is === 'unknown') throw only.cause
+      const [firstOutcome] = outcomes
+      if (outcomes.length === 1 && firstOutcome?.is === 'unknown') throw firstOutcome.cause
       return outcomes
     },
 
     async release({ key, claim }, call) {
-      check()
+      checkOpen()
       const names = buildNames(prefix, key)
-      const ending = releaseIfHeld(
+      const pendingRelease = releaseIfHeld(
         context,
         names,
         claim,
@@ -155,74 +160,81 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
         gateway.createDeadline(call),
         false,
       )
-      const snapshot = await ending.catch((error) => {
+      const snapshotIfNotHeld = await pendingRelease.catch((error) => {
+        // The key may still be held. Stop the keep-alives of its shared etcd lease, so that it expires.
         retireClaimLeases(context, key, claim)
         throw error
       })
-      const mine = forgetClaim(context, key, claim)
-      if (snapshot === undefined) {
-        if (mine !== undefined) pool.recycle(mine.etcdLease, mine.ttlMs)
+
+      const heldClaim = forgetClaim(context, key, claim)
+      if (snapshotIfNotHeld === undefined) {
+        if (heldClaim !== undefined) leasePool.recycle(heldClaim.etcdLease, heldClaim.ttlMs)
         return { is: 'released' }
       }
-      return wasReleasedBy(snapshot, claim) ? { is: 'released' } : { is: 'lost', reason: whyLost(snapshot, claim) }
+      return wasReleasedBy(snapshotIfNotHeld, claim)
+        ? { is: 'released' }
+        : { is: 'lost', reason: whyLost(snapshotIfNotHeld, claim) }
     },
 
     async withdraw(key, claim, call) {
-      check()
+      checkOpen()
       context.queueRevisions.delete(key, claim)
-      const ending = withdraw(
+      const pendingWithdrawal = withdraw(
         context,
         buildNames(prefix, key),
         claim,
         markerRetentionMs(context),
         gateway.createDeadline(call),
       )
-      await ending.catch((error) => {
+      await pendingWithdrawal.catch((error) => {
         retireClaimLeases(context, key, claim)
         throw error
       })
+
       forgetClaim(context, key, claim)
       forgetWaiter(context, key, claim)
     },
 
     async inspect(key, call) {
-      check()
+      checkOpen()
       const deadline = gateway.createDeadline(call)
       const snapshot = await readSnapshot(gateway, buildNames(prefix, key), '', deadline)
-      const lease = snapshot.held?.kv.lease
-      const left = lease === undefined ? undefined : await pool.readTtl(lease, deadline)
-      return toLeaseRecord(key, snapshot, left, clock.wallMs())
+      const etcdLeaseId = snapshot.held?.kv.lease
+      const holderTtl = etcdLeaseId === undefined ? undefined : await leasePool.readTtl(etcdLeaseId, deadline)
+      return toLeaseRecord(key, snapshot, holderTtl, clock.wallMs())
     },
 
     async *list(listOptions = {}) {
-      check()
+      checkOpen()
       yield* listLeases(context, listOptions)
     },
 
     async revoke(key, { force = false } = {}, call) {
-      check()
+      checkOpen()
       return await revoke(context, key, force, gateway.createDeadline(call))
     },
 
     watch(key, { claim, signal }) {
-      const ending = new AbortController()
+      const controller = new AbortController()
       const watcher: Watcher = new Watcher(claim, signal, () => {
         watchers.delete(watcher)
-        ending.abort()
+        controller.abort()
       })
       if (gateway.isClosed) watcher.end()
       if (signal.aborted || gateway.isClosed) return watcher
+
       watchers.add(watcher)
       const names = buildNames(prefix, key)
-      const parts = { gateway, batcher: context.batcher, sharedWatch, clock, random, names, claim }
-      watchForWakeUps({ ...parts, signal: ending.signal, wake: () => watcher.wake() }).then(watcher.end, (error) =>
-        watcher.fail(error),
+      const watchOptions = { gateway, batcher: context.batcher, sharedWatch, clock, random, names, claim }
+      watchForWakeUps({ ...watchOptions, signal: controller.signal, wake: () => watcher.wake() }).then(
+        watcher.end,
+        (error) => watcher.fail(error),
       )
       return watcher
     },
 
     async serverId() {
-      check()
+      checkOpen()
       const deadline = gateway.createDeadline(undefined)
       const { header } = await gateway.read<{ header?: { cluster_id?: string } }>(
         'the id of the cluster',
@@ -234,14 +246,15 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
     },
 
     async timeMs(_key, call) {
-      check()
+      checkOpen()
+      // The read only serves to get a response, whose Date header has the server's time.
       const range = { key: toBase64(prefix), count_only: true }
       await gateway.read('a reading of the clock', '/kv/range', range, gateway.createDeadline(call))
       return gateway.serverTimeMs
     },
 
     async prune({ olderThanMs = DAY_MS } = {}) {
-      check()
+      checkOpen()
       return await pruneLeases(context, checkInteger('olderThanMs', olderThanMs))
     },
 

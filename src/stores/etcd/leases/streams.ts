@@ -1,6 +1,7 @@
-// The streams that deliver etcd's events to waiters. A stream occupies a connection, and `fetch` cannot add keys to an
-// open stream. So if a process has many waiters, they share one stream for all holders and queues under the prefix.
-// That stream also carries the events of unrelated keys, so a process with few waiters opens a stream for each instead.
+// Clients that wait for a lock learn of changes through etcd's watch streams. A stream occupies a connection, and
+// `fetch` cannot add keys to an open stream. So there are two modes:
+// - With many waiters, `SharedWatch` opens one stream for all locks under the prefix, and routes its events by lock.
+// - That stream also carries the events of unrelated locks, so a few waiters each call `openWatchStream` instead.
 
 import type { Clock } from '../../../core/clock.js'
 import { SetMap } from '../../shared/set-map.js'
@@ -9,10 +10,9 @@ import type { Gateway } from '../driver/gateway.js'
 import { fromBase64, type KeyRange, type KeyValue, nextRevision } from '../driver/wire.js'
 import { type KeyNames, prefixRange } from './names.js'
 
-/** The most waiters that get their own streams. */
-const OWN_STREAMS_MAX = 16
+const DEDICATED_STREAMS_MAX = 16
 /** A stream may be half-open without any sign, so it ends after this long. */
-const STREAM_MS = 30_000
+const STREAM_LIFETIME_MS = 30_000
 
 interface WatchEvent {
   /** `DELETE`, or missing for a write. */
@@ -22,34 +22,35 @@ interface WatchEvent {
 
 export type WatchEvents = AsyncIterable<WatchEvent>
 
-interface StreamAnswer {
+interface WatchMessage {
   readonly result?: { readonly canceled?: boolean; readonly events?: readonly WatchEvent[] }
   readonly error?: unknown
 }
 
-/** Opens a stream with the given watches. Yields their events until the stream ends or `signal` aborts. */
+/** Yields the events of these watches until the stream ends or `signal` aborts. */
 export async function* openWatchStream(
   gateway: Gateway,
   clock: Clock,
-  creates: object[],
+  watchRequests: object[],
   signal: AbortSignal,
 ): WatchEvents {
-  const body = creates.map((create) => JSON.stringify({ create_request: create })).join('\n')
-  const ending = new AbortController()
-  const end = () => ending.abort()
-  signal.addEventListener('abort', end, { once: true })
-  const timer = clock.setTimer(STREAM_MS, end)
+  const body = watchRequests.map((request) => JSON.stringify({ create_request: request })).join('\n')
+  const controller = new AbortController()
+  const abort = () => controller.abort()
+  signal.addEventListener('abort', abort, { once: true })
+  const timer = clock.setTimer(STREAM_LIFETIME_MS, abort)
   timer.keepAlive(false)
+
   try {
-    for await (const line of gateway.stream('a watch', '/watch', body, ending.signal)) {
-      const { result, error } = line as StreamAnswer
+    for await (const line of gateway.stream('a watch', '/watch', body, controller.signal)) {
+      const { result, error } = line as WatchMessage
       if (error !== undefined || result?.canceled === true) return
       yield* result?.events ?? []
     }
   } finally {
     timer.cancel()
-    signal.removeEventListener('abort', end)
-    end()
+    signal.removeEventListener('abort', abort)
+    abort()
   }
 }
 
@@ -71,52 +72,59 @@ class SharedStream {
 export class SharedWatch {
   readonly #gateway: Gateway
   readonly #clock: Clock
-  readonly #range: KeyRange
-  readonly #waiters: () => number
+  readonly #allLocksRange: KeyRange
+  readonly #countWaiters: () => number
   #stream = new SharedStream()
 
-  constructor(gateway: Gateway, clock: Clock, prefix: string, waiters: () => number) {
+  constructor(gateway: Gateway, clock: Clock, prefix: string, countWaiters: () => number) {
     this.#gateway = gateway
     this.#clock = clock
-    this.#range = prefixRange(`${prefix}h/`)
-    this.#waiters = waiters
+    this.#allLocksRange = prefixRange(`${prefix}h/`)
+    this.#countWaiters = countWaiters
   }
 
   /**
-   * Buffers the events of a lock's holder and queue until `signal` aborts. The caller then reads the lock, and passes
-   * the revision of that read to the returned function. Returns undefined if the caller should open its own stream.
+   * Returns undefined if the caller should open its own stream. Otherwise, three steps ensure that no event is missed:
+   * 1. This method starts buffering the events of the lock's holder and queue, until `signal` aborts.
+   * 2. The caller reads the lock.
+   * 3. It passes the revision of that read to the returned function, which yields all later events.
    */
   subscribe(names: KeyNames, signal: AbortSignal): ((revision: string) => WatchEvents) | undefined {
-    if (this.#waiters() <= OWN_STREAMS_MAX) return undefined
+    if (this.#countWaiters() <= DEDICATED_STREAMS_MAX) return undefined
     if (this.#stream.ending.signal.aborted) this.#stream = new SharedStream()
     const stream = this.#stream
-    const lock = fromBase64(names.held)
+
+    const lockName = fromBase64(names.held)
     const watcher = new Watcher('', signal, () => {
       stream.all.delete(subscriber)
-      stream.byLock.remove(lock, subscriber)
+      stream.byLock.remove(lockName, subscriber)
       if (stream.all.size === 0) stream.ending.abort()
     })
     const subscriber: Subscriber = { buffered: [], watcher }
+
     stream.all.add(subscriber)
-    stream.byLock.add(lock, subscriber)
+    stream.byLock.add(lockName, subscriber)
     return (revision) => this.#eventsAfter(revision, stream, subscriber)
   }
 
   async *#eventsAfter(revision: string, stream: SharedStream, { buffered, watcher }: Subscriber): WatchEvents {
-    const read = BigInt(revision)
-    if (stream.revision === undefined) void this.#open(stream, revision)
-    // A later read has overtaken this one and opened the stream. The events in between are missing: read again.
-    else if (read < stream.revision) return
-    for await (const _ of watcher) yield* buffered.splice(0).filter(({ kv }) => BigInt(kv.mod_revision ?? 0) > read)
+    const readRevision = BigInt(revision)
+    if (stream.revision === undefined) void this.#openAndDispatch(stream, revision)
+    // The stream was opened at a later revision, so events are missing. Returning makes the caller read the lock again.
+    else if (readRevision < stream.revision) return
+
+    for await (const _ of watcher)
+      yield* buffered.splice(0).filter(({ kv }) => BigInt(kv.mod_revision ?? 0) > readRevision)
   }
 
-  async #open(stream: SharedStream, revision: string): Promise<void> {
+  async #openAndDispatch(stream: SharedStream, revision: string): Promise<void> {
     stream.revision = BigInt(revision)
-    const creates = [{ ...this.#range, start_revision: nextRevision(revision) }]
+    const watchRequests = [{ ...this.#allLocksRange, start_revision: nextRevision(revision) }]
     try {
-      for await (const event of openWatchStream(this.#gateway, this.#clock, creates, stream.ending.signal)) {
-        const [lock = ''] = fromBase64(event.kv.key).split('\0')
-        for (const { buffered, watcher } of stream.byLock.get(lock) ?? []) {
+      for await (const event of openWatchStream(this.#gateway, this.#clock, watchRequests, stream.ending.signal)) {
+        // The name of a queue entry is the lock's name, a NUL, and the waiter's id.
+        const [lockName = ''] = fromBase64(event.kv.key).split('\0')
+        for (const { buffered, watcher } of stream.byLock.get(lockName) ?? []) {
           buffered.push(event)
           watcher.wake()
         }

@@ -4,7 +4,7 @@ import type { ConnectionSettings } from '../../../../src/stores/etcd/driver/clie
 import { findResponsiveEndpoint } from '../../../../src/stores/etcd/driver/probe.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 
-it('when all endpoints stay silent, the search ends in time and aborts its requests', async () => {
+it('when all endpoints are unresponsive, the search ends in time and aborts its requests', async () => {
   const clock = new VirtualClock()
   const signals: AbortSignal[] = []
   const fetch: ConnectionSettings['fetch'] = (_, { signal }) => new Promise(() => signals.push(signal))
