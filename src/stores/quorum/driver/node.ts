@@ -1,6 +1,9 @@
-// One node of a quorum. A node is a store that may be slow, may hang, or may be the same server as another node. The
-// sender of a request always gets a reply within a time limit: an answer, an error or a timeout. If the node answers
-// after the timeout, the sender gets that answer too, because the node has applied the request.
+// A quorum sends each request to several independent stores, its nodes. `QuorumNode` wraps one of them, and guards
+// against two problems:
+// - A node may hang. The sender always gets a reply in time (`SharedTimeout`): an answer, an error or a timeout. An
+//   answer that arrives after the timeout is delivered too, because the node has applied the request.
+// - Two nodes may be the same server, which would then vote twice. So requests wait for a check of the node's server id
+//   (`ServerIdRegistry`), at first use and after every failure.
 import { messageOf } from '../../../core/causes.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/errors.js'
@@ -43,9 +46,9 @@ export class SharedTimeout {
   readonly extension: TimeoutExtension | undefined
   readonly #clock: Clock
   readonly #keepAlive: boolean
-  readonly #open = new Set<OnTimeout>()
+  readonly #pendingCallbacks = new Set<OnTimeout>()
   #timer: Timer | undefined
-  #failures = 0
+  #failureCount = 0
 
   /** With `keepAlive`, the timer keeps the process alive. */
   constructor(clock: Clock, ms: number, keepAlive = true, extension?: TimeoutExtension) {
@@ -55,58 +58,63 @@ export class SharedTimeout {
     this.#keepAlive = keepAlive
   }
 
-  /** Calls `onTimeout` at the timeout, unless `end` is called before. */
+  /** Calls `onTimeout` at the timeout, unless `finishRequest` is called first. */
   addRequest(onTimeout: OnTimeout): void {
-    this.#open.add(onTimeout)
+    this.#pendingCallbacks.add(onTimeout)
     if (this.#timer !== undefined) return
-    this.#timer = this.#clock.setTimer(this.ms, () => this.#expire(this.extension?.ms ?? 0))
+    this.#timer = this.#clock.setTimer(this.ms, () => this.#extendOrTimeOut(this.extension?.ms ?? 0))
     if (!this.#keepAlive) this.#timer.keepAlive(false)
   }
 
-  #expire(extensionLeftMs: number): void {
-    const spare = (this.extension?.spareNodes ?? 0) - this.#failures
-    if (extensionLeftMs > 0 && spare >= 0 && this.#open.size > spare) {
+  #extendOrTimeOut(extensionLeftMs: number): void {
+    const tolerableFailures = (this.extension?.spareNodes ?? 0) - this.#failureCount
+    // Extend if a majority is still possible, but timing out the pending requests would rule it out.
+    if (extensionLeftMs > 0 && tolerableFailures >= 0 && this.#pendingCallbacks.size > tolerableFailures) {
       const ms = Math.min(this.ms, extensionLeftMs)
-      this.#timer = this.#clock.setTimer(ms, () => this.#expire(extensionLeftMs - ms))
+      this.#timer = this.#clock.setTimer(ms, () => this.#extendOrTimeOut(extensionLeftMs - ms))
       this.#timer.keepAlive(false) // The client has timers of its own while it waits.
       return
     }
-    const late = [...this.#open]
-    this.#open.clear()
-    for (const onTimeout of late) onTimeout(this.ms + (this.extension?.ms ?? 0) - extensionLeftMs)
+
+    const timedOutCallbacks = [...this.#pendingCallbacks]
+    this.#pendingCallbacks.clear()
+    for (const onTimeout of timedOutCallbacks) onTimeout(this.ms + (this.extension?.ms ?? 0) - extensionLeftMs)
   }
 
   finishRequest(onTimeout: OnTimeout, hasFailed = false): void {
-    if (hasFailed) this.#failures++
-    if (!this.#open.delete(onTimeout) || this.#open.size > 0) return
+    if (hasFailed) this.#failureCount++
+    if (!this.#pendingCallbacks.delete(onTimeout) || this.#pendingCallbacks.size > 0) return
     this.#timer?.cancel()
     this.#timer = undefined
   }
 }
 
-/** The server ids of the nodes. */
 export class ServerIdRegistry {
-  readonly #ids = new Map<number, string>()
+  readonly #serverIdByNode = new Map<number, string>()
   /** Set when two nodes turn out to be one server. All further calls fail with this error. */
   duplicateError: InvalidArgumentError | undefined
 
   /** Records the server id of a node. Throws if another node has the same id, since that server would vote twice. */
   register(index: number, id: string): void {
-    const isNew = !this.#ids.has(index)
-    const other = [...this.#ids].find(([one, known]) => known === id && one !== index)?.[0]
-    if (other === undefined) {
-      this.#ids.set(index, id)
+    const isFirstCheck = !this.#serverIdByNode.has(index)
+    const duplicateIndex = [...this.#serverIdByNode].find(
+      ([otherIndex, otherId]) => otherId === id && otherIndex !== index,
+    )?.[0]
+    if (duplicateIndex === undefined) {
+      this.#serverIdByNode.set(index, id)
       return
     }
-    if (!isNew)
+
+    // A node that has changed its server only loses its vote. A duplicate at the first check is a configuration error.
+    if (!isFirstCheck)
       throw new StoreError(
-        `node ${index} now points to the same server as node ${other}, so it has no vote: correct its address, or remove it`,
+        `node ${index} now points to the same server as node ${duplicateIndex}, so it has no vote: correct its address, or remove it`,
         { outcome: 'none' },
       )
     this.duplicateError = new InvalidArgumentError(
-      `stores[${Math.max(index, other)}]`,
+      `stores[${Math.max(index, duplicateIndex)}]`,
       id,
-      `must not be the same server as stores[${Math.min(index, other)}] or a replica of it, which would be counted twice`,
+      `must not be the same server as stores[${Math.min(index, duplicateIndex)}] or a replica of it, which would be counted twice`,
     )
     throw this.duplicateError
   }
@@ -118,7 +126,6 @@ export class ServerIdRegistry {
  */
 export const BACKGROUND_CONCURRENCY = 16
 
-/** A request that has not been sent yet. */
 interface UnsentRequest {
   start(): void
   fail(thrown: unknown): void
@@ -131,24 +138,22 @@ export class QuorumNode {
   /** How the node's latest request ended. A timeout counts as `failed`. */
   lastReply: 'none' | 'answer' | 'failed' = 'none'
   readonly #clock: Clock
-  readonly #servers: ServerIdRegistry
+  readonly #serverIds: ServerIdRegistry
   /** Whether the server id has been checked. A store without `serverId` is trusted. */
   #isIdChecked: boolean
-  /** How often the server id has been checked. */
-  #idChecks = 0
+  #finishedIdChecks = 0
   /** The requests that wait for the latest id check. Undefined if the next request must start another check. */
   #waitingForId: Set<UnsentRequest> | undefined
-  /** The call of the latest id check. */
-  #identifyCall: CallOptions = {}
+  #latestIdCheckCall: CallOptions = {}
   /** Requests that have neither been answered nor timed out. */
   #requestsInFlight = 0
-  readonly #onIdle: (() => void)[] = []
+  readonly #idleCallbacks: (() => void)[] = []
 
-  constructor(store: LeaseStore, index: number, clock: Clock, servers: ServerIdRegistry) {
+  constructor(store: LeaseStore, index: number, clock: Clock, serverIds: ServerIdRegistry) {
     this.store = store
     this.index = index
     this.#clock = clock
-    this.#servers = servers
+    this.#serverIds = serverIds
     this.#isIdChecked = store.serverId === undefined
   }
 
@@ -156,78 +161,86 @@ export class QuorumNode {
     return `node ${this.index} (${this.store.name})`
   }
 
-  /** Sends one request, and waits no longer than the limit. Never throws. */
+  /** Sends one request, and reports to `listener`. `label` names the operation in errors. Never throws. */
   send<T>(
-    what: string,
-    limit: SharedTimeout,
+    label: string,
+    timeout: SharedTimeout,
     send: (store: LeaseStore, call: CallOptions) => Promise<T>,
     listener: ReplyListener<T>,
   ): void {
     let hasTimedOut = false
-    let sent = false
-    let waiting: Set<UnsentRequest> | undefined
-    const idChecks = this.#idChecks
+    let wasSent = false
+    let waitingRequests: Set<UnsentRequest> | undefined
+    const idChecksAtStart = this.#finishedIdChecks
+
     const onTimeout = (waitedMs: number) => {
       hasTimedOut = true
-      waiting?.delete(request)
+      waitingRequests?.delete(request)
       this.lastReply = 'failed'
-      this.#requireIdCheck(idChecks)
-      const reason = getTimeoutReason(sent ? call : this.#identifyCall)
+      this.#requireIdCheck(idChecksAtStart)
+      const reason = getTimeoutReason(wasSent ? call : this.#latestIdCheckCall)
       const advice = `check that server, or raise nodeTimeoutMs${reason === undefined ? '' : `; ${reason}`}`
-      const text = `${this.label} did not respond to ${what} within ${Math.round(waitedMs)} ms (${advice})`
-      listener.onReply({ is: 'failed', error: new StoreError(text, { outcome: sent ? 'unknown' : 'none' }) })
-      this.#countReply()
+      const message = `${this.label} did not respond to ${label} within ${Math.round(waitedMs)} ms (${advice})`
+      listener.onReply({ is: 'failed', error: new StoreError(message, { outcome: wasSent ? 'unknown' : 'none' }) })
+      this.#decrementInFlight()
     }
     this.#requestsInFlight++
-    limit.addRequest(onTimeout)
+    timeout.addRequest(onTimeout)
+
     const settle = (reply: NodeReply<T>) => {
-      limit.finishRequest(onTimeout, reply.is === 'failed')
+      timeout.finishRequest(onTimeout, reply.is === 'failed')
       if (!hasTimedOut) {
         this.lastReply = reply.is
-        if (reply.is === 'failed' && reply.error instanceof StoreError) this.#requireIdCheck(idChecks)
+        if (reply.is === 'failed' && reply.error instanceof StoreError) this.#requireIdCheck(idChecksAtStart)
         listener.onReply(reply)
-        this.#countReply()
+        this.#decrementInFlight()
       } else listener.onLateReply?.(reply)
     }
-    const call = { timeoutMs: limit.ms, ...(limit.extension && { lateMs: limit.extension.ms }) }
+
+    const call = { timeoutMs: timeout.ms, ...(timeout.extension && { lateMs: timeout.extension.ms }) }
     const request: UnsentRequest = {
       start: () => {
-        sent = true
-        this.#send(send, call).then((answer) => settle({ is: 'answer', answer }), request.fail)
+        wasSent = true
+        this.#callStore(send, call).then((answer) => settle({ is: 'answer', answer }), request.fail)
       },
-      fail: (thrown) => settle({ is: 'failed', error: this.#asError(what, thrown) }),
+      fail: (thrown) => settle({ is: 'failed', error: this.#toHoldfastError(label, thrown) }),
     }
     if (this.#isIdChecked) request.start()
     else {
-      waiting = this.#waitingForId ?? this.#startIdCheck(call)
-      waiting.add(request)
+      waitingRequests = this.#waitingForId ?? this.#startIdCheck(call)
+      waitingRequests.add(request)
     }
   }
 
   /** Sends one request, with a timeout that does not keep the process alive. Never rejects. */
   sendInBackground<T>(
-    what: string,
+    label: string,
     timeoutMs: number,
     send: (store: LeaseStore, call: CallOptions) => Promise<T>,
-    late: (reply: NodeReply<T>) => void = () => {},
+    timedOutCallbacks: (reply: NodeReply<T>) => void = () => {},
   ): Promise<NodeReply<T>> {
-    return new Promise((reply) =>
-      this.send(what, new SharedTimeout(this.#clock, timeoutMs, false), send, { onReply: reply, onLateReply: late }),
+    return new Promise((resolve) =>
+      this.send(label, new SharedTimeout(this.#clock, timeoutMs, false), send, {
+        onReply: resolve,
+        onLateReply: timedOutCallbacks,
+      }),
     )
   }
 
   /** Resolves when no request is in flight. */
   waitUntilIdle(): Promise<void> {
-    return this.#requestsInFlight === 0 ? Promise.resolve() : new Promise((resolve) => this.#onIdle.push(resolve))
+    return this.#requestsInFlight === 0
+      ? Promise.resolve()
+      : new Promise((resolve) => this.#idleCallbacks.push(resolve))
   }
 
-  #countReply(): void {
+  #decrementInFlight(): void {
     this.#requestsInFlight--
-    if (this.#requestsInFlight === 0) for (const idle of this.#onIdle.splice(0)) idle()
+    if (this.#requestsInFlight === 0) for (const onIdle of this.#idleCallbacks.splice(0)) onIdle()
   }
 
   /** Turns a store's synchronous error into a rejection. */
-  #send<T>(send: (store: LeaseStore, call: CallOptions) => Promise<T>, call: CallOptions): Promise<T> {
+  #callStore<T>(send: (store: LeaseStore, call: CallOptions) => Promise<T>, call: CallOptions): Promise<T> {
     try {
       return Promise.resolve(send(this.store, call))
     } catch (error) {
@@ -239,11 +252,10 @@ export class QuorumNode {
    * Called when a request has failed. After a failure, the node's address may lead to another server, so the server id
    * must be checked again. New requests wait for that check, so a hung node gets only one request at a time.
    *
-   * `idChecks` is the number of finished checks when the failed request began. If another check has finished since
-   * then, the id is recent enough, and is not checked again.
+   * If another check has finished since the failed request began, the id is recent enough and is not checked again.
    */
-  #requireIdCheck(idChecks: number): void {
-    if (idChecks === this.#idChecks) this.#isIdChecked = this.store.serverId === undefined
+  #requireIdCheck(idChecksAtStart: number): void {
+    if (idChecksAtStart === this.#finishedIdChecks) this.#isIdChecked = this.store.serverId === undefined
   }
 
   /**
@@ -254,28 +266,29 @@ export class QuorumNode {
    * until the server responds or the connection closes.
    */
   #startIdCheck(call: CallOptions): Set<UnsentRequest> {
-    const waiting = new Set<UnsentRequest>()
-    const limit = new SharedTimeout(this.#clock, call.timeoutMs ?? 0, false)
+    const waitingRequests = new Set<UnsentRequest>()
+    const timeout = new SharedTimeout(this.#clock, call.timeoutMs ?? 0, false)
     const stopSharing = (): void => {
-      if (this.#waitingForId === waiting) this.#waitingForId = undefined
+      if (this.#waitingForId === waitingRequests) this.#waitingForId = undefined
     }
     const finish = (proceed: (request: UnsentRequest) => void): void => {
-      limit.finishRequest(stopSharing)
+      timeout.finishRequest(stopSharing)
       stopSharing()
-      for (const request of waiting) proceed(request)
-      waiting.clear()
+      for (const request of waitingRequests) proceed(request)
+      waitingRequests.clear()
     }
-    this.#identify(call).then(
+
+    this.#checkServerId(call).then(
       () => finish((request) => request.start()),
       (thrown) => finish((request) => request.fail(thrown)),
     )
-    this.#waitingForId = waiting
-    limit.addRequest(stopSharing) // if the answer is lost, the next request starts a new check
-    return waiting
+    this.#waitingForId = waitingRequests
+    timeout.addRequest(stopSharing) // if the answer is lost, the next request starts a new check
+    return waitingRequests
   }
 
-  async #identify(call: CallOptions): Promise<void> {
-    this.#identifyCall = call
+  async #checkServerId(call: CallOptions): Promise<void> {
+    this.#latestIdCheckCall = call
     let id: string | undefined
     try {
       id = await this.store.serverId?.(call)
@@ -286,15 +299,16 @@ export class QuorumNode {
         cause,
       })
     }
-    if (id !== undefined) this.#servers.register(this.index, id)
+
+    if (id !== undefined) this.#serverIds.register(this.index, id)
     this.#isIdChecked = true
-    this.#idChecks++
+    this.#finishedIdChecks++
   }
 
   /** If a store throws anything other than a HoldfastError, the request may or may not have been applied. */
-  #asError(what: string, thrown: unknown): HoldfastError {
+  #toHoldfastError(label: string, thrown: unknown): HoldfastError {
     if (thrown instanceof HoldfastError) return thrown
-    const text = `${this.label} failed during ${what}: ${messageOf(thrown)}`
-    return new StoreError(text, { outcome: 'unknown', cause: thrown })
+    const message = `${this.label} failed during ${label}: ${messageOf(thrown)}`
+    return new StoreError(message, { outcome: 'unknown', cause: thrown })
   }
 }

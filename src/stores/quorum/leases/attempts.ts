@@ -1,4 +1,6 @@
-// The unfinished acquires of this process, by claim, so that a release or withdrawal can cancel them.
+// A claim (one request for a lease) can be released or withdrawn while an acquire is still collecting the nodes' votes
+// for it. This registry tracks the unfinished acquires, so that they can be cancelled. A claim can have several,
+// because the caller may retry before every node has replied.
 import { SetMap } from '../../shared/set-map.js'
 
 /** One unfinished acquire. */
@@ -8,40 +10,39 @@ interface Attempt {
   cancel(): void
 }
 
-/** The unfinished attempts, by claim. */
 export class AttemptRegistry {
-  readonly #running = new SetMap<Attempt>()
-  #last = 0
+  readonly #attemptsByClaimId = new SetMap<Attempt>()
+  #lastAttemptNumber = 0
 
-  add(id: string, attempt: Attempt): void {
-    this.#running.add(id, attempt)
+  add(claimId: string, attempt: Attempt): void {
+    this.#attemptsByClaimId.add(claimId, attempt)
   }
 
-  delete(id: string, attempt: Attempt): void {
-    this.#running.remove(id, attempt)
+  delete(claimId: string, attempt: Attempt): void {
+    this.#attemptsByClaimId.remove(claimId, attempt)
   }
 
-  has(id: string): boolean {
-    return this.#running.has(id)
+  has(claimId: string): boolean {
+    return this.#attemptsByClaimId.has(claimId)
   }
 
   /** Whether a later attempt for this claim is unfinished. */
-  hasLater(id: string, attempt: Attempt): boolean {
-    return [...(this.#running.get(id) ?? [])].some((other) => other.number > attempt.number)
+  hasLater(claimId: string, attempt: Attempt): boolean {
+    return [...(this.#attemptsByClaimId.get(claimId) ?? [])].some((other) => other.number > attempt.number)
   }
 
   /** Attempts are numbered as they begin. */
   nextNumber(): number {
-    return ++this.#last
+    return ++this.#lastAttemptNumber
   }
 
   /** Cancels all attempts of a claim that has ended. */
-  cancel(id: string): void {
-    for (const attempt of this.#running.get(id) ?? []) attempt.cancel()
+  cancel(claimId: string): void {
+    for (const attempt of this.#attemptsByClaimId.get(claimId) ?? []) attempt.cancel()
   }
 
   /** Cancels the other attempts of a claim that `attempt` has withdrawn. */
-  cancelOthers(id: string, attempt: Attempt): void {
-    for (const other of this.#running.get(id) ?? []) if (other !== attempt) other.cancel()
+  cancelOthers(claimId: string, attempt: Attempt): void {
+    for (const other of this.#attemptsByClaimId.get(claimId) ?? []) if (other !== attempt) other.cancel()
   }
 }

@@ -1,6 +1,10 @@
-// The state of this process's claims. A claim's token is kept so that a repeated acquire returns the same token (G3),
-// and so that the lease can be copied to a node that lacks it. Unanswered acquires are counted so that a release can
-// wait for them. An acquire that reached a node after the release would leave an orphaned lease there (G6).
+// A quorum has no central server, so each process tracks its own claims. A claim is the id of one request for a lease,
+// and it holds the lease once a majority of the nodes has granted it (voted for it).
+// - `ClaimRegistry` keeps each claim's fencing token, so that a repeated acquire returns the same token, and so that
+//   the lease can be copied to a node that lacks it.
+// - `InFlightAcquires` counts unanswered acquires, so that a release can wait for them. An acquire that reached a node
+//   after the release would leave an orphaned lease there.
+// - `TokenProposer` chooses the token that a new claim asks for.
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { AcquireRequest, Json } from '../../../protocol/contract.js'
@@ -10,13 +14,10 @@ import { hasUnknownOutcome, type NodeReply } from '../driver/node.js'
 export interface ClaimState {
   holder: string
   meta: Json | undefined
-  /** The proposed token. */
   proposedToken: number
   /** The token, once a majority has granted it. */
   token: number | undefined
-  /**
-   * Whether the claim named in `replaces` had already expired, by this process's clock, when this claim was requested.
-   */
+  /** In a handover: whether the previous claim had expired, by this process's clock, when this one was requested. */
   replacedExpired: boolean
   /** The claim was ended on at least one node. That node refuses the claim for good, so a new claim is needed. */
   hasEndedOnSomeNode: boolean
@@ -32,69 +33,73 @@ export interface ClaimState {
    * attempt decides whether to keep the votes.
    */
   readonly nodesToUndo: Set<number>
-  /** Nodes whose queue the claim has joined after a split vote. A grant or a withdrawal removes the entry. */
+  /** Nodes whose queue the claim has joined after a tied vote. A grant or a withdrawal removes the entry. */
   readonly queuedOnNodes: Set<number>
 }
 
 /** Counts the acquires of one claim that may still reach each node. */
 export class InFlightAcquires {
-  readonly #counts: number[]
-  readonly #waiting: (() => void)[][]
+  readonly #countByNode: number[]
+  readonly #waitersByNode: (() => void)[][]
 
-  constructor(nodes: number) {
-    this.#counts = Array.from({ length: nodes }, () => 0)
-    this.#waiting = Array.from({ length: nodes }, () => [])
+  constructor(nodeCount: number) {
+    this.#countByNode = Array.from({ length: nodeCount }, () => 0)
+    this.#waitersByNode = Array.from({ length: nodeCount }, () => [])
   }
 
-  recordSent(index: number): void {
-    this.#counts[index] = (this.#counts[index] ?? 0) + 1
+  recordSent(nodeIndex: number): void {
+    this.#countByNode[nodeIndex] = (this.#countByNode[nodeIndex] ?? 0) + 1
   }
 
   /** Records the node's reply to one acquire. After an unknown outcome, the acquire may still be on its way. */
-  recordReply(index: number, reply: NodeReply<unknown>): void {
+  recordReply(nodeIndex: number, reply: NodeReply<unknown>): void {
     if (reply.is === 'failed' && hasUnknownOutcome(reply.error)) return
-    this.#counts[index] = (this.#counts[index] ?? 1) - 1
-    if (this.has(index)) return
-    for (const resolve of this.#waiting[index]?.splice(0) ?? []) resolve()
+    this.#countByNode[nodeIndex] = (this.#countByNode[nodeIndex] ?? 1) - 1
+    if (this.has(nodeIndex)) return
+    for (const resolve of this.#waitersByNode[nodeIndex]?.splice(0) ?? []) resolve()
   }
 
-  has(index: number): boolean {
-    return (this.#counts[index] ?? 0) > 0
+  has(nodeIndex: number): boolean {
+    return (this.#countByNode[nodeIndex] ?? 0) > 0
   }
 
   get isEmpty(): boolean {
-    return this.#counts.every((count) => count === 0)
+    return this.#countByNode.every((count) => count === 0)
   }
 
-  /** Resolves when the node has answered its acquires in flight. Call it only if `has(index)` is true. */
-  waitForReplies(index: number): Promise<void> {
-    return new Promise((resolve) => this.#waiting[index]?.push(resolve))
+  /** Resolves when the node has answered its acquires in flight. Call it only if `has(nodeIndex)` is true. */
+  waitForReplies(nodeIndex: number): Promise<void> {
+    return new Promise((resolve) => this.#waitersByNode[nodeIndex]?.push(resolve))
   }
 }
 
-/** A unique id for a key and a claim. */
+/** The length prefix keeps ('ab', 'c') and ('a', 'bc') apart. */
 export const toClaimId = (key: string, claim: string): string => `${key.length}:${key}${claim}`
 
-const PRUNE_FROM = 1_000
+const PRUNE_THRESHOLD_MIN = 1_000
 
 export class ClaimRegistry {
-  readonly #nodes: number
+  readonly #nodeCount: number
   readonly #claims = new Map<string, ClaimState>()
-  #pruneAt = PRUNE_FROM
+  #pruneThreshold = PRUNE_THRESHOLD_MIN
 
-  constructor(nodes: number) {
-    this.#nodes = nodes
+  constructor(nodeCount: number) {
+    this.#nodeCount = nodeCount
   }
 
-  /** Returns the state of the claim, and creates it if necessary. */
-  getOrCreate(id: string, request: Pick<AcquireRequest, 'holder' | 'meta' | 'ttlMs'>, nowMs: number): ClaimState {
-    const known = this.#claims.get(id)
-    if (known !== undefined && !isExpired(known, nowMs)) {
-      known.expiresAtMs = Math.max(known.expiresAtMs, known.token === undefined ? nowMs + request.ttlMs : 0)
-      return known
+  /** A repeated request extends the lifetime of the state only while the claim has not been granted. */
+  getOrCreate(claimId: string, request: Pick<AcquireRequest, 'holder' | 'meta' | 'ttlMs'>, nowMs: number): ClaimState {
+    const existingState = this.#claims.get(claimId)
+    if (existingState !== undefined && !isExpired(existingState, nowMs)) {
+      existingState.expiresAtMs = Math.max(
+        existingState.expiresAtMs,
+        existingState.token === undefined ? nowMs + request.ttlMs : 0,
+      )
+      return existingState
     }
-    if (this.#claims.size >= this.#pruneAt) this.#prune(nowMs)
-    const inFlight = known?.inFlight ?? new InFlightAcquires(this.#nodes)
+
+    if (this.#claims.size >= this.#pruneThreshold) this.#pruneExpired(nowMs)
+    const inFlight = existingState?.inFlight ?? new InFlightAcquires(this.#nodeCount)
     const { holder, meta, ttlMs } = request
     const state: ClaimState = {
       holder,
@@ -108,41 +113,41 @@ export class ClaimRegistry {
       nodesToUndo: new Set(),
       queuedOnNodes: new Set(),
     }
-    this.#claims.set(id, state)
+    this.#claims.set(claimId, state)
     return state
   }
 
-  get(id: string): ClaimState | undefined {
-    return this.#claims.get(id)
+  get(claimId: string): ClaimState | undefined {
+    return this.#claims.get(claimId)
   }
 
   /** Creates the state of a claim that another process acquired. Returns undefined if the claim is known. */
-  adopt(id: string, ttlMs: number, nowMs: number): ClaimState | undefined {
-    const known = this.#claims.get(id)
-    if (known !== undefined && !isExpired(known, nowMs)) return undefined
-    return this.getOrCreate(id, { holder: '', ttlMs }, nowMs)
+  adopt(claimId: string, ttlMs: number, nowMs: number): ClaimState | undefined {
+    const existingState = this.#claims.get(claimId)
+    if (existingState !== undefined && !isExpired(existingState, nowMs)) return undefined
+    return this.getOrCreate(claimId, { holder: '', ttlMs }, nowMs)
   }
 
   /** The claim's state if a majority holds it now, as far as this process knows. */
-  getIfHeld(id: string, nowMs: number): ClaimState | undefined {
-    const state = this.#claims.get(id)
+  getIfHeld(claimId: string, nowMs: number): ClaimState | undefined {
+    const state = this.#claims.get(claimId)
     return state?.token === undefined || isExpired(state, nowMs) ? undefined : state
   }
 
-  forget(id: string): void {
-    this.#claims.delete(id)
+  forget(claimId: string): void {
+    this.#claims.delete(claimId)
   }
 
   /** Removes expired claims that were never released, such as those of lost leases. */
-  #prune(nowMs: number): void {
-    for (const [id, state] of this.#claims) if (isExpired(state, nowMs)) this.#claims.delete(id)
-    this.#pruneAt = Math.max(PRUNE_FROM, 2 * this.#claims.size)
+  #pruneExpired(nowMs: number): void {
+    for (const [claimId, state] of this.#claims) if (isExpired(state, nowMs)) this.#claims.delete(claimId)
+    this.#pruneThreshold = Math.max(PRUNE_THRESHOLD_MIN, 2 * this.#claims.size)
   }
 }
 
 const isExpired = (state: ClaimState, nowMs: number) => state.expiresAtMs <= nowMs
 
-const KEYS_MAX = 1_000
+const TRACKED_KEYS_MAX = 1_000
 /**
  * The last three digits of a proposed token are random, so that two claims made in the same millisecond rarely propose
  * the same token.
@@ -154,20 +159,20 @@ const MICROS_PER_MS = 1_000
  * wrong clock cannot cause two holders at once, because a proposal has no effect on whether a node is free.
  */
 export class TokenProposer {
-  readonly #last = new BoundedMap<number>(KEYS_MAX)
+  readonly #highestTokenByKey = new BoundedMap<number>(TRACKED_KEYS_MAX)
 
-  propose(key: string, wallMs: number, unit: number): number {
-    const ballot = Math.floor(wallMs) * MICROS_PER_MS + Math.floor(unit * MICROS_PER_MS)
-    return Math.min(Math.max(ballot, this.highestSeen(key) + 1), Number.MAX_SAFE_INTEGER)
+  propose(key: string, wallMs: number, randomFraction: number): number {
+    const clockToken = Math.floor(wallMs) * MICROS_PER_MS + Math.floor(randomFraction * MICROS_PER_MS)
+    return Math.min(Math.max(clockToken, this.highestSeen(key) + 1), Number.MAX_SAFE_INTEGER)
   }
 
   /** Records a token from a node's answer. */
   observe(key: string, token: number): void {
-    const last = this.highestSeen(key)
-    if (last !== token) this.#last.set(key, Math.max(last, token))
+    const highestToken = this.highestSeen(key)
+    if (highestToken !== token) this.#highestTokenByKey.set(key, Math.max(highestToken, token))
   }
 
   highestSeen(key: string): number {
-    return this.#last.get(key) ?? 0
+    return this.#highestTokenByKey.get(key) ?? 0
   }
 }

@@ -1,4 +1,6 @@
-// The state that the operations of a quorum share, and `round`, which asks all nodes until the outcome is certain.
+// A quorum keeps each lease on several independent stores (nodes), and lets a majority decide. This file has what its
+// operations share: their state (`Quorum`), timeouts and errors, and `runRound`. A round sends one request to every
+// node and resolves as soon as the replies settle the outcome, so that a slow minority does not delay the caller.
 import { messageOf } from '../../../core/causes.js'
 import type { Clock } from '../../../core/clock.js'
 import { type HoldfastError, StoreError } from '../../../core/errors.js'
@@ -29,19 +31,23 @@ export interface Quorum {
   /** After a restart, in which a node may have lost data, the node has no vote for this long. 0 turns the check off. */
   readonly waitAfterLossMs: number
   readonly serverIds: ServerIdRegistry
+  /** The state of this process's requests for leases. */
   readonly claims: ClaimRegistry
   readonly tokenProposer: TokenProposer
+  /** Cancels abandoned requests on the nodes, in the background. */
   readonly withdrawals: WithdrawalQueue
+  /** Copies a held lease to the nodes that lack it. */
   readonly healing: Healing
-  /** Limits the concurrent reads of adopted leases (adopted.ts). */
+  /** Limits the concurrent reads of leases that were taken over from another process (adopted.ts). */
   readonly adoptionQueue: JobQueue
+  /** The acquires that are in progress. */
   readonly attempts: AttemptRegistry
 }
 
 /** The timeout of one request to a node, short enough that `rounds` requests in a row fit into the call. */
 export function timeoutPerRoundMs(quorum: Quorum, call: CallOptions | undefined, rounds: number): number {
-  const partMs = (call?.timeoutMs ?? Number.POSITIVE_INFINITY) / (rounds + 0.1)
-  return Math.max(1, Math.min(quorum.nodeTimeoutMs, partMs))
+  const roundBudgetMs = (call?.timeoutMs ?? Number.POSITIVE_INFINITY) / (rounds + 0.1)
+  return Math.max(1, Math.min(quorum.nodeTimeoutMs, roundBudgetMs))
 }
 
 /**
@@ -57,49 +63,52 @@ export function buildTimeoutExtension(quorum: Quorum, call: CallOptions | undefi
 export const createRoundTimeout = (quorum: Quorum, call: CallOptions | undefined): SharedTimeout =>
   new SharedTimeout(quorum.clock, timeoutPerRoundMs(quorum, call, 1), true, buildTimeoutExtension(quorum, call))
 
-/** The nodes' replies so far, by index. */
-export type NodeReplies<T> = readonly (NodeReply<T> | undefined)[]
+/** The replies so far, by node index. Undefined while a node's reply is pending. */
+export type NodeReplies<Answer> = readonly (NodeReply<Answer> | undefined)[]
 
-/** The request of a round, and how its replies are judged. */
-export interface RoundOptions<T, V> {
+export interface RoundOptions<Answer, Decision> {
+  /** Names the operation in errors, such as "a release". */
   readonly label: string
-  send(store: LeaseStore, call: CallOptions, index: number): Promise<T>
+  send(store: LeaseStore, call: CallOptions, index: number): Promise<Answer>
   /** Called after each reply. Returns undefined while the outcome is uncertain. */
-  decide(replies: NodeReplies<T>): V | undefined
+  decide(replies: NodeReplies<Answer>): Decision | undefined
   /** Called once every node has replied or run out of time, with the decision if there was one. */
-  onAllReplied?(replies: NodeReplies<T>, decision: V | undefined): void
+  onAllReplied?(replies: NodeReplies<Answer>, decision: Decision | undefined): void
 }
 
 /** Asks all nodes concurrently. Rejects if the outcome is still uncertain after the last reply. */
-export function runRound<T, V>(quorum: Quorum, call: CallOptions | undefined, how: RoundOptions<T, V>): Promise<V> {
-  const replies: (NodeReply<T> | undefined)[] = quorum.nodes.map(() => undefined)
-  let left = quorum.nodes.length
-  let decision: V | undefined
-  return new Promise<V>((resolve, reject) => {
-    const limit = createRoundTimeout(quorum, call)
+export function runRound<Answer, Decision>(
+  quorum: Quorum,
+  call: CallOptions | undefined,
+  round: RoundOptions<Answer, Decision>,
+): Promise<Decision> {
+  const replies: (NodeReply<Answer> | undefined)[] = quorum.nodes.map(() => undefined)
+  let pendingCount = quorum.nodes.length
+  let decision: Decision | undefined
+
+  return new Promise<Decision>((resolve, reject) => {
+    const timeout = createRoundTimeout(quorum, call)
     for (const node of quorum.nodes) {
-      node.send(how.label, limit, (store, options) => how.send(store, options, node.index), {
+      node.send(round.label, timeout, (store, options) => round.send(store, options, node.index), {
         onReply(reply) {
           replies[node.index] = reply
-          left--
+          pendingCount--
           if (decision === undefined) {
-            decision = how.decide(replies)
+            decision = round.decide(replies)
             if (decision !== undefined) resolve(decision)
-            else if (left === 0) reject(noMajorityError(quorum, how.label, errorsOf(replies)))
+            else if (pendingCount === 0) reject(noMajorityError(quorum, round.label, collectReplyErrors(replies)))
           }
-          if (left === 0) how.onAllReplied?.(replies, decision)
+          if (pendingCount === 0) round.onAllReplied?.(replies, decision)
         },
       })
     }
   })
 }
 
-/** The answers among the replies. */
-export const successfulAnswers = <T>(replies: NodeReplies<T>): T[] =>
+export const successfulAnswers = <Answer>(replies: NodeReplies<Answer>): Answer[] =>
   replies.flatMap((reply) => (reply?.is === 'answer' ? [reply.answer] : []))
 
-/** The errors among the replies. */
-const errorsOf = <T>(replies: NodeReplies<T>): HoldfastError[] =>
+const collectReplyErrors = <Answer>(replies: NodeReplies<Answer>): HoldfastError[] =>
   replies.flatMap((reply) => (reply?.is === 'failed' ? [reply.error] : []))
 
 /**
@@ -108,31 +117,32 @@ const errorsOf = <T>(replies: NodeReplies<T>): HoldfastError[] =>
  */
 export function noMajorityError(
   quorum: Quorum,
-  what: string,
+  label: string,
   errors: readonly HoldfastError[],
   outcome: 'none' | 'unknown' = errors.some(hasUnknownOutcome) ? 'unknown' : 'none',
   detail = '',
 ): HoldfastError {
-  const refused = errors.find((error) => !(error instanceof StoreError))
-  if (refused !== undefined) return refused
-  const why = [...(detail === '' ? [] : [detail]), ...errors.map(({ message }) => message)].join('; ')
+  const invalidRequestError = errors.find((error) => !(error instanceof StoreError))
+  if (invalidRequestError !== undefined) return invalidRequestError
+
+  const reasons = [...(detail === '' ? [] : [detail]), ...errors.map(({ message }) => message)].join('; ')
   // The error is permanent if so many nodes have permanent errors that the others cannot form a majority.
-  const permanent = errors.filter((error) => error instanceof StoreError && error.permanent).length
+  const permanentErrorCount = errors.filter((error) => error instanceof StoreError && error.permanent).length
   return new StoreError(
-    `no majority for ${what}, which needs ${quorum.majority} of ${quorum.nodes.length} nodes: ${why}`,
+    `no majority for ${label}, which needs ${quorum.majority} of ${quorum.nodes.length} nodes: ${reasons}`,
     {
       outcome,
-      permanent: permanent > quorum.nodes.length - quorum.majority,
-      cause: errors.length === 1 ? errors[0] : new AggregateError(errors, why),
+      permanent: permanentErrorCount > quorum.nodes.length - quorum.majority,
+      cause: errors.length === 1 ? errors[0] : new AggregateError(errors, reasons),
     },
   )
 }
 
 /** Throws if two nodes are one server, or if the call was aborted. */
-export function checkCall(quorum: Quorum, call: CallOptions | undefined, what: string): void {
+export function checkCall(quorum: Quorum, call: CallOptions | undefined, label: string): void {
   if (quorum.serverIds.duplicateError !== undefined) throw quorum.serverIds.duplicateError
   if (call?.signal?.aborted === true)
-    throw new StoreError(`${what} was aborted before it was sent`, { outcome: 'none', cause: call.signal.reason })
+    throw new StoreError(`${label} was aborted before it was sent`, { outcome: 'none', cause: call.signal.reason })
 }
 
 /**
@@ -148,19 +158,20 @@ export async function readUptimeMsIfTooShort(
   call: CallOptions,
 ): Promise<number | undefined> {
   if (waitAfterLossMs === 0 || store.keptForMs === undefined) return undefined
-  const keptForMs = await store.keptForMs(call).catch((cause: unknown) => {
+
+  const uptimeMs = await store.keptForMs(call).catch((cause: unknown) => {
     // Only this check has failed. The node has already applied the acquire or renewal, so the error must not have the
     // outcome `none`, which means that nothing was applied.
     const permanent = cause instanceof StoreError && cause.permanent
     throw new StoreError(messageOf(cause), { outcome: 'unknown', permanent, cause })
   })
-  return keptForMs >= waitAfterLossMs ? undefined : keptForMs
+  return uptimeMs >= waitAfterLossMs ? undefined : uptimeMs
 }
 
 /** The error that stands for the answer of a recently restarted node. */
-export const recentRestartError = (keptForMs: number): StoreError =>
+export const recentRestartError = (uptimeMs: number): StoreError =>
   new StoreError(
-    `a node has no vote yet: it restarted ${Math.round(keptForMs)} ms ago, so try again after waitAfterLossMs`,
+    `a node has no vote yet: it restarted ${Math.round(uptimeMs)} ms ago, so try again after waitAfterLossMs`,
     {
       outcome: 'none',
     },

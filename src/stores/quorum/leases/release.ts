@@ -1,5 +1,10 @@
-// Release, withdrawal and revocation. Each is sent to every node, and succeeds when a majority has confirmed it. The
-// remaining nodes are handled in the background.
+// The three ways to end a claim (the id of one request for a lease) on a quorum:
+// - `release` frees the key that the claim holds.
+// - `withdraw` cancels the claim, whether it holds the key or not, and makes the nodes refuse its delayed acquires.
+// - `revoke` ends the lease of the key's current holder.
+//
+// Each is sent to every node, and succeeds when a majority has confirmed it. `withdrawals` cleans up the nodes that
+// failed, in the background. A `decide` callback returns undefined while it needs more replies.
 import type { HoldfastError } from '../../../core/errors.js'
 import type { CallOptions, Grant, LeaseRecord, ReleaseOutcome } from '../../../protocol/contract.js'
 import { toClaimId } from './claims.js'
@@ -18,70 +23,76 @@ import { mergeLostReasons } from './vote.js'
 export async function release(quorum: Quorum, grant: Grant, call?: CallOptions): Promise<ReleaseOutcome> {
   checkCall(quorum, call, 'a release')
   const { key, claim } = grant
-  const id = toClaimId(key, claim)
+  const claimId = toClaimId(key, claim)
   const { attempts, claims, withdrawals, healing, nodes, majority } = quorum
-  const { inFlight, queuedOnNodes: queued } = claims.get(id) ?? {}
-  attempts.cancel(id)
-  claims.forget(id)
+  const { inFlight, queuedOnNodes } = claims.get(claimId) ?? {}
+  attempts.cancel(claimId)
+  claims.forget(claimId)
+
   return runRound<ReleaseOutcome, ReleaseOutcome>(quorum, call, {
     label: 'a release',
-    async send(store, options, index) {
-      // The claim may be in this node's queue, after a split vote or an attempt to copy the lease there. Only a
-      // withdrawal removes it from a queue.
-      if (healing.stop(index, id) || queued?.has(index) === true) {
+    async send(store, options, nodeIndex) {
+      // The claim may be in this node's queue, after a tie with other claims or an attempt to copy the lease there
+      // (healing). Only a withdrawal removes it from a queue.
+      if (healing.stop(nodeIndex, claimId) || queuedOnNodes?.has(nodeIndex) === true) {
         await store.withdraw(key, claim, options)
         return { is: 'released' }
       }
+
       // If the release overtook the acquire, the node would ignore the release and then grant the lease. So the release
       // waits for the acquire's answer. If the wait times out, the claim is withdrawn on that node, which then refuses
       // the late acquire.
-      if (inFlight?.has(index) === true) {
-        await inFlight.waitForReplies(index)
-        if (withdrawals.pendingNodes(id)?.has(index) === true) return { is: 'released' }
+      if (inFlight?.has(nodeIndex) === true) {
+        await inFlight.waitForReplies(nodeIndex)
+        if (withdrawals.pendingNodes(claimId)?.has(nodeIndex) === true) return { is: 'released' }
       }
       return store.release(grant, options)
     },
     decide(replies) {
       const answers = successfulAnswers(replies)
       if (answers.filter(({ is }) => is === 'released').length >= majority) return { is: 'released' }
-      const reasons = answers.flatMap((answer) => (answer.is === 'lost' ? [answer.reason] : []))
-      if (reasons.length > nodes.length - majority) return { is: 'lost', reason: mergeLostReasons(reasons) }
+      const lostReasons = answers.flatMap((answer) => (answer.is === 'lost' ? [answer.reason] : []))
+      if (lostReasons.length > nodes.length - majority) return { is: 'lost', reason: mergeLostReasons(lostReasons) }
       return undefined
     },
     // If the answers have decided the outcome (released or lost), the claim is withdrawn here from the nodes that
     // failed. If too few nodes agreed, the release rejects, and the caller withdraws the claim from every node.
     onAllReplied: (replies, decision) =>
-      decision !== undefined && withdrawals.enqueue(key, claim, failedOf(replies), 0),
+      decision !== undefined && withdrawals.enqueue(key, claim, failedNodeIndexes(replies), 0),
   })
 }
 
 export function withdraw(quorum: Quorum, key: string, claim: string, call?: CallOptions): Promise<void> {
   return new Promise((resolve, reject) => {
     checkCall(quorum, call, 'a withdrawal')
-    const id = toClaimId(key, claim)
+    const claimId = toClaimId(key, claim)
     const { attempts, claims, withdrawals, nodes, majority } = quorum
-    attempts.cancel(id)
-    claims.forget(id)
-    const limit = createRoundTimeout(quorum, call)
-    const failed: { index: number; error: HoldfastError }[] = []
-    let confirmed = 0
-    for (const { index } of nodes) withdrawals.markPending(id, index)
+    attempts.cancel(claimId)
+    claims.forget(claimId)
+
+    const timeout = createRoundTimeout(quorum, call)
+    const failures: { index: number; error: HoldfastError }[] = []
+    let confirmedCount = 0
+    for (const { index } of nodes) withdrawals.markPending(claimId, index)
+
     for (const node of nodes) {
-      node.send('a withdrawal', limit, (store, options) => store.withdraw(key, claim, options), {
+      node.send('a withdrawal', timeout, (store, options) => store.withdraw(key, claim, options), {
         onReply(reply) {
-          if (reply.is === 'failed') failed.push({ index: node.index, error: reply.error })
+          if (reply.is === 'failed') failures.push({ index: node.index, error: reply.error })
           else {
-            confirmed++
-            withdrawals.markFinished(id, node.index)
+            confirmedCount++
+            withdrawals.markFinished(claimId, node.index)
           }
           // Once a majority refuses the claim, the remaining nodes are too few to grant it.
-          if (confirmed === majority) resolve()
-          if (confirmed + failed.length < nodes.length) return
-          const indexes = failed.map(({ index }) => index)
-          for (const index of indexes) withdrawals.markFinished(id, index)
-          const errors = failed.map(({ error }) => error)
-          if (confirmed >= majority) withdrawals.enqueue(key, claim, indexes, 0)
-          else reject(noMajorityError(quorum, 'a withdrawal', errors, undefined, `${confirmed} confirmed`))
+          if (confirmedCount === majority) resolve()
+          if (confirmedCount + failures.length < nodes.length) return
+
+          // Every node has replied. `enqueue` skips nodes that are marked as pending, so clear those marks first.
+          const failedIndexes = failures.map(({ index }) => index)
+          for (const index of failedIndexes) withdrawals.markFinished(claimId, index)
+          const errors = failures.map(({ error }) => error)
+          if (confirmedCount >= majority) withdrawals.enqueue(key, claim, failedIndexes, 0)
+          else reject(noMajorityError(quorum, 'a withdrawal', errors, undefined, `${confirmedCount} confirmed`))
         },
       })
     }
@@ -99,21 +110,22 @@ export async function revoke(
   const { nodes, majority, withdrawals } = quorum
   return await runRound<LeaseRecord | null, LeaseRecord | null>(quorum, call, {
     label: 'a revocation',
-    send: (store, given) => store.revoke(key, options, given),
+    send: (store, nodeCall) => store.revoke(key, options, nodeCall),
     decide(replies) {
       const answers = successfulAnswers(replies)
-      const { claim, most } = findLeadingClaim(answers)
-      const left = nodes.length - answers.length
-      if (claim !== undefined && most >= majority)
+      const { claim, most: nodeCount } = findLeadingClaim(answers)
+      const unansweredCount = nodes.length - answers.length
+      if (claim !== undefined && nodeCount >= majority)
         return shouldWaitForAgreement(quorum, replies) ? undefined : mergeRecords(key, answers, majority)
-      return most + left < majority ? null : undefined
+      return nodeCount + unansweredCount < majority ? null : undefined
     },
     onAllReplied(replies, record) {
       // A forced revocation also has to free the nodes that did not answer.
-      if (options.force === true && record) withdrawals.enqueue(key, record.claim, failedOf(replies), record.ttlMs)
+      if (options.force === true && record)
+        withdrawals.enqueue(key, record.claim, failedNodeIndexes(replies), record.ttlMs)
     },
   })
 }
 
-const failedOf = (replies: NodeReplies<unknown>): number[] =>
+const failedNodeIndexes = (replies: NodeReplies<unknown>): number[] =>
   replies.flatMap((reply, index) => (reply?.is === 'failed' ? [index] : []))

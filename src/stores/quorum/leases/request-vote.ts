@@ -1,4 +1,5 @@
-// Sends an acquire to one node, and turns the node's reply into a vote.
+// A lease needs the votes of a majority of the quorum's nodes. This file sends the acquire to one node, and turns the
+// node's reply into a `Vote`, which vote.ts counts.
 import type { AcquireRequest, CallOptions, Granted, LeaseStore, Refused } from '../../../protocol/contract.js'
 import { hasUnknownOutcome, type NodeReply } from '../driver/node.js'
 import { type Quorum, readUptimeMsIfTooShort, recentRestartError } from './quorum.js'
@@ -8,12 +9,13 @@ import type { Vote } from './vote.js'
  * A grant from a node that was restarted recently. The node may have forgotten another claim's lease, so its grant does
  * not count as a vote.
  */
-interface Restarted {
+interface GrantAfterRestart {
   readonly is: 'restarted'
+  /** The node's uptime. */
   readonly keptForMs: number
 }
 
-export type VoteAnswer = Granted | Refused | Restarted
+export type VoteAnswer = Granted | Refused | GrantAfterRestart
 
 export function requestVote(
   quorum: Quorum,
@@ -21,15 +23,18 @@ export function requestVote(
   request: AcquireRequest,
   call: CallOptions,
 ): Promise<VoteAnswer> {
-  const asked = store.acquire(request, call)
-  if (quorum.waitAfterLossMs === 0) return asked
-  return asked.then(async (answer) => {
+  const pendingAcquire = store.acquire(request, call)
+  // A `waitAfterLossMs` of 0 turns off the check for restarts.
+  if (quorum.waitAfterLossMs === 0) return pendingAcquire
+
+  return pendingAcquire.then(async (answer) => {
     const keptForMs = answer.is === 'granted' ? await readUptimeMsIfTooShort(quorum, store, call) : undefined
     return keptForMs === undefined ? answer : { is: 'restarted', keptForMs }
   })
 }
 
 export const PENDING_VOTE: Vote = { is: 'pending' }
+/** Stands in for a node that is not asked, because this request is already being cancelled there. */
 export const CLAIM_ENDED_VOTE: Vote = {
   is: 'held',
   held: { is: 'held', because: 'ended', holder: '', token: 0, remainingMs: 0 },
@@ -38,6 +43,7 @@ export const CLAIM_ENDED_VOTE: Vote = {
 export function toVote(reply: NodeReply<VoteAnswer>): Vote {
   if (reply.is === 'failed')
     return { is: 'failed', error: reply.error, applied: hasUnknownOutcome(reply.error) ? 'maybe' : 'no' }
+
   const { answer } = reply
   if (answer.is === 'granted') return { is: 'granted', granted: answer }
   if (answer.is === 'held') return { is: 'held', held: answer }

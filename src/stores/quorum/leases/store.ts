@@ -1,5 +1,10 @@
-// Leases that are held on a majority of independent stores, so that a minority may hang or fail. With Redis servers as
-// the stores, this is Redlock with fencing tokens.
+// The quorum store keeps leases on several independent stores (nodes), so that a minority may hang or fail. With Redis
+// servers as the nodes, this is Redlock with fencing tokens. This file checks the options and wires up the operations.
+//
+// - Each node stores an ordinary lease. An acquire needs a majority, and any two majorities share a node, so a key
+//   cannot have two holders.
+// - The client proposes a fencing token from its clock. Nodes may raise it, and a majority must grant the same token.
+// - A waiter wakes up when a majority of the nodes has signalled that the key may be free.
 import { checkBoolean, checkDuration, hasMethods } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
@@ -48,9 +53,9 @@ export interface QuorumStoreOptions {
   random?: Random
 }
 
-const NODE_TIMEOUT_MS = 500
+const DEFAULT_NODE_TIMEOUT_MS = 500
 /** The longest time that `close` waits for slow nodes. */
-const CLOSE_MS = 1_000
+const CLOSE_TIMEOUT_MS = 1_000
 
 /**
  * Combines independent stores into one: a lease is held when a majority of the stores grants it. Tokens keep increasing
@@ -75,14 +80,14 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
   checkOptions(options, ['nodeTimeoutMs', 'waitAfterLossMs', 'closeStores', 'clock', 'random'])
   checkStores(stores)
   const { clock = systemClock, random = systemRandom, closeStores = true } = options
-  const nodeTimeoutMs = checkDuration('nodeTimeoutMs', options.nodeTimeoutMs ?? NODE_TIMEOUT_MS)
+  const nodeTimeoutMs = checkDuration('nodeTimeoutMs', options.nodeTimeoutMs ?? DEFAULT_NODE_TIMEOUT_MS)
   if (nodeTimeoutMs === 0) throw new InvalidArgumentError('nodeTimeoutMs', 0, 'must be above 0')
   const waitAfterLossMs = checkDuration('waitAfterLossMs', options.waitAfterLossMs ?? 0)
-  if (waitAfterLossMs > 0) checkKeptFor(stores)
+  if (waitAfterLossMs > 0) checkStoresReportUptime(stores)
   checkBoolean('closeStores', closeStores)
 
-  const servers = new ServerIdRegistry()
-  const nodes = stores.map((store, index) => new QuorumNode(store, index, clock, servers))
+  const serverIds = new ServerIdRegistry()
+  const nodes = stores.map((store, index) => new QuorumNode(store, index, clock, serverIds))
   const claims = new ClaimRegistry(nodes.length)
   const withdrawals = new WithdrawalQueue(nodes, clock, random, nodeTimeoutMs)
   const quorum: Quorum = {
@@ -93,7 +98,7 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
     nodeTimeoutMs,
     waitsForMajority: options.nodeTimeoutMs === undefined,
     waitAfterLossMs,
-    serverIds: servers,
+    serverIds,
     claims,
     tokenProposer: new TokenProposer(),
     withdrawals,
@@ -101,12 +106,13 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
     adoptionQueue: new JobQueue(BACKGROUND_CONCURRENCY),
     attempts: new AttemptRegistry(),
   }
-  const watched = stores.filter((store) => store.watch !== undefined).length >= quorum.majority
-  const tellsTime = stores.filter((store) => store.timeMs !== undefined).length >= quorum.majority
-  const closing = new WatchScope()
 
-  const open = async <T>(run: () => Promise<T>): Promise<T> => {
-    if (closing.isClosed) throw closedError('quorum')
+  const canWatch = stores.filter((store) => store.watch !== undefined).length >= quorum.majority
+  const canReadTime = stores.filter((store) => store.timeMs !== undefined).length >= quorum.majority
+  const watchScope = new WatchScope()
+
+  const runIfOpen = async <T>(run: () => Promise<T>): Promise<T> => {
+    if (watchScope.isClosed) throw closedError('quorum')
     return run()
   }
 
@@ -114,27 +120,29 @@ export function quorumStore(stores: readonly LeaseStore[], options: QuorumStoreO
     name: 'quorum',
     contract: 1,
     capabilities: quorumCapabilities(stores.map(({ capabilities }) => capabilities)),
-    acquire: (request, call) => open(() => acquire(quorum, request, call)),
-    renew: (leases, call) => open(() => renew(quorum, leases, call)),
-    release: (grant, call) => open(() => release(quorum, grant, call)),
-    withdraw: (key, claim, call) => open(() => withdraw(quorum, key, claim, call)),
-    inspect: (key, call) => open(() => inspect(quorum, key, call)),
-    revoke: (key, how = {}, call) => open(() => revoke(quorum, key, how, call)),
-    async *list(how = {}) {
-      if (closing.isClosed) throw closedError('quorum')
-      yield* listLeases(quorum, how)
+    acquire: (request, call) => runIfOpen(() => acquire(quorum, request, call)),
+    renew: (leases, call) => runIfOpen(() => renew(quorum, leases, call)),
+    release: (grant, call) => runIfOpen(() => release(quorum, grant, call)),
+    withdraw: (key, claim, call) => runIfOpen(() => withdraw(quorum, key, claim, call)),
+    inspect: (key, call) => runIfOpen(() => inspect(quorum, key, call)),
+    revoke: (key, revokeOptions = {}, call) => runIfOpen(() => revoke(quorum, key, revokeOptions, call)),
+    async *list(listOptions = {}) {
+      if (watchScope.isClosed) throw closedError('quorum')
+      yield* listLeases(quorum, listOptions)
     },
-    ...(tellsTime ? { timeMs: (key, call) => open(() => readMajorityTimeMs(quorum, key, call)) } : {}),
-    ...(watched
+    ...(canReadTime ? { timeMs: (key, call) => runIfOpen(() => readMajorityTimeMs(quorum, key, call)) } : {}),
+    ...(canWatch
       ? {
           watch: (key, { claim, signal }) =>
-            closing.runUntilClosed(signal, (either) => watchForWakeUps(quorum, key, { claim, signal: either })),
+            watchScope.runUntilClosed(signal, (combinedSignal) =>
+              watchForWakeUps(quorum, key, { claim, signal: combinedSignal }),
+            ),
         }
       : {}),
     async close() {
-      if (closing.isClosed) return
-      closing.close()
-      await waitForNodes(nodes, clock, Math.min(nodeTimeoutMs, CLOSE_MS))
+      if (watchScope.isClosed) return
+      watchScope.close()
+      await waitForNodes(nodes, clock, Math.min(nodeTimeoutMs, CLOSE_TIMEOUT_MS))
       quorum.withdrawals.close()
       if (closeStores) await closeAll(stores)
     },
@@ -152,38 +160,42 @@ async function waitForNodes(nodes: readonly QuorumNode[], clock: Clock, timeoutM
 
 /** Closes every store, even if one of them fails. */
 async function closeAll(stores: readonly LeaseStore[]): Promise<void> {
-  const ends = await Promise.allSettled(stores.map((store) => store.close()))
-  for (const end of ends) if (end.status === 'rejected') throw end.reason
+  const results = await Promise.allSettled(stores.map((store) => store.close()))
+  for (const result of results) if (result.status === 'rejected') throw result.reason
 }
 
-const METHODS = ['acquire', 'renew', 'release', 'withdraw', 'inspect', 'list', 'revoke', 'close'] as const
+const REQUIRED_METHODS = ['acquire', 'renew', 'release', 'withdraw', 'inspect', 'list', 'revoke', 'close'] as const
 
 function checkStores(stores: unknown): asserts stores is readonly LeaseStore[] {
   if (!Array.isArray(stores) || stores.length === 0)
     throw new InvalidArgumentError('stores', stores, 'must be a list of stores, such as [store, store, store]')
   for (const [index, store] of (stores as unknown[]).entries()) {
-    const given = store as Partial<LeaseStore> | null
-    if (typeof given !== 'object' || given === null || !hasMethods(given, ...METHODS))
+    const candidate = store as Partial<LeaseStore> | null
+    if (typeof candidate !== 'object' || candidate === null || !hasMethods(candidate, ...REQUIRED_METHODS))
       throw new InvalidArgumentError(`stores[${index}]`, store, 'must be a store, such as memoryStore()')
-    if (given.capabilities?.tokenFloor !== true)
+    if (candidate.capabilities?.tokenFloor !== true)
       throw new InvalidArgumentError(
         `stores[${index}]`,
-        given.name,
+        candidate.name,
         'must be a store that honours tokenFloor: otherwise the nodes cannot agree on a token',
       )
-    if (given.capabilities.clock === 'observed')
-      throw new InvalidArgumentError(`stores[${index}]`, given.name, 'must be a store whose own clock decides expiry')
-    const first = (stores as unknown[]).indexOf(store)
-    if (first !== index)
+    if (candidate.capabilities.clock === 'observed')
       throw new InvalidArgumentError(
         `stores[${index}]`,
-        given.name,
-        `must not be the same store as stores[${first}], which would be counted twice`,
+        candidate.name,
+        'must be a store whose own clock decides expiry',
+      )
+    const firstIndex = (stores as unknown[]).indexOf(store)
+    if (firstIndex !== index)
+      throw new InvalidArgumentError(
+        `stores[${index}]`,
+        candidate.name,
+        `must not be the same store as stores[${firstIndex}], which would be counted twice`,
       )
   }
 }
 
-function checkKeptFor(stores: readonly LeaseStore[]): void {
+function checkStoresReportUptime(stores: readonly LeaseStore[]): void {
   const index = stores.findIndex((store) => store.keptForMs === undefined)
   if (index >= 0)
     throw new InvalidArgumentError(

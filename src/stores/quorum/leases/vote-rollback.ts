@@ -1,17 +1,19 @@
-// Takes back the votes of an acquire that was not granted, so that other claims can use those nodes.
+// An acquire that misses a majority may still have been granted by some nodes. These grants (votes) would block other
+// clients until they expire, so `VoteRollback` gives them back. It does so by ending the acquire's claim (its request
+// id) on each node, with a release or a withdrawal. A withdrawal also cancels acquires that arrive later.
 import { sleep } from '../../../core/sleep.js'
 import type { AcquireRequest } from '../../../protocol/contract.js'
 import { type ClaimState, toClaimId } from './claims.js'
 import type { Quorum } from './quorum.js'
 import type { Vote } from './vote.js'
 
-/** How often `confirmed` checks for confirmations. Most have arrived before its first check. */
-const CHECK_EVERY_MS = 5
+/** Most confirmations have arrived before the first check. */
+const CONFIRMATION_POLL_INTERVAL_MS = 5
 
 export class VoteRollback {
   readonly #quorum: Quorum
   readonly #request: AcquireRequest
-  readonly #state: ClaimState
+  readonly #claimState: ClaimState
   /** Each node's vote on the acquire. acquire.ts updates this array as the nodes answer. */
   readonly #votes: readonly Vote[]
   readonly #hasLaterAttempt: () => boolean
@@ -19,32 +21,31 @@ export class VoteRollback {
   constructor(
     quorum: Quorum,
     request: AcquireRequest,
-    state: ClaimState,
+    claimState: ClaimState,
     votes: readonly Vote[],
     hasLaterAttempt: () => boolean,
   ) {
     this.#quorum = quorum
     this.#request = request
-    this.#state = state
+    this.#claimState = claimState
     this.#votes = votes
     this.#hasLaterAttempt = hasLaterAttempt
   }
 
   /**
-   * Undoes one node's vote. But the caller may already have started another attempt to acquire with the same claim, and
-   * that attempt may need the vote. In that case, this method only adds the node to `stray`, the set of nodes whose
-   * votes may still have to be undone. The later attempt keeps those votes if it wins the lease, and undoes them if it
-   * is refused.
+   * Undoes one node's vote, unless the caller has started another attempt with the same claim, which may need it. The
+   * node is then only added to `nodesToUndo`. The later attempt keeps the vote if it wins, and undoes it if refused.
    */
-  undoVote(index: number): void {
+  undoVote(nodeIndex: number): void {
     if (this.#hasLaterAttempt()) {
-      this.#state.nodesToUndo.add(index)
+      this.#claimState.nodesToUndo.add(nodeIndex)
       return
     }
-    this.#state.nodesToUndo.delete(index)
-    if (this.#isHeld()) return
-    this.#state.hasEndedOnSomeNode = true
-    this.#endOn(index)
+
+    this.#claimState.nodesToUndo.delete(nodeIndex)
+    if (this.#holdsLease()) return
+    this.#claimState.hasEndedOnSomeNode = true
+    this.#endClaimOnNode(nodeIndex)
   }
 
   /**
@@ -52,28 +53,30 @@ export class VoteRollback {
    * attempt, this method does nothing and returns false.
    */
   undoAllVotes(): boolean {
-    if (this.#isHeld()) return false
-    this.#state.hasEndedOnSomeNode = true
+    if (this.#holdsLease()) return false
+    this.#claimState.hasEndedOnSomeNode = true
+    // In a handover (`replaces`), the previous claim is ended too, so no node is skipped.
     for (const { index } of this.#quorum.nodes)
-      if (this.#request.replaces !== undefined || !this.#hasRefused(index)) this.#endOn(index)
+      if (this.#request.replaces !== undefined || !this.#hasNothingToUndo(index)) this.#endClaimOnNode(index)
     return true
   }
 
   /**
-   * Resolves after `minMs`, once the responding nodes have confirmed the end of the claim, or `timeoutMs` has passed. An
-   * earlier request of the caller's next claim could be refused because of this claim's votes.
+   * Waits for `minMs`, and then until the responding nodes have confirmed the end of the claim, or `timeoutMs` has
+   * passed. If the caller retried sooner with a new claim, its own old votes could block it.
    */
   async waitForConfirmations(minMs: number, timeoutMs: number): Promise<void> {
     const { clock, withdrawals } = this.#quorum
-    const id = toClaimId(this.#request.key, this.#request.claim)
-    const untilMs = clock.monoMs() + timeoutMs
-    const hasVoted = (index: number) => this.#votes[index]?.is === 'granted' || this.#votes[index]?.is === 'held'
+    const claimId = toClaimId(this.#request.key, this.#request.claim)
+    const deadlineMonoMs = clock.monoMs() + timeoutMs
+    const hasResponded = (index: number) => this.#votes[index]?.is === 'granted' || this.#votes[index]?.is === 'held'
+
     if (minMs > 0) await sleep(clock, minMs)
-    while (clock.monoMs() < untilMs && [...(withdrawals.pendingNodes(id) ?? [])].some(hasVoted))
-      await sleep(clock, CHECK_EVERY_MS)
+    while (clock.monoMs() < deadlineMonoMs && [...(withdrawals.pendingNodes(claimId) ?? [])].some(hasResponded))
+      await sleep(clock, CONFIRMATION_POLL_INTERVAL_MS)
   }
 
-  #isHeld(): boolean {
+  #holdsLease(): boolean {
     const { claims, clock } = this.#quorum
     return claims.getIfHeld(toClaimId(this.#request.key, this.#request.claim), clock.monoMs()) !== undefined
   }
@@ -83,18 +86,24 @@ export class VoteRollback {
    * would bloat the record of a busy key. A release is enough if the node has granted the claim and no further acquire
    * of the claim is on its way to that node.
    */
-  #endOn(index: number): void {
+  #endClaimOnNode(nodeIndex: number): void {
     const { withdrawals } = this.#quorum
     const { key, claim, holder, replaces, ttlMs } = this.#request
-    const vote = this.#votes[index]
-    if (replaces !== undefined) withdrawals.enqueue(key, replaces, [index], ttlMs)
-    if (vote?.is !== 'granted' || this.#state.inFlight.has(index)) withdrawals.enqueue(key, claim, [index], ttlMs)
-    else withdrawals.enqueueRelease(index, { key, claim, holder, token: vote.granted.token }, ttlMs)
+    const vote = this.#votes[nodeIndex]
+
+    if (replaces !== undefined) withdrawals.enqueue(key, replaces, [nodeIndex], ttlMs)
+    if (vote?.is !== 'granted' || this.#claimState.inFlight.has(nodeIndex))
+      withdrawals.enqueue(key, claim, [nodeIndex], ttlMs)
+    else withdrawals.enqueueRelease(nodeIndex, { key, claim, holder, token: vote.granted.token }, ttlMs)
   }
 
-  /** Whether the node has refused the claim, so that there is nothing to end. */
-  #hasRefused(index: number): boolean {
-    const { inFlight, nodesToUndo: stray, queuedOnNodes: queued } = this.#state
-    return this.#votes[index]?.is === 'held' && !inFlight.has(index) && !stray.has(index) && !queued.has(index)
+  #hasNothingToUndo(nodeIndex: number): boolean {
+    const { inFlight, nodesToUndo, queuedOnNodes } = this.#claimState
+    return (
+      this.#votes[nodeIndex]?.is === 'held' &&
+      !inFlight.has(nodeIndex) &&
+      !nodesToUndo.has(nodeIndex) &&
+      !queuedOnNodes.has(nodeIndex)
+    )
   }
 }

@@ -1,6 +1,7 @@
-// Merges the wake-ups of all nodes. A release reaches the nodes one after the other, and a failed acquire that gives up
-// its votes frees only a minority. So one wake-up does not show that the key is free. The waiter is woken only when a
-// majority of the nodes has sent a wake-up.
+// A client that waits for a key watches every node of the quorum, and each node sends a wake-up when the key may be
+// free there. One wake-up proves little: a release reaches the nodes one after the other, and a failed acquire frees
+// only the minority that had granted it. So the waiter is woken only when a majority has sent a wake-up, or all
+// remaining nodes if fewer are still being watched.
 import type { WatchOptions } from '../../../protocol/contract.js'
 import type { Quorum } from './quorum.js'
 
@@ -10,56 +11,59 @@ export async function* watchForWakeUps(
   { claim, signal }: WatchOptions,
 ): AsyncGenerator<void> {
   const { nodes, majority } = quorum
-  const ending = new AbortController()
-  const end = () => ending.abort()
-  const woken = new Set<number>()
-  let pending = false
-  let running = 0
-  let failed = 0
-  let cause: unknown
-  let wake: (() => void) | undefined
+  const controller = new AbortController()
+  const stopWatches = () => controller.abort()
+  const signalledNodes = new Set<number>()
+  let isWakeUpDue = false
+  let activeWatchCount = 0
+  let failedWatchCount = 0
+  let lastError: unknown
+  let resumeLoop: (() => void) | undefined
 
-  const onWakeUp = (index: number) => {
-    woken.add(index)
-    if (woken.size < Math.min(majority, running)) return
-    woken.clear()
-    pending = true
-    wake?.()
+  const onNodeWakeUp = (index: number) => {
+    signalledNodes.add(index)
+    if (signalledNodes.size < Math.min(majority, activeWatchCount)) return
+    signalledNodes.clear()
+    isWakeUpDue = true
+    resumeLoop?.()
   }
-  const listen = async (index: number) => {
-    const wakeUps = nodes[index]?.store.watch?.(key, { claim, signal: ending.signal })
+
+  const watchNode = async (index: number) => {
+    const wakeUps = nodes[index]?.store.watch?.(key, { claim, signal: controller.signal })
     if (wakeUps === undefined) return
     try {
-      for await (const _ of wakeUps) onWakeUp(index)
+      for await (const _ of wakeUps) onNodeWakeUp(index)
     } catch (error) {
-      failed++
-      cause = error
+      failedWatchCount++
+      lastError = error
     }
-    running--
-    wake?.()
+    activeWatchCount--
+    resumeLoop?.()
   }
 
-  signal.addEventListener('abort', end)
+  signal.addEventListener('abort', stopWatches)
   try {
-    const watched = nodes.filter(({ store }) => store.watch !== undefined)
-    running = watched.length
-    for (const { index } of watched) void listen(index)
+    const watchableNodes = nodes.filter(({ store }) => store.watch !== undefined)
+    activeWatchCount = watchableNodes.length
+    for (const { index } of watchableNodes) void watchNode(index)
+
     while (!signal.aborted) {
-      if (pending) {
-        pending = false
+      if (isWakeUpDue) {
+        isWakeUpDue = false
         yield
         continue
       }
+
       // If errors have left too few watches, throw, so that the caller starts a new watch. If all watches have ended
       // without an error, their stores were closed.
-      if (failed > 0 && running < Math.min(majority, watched.length)) throw cause
-      if (running === 0) return
+      if (failedWatchCount > 0 && activeWatchCount < Math.min(majority, watchableNodes.length)) throw lastError
+      if (activeWatchCount === 0) return
       await new Promise<void>((resolve) => {
-        wake = resolve
+        resumeLoop = resolve
       })
     }
   } finally {
-    signal.removeEventListener('abort', end)
-    end()
+    signal.removeEventListener('abort', stopWatches)
+    stopWatches()
   }
 }

@@ -1,6 +1,9 @@
-// Withdraws abandoned claims in the background, so that no node keeps a lease that has no holder (G6). A withdrawal is
-// retried until the node confirms it. While the withdrawal is pending, a grant from that node to that claim does not
-// count as a vote, because the withdrawal may still cancel the grant.
+// After a failed acquire or release, some nodes of a quorum may keep a lease that has no holder. This queue removes
+// such orphaned leases in the background, by withdrawing their claim (request id): the node drops the lease, and
+// refuses later acquires for that claim. Each withdrawal is retried with backoff until the node confirms it.
+//
+// While a withdrawal is pending, that node's grant to the claim does not count towards a majority, because the
+// withdrawal may still cancel the grant.
 import { backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'
 import { JobQueue } from '../../../core/job-queue.js'
@@ -10,18 +13,18 @@ import { SetMap } from '../../shared/set-map.js'
 import { BACKGROUND_CONCURRENCY, type QuorumNode } from '../driver/node.js'
 import { toClaimId } from './claims.js'
 
-const BACKOFF = { minMs: 100, maxMs: 5_000 }
+const RETRY_BACKOFF = { minMs: 100, maxMs: 5_000 }
 /**
  * The minimum time for which a failed withdrawal is retried. If all retries fail, the orphaned lease stays on the node
  * until the lease expires.
  */
-const TRY_FOR_MS = 60_000
+const RETRY_PERIOD_MS_MIN = 60_000
 
 interface Withdrawal {
   readonly key: string
   readonly claim: string
   readonly untilMs: number
-  /** Set if a release is enough, because no acquire of the claim can still reach the node. */
+  /** If set, the first attempt is a release. That is enough when no acquire of the claim can still reach the node. */
   grant: Grant | undefined
   attempt: number
 }
@@ -31,85 +34,85 @@ export class WithdrawalQueue {
   readonly #clock: Clock
   readonly #random: Random
   readonly #timeoutMs: number
-  readonly #jobs: readonly JobQueue[]
-  /** For each claim, the nodes that have yet to confirm the withdrawal. */
-  readonly #open = new SetMap<number>()
-  /** For each node, when a withdrawal last failed. */
-  readonly #failedAtMs: number[] = []
-  #closed = false
+  readonly #jobQueueByNode: readonly JobQueue[]
+  readonly #pendingNodesByClaimId = new SetMap<number>()
+  readonly #lastFailureAtMsByNode: number[] = []
+  #isClosed = false
 
   constructor(nodes: readonly QuorumNode[], clock: Clock, random: Random, timeoutMs: number) {
     this.#nodes = nodes
     this.#clock = clock
     this.#random = random
     this.#timeoutMs = timeoutMs
-    this.#jobs = nodes.map(() => new JobQueue(BACKGROUND_CONCURRENCY))
+    this.#jobQueueByNode = nodes.map(() => new JobQueue(BACKGROUND_CONCURRENCY))
   }
 
-  /** Returns the nodes on which the claim is being withdrawn. Their grants of this claim do not count. */
-  pendingNodes(id: string): ReadonlySet<number> | undefined {
-    return this.#open.get(id)
+  /** The indexes of the nodes that have yet to confirm the claim's withdrawal. */
+  pendingNodes(claimId: string): ReadonlySet<number> | undefined {
+    return this.#pendingNodesByClaimId.get(claimId)
   }
 
   /** Withdraws a claim on these nodes, and retries for at least two ttls. */
-  enqueue(key: string, claim: string, indexes: readonly number[], ttlMs: number): void {
-    for (const index of indexes) this.#add(index, key, claim, ttlMs, undefined)
+  enqueue(key: string, claim: string, nodeIndexes: readonly number[], ttlMs: number): void {
+    for (const nodeIndex of nodeIndexes) this.#startWithdrawal(nodeIndex, key, claim, ttlMs, undefined)
   }
 
   /** Releases the grant of one node. No acquire of the claim may be in flight to it. */
-  enqueueRelease(index: number, grant: Grant, ttlMs: number): void {
-    this.#add(index, grant.key, grant.claim, ttlMs, grant)
+  enqueueRelease(nodeIndex: number, grant: Grant, ttlMs: number): void {
+    this.#startWithdrawal(nodeIndex, grant.key, grant.claim, ttlMs, grant)
   }
 
-  #add(index: number, key: string, claim: string, ttlMs: number, grant: Grant | undefined): void {
-    if (this.#closed || !this.markPending(toClaimId(key, claim), index)) return
-    const untilMs = this.#clock.monoMs() + Math.max(TRY_FOR_MS, 2 * ttlMs)
-    this.#enqueue(index, { key, claim, untilMs, grant, attempt: 0 })
+  #startWithdrawal(nodeIndex: number, key: string, claim: string, ttlMs: number, grant: Grant | undefined): void {
+    if (this.#isClosed || !this.markPending(toClaimId(key, claim), nodeIndex)) return
+    const deadlineMonoMs = this.#clock.monoMs() + Math.max(RETRY_PERIOD_MS_MIN, 2 * ttlMs)
+    this.#enqueueAttempt(nodeIndex, { key, claim, untilMs: deadlineMonoMs, grant, attempt: 0 })
   }
 
   /** Marks a withdrawal as pending. Returns false if it was pending already. */
-  markPending(id: string, index: number): boolean {
-    if (this.#open.get(id)?.has(index) === true) return false
-    this.#open.add(id, index)
+  markPending(claimId: string, nodeIndex: number): boolean {
+    if (this.#pendingNodesByClaimId.get(claimId)?.has(nodeIndex) === true) return false
+    this.#pendingNodesByClaimId.add(claimId, nodeIndex)
     return true
   }
 
   /** Marks a withdrawal as finished: the node has confirmed it, or the retries have run out. */
-  markFinished(id: string, index: number): void {
-    this.#open.remove(id, index)
+  markFinished(claimId: string, nodeIndex: number): void {
+    this.#pendingNodesByClaimId.remove(claimId, nodeIndex)
   }
 
   close(): void {
-    this.#closed = true
+    this.#isClosed = true
   }
 
-  #enqueue(index: number, withdrawal: Withdrawal): void {
+  #enqueueAttempt(nodeIndex: number, withdrawal: Withdrawal): void {
     const { key, claim, grant } = withdrawal
-    this.#jobs[index]?.add(async () => {
-      if (this.#closed) return
-      // On a hung node, each attempt takes a whole timeout. If every withdrawal had to fail by itself after its retry
-      // time, the queue would grow without limit.
-      if ((this.#failedAtMs[index] ?? Number.NEGATIVE_INFINITY) >= withdrawal.untilMs)
-        return this.markFinished(toClaimId(key, claim), index)
+    this.#jobQueueByNode[nodeIndex]?.add(async () => {
+      if (this.#isClosed) return
+      // Give up without a request if any withdrawal has failed on this node since this one's deadline. On a hung node,
+      // each attempt takes a whole timeout, so the queue would otherwise grow without limit.
+      if ((this.#lastFailureAtMsByNode[nodeIndex] ?? Number.NEGATIVE_INFINITY) >= withdrawal.untilMs)
+        return this.markFinished(toClaimId(key, claim), nodeIndex)
+
       withdrawal.attempt++
-      const reply = await this.#nodes[index]?.sendInBackground<unknown>(
+      const reply = await this.#nodes[nodeIndex]?.sendInBackground<unknown>(
         'a withdrawal',
         this.#timeoutMs,
         (store, call) => (grant === undefined ? store.withdraw(key, claim, call) : store.release(grant, call)),
       )
-      if (reply?.is === 'failed') this.#later(index, withdrawal)
-      else this.markFinished(toClaimId(key, claim), index)
+      if (reply?.is === 'failed') this.#retryOrGiveUp(nodeIndex, withdrawal)
+      else this.markFinished(toClaimId(key, claim), nodeIndex)
     })
   }
 
-  #later(index: number, withdrawal: Withdrawal): void {
+  #retryOrGiveUp(nodeIndex: number, withdrawal: Withdrawal): void {
     withdrawal.grant = undefined
-    this.#failedAtMs[index] = this.#clock.monoMs()
-    if (this.#closed || this.#clock.monoMs() >= withdrawal.untilMs) {
-      this.markFinished(toClaimId(withdrawal.key, withdrawal.claim), index)
+    this.#lastFailureAtMsByNode[nodeIndex] = this.#clock.monoMs()
+    if (this.#isClosed || this.#clock.monoMs() >= withdrawal.untilMs) {
+      this.markFinished(toClaimId(withdrawal.key, withdrawal.claim), nodeIndex)
       return
     }
-    const delayMs = backoffMs(withdrawal.attempt, BACKOFF, this.#random.unit())
-    this.#clock.setTimer(delayMs, () => this.#enqueue(index, withdrawal)).keepAlive(false)
+
+    const delayMs = backoffMs(withdrawal.attempt, RETRY_BACKOFF, this.#random.unit())
+    this.#clock.setTimer(delayMs, () => this.#enqueueAttempt(nodeIndex, withdrawal)).keepAlive(false)
   }
 }

@@ -102,7 +102,7 @@ describe('the winner of a split vote', () => {
   })
 })
 
-describe('a split vote while the third node is silent', () => {
+describe('a split vote while the third node is unresponsive', () => {
   /** An older claim has the first node. */
   async function split() {
     const { client, clock, servers, holders } = world(3)

@@ -43,7 +43,7 @@ async function contend({ nodes, near, fartherMs, seed }: Split, make: MakeQuorum
   return { grantedMs, most }
 }
 
-/** The seed decides which client has the smallest ballot. */
+/** The seed decides which client has the smallest proposed token. */
 const seeds = Array.from({ length: 25 }, (_, i) => i + 1)
 const halves = [
   [0, 1],

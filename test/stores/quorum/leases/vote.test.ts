@@ -100,8 +100,8 @@ describe('refusals', () => {
   })
 })
 
-describe('ballots', () => {
-  it('ballots follow the wall clock, and exceed the last token of the key', () => {
+describe('proposed tokens', () => {
+  it('proposed tokens follow the wall clock, and exceed the last token of the key', () => {
     const ballots = new TokenProposer()
     expect(ballots.propose('k', 1_000, 0.5)).toBe(1_000_500)
     ballots.observe('k', 2_000_000)

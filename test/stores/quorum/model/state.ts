@@ -34,7 +34,7 @@ export interface Scope {
   readonly clients: readonly { asks: number; repeats?: number; renewals?: number }[]
   /** How often a node may lose its data. */
   readonly losses?: number
-  /** Ballots rise with every request, as clocks do. Otherwise they are all 0, the worst case for clocks. */
+  /** Proposed tokens rise with every request, as clocks do. Otherwise they are all 0, the worst case for clocks. */
   readonly clocks?: boolean
   /** Token of the nodes at the start, where they differ. */
   readonly tokens?: readonly number[]
