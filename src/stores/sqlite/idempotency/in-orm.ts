@@ -32,7 +32,8 @@ export function createOrmStepRunner({ name, sql, loss, clock, prunedMax }: Recor
   let versionWithTable: number | undefined
 
   function* readSchemaVersion(): SqlSteps<number> {
-    return Number((yield ['SELECT schema_version FROM pragma_schema_version'])[0]?.[0])
+    const [[schemaVersion] = []] = yield ['SELECT schema_version FROM pragma_schema_version']
+    return Number(schemaVersion)
   }
 
   /**
@@ -61,7 +62,8 @@ export function createOrmStepRunner({ name, sql, loss, clock, prunedMax }: Recor
     yield* lockAndPrepareTable()
 
     const [row] = yield [sql.loadAsJson, key]
-    const storedRecord = parseRecordRow(row && JSON.parse(String(row[0])))
+    const [recordJson] = row ?? []
+    const storedRecord = parseRecordRow(row && JSON.parse(String(recordJson)))
     const { record, answer } = decide(storedRecord, Math.floor(clock.wallMs()))
     if (record !== storedRecord && record !== undefined) yield [sql.save, ...encodeRecordRow(key, record)]
     return answer
