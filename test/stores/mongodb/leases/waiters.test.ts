@@ -1,4 +1,4 @@
-// What queued clients cost MongoDB, and that their cheaper requests have the effect of whole steps.
+// What queued clients cost MongoDB, and that their cheaper requests have the effect of full acquires.
 import { setMaxListeners } from 'node:events'
 import { expect, it } from 'vitest'
 import { systemClock } from '../../../../src/index.js'
@@ -57,7 +57,7 @@ it('the repeated acquires of 100 queued claims share one write, and polls return
   await Promise.all(requests.map((request) => granted(store, request)))
 })
 
-it('a repeated acquire extends its place in the queue', async () => {
+it('a repeated acquire refreshes its queue entry', async () => {
   const { store, requests, stored } = await queued(1)
   const freshUntilMs = async () => {
     for (const _ of [1, 2]) await Promise.all(requests.map((request) => store.acquire(request)))
