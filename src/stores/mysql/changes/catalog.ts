@@ -1,4 +1,5 @@
-// Reads which tables and triggers of a change log are installed.
+// Reads from the server's catalog which parts of a change log exist, so that installation.ts can repair the rest. A
+// change log consists of triggers, the inbox table that they write row changes to, and the log table that caches read.
 import type { Executor } from '../../shared/sql/driver.js'
 import type { TablesStatus } from '../../shared/sql/schema.js'
 import { findMissingTables, listObjectNames } from '../driver/catalog.js'
@@ -6,13 +7,14 @@ import { toText } from '../driver/client.js'
 import { classifyError } from '../driver/failure.js'
 import type { ChangeLogTables } from './sql.js'
 
+/** Follows the change log's name, as in `holdfast_changes_0a1b2c3d4e5f_insert`. */
 const TRIGGER_SUFFIX = /^_[0-9a-f]{12}_(insert|update|delete)$/
 
 export interface InstalledTrigger {
   readonly name: string
   readonly table: string
   readonly event: string
-  /** The account with whose rights it runs, as `user@host`. */
+  /** The account with whose privileges it runs, as `user@host`. */
   readonly definer: string
   readonly created: string
   readonly body: string
@@ -23,8 +25,8 @@ export interface InstalledTrigger {
   readonly label: string
 }
 
-const isOwnTrigger = (name: string, trigger: string): boolean =>
-  trigger.startsWith(name) && TRIGGER_SUFFIX.test(trigger.slice(name.length))
+const isTriggerOfLog = (logName: string, triggerName: string): boolean =>
+  triggerName.startsWith(logName) && TRIGGER_SUFFIX.test(triggerName.slice(logName.length))
 
 export async function queryAsText(executor: Executor, sql: string): Promise<string[][]> {
   return (await executor.query(sql)).rows.map((row) => row.map(toText))
@@ -39,7 +41,7 @@ export async function readInstalledTriggers(executor: Executor, logName: string)
     FROM information_schema.triggers WHERE event_object_schema = DATABASE() ORDER BY trigger_name LIMIT 1000000`,
   )
   return rows.flatMap(([name = '', table = '', event = '', definer = '', created = '', body = '']) =>
-    isOwnTrigger(logName, name)
+    isTriggerOfLog(logName, name)
       ? [{ name, table, event, definer, created, body, label: /^(\w+):/.exec(body)?.[1] ?? '' }]
       : [],
   )
@@ -65,12 +67,14 @@ export async function inspectChangeLog(
   { name, log }: Omit<ChangeLogTables, 'inbox'>,
 ): Promise<TablesStatus> {
   const triggers = await listObjectNames(executor, 'triggers', undefined, name)
-  const logName = `${name}_log`
-  const missing = await findMissingTables(executor, undefined, [name, logName])
-  const isEmptied =
-    !missing.includes(logName) && (await executor.query(`SELECT 1 FROM ${log} WHERE number = 0`)).rows.length === 0
+  const logTableName = `${name}_log`
+  const missing = await findMissingTables(executor, undefined, [name, logTableName])
+
+  // Row 0 is inserted at installation. A log without it has been emptied, and counts as missing.
+  const isLogEmptied =
+    !missing.includes(logTableName) && (await executor.query(`SELECT 1 FROM ${log} WHERE number = 0`)).rows.length === 0
   return {
-    missing: isEmptied ? [...missing, logName] : missing,
-    wasInstalled: triggers.some((trigger) => isOwnTrigger(name.toLowerCase(), trigger)),
+    missing: isLogEmptied ? [...missing, logTableName] : missing,
+    wasInstalled: triggers.some((trigger) => isTriggerOfLog(name.toLowerCase(), trigger)),
   }
 }

@@ -2,8 +2,8 @@
 // the statement in the cluster. If another node sends a statement for the same name meanwhile, the two wait for each
 // other, and the node applies nothing more until it is restarted.
 //
-// Galera has no lock for all nodes, but only one of two inserts of a row commits. So the turn is a row of the log,
-// which followers never read because its number is negative.
+// Galera has no cluster-wide lock, but only one of two inserts of the same row commits. So the mutex is row -1 of the
+// change log's table. Caches never read that row, because its number is negative.
 import { StoreError } from '../../../core/errors.js'
 import { systemRandom } from '../../../core/random.js'
 import type { Executor } from '../../shared/sql/driver.js'
@@ -11,8 +11,8 @@ import type { MysqlResult } from '../driver/client.js'
 import { detectMultiPrimary, readClusterVariables } from '../driver/multi-primary.js'
 import { NOW_US_SQL, quoteLiteral } from '../driver/names.js'
 
-/** After this time, the process that took the turn has probably died. */
-const TURN_US = 60_000_000
+/** After this time, the process that took the mutex has probably died. */
+const MUTEX_TTL_US = 60_000_000
 
 export class TurnTakenError extends StoreError {
   override name = 'TurnTakenError'
@@ -21,21 +21,24 @@ export class TurnTakenError extends StoreError {
   }
 }
 
-/** Runs `change`. On Galera, rejects with `TurnTakenError` instead while another process has the turn. */
+/** Runs `changeTriggers`. On Galera, rejects with `TurnTakenError` instead while another process holds the mutex. */
 export async function withGaleraMutex(
   { query }: Executor<MysqlResult>,
-  log: string,
-  change: () => Promise<void>,
+  logTable: string,
+  changeTriggers: () => Promise<void>,
 ): Promise<void> {
   const variables = await readClusterVariables(async (sql) => (await query(sql)).rows)
-  if (detectMultiPrimary(variables) !== 'Galera') return change()
-  const claim = quoteLiteral(systemRandom.claim())
-  await query(`DELETE FROM ${log} WHERE number = -1 AND at_us < ${NOW_US_SQL} - ${TURN_US}`)
-  const { affectedRows: changed } = await query(`INSERT IGNORE INTO ${log} VALUES (-1, ${NOW_US_SQL}, ${claim})`)
-  if (changed === 0) throw new TurnTakenError()
+  if (detectMultiPrimary(variables) !== 'Galera') return changeTriggers()
+
+  const ownerId = quoteLiteral(systemRandom.claim())
+  await query(`DELETE FROM ${logTable} WHERE number = -1 AND at_us < ${NOW_US_SQL} - ${MUTEX_TTL_US}`)
+  const { affectedRows } = await query(`INSERT IGNORE INTO ${logTable} VALUES (-1, ${NOW_US_SQL}, ${ownerId})`)
+  if (affectedRows === 0) throw new TurnTakenError()
+
   try {
-    await change()
+    await changeTriggers()
   } finally {
-    await query(`DELETE FROM ${log} WHERE number = -1 AND records = ${claim}`).catch(() => {}) // the turn also expires
+    // A failure is harmless, because the mutex also expires.
+    await query(`DELETE FROM ${logTable} WHERE number = -1 AND records = ${ownerId}`).catch(() => {})
   }
 }

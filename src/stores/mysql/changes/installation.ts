@@ -1,7 +1,9 @@
-// Installs and repairs a change log in MySQL. It compares the installed triggers with the wanted triggers, and creates
-// or replaces them. Triggers write each change to a table called the inbox. Caches copy the changes from the inbox to a
-// second table, the log, and read them there. A repair runs when a cache starts to follow (`start`), and again while
-// the cache is following (`later`).
+// Installs and repairs a change log, from which caches learn of changed rows. Triggers write each change to a table
+// called the inbox. Caches copy the changes to a second table, the log, and read them there.
+//
+// Migrations and restores drop these objects, or leave the triggers outdated. So `repair` compares the installed
+// triggers with the desired ones, and runs the DDL that makes up the difference. It is called when a cache starts to
+// follow the log (`start`), and again while the cache is following (`later`).
 import { checkColumnsExist } from '../../../cache/follow/columns.js'
 import { digest } from '../../../cache/follow/digest.js'
 import { retryWhileLocked, warnOutdatedTriggers } from '../../../cache/follow/repair.js'
@@ -37,15 +39,17 @@ const LOCK_WAIT_SECONDS = 1
 const LOCK_WAIT_TIMEOUT = 1205
 /** Galera aborts a statement with this error, even a read of the catalog, if it delays another node's DDL. */
 const DEADLOCK = 1213
-const isAborted = (error: unknown): boolean => errorCodeOf(error) === DEADLOCK
-const isLocked = (error: unknown): boolean =>
-  errorCodeOf(error) === LOCK_WAIT_TIMEOUT || isAborted(error) || error instanceof TurnTakenError
+const isAbortedByGalera = (error: unknown): boolean => errorCodeOf(error) === DEADLOCK
+const isLockConflict = (error: unknown): boolean =>
+  errorCodeOf(error) === LOCK_WAIT_TIMEOUT || isAbortedByGalera(error) || error instanceof TurnTakenError
 
-/** The difference between the installed and the wanted triggers of one table. */
-interface Plan {
+/** The difference between the installed and the desired triggers of one table. */
+interface TriggerPlan {
+  /** The name that the application passed, which may be qualified with the database. */
   readonly name: string
   readonly table: FollowedTable
   readonly triggers: readonly InstalledTrigger[]
+  /** The DDL that brings the installed triggers up to date. Empty if they already are. */
   readonly statements: readonly string[]
   /** Whether the installed triggers record each change, even if they are outdated. */
   readonly isRecorded: boolean
@@ -53,43 +57,45 @@ interface Plan {
 
 export class ChangeLogInstallation {
   readonly database: ManagedDatabase<MysqlResult>
+  /** Maps the application's name for a table (`shop.users`) to the name that its triggers record (`users`). */
   readonly recordedNames = new Map<string, string>()
   readonly allColumns = new Map<string, readonly string[]>()
   readonly #driver: MysqlDriver
   readonly #catalog: Executor<MysqlResult>
-  readonly #own: ChangeLogTables
-  readonly #tables: readonly string[]
-  readonly #columns: ReadonlyMap<string, readonly string[]>
+  readonly #logTables: ChangeLogTables
+  readonly #followedTables: readonly string[]
+  readonly #chosenColumns: ReadonlyMap<string, readonly string[]>
   #hasWarned = false
 
   constructor(
     driver: MysqlDriver,
-    own: ChangeLogTables,
-    tables: readonly string[],
-    columns: ReadonlyMap<string, readonly string[]>,
+    logTables: ChangeLogTables,
+    followedTables: readonly string[],
+    chosenColumns: ReadonlyMap<string, readonly string[]>,
   ) {
     this.#driver = driver
     const { query } = createExecutor(driver, CHANGE_LOG_CALL)
-    this.#catalog = { query: (...args) => retryWhileLocked(systemClock, isAborted, () => query(...args)) }
-    this.#own = own
-    this.#tables = tables
-    this.#columns = columns
+    this.#catalog = { query: (...args) => retryWhileLocked(systemClock, isAbortedByGalera, () => query(...args)) }
+    this.#logTables = logTables
+    this.#followedTables = followedTables
+    this.#chosenColumns = chosenColumns
+
     const schema: FeatureSchema = {
       name: 'the tables of the change log',
       loss: 'Recorded changes were lost, so the caches that follow this log are cleared',
-      inspect: (executor) => inspectChangeLog(executor, own),
+      inspect: (executor) => inspectChangeLog(executor, logTables),
       create: async () => {
-        const { missing, wasInstalled } = await inspectChangeLog(this.#catalog, own)
+        const { missing, wasInstalled } = await inspectChangeLog(this.#catalog, logTables)
         // A restore that has just brought the inbox back drops the log next, and fails if Holdfast recreates it.
         if (missing.length === 0) return
         // If the inbox was lost, it may have held changes that no cache has read. The log is then emptied. Each cache
         // finds that its position in the log is gone, and clears itself.
-        const emptiesLog = wasInstalled && missing.includes(own.name)
+        const emptiesLog = wasInstalled && missing.includes(logTables.name)
         // A trigger may have tried to write to the missing inbox. The trigger's transaction then holds a lock on the
         // inbox's name until the transaction ends. CREATE TABLE can time out on that lock, so it is retried.
-        const run = (): Promise<void> =>
-          driver.runDdl(CHANGE_LOG_CALL.label, createChangeTablesSql(own, { emptiesLog }), LOCK_WAIT_SECONDS)
-        await retryWhileLocked(systemClock, isLocked, run)
+        const createTables = (): Promise<void> =>
+          driver.runDdl(CHANGE_LOG_CALL.label, createChangeTablesSql(logTables, { emptiesLog }), LOCK_WAIT_SECONDS)
+        await retryWhileLocked(systemClock, isLockConflict, createTables)
       },
       // Existing tables need no update. Without this method, `install` would call `create` and not wait for a restore.
       update: async () => 'usable',
@@ -99,11 +105,14 @@ export class ChangeLogInstallation {
 
   async repair(when: 'start' | 'later'): Promise<void> {
     const plans = await this.#planAfterRestore(when)
-    const absent = this.#tables.find((name) => !plans.some((plan) => plan.name === name))
-    if (when === 'start' && absent !== undefined) throw notATable(absent)
+    const missingTable = this.#followedTables.find((name) => !plans.some((plan) => plan.name === name))
+    if (when === 'start' && missingTable !== undefined) throw notATableError(missingTable)
+
     for (const { name, table } of plans) {
-      const names = table.columns.filter(([, type = '']) => !UNRECORDED_TYPES.test(type)).map(([column = '']) => column)
-      if (when === 'start') checkColumnsExist(name, this.#columns.get(name), names)
+      const recordableColumns = table.columns
+        .filter(([, type = '']) => !UNRECORDED_TYPES.test(type))
+        .map(([column = '']) => column)
+      if (when === 'start') checkColumnsExist(name, this.#chosenColumns.get(name), recordableColumns)
       this.recordedNames.set(name, table.name)
       this.allColumns.set(
         name,
@@ -111,54 +120,58 @@ export class ChangeLogInstallation {
       )
     }
 
-    const script = plans.flatMap(({ statements }) => statements)
-    if ((await inspectChangeLog(this.#catalog, this.#own)).missing.length > 0) {
+    const triggerDdl = plans.flatMap(({ statements }) => statements)
+    if ((await inspectChangeLog(this.#catalog, this.#logTables)).missing.length > 0) {
       await this.database.install().catch((error) => {
-        throw this.#explain(error, [...createChangeTablesSql(this.#own), ...script])
+        throw this.#withPrivilegeAdvice(error, [...createChangeTablesSql(this.#logTables), ...triggerDdl])
       })
     }
-    await this.#recordTruncation()
+    await this.#recordLossIfTruncated()
+
     const failures: unknown[] = []
     for (const { statements } of plans.filter((plan) => plan.statements.length > 0)) {
-      const define = (): Promise<void> => this.#driver.runDdl(CHANGE_LOG_CALL.label, statements, LOCK_WAIT_SECONDS)
-      const run = (): Promise<void> => withGaleraMutex(this.database.executor(CHANGE_LOG_CALL), this.#own.log, define)
-      await (when === 'start' ? retryWhileLocked(systemClock, isLocked, run) : run()).catch((error) =>
-        failures.push(error),
+      const runDdl = (): Promise<void> => this.#driver.runDdl(CHANGE_LOG_CALL.label, statements, LOCK_WAIT_SECONDS)
+      const updateTriggers = (): Promise<void> =>
+        withGaleraMutex(this.database.executor(CHANGE_LOG_CALL), this.#logTables.log, runDdl)
+      await (when === 'start' ? retryWhileLocked(systemClock, isLockConflict, updateTriggers) : updateTriggers()).catch(
+        (error) => failures.push(error),
       )
     }
+
     if (failures.length > 0) {
-      const failure = this.#explain(failures[0], script)
+      const failure = this.#withPrivilegeAdvice(failures[0], triggerDdl)
       if ((await this.inspect()).isBlind) throw failure
       // The repair failed, but changes are still recorded. The failure may be harmless: the repair at the start also
       // tries to recreate up-to-date triggers, as a precaution, if another account defined them. This process may lack
       // the right to recreate them. So warn only if the triggers are really outdated.
-      const isOutdated = (await this.#plan('later')).some(({ statements }) => statements.length > 0)
-      if (isOutdated && !this.#hasWarned) warnOutdatedTriggers(systemClock, this.#tables, failure)
+      const isOutdated = (await this.#planTriggers('later')).some(({ statements }) => statements.length > 0)
+      if (isOutdated && !this.#hasWarned) warnOutdatedTriggers(systemClock, this.#followedTables, failure)
     }
     this.#hasWarned = failures.length > 0
-    if (absent !== undefined) throw notATable(absent)
+    if (missingTable !== undefined) throw notATableError(missingTable)
   }
 
+  /** Returns a hash of the columns and triggers, and `isBlind`: whether some changes currently go unrecorded. */
   async inspect(): Promise<TableInspection> {
-    const plans = await this.#plan('later')
-    const described = plans.map(({ table, triggers }) => [
+    const plans = await this.#planTriggers('later')
+    const tableStructures = plans.map(({ table, triggers }) => [
       table.columns,
       triggers.map(({ name, created, definer }) => [name, created, definer]),
     ])
-    return { structure: digest(described), partitions: '', isBlind: plans.some(({ isRecorded }) => !isRecorded) }
+    return { structure: digest(tableStructures), partitions: '', isBlind: plans.some(({ isRecorded }) => !isRecorded) }
   }
 
   /**
-   * Detects a TRUNCATE of the inbox. The inbox's ids start at `FIRST_ID`, and TRUNCATE resets the next id to 1. If the
-   * next id is below `FIRST_ID`, this method inserts a record that tells the caches that changes were lost. The id of
-   * that record is the current time in µs, which is a bigger number than `FIRST_ID`. Later ids continue from there, so
-   * the same TRUNCATE is not reported again.
+   * Tells the caches that changes were lost if the inbox was truncated. Its ids start at `FIRST_INBOX_ID`, and TRUNCATE
+   * resets the next id to 1. The loss record gets the current time in µs as its id, which exceeds `FIRST_INBOX_ID`.
+   * Later ids continue from there, so the same TRUNCATE is not reported again.
    */
-  async #recordTruncation(): Promise<void> {
-    const { inbox } = this.#own
+  async #recordLossIfTruncated(): Promise<void> {
+    const { inbox } = this.#logTables
     const { query } = this.#catalog
     const [[, definition = ''] = []] = await queryAsText(this.#catalog, `SHOW CREATE TABLE ${inbox}`)
     if (Number(/ AUTO_INCREMENT=(\d+)/.exec(definition)?.[1]) >= FIRST_INBOX_ID) return
+
     // With some values of sql_mode, SHOW CREATE TABLE omits AUTO_INCREMENT. To learn the next id for certain, insert a
     // dummy record that the caches ignore.
     const { insertId } = await query(`INSERT INTO ${inbox} (at_us, record) VALUES (${NOW_US_SQL}, '["-"]')`)
@@ -167,80 +180,98 @@ export class ChangeLogInstallation {
   }
 
   /**
-   * A restore keeps a table locked while it loads the rows. It then creates the table's triggers, and stops if they
-   * exist. So lost triggers are created only if they are still missing a moment after the table was seen unlocked.
+   * Plans without breaking a restore from a backup. A restore locks a table while it loads the rows, then creates its
+   * triggers, and fails if they exist. So a trigger must still be missing a moment after the table was seen unlocked.
    */
-  async #planAfterRestore(when: 'start' | 'later'): Promise<Plan[]> {
-    const plans = await this.#plan(when)
-    const unrecorded = plans.filter(({ isRecorded }) => !isRecorded)
-    if (when === 'start' || unrecorded.length === 0) return plans
-    const reads = unrecorded.map(({ table }) => `SELECT 1 FROM ${quoteIdentifier('table', table.name)} LIMIT 1`)
-    await this.#driver.runDdl(CHANGE_LOG_CALL.label, reads, LOCK_WAIT_SECONDS).catch((error: unknown) => {
-      if (isLocked(error)) throw error
+  async #planAfterRestore(when: 'start' | 'later'): Promise<TriggerPlan[]> {
+    const plans = await this.#planTriggers(when)
+    const unrecordedPlans = plans.filter(({ isRecorded }) => !isRecorded)
+    if (when === 'start' || unrecordedPlans.length === 0) return plans
+
+    const lockProbes = unrecordedPlans.map(
+      ({ table }) => `SELECT 1 FROM ${quoteIdentifier('table', table.name)} LIMIT 1`,
+    )
+    await this.#driver.runDdl(CHANGE_LOG_CALL.label, lockProbes, LOCK_WAIT_SECONDS).catch((error: unknown) => {
+      if (isLockConflict(error)) throw error
     })
     await this.database.awaitRestore(true)
-    return this.#plan(when)
+    return this.#planTriggers(when)
   }
 
   /** Returns a plan for each followed table that exists. */
-  async #plan(when: 'start' | 'later'): Promise<Plan[]> {
+  async #planTriggers(when: 'start' | 'later'): Promise<TriggerPlan[]> {
     const catalog = this.#catalog
-    const [[database, user, ignoresCase] = []] = await queryAsText(
+    const [[database, currentUser, ignoresCase] = []] = await queryAsText(
       catalog,
       'SELECT DATABASE() AS db, CURRENT_USER() AS account, @@lower_case_table_names > 0 AS ignores_case',
     )
-    const fold = (name: string): string => (ignoresCase === '1' ? name.toLowerCase() : name)
-    const installed = await readInstalledTriggers(catalog, this.#own.name)
-    const accounts = installed.some(({ definer }) => definer !== user) ? await readAccounts(catalog) : undefined
-    const isDropped = (definer: string): boolean => accounts?.includes(definer) === false
-    // A trigger runs with the rights of its definer, the account that created it. If that account has been dropped, the
-    // trigger fails. This process may lack the right to list accounts, and then cannot tell whether a definer still
-    // exists. In that case the repair at the start recreates the trigger as a precaution, unless the definer is root or
-    // the account of this process.
-    const isInDoubt = (definer: string): boolean =>
-      when === 'start' && accounts === undefined && definer !== user && !definer.startsWith('root@')
+    const foldCase = (name: string): string => (ignoresCase === '1' ? name.toLowerCase() : name)
 
-    const plans: Plan[] = []
-    for (const name of this.#tables) {
-      const isQualified = fold(name).startsWith(fold(`${database}.`))
+    const allTriggers = await readInstalledTriggers(catalog, this.#logTables.name)
+    const accounts = allTriggers.some(({ definer }) => definer !== currentUser)
+      ? await readAccounts(catalog)
+      : undefined
+    const isDefinerDropped = (definer: string): boolean => accounts?.includes(definer) === false
+    // A trigger fails if its definer, the account that created it, has been dropped. Without the privilege to list
+    // accounts, this process cannot tell, so the repair at the start recreates the trigger as a precaution.
+    const mayDefinerBeDropped = (definer: string): boolean =>
+      when === 'start' && accounts === undefined && definer !== currentUser && !definer.startsWith('root@')
+
+    const plans: TriggerPlan[] = []
+    for (const name of this.#followedTables) {
+      const isQualified = foldCase(name).startsWith(foldCase(`${database}.`))
       const table =
-        (await this.#find(name)) ?? (isQualified ? await this.#find(name.slice(`${database}.`.length)) : undefined)
+        (await this.#readTable(name)) ??
+        (isQualified ? await this.#readTable(name.slice(`${database}.`.length)) : undefined)
       if (table === undefined) continue
-      const triggers = installed.filter((trigger) => fold(trigger.table) === fold(table.name))
-      const wanted = buildTriggers(this.#own, table, this.#columns.get(name))
-      const whole = buildTriggers(this.#own, table, undefined)
-      const drop = (trigger: string): string => `DROP TRIGGER IF EXISTS ${quoteIdentifier('trigger', trigger)}`
-      const statements = wanted.flatMap((trigger, i) => {
+
+      const triggers = allTriggers.filter((trigger) => foldCase(trigger.table) === foldCase(table.name))
+      const desiredTriggers = buildTriggers(this.#logTables, table, this.#chosenColumns.get(name))
+      const wholeRowTriggers = buildTriggers(this.#logTables, table, undefined)
+      const dropTriggerSql = (trigger: string): string =>
+        `DROP TRIGGER IF EXISTS ${quoteIdentifier('trigger', trigger)}`
+
+      const statements = desiredTriggers.flatMap((trigger, i) => {
         // A trigger with this name may be on a different table, because a renamed table keeps its triggers.
-        const namesake = installed.find((other) => other.name === trigger.name)
-        if (namesake === undefined) return [trigger.sql]
+        const existingTrigger = allTriggers.find((other) => other.name === trigger.name)
+        if (existingTrigger === undefined) return [trigger.sql]
         // Two versions of the application may run at once, with different `columns` options. If each repair installed
         // its own columns, the two would keep replacing each other's triggers. So only the repair at the start installs
         // the chosen columns. If a later repair finds other columns, it installs triggers that record whole rows, which
         // suit both versions.
-        const widened = when === 'later' && namesake.label !== trigger.label ? whole[i] : undefined
-        const { label, sql } = widened ?? trigger
-        const isSound = triggers.includes(namesake) && !isDropped(namesake.definer) && !isInDoubt(namesake.definer)
-        return isSound && namesake.label === label ? [] : [drop(trigger.name), sql]
+        const wholeRowFallback =
+          when === 'later' && existingTrigger.label !== trigger.label ? wholeRowTriggers[i] : undefined
+        const { label, sql } = wholeRowFallback ?? trigger
+        const isUsable =
+          triggers.includes(existingTrigger) &&
+          !isDefinerDropped(existingTrigger.definer) &&
+          !mayDefinerBeDropped(existingTrigger.definer)
+        return isUsable && existingTrigger.label === label ? [] : [dropTriggerSql(trigger.name), sql]
       })
-      if (statements.length > 0) statements.push(recordGapSql(this.#own, table.name))
-      const obsolete = triggers.filter((trigger) => !wanted.some((one) => one.name === trigger.name))
-      const records = ({ body, definer, label }: InstalledTrigger, i: number): boolean =>
+      if (statements.length > 0) statements.push(recordGapSql(this.#logTables, table.name))
+
+      const obsoleteTriggers = triggers.filter(
+        (trigger) => !desiredTriggers.some((desired) => desired.name === trigger.name),
+      )
+      // The body has the table's name as a hex literal. An empty label denotes a trigger of the first version.
+      const recordsChanges = ({ body, definer, label }: InstalledTrigger, i: number): boolean =>
         body.includes(`'${Buffer.from(table.name).toString('hex')}'`) &&
-        !isDropped(definer) &&
-        ['', wanted[i]?.label, whole[i]?.label].includes(label)
+        !isDefinerDropped(definer) &&
+        ['', desiredTriggers[i]?.label, wholeRowTriggers[i]?.label].includes(label)
       plans.push({
         name,
         table,
         triggers,
-        statements: [...statements, ...obsolete.map((trigger) => drop(trigger.name))],
-        isRecorded: wanted.every(({ event }, i) => triggers.some((one) => one.event === event && records(one, i))),
+        statements: [...statements, ...obsoleteTriggers.map((trigger) => dropTriggerSql(trigger.name))],
+        isRecorded: desiredTriggers.every(({ event }, i) =>
+          triggers.some((trigger) => trigger.event === event && recordsChanges(trigger, i)),
+        ),
       })
     }
     return plans
   }
 
-  async #find(name: string): Promise<FollowedTable | undefined> {
+  async #readTable(name: string): Promise<FollowedTable | undefined> {
     const columns = await queryAsText(
       this.#catalog,
       `SELECT column_name, data_type, column_type FROM information_schema.columns
@@ -249,14 +280,14 @@ export class ChangeLogInstallation {
     return columns.length === 0 ? undefined : { name, columns }
   }
 
-  #explain(cause: unknown, statements: readonly string[]): unknown {
+  #withPrivilegeAdvice(cause: unknown, statements: readonly string[]): unknown {
     if (this.#driver.classify(cause) !== 'denied') return cause
     const advice = 'Run this SQL as an administrator. The user needs SELECT, INSERT, DELETE and TRIGGER afterwards'
-    const script = `DELIMITER //\n${statements.join('//\n')}//`
+    const adminScript = `DELIMITER //\n${statements.join('//\n')}//`
     const reason = ((cause as Error).cause as Error).message
-    return new StoreError(`${reason}. ${advice}:\n${script}`, { outcome: 'none', permanent: true, cause })
+    return new StoreError(`${reason}. ${advice}:\n${adminScript}`, { outcome: 'none', permanent: true, cause })
   }
 }
 
-const notATable = (name: string): InvalidArgumentError =>
+const notATableError = (name: string): InvalidArgumentError =>
   new InvalidArgumentError('table', name, "must be an existing table of the pool's database")

@@ -1,23 +1,24 @@
-// The SQL that creates the tables and triggers of a change log. cache/follow/sql-log.ts describes the tables. A trigger
-// names each column that it records, so it becomes outdated when the table's columns change. To reveal an outdated
-// trigger, the name of each trigger contains a hash of the table's columns.
+// The SQL that creates a change log: triggers that write each row change as JSON to a table, the inbox, and the log
+// table to which caches move those records (see cache/follow/sql-log.ts). An UPDATE is recorded as
+// `["users", {old row}, {new row}]`.
+//
+// A trigger names each column that it records, so it becomes outdated when the table's columns change. To reveal that,
+// the trigger's name contains a hash of the columns.
 //
 // The log uses InnoDB, so with GTIDs (the default in MySQL 9.6), the triggers make writes to a MyISAM table fail.
 import { createHash } from 'node:crypto'
 import { digest } from '../../../cache/follow/digest.js'
 import { NOW_US_SQL, quoteIdentifier, quoteLiteral } from '../driver/names.js'
 
-const ROWS = { insert: ['NEW'], update: ['OLD', 'NEW'], delete: ['OLD'] }
+const ROWS_BY_EVENT = { insert: ['NEW'], update: ['OLD', 'NEW'], delete: ['OLD'] }
 /** Columns of these types could exceed `max_allowed_packet`, and so make the application's write fail. */
 export const UNRECORDED_TYPES = /blob|mediumtext|longtext|json|geom|point|linestring|polygon|vector/
 const NO_SUCH_TABLE = 1146
-/**
- * The ids of the inbox (the table that the triggers write to) start here. TRUNCATE resets them to 1, so a lower id
- * reveals that the inbox was truncated.
- */
+/** TRUNCATE resets the inbox's ids to 1, so an id below this one reveals that the inbox was truncated. */
 export const FIRST_INBOX_ID = 10 ** 15
 
 export interface ChangeLogTables {
+  /** The unquoted name of the inbox, with which all other names begin. `inbox` and `log` are quoted. */
   readonly name: string
   readonly inbox: string
   readonly log: string
@@ -25,7 +26,7 @@ export interface ChangeLogTables {
 
 export interface FollowedTable {
   readonly name: string
-  /** The name, the type and the full definition of the type of each column. */
+  /** The name, type and full type of each column, such as `['id', 'int', 'int(5) unsigned zerofill']`. */
   readonly columns: readonly (readonly string[])[]
 }
 
@@ -50,28 +51,32 @@ export const createChangeTablesSql = ({ inbox, log }: ChangeLogTables, { empties
   `INSERT IGNORE INTO ${log} VALUES (0, ${NOW_US_SQL}, '[]')`,
 ]
 
-const recordSql = ({ inbox }: ChangeLogTables, table: string, rows: string): string =>
+const insertRecordSql = ({ inbox }: ChangeLogTables, table: string, rows: string): string =>
   `INSERT INTO ${inbox} (at_us, record) VALUES (${NOW_US_SQL}, JSON_ARRAY(${quoteLiteral(table)}, ${rows}))`
 
 /** Returns an INSERT that tells the caches that any row of the table may have changed without being recorded. */
-export const recordGapSql = (own: ChangeLogTables, table: string): string => recordSql(own, table, 'NULL')
+export const recordGapSql = (logTables: ChangeLogTables, table: string): string =>
+  insertRecordSql(logTables, table, 'NULL')
 
-/** Returns the three triggers of a table. They record the `chosen` columns, or whole rows if `chosen` is undefined. */
+/** Returns the three triggers of a table. They record `chosenColumns`, or whole rows if that is undefined. */
 export function buildTriggers(
-  own: ChangeLogTables,
+  logTables: ChangeLogTables,
   table: FollowedTable,
-  chosen: readonly string[] | undefined,
+  chosenColumns: readonly string[] | undefined,
 ): TriggerDefinition[] {
-  const usual = table.columns.filter(([, type = '']) => !UNRECORDED_TYPES.test(type))
-  const hash = createHash('sha256')
-    .update(JSON.stringify([table.name, usual]))
+  const recordableColumns = table.columns.filter(([, type = '']) => !UNRECORDED_TYPES.test(type))
+  const columnsHash = createHash('sha256')
+    .update(JSON.stringify([table.name, recordableColumns]))
     .digest('hex')
     .slice(0, 12)
-  const columns = usual.filter(([name = '']) => chosen?.includes(name) ?? true)
-  const label = chosen === undefined ? 'v2' : `v2_${digest(chosen)}`
-  return Object.entries(ROWS).map(([event, rows]) => {
-    const name = `${own.name}_${hash}_${event}`
-    const objects = rows.map((row) => `JSON_OBJECT(${columns.map((column) => memberSql(row, column)).join(', ')})`)
+  const recordedColumns = recordableColumns.filter(([name = '']) => chosenColumns?.includes(name) ?? true)
+  const label = chosenColumns === undefined ? 'v2' : `v2_${digest(chosenColumns)}`
+
+  return Object.entries(ROWS_BY_EVENT).map(([event, rows]) => {
+    const name = `${logTables.name}_${columnsHash}_${event}`
+    const rowsAsJson = rows.map(
+      (row) => `JSON_OBJECT(${recordedColumns.map((column) => jsonMemberSql(row, column)).join(', ')})`,
+    )
     // An error in a trigger would make the application's write fail, so the trigger has two error handlers.
     //
     // The outer handler runs if the row cannot be recorded, for example after a migration has dropped a column. The
@@ -83,19 +88,21 @@ export function buildTriggers(
     const sql = `CREATE TRIGGER ${quoteIdentifier('trigger', name)} AFTER ${event} ON ${quoteIdentifier('table', table.name)} FOR EACH ROW ${label}: BEGIN
   DECLARE EXIT HANDLER FOR SQLEXCEPTION BEGIN
     DECLARE EXIT HANDLER FOR ${NO_SUCH_TABLE} BEGIN END;
-    ${recordGapSql(own, table.name)};
+    ${recordGapSql(logTables, table.name)};
   END;
-  ${recordSql(own, table.name, objects.join(', '))};
+  ${insertRecordSql(logTables, table.name, rowsAsJson.join(', '))};
 END`
     return { name, event, label, sql }
   })
 }
 
-function memberSql(row: string, [name = '', type = '', definition = '']: readonly string[]): string {
+/** Returns `'name', value`: one column's arguments for JSON_OBJECT. `row` is OLD or NEW. */
+function jsonMemberSql(row: string, [name = '', type = '', fullType = '']: readonly string[]): string {
   const column = `${row}.${quoteIdentifier('column', name)}`
   const member = (value: string) => `${quoteLiteral(name)}, ${value}`
+
   // MariaDB would write bits as raw bytes, and keep the leading zeros of ZEROFILL. Neither is JSON.
-  if (/^(bit|year)$/.test(type) || definition.endsWith('zerofill')) return member(`${column} + 0`)
+  if (/^(bit|year)$/.test(type) || fullType.endsWith('zerofill')) return member(`${column} + 0`)
   if (/int$|decimal|float|double/.test(type)) return member(column)
   // Columns with different collations cannot be arguments of one function, so each is converted.
   const text = type.includes('binary') ? `LOWER(HEX(${column}))` : column
