@@ -1,5 +1,6 @@
-// Runs Holdfast's statements in a transaction that the application has opened. Errors of mysql2 are thrown unchanged,
-// because the application needs them to decide whether to retry its transaction.
+// A fence check or an idempotency record must commit together with the application's writes. This file verifies that
+// the application's `tx` really has an open transaction, and runs Holdfast's statements in it. Errors of mysql2 are
+// thrown unchanged, because the application needs them to decide whether to retry its transaction.
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
@@ -28,7 +29,7 @@ export interface MysqlTransaction {
   query(statement: MysqlStatement): Promise<[unknown, ...unknown[]]>
 }
 
-const EXPECTED = `must be a connection of mysql2/promise with an open transaction, or the transaction of an ORM, so that the check and your writes commit together. ${SINGLE_TRANSACTION_ADVICE}`
+const TX_REQUIREMENT = `must be a connection of mysql2/promise with an open transaction, or the transaction of an ORM, so that the check and your writes commit together. ${SINGLE_TRANSACTION_ADVICE}`
 
 /** MySQL cannot prepare a SAVEPOINT, and Prisma prepares every statement. */
 const CANNOT_PREPARE = 1295
@@ -36,74 +37,82 @@ const CANNOT_PREPARE = 1295
 /**
  * Concurrent calls in one transaction share one savepoint check. Otherwise one call would release another's savepoint.
  */
-const probes = new WeakMap<object, Promise<boolean>>()
+const pendingProbes = new WeakMap<object, Promise<boolean>>()
 
 /** Rejects with InvalidArgumentError unless the statements of `tx` share an open transaction. */
 export async function joinTransaction(tx: unknown): Promise<Executor<MysqlResult>> {
   const connection = await joinAsConnection(tx, (sql) => ({ sql }))
   return {
     async query(sql, values = []) {
-      const [answer] = await connection.query({
+      const [reply] = await connection.query({
         ...PLAIN_ROW_OPTIONS,
         sql,
         values: valuesWithCacheBuster({ text: sql, values }),
       })
-      return toMysqlResult(answer)
+      return toMysqlResult(reply)
     },
   }
 }
 
 /**
- * Like `join`, but returns `tx` as a connection. `statementOf` gives the form of a statement that the caller's own
- * type of connection declares.
+ * Like `joinTransaction`, but returns `tx` as a connection. `toStatement` converts SQL to the form that `tx` accepts.
  *
- * A deadlock or a DDL statement ends a transaction on the server, and an ORM does not notice. So this function asks the
- * server.
+ * A deadlock or a DDL statement ends a transaction without an ORM noticing. So this function asks the server, in the
+ * first way that works: by its status flags, by setting and releasing a savepoint, or by counting commits.
  */
 export async function joinAsConnection(
   tx: unknown,
-  statementOf: (sql: string) => string | MysqlStatement = String,
+  toStatement: (sql: string) => string | MysqlStatement = String,
 ): Promise<OrmConnection> {
   const orm = detectTransactionOrm(tx)
-  const has = (method: string): boolean => typeof tx === 'object' && tx !== null && hasMethods(tx, method)
+  const txHasMethod = (method: string): boolean => typeof tx === 'object' && tx !== null && hasMethods(tx, method)
   // A pool has `getConnection`, and a connection of mysql2's callback API has `promise`.
-  if (orm === undefined && (!has('query') || has('getConnection') || has('promise'))) {
-    throw new InvalidArgumentError('tx', tx, EXPECTED)
+  if (orm === undefined && (!txHasMethod('query') || txHasMethod('getConnection') || txHasMethod('promise'))) {
+    throw new InvalidArgumentError('tx', tx, TX_REQUIREMENT)
   }
+
   const connection = orm === undefined ? (tx as OrmConnection) : createOrmConnection(orm, tx)
-  const send = async (sql: string) => (await connection.query(statementOf(sql)))[0]
-  const probe = async (): Promise<boolean> => {
+  const send = async (sql: string) => (await connection.query(toStatement(sql)))[0]
+  const probeIsInTransaction = async (): Promise<boolean> => {
     // mysql2 itself reports the server's status. ORMs hide it, and a wrapper may open a transaction for each statement.
-    const status = orm === undefined && has('beginTransaction') ? serverStatusOf(await send('DO 0')) : undefined
+    const status = orm === undefined && txHasMethod('beginTransaction') ? serverStatusOf(await send('DO 0')) : undefined
     if (status !== undefined) return (status & STATUS_IN_TRANSACTION) !== 0
+
     try {
       // A savepoint lasts only as long as its transaction.
       await send('SAVEPOINT holdfast_check')
       await send('RELEASE SAVEPOINT holdfast_check')
       return true
     } catch (error) {
-      if (errorCodeOf(error) === CANNOT_PREPARE) return commitsNothing(connection)
+      if (errorCodeOf(error) === CANNOT_PREPARE) return isCommitCountStable(connection)
       if (errorCodeOf(error) === NO_SUCH_SAVEPOINT) return false
       throw error
     }
   }
-  const probing = probes.get(tx as object) ?? probe().finally(() => probes.delete(tx as object))
-  probes.set(tx as object, probing)
-  if (await probing) return connection
-  throw orm === undefined ? new InvalidArgumentError('tx', tx, EXPECTED) : notInOrmTransactionError(orm, tx)
+
+  const pendingProbe =
+    pendingProbes.get(tx as object) ?? probeIsInTransaction().finally(() => pendingProbes.delete(tx as object))
+  pendingProbes.set(tx as object, pendingProbe)
+  if (await pendingProbe) return connection
+  throw orm === undefined ? new InvalidArgumentError('tx', tx, TX_REQUIREMENT) : notInOrmTransactionError(orm, tx)
 }
 
 /**
  * Whether statements run on one connection, with no COMMIT between them. That suffices for Prisma, which itself rejects
  * a query after its transaction has ended.
  */
-async function commitsNothing(connection: OrmConnection): Promise<boolean> {
-  const lastCell = async (sql: string, values: string[] = []) =>
+async function isCommitCountStable(connection: OrmConnection): Promise<boolean> {
+  const queryLastColumn = async (sql: string, values: string[] = []) =>
     ((await connection.query(sql, values))[0] as object[]).map((row) => toText(toRowValues(row).at(-1)))[0]
-  const id = Number(
-    await lastCell(`SELECT CAST(CONNECTION_ID() AS CHAR) FROM DUAL WHERE ${CACHE_BUSTER_SQL}`, withCacheBuster([])),
+  const connectionId = Number(
+    await queryLastColumn(
+      `SELECT CAST(CONNECTION_ID() AS CHAR) FROM DUAL WHERE ${CACHE_BUSTER_SQL}`,
+      withCacheBuster([]),
+    ),
   )
-  const commits = () => lastCell(`SHOW SESSION STATUS WHERE Variable_name = 'Com_commit' AND CONNECTION_ID() = ${id}`)
-  const before = await commits()
-  return before !== undefined && before === (await commits())
+
+  const readCommitCount = () =>
+    queryLastColumn(`SHOW SESSION STATUS WHERE Variable_name = 'Com_commit' AND CONNECTION_ID() = ${connectionId}`)
+  const firstCount = await readCommitCount()
+  return firstCount !== undefined && firstCount === (await readCommitCount())
 }

@@ -1,4 +1,6 @@
-// Finds out whether a feature's tables are missing, and whether they existed before.
+// A missing table means either a first installation or lost data, which deserves a warning. These queries on
+// information_schema tell the two apart with a marker: an empty procedure that is created after the table. Tools that
+// drop all tables leave procedures in place, so a marker without its table shows that the table was lost.
 import type { Executor } from '../../shared/sql/driver.js'
 import type { RestoreActivity } from '../../shared/sql/restore.js'
 import { buildSchemaCommand, type TablesStatus } from '../../shared/sql/schema.js'
@@ -6,13 +8,13 @@ import { toText } from './client.js'
 import { type MysqlNames, qualifiedName, quoteLiteral } from './names.js'
 
 /** For each view of information_schema, the two columns that hold an object's database and its name. */
-const COLUMNS = {
+const CATALOG_COLUMNS = {
   tables: ['table_schema', 'table_name'],
   routines: ['routine_schema', 'routine_name'],
   triggers: ['trigger_schema', 'trigger_name'],
 } as const
 
-const schemaSql = (database: string | undefined): string =>
+const databaseNameSql = (database: string | undefined): string =>
   database === undefined ? 'DATABASE()' : quoteLiteral(database)
 
 /**
@@ -21,15 +23,15 @@ const schemaSql = (database: string | undefined): string =>
  */
 export async function listObjectNames(
   { query }: Executor,
-  kind: keyof typeof COLUMNS,
+  kind: keyof typeof CATALOG_COLUMNS,
   database: string | undefined,
   prefix: string,
 ): Promise<string[]> {
-  const [schema, name] = COLUMNS[kind]
-  const { rows } = await query(`SELECT HEX(${name}) FROM information_schema.${kind}
-    WHERE ${schema} = ${schemaSql(database)} LIMIT 1000000`)
+  const [databaseColumn, nameColumn] = CATALOG_COLUMNS[kind]
+  const { rows } = await query(`SELECT HEX(${nameColumn}) FROM information_schema.${kind}
+    WHERE ${databaseColumn} = ${databaseNameSql(database)} LIMIT 1000000`)
   const names = rows.map(([hex]) => Buffer.from(toText(hex), 'hex').toString().toLowerCase())
-  return names.filter((found) => found.startsWith(prefix.toLowerCase()))
+  return names.filter((objectName) => objectName.startsWith(prefix.toLowerCase()))
 }
 
 /** Returns those of `tables` that do not exist. */
@@ -38,38 +40,36 @@ export async function findMissingTables(
   database: string | undefined,
   tables: readonly string[],
 ): Promise<string[]> {
-  const existing = await listObjectNames(executor, 'tables', database, '')
-  return tables.filter((table) => !existing.includes(table.toLowerCase()))
+  const existingTables = await listObjectNames(executor, 'tables', database, '')
+  return tables.filter((table) => !existingTables.includes(table.toLowerCase()))
 }
 
 /** A subquery with the column `at`: the time at which the table was created. */
 export const tableCreationTimeSql = (database: string | undefined, table: string): string =>
   `(SELECT create_time AS at FROM information_schema.tables
-            WHERE table_schema = ${schemaSql(database)} AND table_name = ${quoteLiteral(table)})`
+            WHERE table_schema = ${databaseNameSql(database)} AND table_name = ${quoteLiteral(table)})`
 
-/** A restore drops and creates one table after another, and then the procedures. Its session is not visible to all users. */
+/**
+ * Returns a fingerprint that keeps changing while a backup is being restored, as tables and procedures are recreated.
+ * `isRestoring` is always false, because the restore's session is not visible to all users.
+ */
 export async function readRestoreActivity({ query }: Executor, database?: string): Promise<RestoreActivity> {
-  const stampOf = (kind: keyof typeof COLUMNS, time: string): string =>
-    `(SELECT CONCAT_WS(' ', COUNT(*), MAX(${time})) FROM information_schema.${kind}
-      WHERE ${COLUMNS[kind][0]} = ${schemaSql(database)})`
+  const fingerprintSql = (kind: keyof typeof CATALOG_COLUMNS, createdColumn: string): string =>
+    `(SELECT CONCAT_WS(' ', COUNT(*), MAX(${createdColumn})) FROM information_schema.${kind}
+      WHERE ${CATALOG_COLUMNS[kind][0]} = ${databaseNameSql(database)})`
   const { rows } = await query(
-    `SELECT CONCAT(${stampOf('tables', 'create_time')}, ${stampOf('routines', 'created')}) AS stamp`,
+    `SELECT CONCAT(${fingerprintSql('tables', 'create_time')}, ${fingerprintSql('routines', 'created')}) AS stamp`,
   )
   return { isRestoring: false, fingerprint: toText(rows[0]?.[0]) }
 }
 
 /** The longest table name whose marker fits MySQL's limit of 64 characters. */
-const MARKED_LENGTH_MAX = 54
+const MARKER_PREFIX_LENGTH_MAX = 54
+
+export const markerName = (table: string): string => `${table.slice(-MARKER_PREFIX_LENGTH_MAX)}_installed`
 
 /**
- * Returns the name of a table's marker. The marker is an empty procedure, created after the table to show that the
- * table has existed. Tools that drop all tables leave procedures in place. So a process that finds the marker but no
- * table knows that the table was lost.
- */
-export const markerName = (table: string): string => `${table.slice(-MARKED_LENGTH_MAX)}_installed`
-
-/**
- * Adds IF NOT EXISTS to a statement that creates a procedure or a trigger. Two primaries of a group can run the same
+ * Adds IF NOT EXISTS to CREATE PROCEDURE or CREATE TRIGGER. In Group Replication, two primaries can run the same
  * statement at once. Without the clause, each would fail to apply that of the other, and leave the group. MySQL has the
  * clause since 8.0.29. MariaDB skips the comment: Galera runs DDL in one order on all nodes, so it needs no clause.
  */

@@ -50,53 +50,56 @@ export interface MysqlCallbackPool<Promised = MysqlPool> {
 export const toPromiseApi = <Promised>(client: Promised | MysqlCallbackPool<Promised>): Promised =>
   hasMethods(Object(client), 'promise') ? (client as MysqlCallbackPool<Promised>).promise() : (client as Promised)
 
-const EXPECTED = "must be a pool of mysql2: createPool of 'mysql2/promise' or of 'mysql2'"
+const POOL_REQUIREMENT = "must be a pool of mysql2: createPool of 'mysql2/promise' or of 'mysql2'"
 
 /** Throws InvalidArgumentError for anything that is not a promise pool of mysql2. */
 export function checkPool(pool: unknown): asserts pool is MysqlPool {
   checkPoolIsNotOrm('pool', pool, 'mysql')
-  if (typeof pool !== 'object' || pool === null) throw new InvalidArgumentError('pool', pool, EXPECTED)
-  const refuse = (why: string): never => {
-    throw new InvalidArgumentError('pool', pool, `${EXPECTED}; ${why}`)
+  if (typeof pool !== 'object' || pool === null) throw new InvalidArgumentError('pool', pool, POOL_REQUIREMENT)
+
+  const throwInvalidPool = (reason: string): never => {
+    throw new InvalidArgumentError('pool', pool, `${POOL_REQUIREMENT}; ${reason}`)
   }
-  if (hasMethods(pool, 'of', 'add')) refuse('this is a PoolCluster: pass a single pool that connects to the primary')
+  if (hasMethods(pool, 'of', 'add'))
+    throwInvalidPool('this is a PoolCluster: pass a single pool that connects to the primary')
   if (hasMethods(pool, 'idleConnections', 'activeConnections'))
-    refuse('this is a pool of the mariadb package: use mysql2')
+    throwInvalidPool('this is a pool of the mariadb package: use mysql2')
+
   // Private API of mysql2: pool.pool, to check that the inner pool exists.
-  const { pool: within } = pool as { pool?: unknown }
-  if (typeof within === 'object' && within !== null && hasMethods(within, 'getConnection')) return
+  const { pool: innerPool } = pool as { pool?: unknown }
+  if (typeof innerPool === 'object' && innerPool !== null && hasMethods(innerPool, 'getConnection')) return
   if (hasMethods(pool, 'query') && !hasMethods(pool, 'getConnection')) {
-    refuse('this is a single connection, on which leases would join your transactions')
+    throwInvalidPool('this is a single connection, on which leases would join your transactions')
   }
-  refuse('this object does not wrap a mysql2 pool')
+  throwInvalidPool('this object does not wrap a mysql2 pool')
 }
 
-/** Numbers the connections of all pools in the order in which they were opened. */
-let opened = 0
-const numbers = new WeakMap<object, number>()
-const numberedPools = new WeakSet<object>()
+// After a failover, the driver discards pooled connections until it gets a newly opened one. To recognize that one, the
+// connections of all pools are numbered in the order in which they were opened.
+let openedCount = 0
+const connectionNumbers = new WeakMap<object, number>()
+const trackedPools = new WeakSet<object>()
 
 /** Starts to number the pool's new connections. */
 export function trackNewConnections({ pool }: MysqlPool): void {
-  if (numberedPools.has(pool)) return
-  numberedPools.add(pool)
+  if (trackedPools.has(pool)) return
+  trackedPools.add(pool)
   // Private API of mysql2: pool.pool, whose event passes the connections that the store uses.
-  pool.on?.('connection', (connection) => numbers.set(connection, ++opened))
+  pool.on?.('connection', (connection) => connectionNumbers.set(connection, ++openedCount))
 }
 
 /** Returns a function that tells whether a connection was opened after this call. */
 export function createIsNewConnection(): (connection: object) => boolean {
-  const before = opened
-  return (connection) => (numbers.get(connection) ?? 0) > before
+  const countAtStart = openedCount
+  return (connection) => (connectionNumbers.get(connection) ?? 0) > countAtStart
 }
 
-/** Takes a connection from the pool. */
 export function checkOutConnection(
   { pool }: MysqlPool,
-  taken: (error: unknown, connection: MysqlConnection) => void,
+  onConnection: (error: unknown, connection: MysqlConnection) => void,
 ): void {
   // Private API of mysql2: pool.pool, because its callbacks cost less than the promises of the wrapper.
-  pool.getConnection(taken as (error: unknown, connection: unknown) => void)
+  pool.getConnection(onConnection as (error: unknown, connection: unknown) => void)
 }
 
 type RowOptions = Readonly<Omit<MysqlStatement, 'sql' | 'values'>>
@@ -107,20 +110,20 @@ type RowOptions = Readonly<Omit<MysqlStatement, 'sql' | 'values'>>
 export const PLAIN_ROW_OPTIONS: RowOptions = {
   rowsAsArray: false,
   nestTables: false,
-  // Only a function overrides a pool's function. The public type says `boolean`, because applications' wrappers of a
-  // connection are typed with it.
+  // A pool's `typeCast` function can be overridden only by another function. The public type says `boolean`, because
+  // applications' wrappers of a connection are typed with it.
   typeCast: ((_field: unknown, next: () => unknown) => next()) as unknown as boolean,
 }
 
-const WITHOUT_FUNCTION: RowOptions = { ...PLAIN_ROW_OPTIONS, typeCast: true }
+const OPTIONS_WITHOUT_CAST_FUNCTION: RowOptions = { ...PLAIN_ROW_OPTIONS, typeCast: true }
 
 /**
- * Returns options with the effect of `PLAIN_ROWS`. For a `typeCast` function, mysql2 wraps each column of each result,
- * so a connection that is known to have no such function gets none.
+ * Returns options with the effect of `PLAIN_ROW_OPTIONS`. A `typeCast` function makes mysql2 wrap each column of each
+ * result, so it is left out if the connection has no such function to override.
  */
 export function plainRowOptionsFor(connection: MysqlConnection): RowOptions {
   const { config } = connection as { config?: { typeCast?: unknown } }
-  return typeof config?.typeCast === 'boolean' ? WITHOUT_FUNCTION : PLAIN_ROW_OPTIONS
+  return typeof config?.typeCast === 'boolean' ? OPTIONS_WITHOUT_CAST_FUNCTION : PLAIN_ROW_OPTIONS
 }
 
 /**
@@ -145,39 +148,36 @@ export const toBytes = (text: string): Uint8Array => Buffer.from(text, 'utf8')
 
 export type Row = Readonly<Record<string, unknown>>
 
-/** The answer to a statement. `sets` has all result sets. `rows` has the first set, with each row as an array. */
+/** `resultSets` has all result sets of a statement. `rows` has the first, with each row as an array. */
 export interface MysqlResult extends QueryResult {
   readonly resultSets: readonly (readonly Row[])[]
-  /** The number of affected rows. */
   readonly affectedRows: number
   readonly insertId: number
 }
 
-/** The answer of mysql2 to a statement without rows. */
+/** The reply of mysql2 to a statement without rows. */
 export interface ResultHeader {
   readonly affectedRows: number
   readonly insertId: number | string
   readonly serverStatus?: number
 }
 
-const NONE: readonly never[] = []
+const NO_ROWS: readonly never[] = []
 
-export function toMysqlResult(answer: unknown): MysqlResult {
-  if (!Array.isArray(answer)) {
-    const { affectedRows, insertId } = answer as ResultHeader
-    return { rows: NONE, resultSets: NONE, affectedRows: affectedRows, insertId: Number(insertId) }
+export function toMysqlResult(reply: unknown): MysqlResult {
+  if (!Array.isArray(reply)) {
+    const { affectedRows, insertId } = reply as ResultHeader
+    return { rows: NO_ROWS, resultSets: NO_ROWS, affectedRows, insertId: Number(insertId) }
   }
-  // The answer to a CALL has an array for each result set, and ends with a header.
-  const sets: Row[][] = Array.isArray(answer[0]) ? answer.slice(0, -1) : [answer]
-  return { rows: sets[0]?.map(Object.values) ?? NONE, resultSets: sets, affectedRows: 0, insertId: 0 }
+
+  // The reply to a CALL has an array for each result set, and ends with a header.
+  const resultSets: Row[][] = Array.isArray(reply[0]) ? reply.slice(0, -1) : [reply]
+  return { rows: resultSets[0]?.map(Object.values) ?? NO_ROWS, resultSets, affectedRows: 0, insertId: 0 }
 }
 
 /** Flags of the server's status. */
 export const STATUS_IN_TRANSACTION = 1
 export const STATUS_AUTOCOMMIT = 2
 
-/**
- * Returns the server's status flags. mysql2 reports them only in a `Header`, so an answer with rows gives undefined.
- */
-export const serverStatusOf = (answer: unknown): number | undefined =>
-  (answer as ResultHeader | undefined)?.serverStatus
+/** Returns the server's status flags. mysql2 reports them only in a `ResultHeader`, so rows give undefined. */
+export const serverStatusOf = (reply: unknown): number | undefined => (reply as ResultHeader | undefined)?.serverStatus

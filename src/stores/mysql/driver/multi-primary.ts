@@ -1,5 +1,5 @@
-// Finds out whether a server is one of several primaries: a node of Galera, or a member of a multi-primary group. Such
-// servers compare only what their transactions have written, at the commit. A lock protects nothing on another node.
+// Detects a multi-primary cluster: Galera, or Group Replication (`group`) in multi-primary mode. There, a row lock
+// protects nothing on another node, because the nodes compare only what their transactions have written, at the commit.
 import { toRowValues, toText } from './client.js'
 
 export type MultiPrimaryKind = 'Galera' | 'group'
@@ -12,9 +12,9 @@ export type ServerVariables = ReadonlyMap<string, string>
 
 /** Needs no privilege, and does not fix the snapshot of an open transaction. */
 export async function readClusterVariables(
-  rowsOf: (sql: string) => Promise<readonly object[]>,
+  queryRows: (sql: string) => Promise<readonly object[]>,
 ): Promise<ServerVariables> {
-  const rows = await rowsOf(`SHOW VARIABLES WHERE Variable_name IN ('${WSREP_ON}', '${SINGLE_PRIMARY}')`)
+  const rows = await queryRows(`SHOW VARIABLES WHERE Variable_name IN ('${WSREP_ON}', '${SINGLE_PRIMARY}')`)
   return new Map(rows.map(toRowValues).map(([name, value]) => [toText(name), toText(value)]))
 }
 

@@ -8,10 +8,11 @@ export interface OrmConnection {
   query(statement: string | MysqlStatement, values?: Values): Promise<[unknown]>
 }
 
-export const createOrmConnection = (orm: OrmAdapter, object: unknown): OrmConnection => ({
-  async query(statement, given) {
-    const { sql, values = [] } = typeof statement === 'string' ? { sql: statement, values: given } : statement
+export const createOrmConnection = (orm: OrmAdapter, ormClient: unknown): OrmConnection => ({
+  async query(statement, separateValues) {
+    const { sql, values = [] } = typeof statement === 'string' ? { sql: statement, values: separateValues } : statement
+    // SHOW and SELECT return rows, also after MariaDB's prefix SET STATEMENT. `SELECT x INTO @y` does not.
     const returnsRows = /^(SET STATEMENT \S+ FOR )?(SHOW |SELECT (?!\w+ INTO @))/.test(sql)
-    return [await orm.send(object, { engine: 'mysql', text: sql, values, returnsRows })]
+    return [await orm.send(ormClient, { engine: 'mysql', text: sql, values, returnsRows })]
   },
 })
