@@ -1,4 +1,6 @@
-// Finds the transactions that block a check, from the process list and their marks.
+// Finds the transactions that keep a fence check waiting for the row of its resource. MySQL does not show an ordinary
+// user who holds a lock. So this file takes connection ids from the process list, and probes each for marks: locked
+// keys by which a transaction announces its resource and fencing token (see marks.ts).
 import type { Blocker } from '../../../fence/wait-monitor.js'
 import type { ResourceMarks } from './marks.js'
 import { type FenceSession, fallbackUnlessRolledBack, type ServerThread } from './session.js'
@@ -8,14 +10,14 @@ export interface MysqlBlocker extends Blocker {
   readonly since: number
 }
 
-interface Inspection {
-  /** The transactions that have marked the resource. One that `isAtFence` is a waiter too. */
+interface BlockerSearchResult {
+  /** The transactions that have marked the resource. Those with `isAtFence` are themselves waiting for its row. */
   readonly marked: readonly (MysqlBlocker & Pick<ServerThread, 'isAtFence'>)[]
   /** Not all transactions have marks, so any other with row locks is a suspect. */
   suspects(): Promise<MysqlBlocker[]>
 }
 
-/** Another user's connections are hidden. A waiter looks for their marks under so many ids on each side of its own. */
+/** The process list hides other users' connections, so this many ids on each side of our own are probed too. */
 const NEARBY_IDS = 1_000
 
 /** Compares the tokens of other transactions with `token`. Without `marks`, it finds only suspects. */
@@ -23,30 +25,33 @@ export async function findBlockers(
   session: FenceSession,
   marks: ResourceMarks | undefined,
   token: number,
-): Promise<Inspection> {
+): Promise<BlockerSearchResult> {
   const threads = await session.readThreads().catch(fallbackUnlessRolledBack(new Map<number, ServerThread>()))
-  const describe = (connection: number, token: Blocker['token']) => {
+  const toBlocker = (connection: number, token: Blocker['token']) => {
     const { idleMs, since = 0, isAtFence = false } = threads.get(connection) ?? {}
     return { connection, token, idleMs, since, isAtFence }
   }
-  const marked: ReturnType<typeof describe>[] = []
-  const find = async (ids: readonly number[]): Promise<void> => {
+
+  const marked: ReturnType<typeof toBlocker>[] = []
+  const collectMarked = async (ids: readonly number[]): Promise<void> => {
     if (marks === undefined) return
     for (const id of await marks.findMarkedConnections(session.isAnyKeyLocked, ids)) {
-      marked.push(describe(id, await marks.compareToken(session.isAnyKeyLocked, id, token)))
+      marked.push(toBlocker(id, await marks.compareToken(session.isAnyKeyLocked, id, token)))
     }
   }
-  await find([...threads.keys()]).catch(fallbackUnlessRolledBack(undefined))
+
+  await collectMarked([...threads.keys()]).catch(fallbackUnlessRolledBack(undefined))
   if (marked.every(({ isAtFence }) => isAtFence)) {
-    const nearby = Array.from({ length: 2 * NEARBY_IDS }, (_, i) => session.connectionId - NEARBY_IDS + i)
-    await find(nearby.filter((id) => id > 0 && id !== session.connectionId && !threads.has(id))).catch(
+    const nearbyIds = Array.from({ length: 2 * NEARBY_IDS }, (_, i) => session.connectionId - NEARBY_IDS + i)
+    await collectMarked(nearbyIds.filter((id) => id > 0 && id !== session.connectionId && !threads.has(id))).catch(
       fallbackUnlessRolledBack(undefined),
     )
   }
+
   const suspects = async (): Promise<MysqlBlocker[]> =>
     (await session.readLockOwners())
       .filter((id) => threads.has(id) && !marked.some(({ connection }) => connection === id))
-      .map((id) => describe(id, 'unknown'))
+      .map((id) => toBlocker(id, 'unknown'))
       .sort((a, b) => a.since - b.since)
   return { marked, suspects }
 }

@@ -12,7 +12,7 @@ export const keyListSql = (keys: readonly string[]): string =>
   keys.map((key) => `SELECT CAST(${key} AS BINARY) AS k`).join(' UNION ALL ')
 
 /**
- * A query for `rowsByKeySql`, whose parameter comes from `keysParameter`. Its text is the same for any keys. Some
+ * A query for `rowsByKeySql`, with one parameter from `encodeKeysParameter`. Its text is the same for any keys. Some
  * ORMs prepare each text, and the server limits the number of prepared statements of all its clients together.
  */
 export const KEYS_FROM_JSON_SQL = `SELECT UNHEX(hex) AS k FROM JSON_TABLE(CONVERT(UNHEX(?) USING utf8mb4), '$[*]'
@@ -25,6 +25,8 @@ export const encodeKeysParameter = (keysInHex: readonly string[]): string => toH
 
 /** Deletes the rows of `rowsByKeySql`. `sql_safe_updates` would reject the join, although it uses the key. */
 export function deleteByKeySql(table: string, keys: string, isMariadb: boolean): string {
-  const start = isMariadb ? 'SET STATEMENT sql_safe_updates=0 FOR DELETE' : 'DELETE /*+ SET_VAR(sql_safe_updates=0) */'
-  return `${start} ${table} FROM ${rowsByKeySql(table, keys)}`
+  const deleteClause = isMariadb
+    ? 'SET STATEMENT sql_safe_updates=0 FOR DELETE'
+    : 'DELETE /*+ SET_VAR(sql_safe_updates=0) */'
+  return `${deleteClause} ${table} FROM ${rowsByKeySql(table, keys)}`
 }

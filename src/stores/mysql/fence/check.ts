@@ -1,5 +1,9 @@
-// The check of a grant that `admit` and `fence.transaction` share. It marks the transaction of `admit`, and then waits
-// for the lock on the resource's row. docs/internals/mysql-fence.md explains the marks.
+// The fence check of `admit` and `fence.transaction`: lock the resource's row, then compare fencing tokens.
+//
+// A frozen transaction of an earlier lease holder could keep that row locked. So the check waits in short slices, and
+// between them `LockWaitMonitor` looks for the blocker, and may terminate it. To be identifiable as a blocker, each
+// transaction of `admit` first sets marks: locked keys that encode its connection id and token. See marks.ts, and
+// docs/internals/mysql-fence.md for an example.
 import { systemClock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
 import type { ResponseTimeouts } from '../../../fence/response-timeouts.js'
@@ -14,7 +18,7 @@ import { type FenceSession, fallbackUnlessRolledBack, LOCK_WAIT_TIMEOUT, type Qu
 export interface CheckRequest {
   readonly resource: string
   readonly token: number
-  /** With `concurrent`, the lock is shared if this process has already raised the token. */
+  /** With `concurrent`, the lock is shared if this process has already written the token to the row. */
   readonly lock: 'shared' | 'exclusive' | 'concurrent'
   /** Locks the row and compares the tokens. Resolves with whether it took the exclusive lock. */
   compare(tx: Queryable, isShared: boolean): Promise<boolean>
@@ -24,10 +28,10 @@ export interface CheckRequest {
  * After the fence has admitted a transaction, a blocked check with the same token assumes that this transaction is its
  * blocker. The assumption lasts for this fraction of the idle limit.
  */
-const OWN_TURN = 5 / 6
-const MEASURE_EVERY_MS = 3_000
+const ASSUME_OWN_BLOCKER_FRACTION = 5 / 6
+const IDLE_SAMPLE_INTERVAL_MS = 3_000
 
-const isTimeout = (error: unknown): boolean => errorCodeOf(error) === LOCK_WAIT_TIMEOUT
+const isLockTimeout = (error: unknown): boolean => errorCodeOf(error) === LOCK_WAIT_TIMEOUT
 
 /** The state that all checks of one fence share. */
 interface FenceState {
@@ -50,19 +54,21 @@ export class FenceChecker {
     tx: Queryable,
     session: FenceSession,
     checks: readonly CheckRequest[],
-    responses: ResponseTimeouts,
+    timeouts: ResponseTimeouts,
   ): Promise<void> {
     await checkNotNested(session, checks)
+
     const fence = this.#fence
     const mayMark = session.survivesLockTimeouts && (fence.mayMark.get(session.user) ?? (await session.mayDelete()))
     fence.mayMark.set(session.user, mayMark)
+
     for (const check of checks) {
-      const lock = new RowLock(fence, session, check, mayMark, responses)
+      const lock = new ResourceRowLock(fence, session, check, mayMark, timeouts)
       await fence.waits.watch(check.resource, async (acquire) => {
         if (session.survivesLockTimeouts) await acquire(check.token, lock)
-        // The timeout of a slice would roll the transaction back, so the check waits in one piece.
+        // A lock timeout would roll the transaction back, so the wait cannot be split into slices.
         else
-          await responses.withExtraTime(session.lockWaitTimeoutMs, () =>
+          await timeouts.withExtraTime(session.lockWaitTimeoutMs, () =>
             lock.compare(tx, session.lockWaitTimeoutMs, true),
           )
       })
@@ -82,98 +88,104 @@ export class FenceChecker {
  */
 type Phase = 'marking' | 'yielding' | 'locking'
 
-/** The wait of one check for the row of its resource. `FenceWaits` alternates between `take` and `blockers`. */
-class RowLock implements ContendedLock<MysqlBlocker> {
+/** One check's wait for the row of its resource. `LockWaitMonitor` alternates between `tryLock` and `findBlockers`. */
+class ResourceRowLock implements ContendedLock<MysqlBlocker> {
   readonly limitMs: number
   readonly #fence: FenceState
   readonly #session: FenceSession
   readonly #check: CheckRequest
   readonly #mayMark: boolean
-  readonly #responses: ResponseTimeouts
+  readonly #timeouts: ResponseTimeouts
   readonly #marks: ResourceMarks
-  readonly #raised: RaisedToken
-  readonly #sinceMs = systemClock.monoMs()
+  readonly #raisedToken: RaisedToken
+  readonly #startedAtMs = systemClock.monoMs()
   #phase: Phase
-  /** Whether this transaction has locked a key on each side of the resource's marks. Only then may it test them. */
-  #hasBounds = false
+  /** Probing marks takes gap locks, so it is allowed only once a locked key on each side confines those gaps. */
+  #hasBoundaryLocks = false
 
   constructor(
     fence: FenceState,
     session: FenceSession,
     check: CheckRequest,
     mayMark: boolean,
-    responses: ResponseTimeouts,
+    timeouts: ResponseTimeouts,
   ) {
     this.limitMs = session.lockWaitTimeoutMs
     this.#fence = fence
     this.#session = session
     this.#check = check
     this.#mayMark = mayMark
-    this.#responses = responses
+    this.#timeouts = timeouts
     this.#marks = new ResourceMarks(check.resource)
-    this.#raised = getRaisedToken(JSON.stringify([session.databaseId, fence.table, check.resource]), check.token)
+    this.#raisedToken = getRaisedToken(JSON.stringify([session.databaseId, fence.table, check.resource]), check.token)
     // The server itself ends a transaction that has an idle limit, so no waiter needs its marks.
     this.#phase = mayMark && !session.hasIdleLimit ? 'marking' : 'locking'
   }
 
-  async tryLock(waitMs: number, isLast: boolean): Promise<boolean> {
-    if (this.#phase === 'yielding' && !isLast) {
+  async tryLock(waitMs: number, isLastSlice: boolean): Promise<boolean> {
+    if (this.#phase === 'yielding' && !isLastSlice) {
       await sleep(systemClock, waitMs)
       return false
     }
-    // A waiter that measures idle times must look often. Later it prefers to keep its place in the server's queue.
-    const waitedMs = systemClock.monoMs() - this.#sinceMs
-    const isMeasuring = !this.#session.showsIdleTime && waitedMs < this.#fence.waits.idleLimitMs
-    if (isMeasuring && waitMs > MEASURE_EVERY_MS) return this.#takeWithin(MEASURE_EVERY_MS, false)
-    return this.#takeWithin(waitMs, isLast)
+
+    // If the server does not report idle times, measuring them takes frequent samples, and so short slices. After the
+    // idle limit, long slices are better, because they keep the check's position in the server's lock queue.
+    const waitedMs = systemClock.monoMs() - this.#startedAtMs
+    const isMeasuringIdleTime = !this.#session.showsIdleTime && waitedMs < this.#fence.waits.idleLimitMs
+    if (isMeasuringIdleTime && waitMs > IDLE_SAMPLE_INTERVAL_MS)
+      return this.#tryLockWithin(IDLE_SAMPLE_INTERVAL_MS, false)
+    return this.#tryLockWithin(waitMs, isLastSlice)
   }
 
-  /** Locks the row and compares the tokens. Returns false if a concurrent check did not get its turn within `waitMs`. */
-  async compare(tx: Queryable, waitMs: number, isLast: boolean): Promise<boolean> {
+  /** Returns false if a `concurrent` check spent all of `waitMs` queued behind other checks of this process. */
+  async compare(tx: Queryable, waitMs: number, isLastSlice: boolean): Promise<boolean> {
     const check = this.#check
     const connection = this.#session.connectionId
-    const takesTurns = check.lock === 'concurrent'
-    const hadTurn =
-      takesTurns && (await this.#raised.runCheck(connection, waitMs, (isShared) => check.compare(tx, isShared)))
-    if (!hadTurn) {
-      if (takesTurns && !isLast) return false
-      this.#raised.recordAdmission(connection, await check.compare(tx, check.lock === 'shared'))
+    const isConcurrent = check.lock === 'concurrent'
+    const hasChecked =
+      isConcurrent && (await this.#raisedToken.runCheck(connection, waitMs, (isShared) => check.compare(tx, isShared)))
+    if (!hasChecked) {
+      if (isConcurrent && !isLastSlice) return false
+      this.#raisedToken.recordAdmission(connection, await check.compare(tx, check.lock === 'shared'))
     }
-    this.#fence.latest.set(this.#raised, { connection, atMs: systemClock.monoMs() })
+
+    this.#fence.latest.set(this.#raisedToken, { connection, atMs: systemClock.monoMs() })
     return true
   }
 
   async findBlockers(): Promise<MysqlBlocker[]> {
-    // An inspection locks gaps, which delays the marks of later transactions. So a holder whose transactions are
-    // taking turns does without it.
-    const own = this.#assumedOwnBlocker()
-    if (own !== undefined) return [own]
+    // Probing takes gap locks, which delay the marks of later transactions. So it is skipped while one holder's
+    // transactions are merely waiting for each other.
+    const ownBlocker = this.#assumedOwnBlocker()
+    if (ownBlocker !== undefined) return [ownBlocker]
 
-    this.#hasBounds ||= this.#mayMark && (await this.#setBounds())
-    const marks = this.#hasBounds ? this.#marks : undefined
+    this.#hasBoundaryLocks ||= this.#mayMark && (await this.#tryLockBoundaries())
+    const marks = this.#hasBoundaryLocks ? this.#marks : undefined
     const { marked, suspects } = await findBlockers(this.#session, marks, this.#check.token)
+
     // Two waiters would deadlock if each set its marks in the gaps of the other. So a check whose marks were blocked
     // goes on without them, but lets a later holder go first.
     if (this.#phase !== 'locking') this.#phase = marked.some(({ token }) => token === 'higher') ? 'yielding' : 'locking'
-    const holders = marked.filter(({ isAtFence }) => !isAtFence)
-    return holders.length > 0 ? holders : await suspects()
+    const lockOwners = marked.filter(({ isAtFence }) => !isAtFence)
+    return lockOwners.length > 0 ? lockOwners : await suspects()
   }
 
   terminateBlocker({ connection, since }: MysqlBlocker): Promise<'ended' | 'changed' | 'denied'> {
     return this.#session.terminateIfStillIdle(connection, since)
   }
 
-  async #takeWithin(waitMs: number, isLast: boolean): Promise<boolean> {
-    const take = async (limited: Queryable): Promise<boolean> => {
-      if (this.#phase === 'marking' && !isLast) await this.#setMarks(limited)
-      return this.compare(limited, waitMs, isLast)
+  async #tryLockWithin(waitMs: number, isLastSlice: boolean): Promise<boolean> {
+    const markAndCompare = async (timedTx: Queryable): Promise<boolean> => {
+      if (this.#phase === 'marking' && !isLastSlice) await this.#setMarks(timedTx)
+      return this.compare(timedTx, waitMs, isLastSlice)
     }
+
     try {
-      return await this.#session.withLockWaitTimeout(waitMs, (limited) =>
-        this.#responses.withExtraTime(waitMs, () => take(limited)),
+      return await this.#session.withLockWaitTimeout(waitMs, (timedTx) =>
+        this.#timeouts.withExtraTime(waitMs, () => markAndCompare(timedTx)),
       )
     } catch (error) {
-      if (isTimeout(error) && !isLast) return false
+      if (isLockTimeout(error) && !isLastSlice) return false
       throw error
     }
   }
@@ -182,35 +194,35 @@ class RowLock implements ContendedLock<MysqlBlocker> {
   #assumedOwnBlocker(): MysqlBlocker | undefined {
     if (this.#phase === 'yielding') return undefined
     if (this.#phase === 'marking' && this.#check.lock !== 'exclusive') return undefined
-    const latest = this.#fence.latest.get(this.#raised)
-    if (latest === undefined) return undefined
-    const isRecent = systemClock.monoMs() - latest.atMs < OWN_TURN * this.#fence.waits.idleLimitMs
-    return isRecent ? { connection: latest.connection, token: 'same', idleMs: 0, since: 0 } : undefined
+
+    const admission = this.#fence.latest.get(this.#raisedToken)
+    if (admission === undefined) return undefined
+    const isRecent = systemClock.monoMs() - admission.atMs < ASSUME_OWN_BLOCKER_FRACTION * this.#fence.waits.idleLimitMs
+    return isRecent ? { connection: admission.connection, token: 'same', idleMs: 0, since: 0 } : undefined
   }
 
-  /** The marks include bounds. A timeout ends the slice. After a harmless error, the check goes on without marks. */
-  async #setMarks(limited: Queryable): Promise<void> {
+  /** Also locks boundary keys. A timeout ends the slice. After a harmless error, the check goes on without marks. */
+  async #setMarks(timedTx: Queryable): Promise<void> {
     try {
-      await this.#lockKeys(limited, this.#marks.markKeys(this.#session.connectionId, this.#check.token))
-      this.#hasBounds = true
+      await this.#lockKeys(timedTx, this.#marks.markKeys(this.#session.connectionId, this.#check.token))
+      this.#hasBoundaryLocks = true
     } catch (error) {
-      if (isTimeout(error)) throw error
-      this.#hasBounds = await fallbackUnlessRolledBack(false)(error)
+      if (isLockTimeout(error)) throw error
+      this.#hasBoundaryLocks = await fallbackUnlessRolledBack(false)(error)
     }
     this.#phase = 'locking'
   }
 
-  /** Returns whether the bounds were set. */
-  #setBounds(): Promise<boolean> {
-    const bounds = this.#marks.boundaryKeys(this.#session.connectionId)
+  #tryLockBoundaries(): Promise<boolean> {
+    const boundaryKeys = this.#marks.boundaryKeys(this.#session.connectionId)
     return this.#session
-      .withLockWaitTimeout(0, (limited) => this.#lockKeys(limited, bounds))
+      .withLockWaitTimeout(0, (timedTx) => this.#lockKeys(timedTx, boundaryKeys))
       .then(() => true, fallbackUnlessRolledBack(false))
   }
 
-  async #lockKeys(limited: Queryable, keys: Uint8Array[]): Promise<void> {
-    const leftNoRows = await this.#session.lockKeys(limited, keys)
-    // If rows stay behind, each further check would add more.
-    if (!leftNoRows) this.#fence.mayMark.set(this.#session.user, false)
+  async #lockKeys(timedTx: Queryable, keys: Uint8Array[]): Promise<void> {
+    const wereRowsDeleted = await this.#session.lockKeys(timedTx, keys)
+    // If the inserted rows could not be deleted, each later check would add more, so stop marking.
+    if (!wereRowsDeleted) this.#fence.mayMark.set(this.#session.user, false)
   }
 }

@@ -1,4 +1,6 @@
-// Creates the fence's table and its marker if they are missing, and warns if the table has been dropped.
+// Creates the fence's table if it is missing. If the table existed before, its fencing tokens are lost, so this warns.
+// The evidence is the table's marker, an empty procedure that outlives a dropped table, or that this process has seen
+// the table.
 import { systemClock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import { awaitRestore } from '../../shared/sql/restore.js'
@@ -25,7 +27,7 @@ interface FenceTable {
   readonly command: string
 }
 
-const FENCE = {
+const FENCE_DESCRIPTION = {
   name: "the fence's table",
   loss: 'The admitted tokens were lost, so a stale holder can write until a newer holder writes',
 }
@@ -37,24 +39,28 @@ export async function installFenceTable(
 ): Promise<void> {
   const query = async (sql: string) => ({ rows: ((await connection.query(sql))[0] as object[]).map(toRowValues) })
   const createMarker = () => connection.query(addIfNotExists(createMarkerSql(database, table))).catch(() => {})
-  // The catalog's functions ignore letter case, and could mistake another table for this one.
-  const exists = await query(`SHOW CREATE TABLE ${qualifiedName(database, table)}`).then(
+
+  // Asks the server directly, because driver/catalog.ts ignores letter case and could find another table.
+  const tableExists = await query(`SHOW CREATE TABLE ${qualifiedName(database, table)}`).then(
     () => true,
     (error: unknown) => (['missing', 'denied'].includes(classifyError(error)) ? false : Promise.reject(error)),
   )
-  if (exists) {
+  if (tableExists) {
     if (await needsMarker({ query }, database, table)) await createMarker()
     // Without autocommit, MySQL opens a transaction even to read the catalog.
     if (isSingleConnection(connection)) await connection.query(COMMIT_SQL)
     return
   }
-  const isLost = async (): Promise<boolean> => {
+
+  const isTableLost = async (): Promise<boolean> => {
     const { missing, wasInstalled } = await inspectTableAndMarker({ query }, database, table)
     return missing.length > 0 && (wasInstalled || hasSeenTable)
   }
-  const restored = () => awaitRestore(systemClock, () => readRestoreActivity({ query }, database), true)
-  const isRepair = (await isLost()) && (await restored().then(isLost))
-  await connection.query(schema).catch(rethrowWithPrivilegeAdvice({ ...FENCE, command }, classifyError))
+  // A restore from a backup drops the table too, but brings it back. So wait for that, and then check again.
+  const waitForRestore = () => awaitRestore(systemClock, () => readRestoreActivity({ query }, database), true)
+  const isRepair = (await isTableLost()) && (await waitForRestore().then(isTableLost))
+
+  await connection.query(schema).catch(rethrowWithPrivilegeAdvice({ ...FENCE_DESCRIPTION, command }, classifyError))
   await createMarker()
-  if (isRepair) warn(systemClock, tablesRepairedWarning(FENCE, [table]))
+  if (isRepair) warn(systemClock, tablesRepairedWarning(FENCE_DESCRIPTION, [table]))
 }

@@ -1,9 +1,14 @@
-// Marks tell a waiter which connections have a transaction at a resource, and with which token. A mark is a row that the
-// transaction inserts into the fence's table and deletes again. No other session ever sees the row, but its key stays
-// locked until the transaction ends. MySQL has no other sign that ends with a transaction and needs no privilege.
+// A transaction that is blocked at the fence (a waiter) may terminate its blocker only if that has a lower fencing
+// token. MySQL shows neither the blocker's connection nor its token, so each transaction announces both with marks. A
+// mark is a row that it inserts into the fence's table and deletes again. No other session sees the row, but its key
+// stays locked until the transaction ends. MySQL has no other sign that ends with a transaction and needs no privilege.
 //
 // A waiter can only test whether a key is locked. So a transaction marks each prefix of its token's digits, and the
-// waiter tests the prefixes that a lower token can have. docs/internals/mysql-fence.md has an example.
+// waiter tests the prefixes that a lower token can have. In decimal, token 418 would mark 4, 41 and 418. A waiter with
+// 423 would test 0 to 3, then 40 and 41, and so find a lower token.
+//
+// A key is `FF, hash of the resource, section, connection, number of digits, prefix`. Section 2 has the marks. Sections
+// 1 and 3 are boundaries around them, and 0 and 4 are outer boundaries.
 import { createHash } from 'node:crypto'
 import type { Blocker } from '../../../fence/wait-monitor.js'
 
@@ -14,12 +19,12 @@ const BASE = 512
 /** Whether any of the keys is locked. */
 export type LockProbe = (keys: readonly Uint8Array[]) => Promise<boolean>
 
-const prefixOf = (token: number, digits: number): number => Math.floor(token / BASE ** (DIGITS - digits))
-const lengths = Array.from({ length: DIGITS }, (_, i) => i + 1)
+const tokenPrefix = (token: number, digits: number): number => Math.floor(token / BASE ** (DIGITS - digits))
+const PREFIX_LENGTHS = Array.from({ length: DIGITS }, (_, i) => i + 1)
 
 export class ResourceMarks {
   readonly #resource: string
-  #namespace: string | undefined
+  #namespaceHex: string | undefined
 
   constructor(resource: string) {
     this.#resource = resource
@@ -30,45 +35,51 @@ export class ResourceMarks {
    * keys that a waiter tests, so that those gaps never delay another resource.
    */
   markKeys(connection: number, token: number): Uint8Array[] {
-    const prefixes = [0, ...lengths].map((digits) => this.#key(2, connection, digits, prefixOf(token, digits)))
-    return [...prefixes, this.#key(1, connection), this.#key(3, connection)]
+    const prefixKeys = [0, ...PREFIX_LENGTHS].map((digits) =>
+      this.#buildKey(2, connection, digits, tokenPrefix(token, digits)),
+    )
+    return [...prefixKeys, this.#buildKey(1, connection), this.#buildKey(3, connection)]
   }
 
-  /** Two keys further out, for a waiter that cannot set its marks because another waiter has locked their gaps. */
+  /** The outer boundaries, for a waiter that cannot set its marks because another waiter has locked their gaps. */
   boundaryKeys(connection: number): Uint8Array[] {
-    return [this.#key(0, connection), this.#key(4, connection)]
+    return [this.#buildKey(0, connection), this.#buildKey(4, connection)]
   }
 
-  /** Returns those of the connections that have a mark. */
-  async findMarkedConnections(isLocked: LockProbe, connections: readonly number[]): Promise<number[]> {
+  /** Returns those of the connections that have a mark, by bisection. One probe tests at most `BASE` keys. */
+  async findMarkedConnections(isAnyLocked: LockProbe, connections: readonly number[]): Promise<number[]> {
     if (connections.length === 0) return []
-    const keys = () => connections.map((connection) => this.#key(2, connection))
-    if (connections.length <= BASE && !(await isLocked(keys()))) return []
+    const emptyPrefixKeys = () => connections.map((connection) => this.#buildKey(2, connection))
+    if (connections.length <= BASE && !(await isAnyLocked(emptyPrefixKeys()))) return []
     if (connections.length === 1) return [...connections]
+
     const half = connections.length >> 1
     return [
-      ...(await this.findMarkedConnections(isLocked, connections.slice(0, half))),
-      ...(await this.findMarkedConnections(isLocked, connections.slice(half))),
+      ...(await this.findMarkedConnections(isAnyLocked, connections.slice(0, half))),
+      ...(await this.findMarkedConnections(isAnyLocked, connections.slice(half))),
     ]
   }
 
   /** Compares the token of a marked connection with `token`. */
-  async compareToken(isLocked: LockProbe, connection: number, token: number): Promise<Blocker['token']> {
-    if (await isLocked([this.#key(2, connection, DIGITS, token)])) return 'same'
-    for (const digits of lengths) {
-      const own = prefixOf(token, digits)
-      const lower = Array.from({ length: own % BASE }, (_, i) => this.#key(2, connection, digits, own - 1 - i))
-      if (lower.length > 0 && (await isLocked(lower))) return 'lower'
+  async compareToken(isAnyLocked: LockProbe, connection: number, token: number): Promise<Blocker['token']> {
+    if (await isAnyLocked([this.#buildKey(2, connection, DIGITS, token)])) return 'same'
+
+    for (const digits of PREFIX_LENGTHS) {
+      const ownPrefix = tokenPrefix(token, digits)
+      const lowerPrefixKeys = Array.from({ length: ownPrefix % BASE }, (_, i) =>
+        this.#buildKey(2, connection, digits, ownPrefix - 1 - i),
+      )
+      if (lowerPrefixKeys.length > 0 && (await isAnyLocked(lowerPrefixKeys))) return 'lower'
     }
     return 'higher'
   }
 
-  #key(section: number, connection: number, digits = 0, prefix = 0): Uint8Array {
+  #buildKey(section: number, connection: number, digits = 0, prefix = 0): Uint8Array {
     // The byte FF never occurs in UTF-8, so no resource has such a key.
-    this.#namespace ??= `ff${createHash('sha256').update(this.#resource).digest('hex').slice(0, 32)}`
+    this.#namespaceHex ??= `ff${createHash('sha256').update(this.#resource).digest('hex').slice(0, 32)}`
     const hex = (value: number, width: number) => value.toString(16).padStart(width, '0')
     return Buffer.from(
-      this.#namespace + hex(section, 2) + hex(connection, 14) + hex(digits, 2) + hex(prefix, 14),
+      this.#namespaceHex + hex(section, 2) + hex(connection, 14) + hex(digits, 2) + hex(prefix, 14),
       'hex',
     )
   }

@@ -1,5 +1,6 @@
-// Rejects a fenced transaction inside another one of the same holder, where a holder's transactions cannot overlap. Each
-// would wait for the other, until the server ends the outer one as idle.
+// On a multi-primary cluster, each fenced transaction locks its resource's row exclusively. If the application nests
+// two of them, the inner one waits for that lock while the outer one awaits the inner, until the server ends the outer
+// one as idle. This file tracks the enclosing transactions in async-local storage, and rejects the inner one instead.
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { systemClock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
@@ -9,54 +10,61 @@ import type { FenceSession } from './session.js'
 /** The outer function may have started the inner transaction without awaiting it, and be about to return. */
 const GRACE_MS = 1_000
 
-interface Check {
+interface FenceCheck {
   readonly resource: string
   readonly token: number
 }
 
-interface Outer {
+interface OuterTransaction {
   readonly connection: number
-  /** The results of `idOf` for its checks. */
+  /** The `buildCheckId` of each fence check that it has passed. */
   readonly admitted: readonly string[]
+  /** Resolves when the application's function has settled. */
   readonly returned: Promise<true>
 }
 
 /** Before Node 24, an enabled AsyncLocalStorage slows down every promise. So it is enabled only while it is in use. */
-const outers = new AsyncLocalStorage<readonly Outer[]>()
-let running = 0
+const enclosingTransactions = new AsyncLocalStorage<readonly OuterTransaction[]>()
+let runningCount = 0
 
-const idOf = ({ databaseId: database, table }: FenceSession, { resource, token }: Check): string =>
-  JSON.stringify([database, table, resource, token])
+const buildCheckId = ({ databaseId, table }: FenceSession, { resource, token }: FenceCheck): string =>
+  JSON.stringify([databaseId, table, resource, token])
 
-/** Runs the function of a transaction that keeps the holder's other transactions waiting. */
+/** Runs `work`, the function of a transaction that has passed `checks`, so that `checkNotNested` can detect it. */
 export async function runAsOuterTransaction<T>(
   session: FenceSession,
-  checks: readonly Check[],
+  checks: readonly FenceCheck[],
   work: () => Promise<T>,
 ): Promise<T> {
-  let noteReturn = (): void => {}
+  let markReturned = (): void => {}
   const returned = new Promise<true>((resolve) => {
-    noteReturn = () => resolve(true)
+    markReturned = () => resolve(true)
   })
-  const outer = { connection: session.connectionId, admitted: checks.map((check) => idOf(session, check)), returned }
-  running++
+  const outer = {
+    connection: session.connectionId,
+    admitted: checks.map((check) => buildCheckId(session, check)),
+    returned,
+  }
+
+  runningCount++
   try {
-    return await outers.run([...(outers.getStore() ?? []), outer], work)
+    return await enclosingTransactions.run([...(enclosingTransactions.getStore() ?? []), outer], work)
   } finally {
-    noteReturn()
-    if (--running === 0) outers.disable()
+    markReturned()
+    if (--runningCount === 0) enclosingTransactions.disable()
   }
 }
 
-/** Rejects if the caller is inside `runAsOuter`, and one of its checks would wait for that transaction. */
-export async function checkNotNested(session: FenceSession, checks: readonly Check[]): Promise<void> {
-  for (const { connection, admitted, returned } of outers.getStore() ?? []) {
-    const blocked = checks.find(
-      (check) => connection !== session.connectionId && admitted.includes(idOf(session, check)),
+/** Rejects if the caller is inside `runAsOuterTransaction`, and one of its checks would wait for that transaction. */
+export async function checkNotNested(session: FenceSession, checks: readonly FenceCheck[]): Promise<void> {
+  for (const { connection, admitted, returned } of enclosingTransactions.getStore() ?? []) {
+    const blockedCheck = checks.find(
+      (check) => connection !== session.connectionId && admitted.includes(buildCheckId(session, check)),
     )
-    if (blocked === undefined || (await waitAtMost(systemClock, GRACE_MS, returned))) continue
+    if (blockedCheck === undefined || (await waitAtMost(systemClock, GRACE_MS, returned))) continue
+
     throw new StoreError(
-      `a fenced transaction for ${JSON.stringify(blocked.resource)} was started inside another one. On Galera and in a group with several primaries, a holder's transactions run one at a time: use the tx of the outer transaction, or start this one after it`,
+      `a fenced transaction for ${JSON.stringify(blockedCheck.resource)} was started inside another one. On Galera and in a group with several primaries, a holder's transactions run one at a time: use the tx of the outer transaction, or start this one after it`,
       { outcome: 'none', permanent: true },
     )
   }

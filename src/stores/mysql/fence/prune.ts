@@ -1,6 +1,9 @@
-// Deletes the fence's old rows. A plain read finds them, and one statement for each batch locks and deletes them, so a
-// process that freezes while it prunes keeps no lock. Resources travel as hex digits, which no character set changes.
-// All values are parameters, because some ORMs prepare each text that they send.
+// The fence's table keeps a row for each resource that was ever written. `fence.prune` deletes the old rows, judging
+// their age by the fencing token, which is normally a timestamp in µs. A plain read finds a page of them, and a single
+// statement locks and deletes them, so a process that freezes while it prunes keeps no lock.
+//
+// Resources are sent as hex digits, which no character set changes. All values are parameters, because some ORMs
+// prepare each distinct SQL text.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { PRUNE_BATCH_SIZE, type PruneRequest, pruneInBatches } from '../../../fence/prune.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
@@ -15,42 +18,44 @@ import { isMissingTable, type Queryable, toTextRows } from './session.js'
 
 const TRANSACTION_IS_OPEN = 1568
 
-const READ_SERVER = `SELECT CAST(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) AS CHAR) AS us,
+const TIME_AND_VERSION_SQL = `SELECT CAST(TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) AS CHAR) AS us,
   VERSION() AS version FROM DUAL WHERE ${CACHE_BUSTER_SQL}`
 
 /** Sorts before every resource. An empty parameter would be NULL with MariaDB's EMPTY_STRING_IS_NULL. */
-const BEFORE_ALL = '00'
+const LOWEST_KEY_HEX = '00'
 
-const IS_OLD = isOldTokenSql('CAST(? AS SIGNED)')
+const IS_OLD_SQL = isOldTokenSql('CAST(? AS SIGNED)')
 
 /** `table` is quoted. Returns the number of deleted resources. */
 export async function pruneFence(db: Queryable, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
-  const send = (sql: string, values?: string[]) => withConnection(db, (one) => atReadCommitted(one, sql, values))
-  const read = async (sql: string, values: string[] = []) => toTextRows(await send(sql, withCacheBuster(values)))
-  const [[nowUs, version = ''] = []] = await read(READ_SERVER)
+  const send = (sql: string, values?: string[]) =>
+    withConnection(db, (connection) => runAtReadCommitted(connection, sql, values))
+  const readRows = async (sql: string, values: string[] = []) => toTextRows(await send(sql, withCacheBuster(values)))
+
+  const [[nowUs, version = ''] = []] = await readRows(TIME_AND_VERSION_SQL)
   const cutoffUs = String(Number(nowUs) - olderThanUs)
-  const start = toHex(prefix)
+  const prefixHex = toHex(prefix)
 
   async function deleteUnlocked(keys: readonly string[]): Promise<number> {
     // The LIMIT keeps the server from merging this query into the DELETE, which cannot skip locked rows.
-    const unlocked = `SELECT resource AS k FROM ${rowsByKeySql(table, KEYS_FROM_JSON_SQL)}
+    const unlockedKeysSql = `SELECT resource AS k FROM ${rowsByKeySql(table, KEYS_FROM_JSON_SQL)}
       LIMIT ${PRUNE_BATCH_SIZE} FOR UPDATE SKIP LOCKED`
-    const sql = `${deleteByKeySql(table, unlocked, version.includes('MariaDB'))} WHERE ${IS_OLD}`
+    const sql = `${deleteByKeySql(table, unlockedKeysSql, version.includes('MariaDB'))} WHERE ${IS_OLD_SQL}`
     const [header] = await retryOnConflict(classifyError, () => send(sql, [encodeKeysParameter(keys), cutoffUs]))
     return Number((header as ResultHeader).affectedRows)
   }
 
   try {
-    return await pruneInBatches(async (after) => {
+    return await pruneInBatches(async (cursorHex) => {
       // The byte FF never occurs in UTF-8, so it sorts after every name with the prefix.
-      const page = await read(
-        `SELECT HEX(resource) AS hex, IF(${IS_OLD}, 'old', 'kept') AS age FROM ${table}
+      const page = await readRows(
+        `SELECT HEX(resource) AS hex, IF(${IS_OLD_SQL}, 'old', 'kept') AS age FROM ${table}
         WHERE resource > UNHEX(?) AND resource >= UNHEX(?) AND resource < UNHEX(?) AND ${CACHE_BUSTER_SQL}
         ORDER BY resource LIMIT ${PRUNE_BATCH_SIZE}`,
-        [cutoffUs, after || BEFORE_ALL, start || BEFORE_ALL, `${start}ff`],
+        [cutoffUs, cursorHex || LOWEST_KEY_HEX, prefixHex || LOWEST_KEY_HEX, `${prefixHex}ff`],
       )
-      const keys = page.filter(([, age]) => age === 'old').map(([hex = '']) => hex)
-      return { deleted: keys.length > 0 ? await deleteUnlocked(keys) : 0, last: page[PRUNE_BATCH_SIZE - 1]?.[0] }
+      const oldKeys = page.filter(([, age]) => age === 'old').map(([hex = '']) => hex)
+      return { deleted: oldKeys.length > 0 ? await deleteUnlocked(oldKeys) : 0, last: page[PRUNE_BATCH_SIZE - 1]?.[0] }
     })
   } catch (error) {
     // The first fenced transaction has yet to create the table.
@@ -63,12 +68,14 @@ export async function pruneFence(db: Queryable, table: string, { olderThanUs, pr
  * Runs one statement as its own transaction. Above READ COMMITTED, a lookup locks a gap if its row is skipped or has
  * just been deleted. An ORM can use another connection for each statement, so it keeps its isolation level.
  */
-async function atReadCommitted(db: Queryable, sql: string, values?: string[]): ReturnType<Queryable['query']> {
+async function runAtReadCommitted(db: Queryable, sql: string, values?: string[]): ReturnType<Queryable['query']> {
   if (!isSingleConnection(db)) return db.query(sql, values)
+
   await db.query('SET TRANSACTION ISOLATION LEVEL READ COMMITTED').catch((error: unknown) => {
     if (errorCodeOf(error) !== TRANSACTION_IS_OPEN) throw error
     throw new InvalidArgumentError('db', db, 'must have no open transaction, because prune commits each batch')
   })
+
   try {
     const result = await db.query(sql, values)
     // The connection may have autocommit turned off.

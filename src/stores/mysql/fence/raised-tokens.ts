@@ -1,65 +1,70 @@
-// Remembers the tokens that this process has admitted. With `concurrent`, a lock may be shared only if the fence already
-// has the grant's token. Reading that token without a lock would fix the transaction's snapshot too early.
+// With the `concurrent` option, one holder's transactions share the lock on the fence's row. Only the first needs an
+// exclusive lock, to raise the row's fencing token to its own. A transaction cannot read the row to learn whether it is
+// the first, because a plain read would fix its snapshot too early. So the process remembers the tokens it has raised.
 import { BoundedMap } from '../../../core/bounded-map.js'
 import { systemClock } from '../../../core/clock.js'
 import { waitAtMost } from '../../../core/time-limit.js'
 
-/** A forgotten resource only costs one exclusive lock. */
+/** An evicted resource only costs one exclusive lock. */
 const RESOURCES_MAX = 10_000
 
 export class RaisedToken {
   readonly token: number
   /** The connection that last raised the token. Its transaction may still be open, or may have rolled back. */
-  #raisedBy: number | undefined
+  #raisedByConnection: number | undefined
   #isCommitted = false
-  #running: Promise<unknown> | undefined
+  /** The mutex of `runCheck`. Never rejects. */
+  #runningCheck: Promise<unknown> | undefined
 
   constructor(token: number) {
     this.token = token
   }
 
-  /** Records an admission of the token. */
+  /** Records a passed check. If another connection finds the token already in the row, it has been committed. */
   recordAdmission(connection: number, hasRaised: boolean): void {
-    if (hasRaised) this.#raisedBy = connection
-    else if (this.#raisedBy !== connection) this.#isCommitted = true
+    if (hasRaised) this.#raisedByConnection = connection
+    else if (this.#raisedByConnection !== connection) this.#isCommitted = true
   }
 
   /**
    * Runs `check`, which resolves with whether it had to raise the token. Until the token is known to be committed, the
-   * checks take turns: two of them would deadlock if both had a shared lock and then had to raise the token. Resolves
-   * with false if its turn did not come within `waitMs`.
+   * checks run one at a time: two of them would deadlock if both had a shared lock and then had to raise the token.
+   * Resolves with false if `check` could not start within `waitMs`.
    */
   async runCheck(connection: number, waitMs: number, check: (isShared: boolean) => Promise<boolean>): Promise<boolean> {
-    const untilMs = systemClock.monoMs() + waitMs
-    while (this.#running !== undefined && !this.#isCommitted) {
-      const leftMs = untilMs - systemClock.monoMs()
+    const deadlineMonoMs = systemClock.monoMs() + waitMs
+    while (this.#runningCheck !== undefined && !this.#isCommitted) {
+      const remainingMs = deadlineMonoMs - systemClock.monoMs()
       // The running check may be waiting for this very transaction.
-      if (leftMs <= 0 && this.#raisedBy === connection) break
-      if (leftMs <= 0) return false
-      await waitAtMost(systemClock, leftMs, this.#running)
+      if (remainingMs <= 0 && this.#raisedByConnection === connection) break
+      if (remainingMs <= 0) return false
+      await waitAtMost(systemClock, remainingMs, this.#runningCheck)
     }
-    const checking = check(this.#isCommitted || this.#raisedBy !== undefined).then((hasRaised) =>
+
+    const checkResult = check(this.#isCommitted || this.#raisedByConnection !== undefined).then((hasRaised) =>
       this.recordAdmission(connection, hasRaised),
     )
-    const settle = (): void => {
-      if (this.#running === running) this.#running = undefined
+    const releaseMutex = (): void => {
+      if (this.#runningCheck === settledCheck) this.#runningCheck = undefined
     }
-    const running: Promise<unknown> = checking.then(settle, settle)
-    this.#running ??= running
-    await checking
+    const settledCheck: Promise<unknown> = checkResult.then(releaseMutex, releaseMutex)
+    this.#runningCheck ??= settledCheck
+
+    await checkResult
     return true
   }
 }
 
 /** Shared by all fences of the process, since an application may create a fence for each call. */
-const byRow = new BoundedMap<RaisedToken>(RESOURCES_MAX)
+const tokensByRow = new BoundedMap<RaisedToken>(RESOURCES_MAX)
 
-/** `row` identifies the resource's row: its server, table and key. */
-export function getRaisedToken(row: string, token: number): RaisedToken {
-  const known = byRow.get(row)
-  if (known?.token === token) return known
-  const raised = new RaisedToken(token)
-  if (known !== undefined && known.token > token) return raised
-  byRow.set(row, raised)
-  return raised
+/** `rowId` identifies the resource's row: its server, table and key. Only the row's highest token is remembered. */
+export function getRaisedToken(rowId: string, token: number): RaisedToken {
+  const cachedToken = tokensByRow.get(rowId)
+  if (cachedToken?.token === token) return cachedToken
+
+  const newToken = new RaisedToken(token)
+  if (cachedToken !== undefined && cachedToken.token > token) return newToken
+  tokensByRow.set(rowId, newToken)
+  return newToken
 }
