@@ -11,45 +11,47 @@ export interface RecordQuery {
   decode(cells: RowValues | undefined): RecordRowSnapshot
 }
 
-type Row = Record<string, string>
+type TextRow = Record<string, string>
 
-const NAMES = [...RECORD_COLUMNS.split(', '), 'us']
-const BINARY = ['fingerprint', 'claim', 'holder', 'end_text']
+/** `us` is the server's current time in µs. */
+const COLUMN_NAMES = [...RECORD_COLUMNS.split(', '), 'us']
+const BINARY_COLUMNS = ['fingerprint', 'claim', 'holder', 'end_text']
 
 /** Numbers are selected as text, so that no client rounds or converts them. */
 const columnsSql = (binarySql: (column: string) => string): string =>
-  NAMES.map((name) => {
-    const value = BINARY.includes(name) ? binarySql(name) : `CAST(${name === 'us' ? NOW_US_SQL : name} AS CHAR)`
+  COLUMN_NAMES.map((name) => {
+    const value = BINARY_COLUMNS.includes(name) ? binarySql(name) : `CAST(${name === 'us' ? NOW_US_SQL : name} AS CHAR)`
     return `${value} AS ${name}`
   }).join(', ')
 
-const rowOf = (cells: RowValues): Row => Object.fromEntries(NAMES.map((name, i) => [name, toText(cells[i])]))
+const toTextRow = (cells: RowValues): TextRow =>
+  Object.fromEntries(COLUMN_NAMES.map((name, i) => [name, toText(cells[i])]))
 
 /** For a connection on which Holdfast sets mysql2's options. `from` is the SQL after FROM. */
 export const binaryRecordQuery = (from: string): RecordQuery => ({
   text: `SELECT ${columnsSql((column) => column)} FROM ${from}`,
-  decode: (cells) => (cells === undefined ? NO_RECORD : recordOf(rowOf(cells))),
+  decode: (cells) => (cells === undefined ? NO_RECORD : toSnapshot(toTextRow(cells))),
 })
 
-/** The letter keeps a client from taking the digits for a number. */
+/** The prefix `x` keeps a client from taking the digits for a number. */
 const hexSql = (column: string): string => `CONCAT('x', HEX(${column}))`
 
 /**
  * For the application's transaction. An ORM passes no options to mysql2, so the `typeCast` function of its pool could
- * convert bytes. They are selected as hex digits instead. Digits that exceed `max_allowed_packet` become NULL, and
- * the last column then has the outcome's bytes.
+ * convert bytes. They are selected as hex digits instead. If the digits of the stored outcome (`end_text`) exceed
+ * `max_allowed_packet`, they become NULL, and the extra column `long_text` then has its bytes.
  */
 export const hexRecordQuery = (from: string): RecordQuery => ({
   text: `SELECT ${columnsSql(hexSql)}, IF(${hexSql('end_text')} > 'x', NULL, end_text) AS long_text FROM ${from}`,
   decode(cells) {
     if (cells === undefined) return NO_RECORD
-    const row = rowOf(cells)
-    for (const name of BINARY) row[name] = Buffer.from(row[name]?.slice(1) ?? '', 'hex').toString()
-    return recordOf({ ...row, end_text: row.end_text || toText(cells[NAMES.length]) })
+    const row = toTextRow(cells)
+    for (const name of BINARY_COLUMNS) row[name] = Buffer.from(row[name]?.slice(1) ?? '', 'hex').toString()
+    return toSnapshot({ ...row, end_text: row.end_text || toText(cells[COLUMN_NAMES.length]) })
   },
 })
 
-function recordOf(row: Row): RecordRowSnapshot {
+function toSnapshot(row: TextRow): RecordRowSnapshot {
   const token = Number(row.token)
   if (!Number.isSafeInteger(token)) {
     throw new StoreError('the token of this record is beyond 2^53 - 1: remove its row', { outcome: 'none' })
