@@ -1,4 +1,5 @@
-// Calls the store's procedures, in the version that the database has. Missing tables and procedures are created.
+// Calls the lease store's stored procedures. Their names contain a schema version, and the database may still have an
+// older one. The base class picks the version, retries, and creates missing tables and procedures.
 import type { ManagedDatabaseOptions } from '../../shared/sql/database.js'
 import type { Executor, SqlCall, SqlValue, Statement } from '../../shared/sql/driver.js'
 import { VersionedDatabase } from '../../shared/sql/schema-version.js'
@@ -25,8 +26,8 @@ export class LeaseDatabase extends VersionedDatabase<MysqlResult> {
 
   /** Calls a procedure that only reads. Before the first installation it returns no rows, and creates nothing. */
   async select(name: string, values: readonly SqlValue[], call: SqlCall): Promise<readonly Row[]> {
-    const answer = await this.readVersioned((version) => this.buildCallStatement(name, values, version), call)
-    return answer?.resultSets[0] ?? []
+    const result = await this.readVersioned((version) => this.buildCallStatement(name, values, version), call)
+    return result?.resultSets[0] ?? []
   }
 
   /** Lends a connection to `use`, together with the version of the procedures. */
@@ -46,8 +47,8 @@ export class LeaseDatabase extends VersionedDatabase<MysqlResult> {
    * a new key, and report the key as locked.
    */
   ensureMetaRow(timeoutMs: number): Promise<void> {
-    return this.withRetryAndRepair({ label: 'a check of the tables', timeoutMs }, async (leftMs) => {
-      if ((await this.readStoredVersion(leftMs)) === undefined) throw new MissingRowError(this.names.meta)
+    return this.withRetryAndRepair({ label: 'a check of the tables', timeoutMs }, async (remainingMs) => {
+      if ((await this.readStoredVersion(remainingMs)) === undefined) throw new MissingRowError(this.names.meta)
     })
   }
 

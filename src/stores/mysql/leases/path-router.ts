@@ -1,4 +1,6 @@
-// Chooses between the fast path and the stored procedure, for each acquire and release.
+// An acquire or release can take two paths. The fast path is a plain UPDATE, which works only for an uncontended key.
+// The slow path is a stored procedure, which handles every case. The router tries the fast path where it is likely to
+// work, falls back to the slow path, and then wakes this process's waiters for the key.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, CallOptions, LeaseStore } from '../../../protocol/contract.js'
@@ -11,40 +13,43 @@ import type { LeaseDatabase } from './database.js'
 import type { FastPath, FastPathResult } from './fast-path.js'
 import { ANY_WAITER, type LeaseReply, parseAcquireReply } from './reply.js'
 
-interface StoreParts {
+interface PathRouterContext {
   readonly clock: Clock
   readonly fastPath: FastPath
-  readonly procedures: LeaseDatabase
+  readonly database: LeaseDatabase
   readonly acquires: LeaseBatcher<AcquireRequest, LeaseReply>
   readonly releases: LeaseBatcher<KeyClaim, LeaseReply>
   readonly watches: PolledWatches
-  readonly pruning: Pick<Pruner<unknown>, 'countWrite'>
+  readonly pruner: Pick<Pruner<unknown>, 'countWrite'>
 }
 
-const asItIs = (reply: LeaseReply): LeaseReply => reply
+const identity = (reply: LeaseReply): LeaseReply => reply
 
 /** The methods are not async functions, to save allocations in each operation. */
-export function createPathRouter(parts: StoreParts): Pick<LeaseStore, 'acquire' | 'release'> {
-  const { clock, fastPath, procedures, acquires, releases, watches, pruning } = parts
+export function createPathRouter(context: PathRouterContext): Pick<LeaseStore, 'acquire' | 'release'> {
+  const { clock, fastPath, database, acquires, releases, watches, pruner } = context
 
   /**
-   * Calls the procedure after the fast path (a plain UPDATE for uncontended keys) has answered `no` or `unknown`. After
-   * `unknown`, the UPDATE may already have applied the operation. The procedure then reports success, but does not say
-   * which waiter to wake. This function fills that gap in the reply with its `wake` argument.
+   * Calls the procedure with the remaining time, after the fast path has returned `no` or `unknown`. After `unknown`,
+   * the UPDATE may already have applied the operation, which has two consequences:
+   * - The procedure reports success, but not which waiter to wake, so `defaultWake` is used.
+   * - If the procedure fails, the error must not claim that nothing was applied.
    */
-  async function afterFastPath(
-    applied: FastPathResult,
+  async function fallBackToProcedure(
+    fastResult: FastPathResult,
     startMonoMs: number,
-    wake: string | undefined,
+    defaultWake: string | undefined,
     callProcedure: (call: CallOptions | undefined) => Promise<LeaseReply>,
     call: CallOptions | undefined,
   ): Promise<LeaseReply> {
     const timeoutMs = call?.timeoutMs === undefined ? undefined : call.timeoutMs - (clock.monoMs() - startMonoMs)
     try {
       const reply = await callProcedure(timeoutMs === undefined ? call : { ...call, timeoutMs })
-      return applied === 'unknown' && reply.code === RESULT_CODE.ok ? { ...reply, wake: reply.wake ?? wake } : reply
+      return fastResult === 'unknown' && reply.code === RESULT_CODE.ok
+        ? { ...reply, wake: reply.wake ?? defaultWake }
+        : reply
     } catch (error) {
-      if (applied === 'no' || !(error instanceof StoreError) || error.outcome === 'unknown') throw error
+      if (fastResult === 'no' || !(error instanceof StoreError) || error.outcome === 'unknown') throw error
       throw new StoreError(`${error.message}; whether it was applied is unknown`, {
         outcome: 'unknown',
         permanent: error.permanent,
@@ -56,39 +61,44 @@ export function createPathRouter(parts: StoreParts): Pick<LeaseStore, 'acquire' 
   return {
     acquire(request, call) {
       const { key, ttlMs } = request
-      const callProcedure = (own: CallOptions | undefined) => acquires.run(request, own, asItIs)
-      const read = (reply: LeaseReply) => {
+      const callProcedure = (procedureCall: CallOptions | undefined) => acquires.run(request, procedureCall, identity)
+      const handleReply = (reply: LeaseReply) => {
         if (reply.wake !== undefined) watches.wake(key, reply.wake)
-        pruning.countWrite()
+        pruner.countWrite()
         return parseAcquireReply(reply, key, ttlMs)
       }
-      if ((request.limit ?? 1) > 1) return procedures.withLimitSupport(call, callProcedure).then(read)
-      if (!fastPath.canAcquire(request)) return callProcedure(call).then(read)
+
+      // A `limit` above 1 is a semaphore, which only the procedure supports.
+      if ((request.limit ?? 1) > 1) return database.withLimitSupport(call, callProcedure).then(handleReply)
+      if (!fastPath.canAcquire(request)) return callProcedure(call).then(handleReply)
+
       const startMonoMs = clock.monoMs()
-      return fastPath.acquire(request, call).then((applied) => {
-        if (typeof applied !== 'number') {
-          return afterFastPath(applied, startMonoMs, undefined, callProcedure, call).then(read)
+      return fastPath.acquire(request, call).then((fastResult) => {
+        if (typeof fastResult !== 'number') {
+          return fallBackToProcedure(fastResult, startMonoMs, undefined, callProcedure, call).then(handleReply)
         }
-        pruning.countWrite()
-        return { is: 'granted', token: checkSafeToken(applied, key), ttlMs }
+        pruner.countWrite()
+        return { is: 'granted', token: checkSafeToken(fastResult, key), ttlMs }
       })
     },
 
     release({ key, claim, limit = 1 }, call) {
-      const claimed = { key, claim }
-      const callProcedure = (own: CallOptions | undefined) => releases.run(claimed, own, asItIs)
-      const read = (reply: LeaseReply) => {
+      const keyClaim = { key, claim }
+      const callProcedure = (procedureCall: CallOptions | undefined) => releases.run(keyClaim, procedureCall, identity)
+      const handleReply = (reply: LeaseReply) => {
         if (reply.wake !== undefined) watches.wake(key, reply.wake)
         if (reply.code === RESULT_CODE.ok && reply.wake === ANY_WAITER) fastPath.markUncontended(key)
         return toReleaseOutcome(reply.code)
       }
+
       if (limit > 1 || !fastPath.canRelease(key))
-        return procedures.retryIfUpgraded(call, () => callProcedure(call).then(read))
+        return database.retryIfUpgraded(call, () => callProcedure(call).then(handleReply))
+
       const startMonoMs = clock.monoMs()
-      return fastPath.release(claimed, call).then((applied) => {
+      return fastPath.release(keyClaim, call).then((fastResult) => {
         // The fast path releases only keys without a queue, so no particular waiter is next.
-        if (typeof applied !== 'number')
-          return afterFastPath(applied, startMonoMs, ANY_WAITER, callProcedure, call).then(read)
+        if (typeof fastResult !== 'number')
+          return fallBackToProcedure(fastResult, startMonoMs, ANY_WAITER, callProcedure, call).then(handleReply)
         watches.wake(key, ANY_WAITER)
         return { is: 'released' }
       })

@@ -1,5 +1,5 @@
-// Decodes the results of the procedures. Numbers come back as text, so that no token is rounded. The column `answers`
-// is a string with these entries:
+// Decodes the results of the lease store's stored procedures. Numbers come back as text, so that no fencing token is
+// rounded. The column `answers` is a string with these entries:
 //
 //   acquire           ordinal,code,token,remainingUs,replaced,holder,wake;
 //   renew             ordinal,code;
@@ -14,13 +14,13 @@ import { checkSafeToken, RESULT_CODE, toAcquireOutcome } from '../../shared/resu
 import { type HolderRow, withHolders } from '../../shared/sql/shared-holders.js'
 import { type Row, toText } from '../driver/client.js'
 
-/** The field `wake` if no waiter is to be woken. Only `acquire` leaves the field empty instead. */
+/** In `answers`, the value of `wake` if no waiter is to be woken. Only `acquire` leaves the field empty instead. */
 export const NO_WAKE = '-'
 
-/** The value of `Reply.wake` for a key that has become free and has no queue. */
+/** The value of `LeaseReply.wake` for a key that has become free and has no queue. */
 export const ANY_WAITER = ''
 
-/** The answer to one operation. `code`, `token` and `replaced` are as in answer-codes.ts. */
+/** The reply to one operation. shared/result-codes.ts defines `code`, `token` and `replaced`. */
 export interface LeaseReply {
   readonly code: number
   readonly token: number
@@ -28,8 +28,8 @@ export interface LeaseReply {
   readonly replaced: number
   readonly holder: string
   /**
-   * The claim of the waiter to wake. When a key with a queue becomes free, the store reserves the key for the first
-   * waiter and names that waiter here. Without a queue, the value is ANY_WAITER. Undefined means no wake-up.
+   * The claim (request id) of the waiter to wake. When a key with a queue becomes free, the store reserves it for the
+   * first waiter and names that waiter here. Without a queue, the value is ANY_WAITER. Undefined means no wake-up.
    */
   readonly wake: string | undefined
 }
@@ -47,15 +47,15 @@ const SUCCESS: LeaseReply = {
   wake: undefined,
 }
 
-/** Reads the result of `acquire`. An operation without an entry in `answers` was granted, with the token `at_us`. */
-export function parseAcquireBatch(row: Row | undefined, count: number): LeaseReply[] {
+/** A request without an entry in `answers` was granted, and its token is the server's time, `at_us`. */
+export function parseAcquireBatch(row: Row | undefined, batchSize: number): LeaseReply[] {
   const token = Number(toText(row?.at_us))
-  const replies = Array.from({ length: count }, () => ({ ...SUCCESS, token }))
-  for (const fields of answersOf(row)) {
-    const [ordinal, code, ownToken, remainingUs, replaced, holderHex = '', wakeHex = ''] = fields
+  const replies = Array.from({ length: batchSize }, () => ({ ...SUCCESS, token }))
+  for (const fields of splitAnswers(row)) {
+    const [ordinal, code, entryToken, remainingUs, replaced, holderHex = '', wakeHex = ''] = fields
     replies[Number(ordinal) - 1] = {
       code: Number(code),
-      token: Number(ownToken),
+      token: Number(entryToken),
       remainingUs: Number(remainingUs),
       replaced: Number(replaced),
       holder: fromHex(holderHex),
@@ -65,29 +65,27 @@ export function parseAcquireBatch(row: Row | undefined, count: number): LeaseRep
   return replies
 }
 
-/**
- * Reads the result of `renew` or `release`. An operation without an entry in `answers` has succeeded, and its reply
- * gets the given `wake`.
- */
-export function parseResultCodeBatch(row: Row | undefined, count: number, wake?: string): LeaseReply[] {
-  const replies = Array.from({ length: count }, (): LeaseReply => ({ ...SUCCESS, wake }))
-  for (const [ordinal, code, wakeHex] of answersOf(row)) replies[Number(ordinal) - 1] = codeReply(code, wakeHex)
+/** For `renew` and `release`. A request without an entry in `answers` has succeeded, and gets the given `wake`. */
+export function parseResultCodeBatch(row: Row | undefined, batchSize: number, wake?: string): LeaseReply[] {
+  const replies = Array.from({ length: batchSize }, (): LeaseReply => ({ ...SUCCESS, wake }))
+  for (const [ordinal, code, wakeHex] of splitAnswers(row))
+    replies[Number(ordinal) - 1] = parseCodeAndWake(code, wakeHex)
   return replies
 }
 
-/** The answer of a procedure for one key. */
+/** For `withdraw` and `revoke`. */
 export function parseUnbatchedReply(row: Row | undefined): LeaseReply {
   const [code, wakeHex] = toText(row?.answers).split(',')
-  return codeReply(code, wakeHex)
+  return parseCodeAndWake(code, wakeHex)
 }
 
-const codeReply = (code: string | undefined, wakeHex = NO_WAKE): LeaseReply => ({
+const parseCodeAndWake = (code: string | undefined, wakeHex = NO_WAKE): LeaseReply => ({
   ...SUCCESS,
   code: Number(code),
   wake: wakeHex === NO_WAKE ? undefined : fromHex(wakeHex),
 })
 
-function answersOf(row: Row | undefined): string[][] {
+function splitAnswers(row: Row | undefined): string[][] {
   const text = toText(row?.answers)
   if (text === '') return []
   return text
@@ -104,53 +102,55 @@ export const parseAcquireReply = (reply: LeaseReply, key: string, ttlMs: number)
  * several holders. The record is null for a key that was never granted and has no waiters.
  */
 export function parseLeaseRecords(rows: readonly Row[]): { key: string; record: LeaseRecord | null }[] {
-  const byKey = groupBy(rows, (row) => toText(row.lease_key))
-  return [...byKey].map(([key, rowsOfKey]) => ({ key, record: readRecord(key, rowsOfKey) }))
+  const rowsByKey = groupBy(rows, (row) => toText(row.lease_key))
+  return [...rowsByKey].map(([key, rowsOfKey]) => ({ key, record: parseLeaseRecord(key, rowsOfKey) }))
 }
 
-function readRecord(key: string, rows: readonly Row[]): LeaseRecord | null {
+function parseLeaseRecord(key: string, rows: readonly Row[]): LeaseRecord | null {
   const [row = {}] = rows
-  const number = (column: string) => Number(toText(row[column]))
-  const [atUs, expiresUs, changes] = [number('at_us'), number('expires_us'), number('changes')]
+  const numberAt = (column: string) => Number(toText(row[column]))
+  const [nowUs, expiresUs, changes] = [numberAt('at_us'), numberAt('expires_us'), numberAt('changes')]
   const claim = toText(row.claim)
-  const held = claim !== '' && atUs < expiresUs
+  const isHeld = claim !== '' && nowUs < expiresUs
+
   const waiters = rows
     .filter((waiter) => waiter.since_us !== null)
     .map((waiter) => ({
       holder: toText(waiter.waiter),
-      waitedMs: Math.max(0, Math.floor((atUs - Number(toText(waiter.since_us))) / 1000)),
+      waitedMs: Math.max(0, Math.floor((nowUs - Number(toText(waiter.since_us))) / 1000)),
     }))
   if (changes === 0 && waiters.length === 0) return null
+
   const record: LeaseRecord = {
     key,
-    state: held ? 'held' : 'free',
+    state: isHeld ? 'held' : 'free',
     holder: toText(row.holder),
     claim,
-    token: checkSafeToken(number('token'), key),
-    ttlMs: number('ttl_ms'),
-    remainingMs: held ? Math.ceil((expiresUs - atUs) / 1000) : 0,
-    heldMs: held ? Math.max(0, Math.floor((atUs - number('granted_us')) / 1000)) : 0,
+    token: checkSafeToken(numberAt('token'), key),
+    ttlMs: numberAt('ttl_ms'),
+    remainingMs: isHeld ? Math.ceil((expiresUs - nowUs) / 1000) : 0,
+    heldMs: isHeld ? Math.max(0, Math.floor((nowUs - numberAt('granted_us')) / 1000)) : 0,
     changes,
-    revoked: held && number('revoked') === 1,
-    meta: readMeta(row.meta),
+    revoked: isHeld && numberAt('revoked') === 1,
+    meta: parseMeta(row.meta),
     waiters,
   }
-  return withHolders(record, rows.filter((holder) => toText(holder.s_token) !== '').map(readHolder))
+  return withHolders(record, rows.filter((holder) => toText(holder.s_token) !== '').map(parseSharedHolder))
 }
 
-/** The columns of a shared holder begin with `s_`. */
-function readHolder(row: Row): HolderRow {
-  const number = (column: string) => Number(toText(row[column]))
+/** The columns that begin with `s_` describe one of several holders of a key. */
+function parseSharedHolder(row: Row): HolderRow {
+  const numberAt = (column: string) => Number(toText(row[column]))
   return {
     holder: toText(row.s_holder),
     claim: toText(row.s_claim),
-    token: number('s_token'),
-    limit: number('s_limit'),
-    heldMs: Math.max(0, Math.floor((number('at_us') - number('s_granted_us')) / 1000)),
-    remainingMs: Math.ceil((number('s_expires_us') - number('at_us')) / 1000),
-    meta: readMeta(row.s_meta),
-    revoked: number('s_revoked') === 1,
+    token: numberAt('s_token'),
+    limit: numberAt('s_limit'),
+    heldMs: Math.max(0, Math.floor((numberAt('at_us') - numberAt('s_granted_us')) / 1000)),
+    remainingMs: Math.ceil((numberAt('s_expires_us') - numberAt('at_us')) / 1000),
+    meta: parseMeta(row.s_meta),
+    revoked: numberAt('s_revoked') === 1,
   }
 }
 
-const readMeta = (cell: unknown) => JSON.parse(toText(cell) || 'null') as Json
+const parseMeta = (cell: unknown) => JSON.parse(toText(cell) || 'null') as Json

@@ -1,5 +1,5 @@
-// Renders the SQL of sql/ with the names of one store, and finds out which of its tables are missing. Each statement is
-// safe to repeat, even in several processes at once.
+// Installs the lease store's tables and stored procedures: fills in the templates of sql/ with one store's names, and
+// detects missing tables. Each statement is idempotent, even if several processes run it concurrently.
 import { checkOptions } from '../../../core/options.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import type { TablesStatus } from '../../shared/sql/schema.js'
@@ -17,26 +17,29 @@ import { TABLES } from './sql/tables.js'
  * Raises the schema version. Other processes switch to the new procedures when they see the new version, so this
  * statement runs last, after all procedures exist.
  */
-const UPGRADE = [`UPDATE {meta} SET version = ${SCHEMA_VERSION} WHERE id = 1 AND version < ${SCHEMA_VERSION}`, 'COMMIT']
+const RAISE_VERSION_SQL = [
+  `UPDATE {meta} SET version = ${SCHEMA_VERSION} WHERE id = 1 AND version < ${SCHEMA_VERSION}`,
+  'COMMIT',
+]
 
 /** A procedure keeps the sql_mode and the character set of the session that created it. */
-const SESSION: readonly string[] = [
+const SESSION_SETUP_SQL: readonly string[] = [
   'SET NAMES utf8mb4',
   "SET SESSION sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION,ERROR_FOR_DIVISION_BY_ZERO'",
 ]
 
 export const installationSql = (names: StoreNames): string[] => [
-  ...SESSION,
+  ...SESSION_SETUP_SQL,
   ...createDatabaseSql(names.database),
-  ...[...TABLES, ...PROCEDURES, ...UPGRADE].map((text) => named(text, names)),
+  ...[...TABLES, ...PROCEDURES, ...RAISE_VERSION_SQL].map((template) => renderTemplate(template, names)),
 ]
 
 /**
  * Replaces `{leases}` by the name of that table, `{procedure:renew}` by the name of that procedure, and
  * `{created:_meta}` by a query for the creation time of the table with that suffix.
  */
-const named = (text: string, names: StoreNames): string =>
-  text.replaceAll(/\{(?:(procedure|created):)?(\w*)\}/g, (_, kind: string | undefined, name: string) => {
+const renderTemplate = (template: string, names: StoreNames): string =>
+  template.replaceAll(/\{(?:(procedure|created):)?(\w*)\}/g, (_, kind: string | undefined, name: string) => {
     if (kind === 'created') return tableCreationTimeSql(names.database, names.table + name)
     return kind === 'procedure' ? names.procedureName(name) : String(names[name as keyof StoreNames])
   })
@@ -52,12 +55,14 @@ export async function inspectLeaseTables(executor: Executor, names: StoreNames):
   const { database, table } = names
   const routines = await listObjectNames(executor, 'routines', database, `${table}_v`)
   const version = await readSchemaVersion(executor, versionSql(names), classifyError)
+
   const suffixes = ['', '_waiter', '_ended', ...(version === 1 ? [] : ['_waiter_limit', '_holder'])]
   const missing = await findMissingTables(
     executor,
     database,
     suffixes.map((suffix) => table + suffix),
   )
+
   return {
     missing: version === undefined ? [...missing, `${table}_meta`] : missing,
     wasInstalled: version !== undefined || routines.some((name) => /^_v\d+_acquire$/.test(name.slice(table.length))),
@@ -97,10 +102,12 @@ export const leasesSchema = (driver: MysqlDriver, names: StoreNames): VersionedS
 export function mysqlSchema(options: MysqlNames = {}): string {
   checkOptions(options, STORE_OPTIONS)
   const names = buildNames(options)
-  const parts = installationSql(names).map((text) => {
+
+  const statements = installationSql(names).map((text) => {
+    // Captures the procedure's quoted name, with its database if it has one.
     const [, procedure] = /^CREATE PROCEDURE ((?:`(?:[^`]|``)*`\.?)+)\(/.exec(text) ?? []
     if (procedure === undefined) return `${text};`
     return `DROP PROCEDURE IF EXISTS ${procedure};\nDELIMITER //\n${text}//\nDELIMITER ;`
   })
-  return `-- Holdfast: leases, version ${SCHEMA_VERSION}\n${CONVENTIONS}\n\n${parts.join('\n\n')}\n`
+  return `-- Holdfast: leases, version ${SCHEMA_VERSION}\n${CONVENTIONS}\n\n${statements.join('\n\n')}\n`
 }

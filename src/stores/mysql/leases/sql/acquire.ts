@@ -1,5 +1,11 @@
-// Acquires a batch of keys. The bulk statements grant only the common case: a request of the batch's first holder,
-// without options, for a key that is new, or free and without waiters. acquire-one.ts decides all other requests.
+// The stored procedure that acquires a batch of keys in one transaction. ../request.ts encodes its input, and
+// ../reply.ts decodes its result. `ACQUIRE`, at the end, runs three steps:
+//
+// 1. One bulk statement grants the existing keys that are free and have no waiters or ended claims (`more = 0`).
+// 2. Another inserts the new keys. Both serve only requests without options from the batch's first holder.
+// 3. A cursor passes each remaining request to the procedure of acquire-one.ts.
+//
+// A claim is the id of a request. `{leases}` and `{meta}` are tables of tables.ts, which explains their columns.
 import { REPLACES_NOTHING, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { FIELD_INDEX } from '../request.js'
@@ -18,6 +24,7 @@ import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transa
 
 const BULK_REQUESTS = requestsTable('key_hex', 'claim_hex', 'ttl_ms', 'holder_index', 'has_options')
 
+/** Inserts nothing: it updates through ON DUPLICATE KEY, because a plain UPDATE cannot skip locked rows. */
 const GRANT_FREE_KEYS = sql`
 -- First the free keys without waiters or ended claims. Their token is the time.
 IF p_batch_size > 1 THEN
@@ -77,16 +84,18 @@ END IF;
 `
 
 /** An optional field of the current request, as JSON. */
-const option = (field: number): string => `JSON_EXTRACT(p_requests, CONCAT('$[', v_ordinal - 1, '][${field}]'))`
+const optionalFieldSql = (fieldIndex: number): string =>
+  `JSON_EXTRACT(p_requests, CONCAT('$[', v_ordinal - 1, '][${fieldIndex}]'))`
 
+/** Calls `acquire_one` for the cursor's current request, and appends the result to `v_answers`. */
 const DECIDE_REQUEST = sql`
 SET v_holder = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_holders, CONCAT('$[', v_holder_index, ']'))));
 SET v_replaces = NULL, v_token_floor = 0, v_meta = NULL, v_limit = 1, v_wake = NULL;
 IF v_has_options THEN
-  SET v_replaces = UNHEX(JSON_UNQUOTE(${option(FIELD_INDEX.replaces)}));
-  SET v_token_floor = ${option(FIELD_INDEX.tokenFloor)};
-  SET v_meta = UNHEX(JSON_UNQUOTE(${option(FIELD_INDEX.meta)}));
-  SET v_limit = COALESCE(JSON_UNQUOTE(${option(FIELD_INDEX.limit)}), 1);
+  SET v_replaces = UNHEX(JSON_UNQUOTE(${optionalFieldSql(FIELD_INDEX.replaces)}));
+  SET v_token_floor = ${optionalFieldSql(FIELD_INDEX.tokenFloor)};
+  SET v_meta = UNHEX(JSON_UNQUOTE(${optionalFieldSql(FIELD_INDEX.meta)}));
+  SET v_limit = COALESCE(JSON_UNQUOTE(${optionalFieldSql(FIELD_INDEX.limit)}), 1);
 END IF;
 CALL {procedure:acquire_one}(
   v_key, v_claim, v_holder, v_ttl_ms, v_poll_ms,

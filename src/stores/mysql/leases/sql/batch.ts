@@ -1,4 +1,6 @@
-// The fragments that the procedures for batches share. request.ts encodes a batch, and reply.ts decodes the answers.
+// SQL fragments for the stored procedures that acquire, renew and release a batch of leases. Each gets `p_batch_size`
+// requests as JSON in `p_requests` (see ../request.ts). One bulk statement handles the common case for all keys, and a
+// loop then decides the remaining requests one by one, collecting their results in `v_answers`.
 //
 // A bulk statement changes existing rows with INSERT ... SELECT ... ON DUPLICATE KEY UPDATE, because a plain UPDATE
 // cannot skip locked rows. It reports only how many rows it changed. So if any request remains, a cursor selects those
@@ -8,7 +10,7 @@ import { NOW_US_SQL } from '../../driver/names.js'
 import { FIELD_INDEX } from '../request.js'
 import { FAIL_IF_ROLLED_BACK, LOCK_TIMEOUT } from './transaction.js'
 
-const COLUMNS = {
+const REQUEST_COLUMNS = {
   ordinal: 'FOR ORDINALITY',
   key_hex: `VARCHAR(1024) CHARACTER SET ascii PATH '$[${FIELD_INDEX.key}]'`,
   claim_hex: `VARCHAR(510) CHARACTER SET ascii PATH '$[${FIELD_INDEX.claim}]'`,
@@ -20,8 +22,8 @@ const COLUMNS = {
 }
 
 /** The batch as the table `request`, with these columns. */
-export function requestsTable(...columns: readonly (keyof typeof COLUMNS)[]): string {
-  const definitions = columns.map((column) => `${column} ${COLUMNS[column]}`)
+export function requestsTable(...columns: readonly (keyof typeof REQUEST_COLUMNS)[]): string {
+  const definitions = columns.map((column) => `${column} ${REQUEST_COLUMNS[column]}`)
   return sql`
 JSON_TABLE(p_requests, '$[*]' COLUMNS (
   ${definitions.join(',\n')}

@@ -1,5 +1,8 @@
 // The plain UPDATEs with which ../fast-path.ts acquires and releases uncontended keys on MariaDB. Each is sent as one
 // line, so it cannot have SQL comments.
+//
+// A claim is the id of a request. `last_ended` is the claim that ended last, and `more = 0` means that the key has no
+// waiters or other ended claims. tables.ts explains all columns.
 import { NOW_US_SQL } from '../../driver/names.js'
 
 /**
@@ -12,17 +15,18 @@ export const BATCH_SIZES: readonly number[] = [1, 4, 16, 64]
 const updateWithoutWaiting = (table: string): string =>
   `SET STATEMENT innodb_lock_wait_timeout = 0 FOR UPDATE ${table} FORCE INDEX (PRIMARY)`
 
-const repeated = (placeholder: string, size: number): string => new Array(size).fill(placeholder).join(', ')
+const repeatPlaceholder = (placeholder: string, size: number): string => new Array(size).fill(placeholder).join(', ')
 
 /**
- * `grant` of protocol.ts, for free keys without waiters or ended claims. LAST_INSERT_ID returns the token to the client.
+ * `grant` of protocol.ts, for free keys without waiters or ended claims. LAST_INSERT_ID returns the fencing token.
  * The values are: the keys (if more than one), the claims, the holder, the TTL twice, the keys, and the claims.
  */
 function acquireSql(table: string, size: number): string {
-  const list = repeated('?', size)
-  const claimOfKey = size === 1 ? '?' : `ELT(FIELD(lease_key, ${list}), ${list})`
-  const isRequested = size === 1 ? 'lease_key = ?' : `lease_key IN (${list})`
-  const hasNotEnded = size === 1 ? 'last_ended <> ?' : `last_ended NOT IN (${list})`
+  const placeholders = repeatPlaceholder('?', size)
+  // FIELD finds the row's position among the keys, and ELT picks the claim at that position.
+  const claimOfKey = size === 1 ? '?' : `ELT(FIELD(lease_key, ${placeholders}), ${placeholders})`
+  const isRequested = size === 1 ? 'lease_key = ?' : `lease_key IN (${placeholders})`
+  const hasNotEnded = size === 1 ? 'last_ended <> ?' : `last_ended NOT IN (${placeholders})`
   return `${updateWithoutWaiting(table)} SET
       token = LAST_INSERT_ID(${NOW_US_SQL}),
       claim = ${claimOfKey},
@@ -47,7 +51,8 @@ function acquireSql(table: string, size: number): string {
  * new claim, depending on the sql_mode SIMULTANEOUS_ASSIGNMENT.
  */
 function releaseSql(table: string, size: number): string {
-  const isRequested = size === 1 ? 'lease_key = ? AND claim = ?' : `(lease_key, claim) IN (${repeated('(?, ?)', size)})`
+  const isRequested =
+    size === 1 ? 'lease_key = ? AND claim = ?' : `(lease_key, claim) IN (${repeatPlaceholder('(?, ?)', size)})`
   return `${updateWithoutWaiting(table)} SET
       last_ended = claim,
       expires_us = ${NOW_US_SQL},
@@ -59,10 +64,10 @@ function releaseSql(table: string, size: number): string {
 }
 
 /** Shortens the SQL. mysql2 looks up a prepared statement by its text, and the lookup is slower for a long text. */
-const oneLine = (text: string): string => text.replaceAll(/\s+/g, ' ')
+const toOneLine = (text: string): string => text.replaceAll(/\s+/g, ' ')
 
-/** The statements for each of SIZES. */
+/** The statements for each of `BATCH_SIZES`. */
 export const fastPathSql = (table: string): { acquires: string[]; releases: string[] } => ({
-  acquires: BATCH_SIZES.map((size) => oneLine(acquireSql(table, size))),
-  releases: BATCH_SIZES.map((size) => oneLine(releaseSql(table, size))),
+  acquires: BATCH_SIZES.map((size) => toOneLine(acquireSql(table, size))),
+  releases: BATCH_SIZES.map((size) => toOneLine(releaseSql(table, size))),
 })

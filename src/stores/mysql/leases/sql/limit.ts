@@ -1,6 +1,9 @@
-// Keys that are held with a `limit`, which allows several holders at once. Each holder has a row in the table of
-// holders. The key's own row has the placeholder claim SHARED, and the latest expiry of those holders (see
-// `shared/sql/shared-rows.ts`). The fragments use the variables of row.ts.
+// SQL fragments for semaphores: keys that are acquired with a `limit` above 1, and so are shared by several holders.
+// Each holder has a row in `{holders}`, under its claim (the id of its request). The key's own row in `{leases}` has
+// the placeholder `SHARED_CLAIM`, and the latest expiry of those holders (see shared/sql/shared-holders.ts).
+//
+// The fragments run inside stored procedures. `p_` variables are the request, and `v_` variables are mostly a copy of
+// the key's row (see row.ts). A waiter's `place` is its queue position, and `fresh_us` is when its queue entry expires.
 import { LIMIT_MAX } from '../../../../protocol/contract.js'
 import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
@@ -8,6 +11,7 @@ import { IS_SHARED, NEW_EXPIRY } from './row.js'
 
 const HIGHEST_LIMIT = commentedNumber(LIMIT_MAX, 'highest limit')
 
+/** A limit whose `fresh_us` differs from the waiter's is left from an earlier request, and is ignored. */
 export const WAITERS_WITH_LIMITS = sql`
 {waiters} waiter
 LEFT JOIN {waiterLimits} limits
@@ -17,8 +21,8 @@ LEFT JOIN {waiterLimits} limits
 /** A waiter without a row in `limits` has the limit 1. */
 export const SMALLEST_WAITER_LIMIT = `COALESCE(MIN(COALESCE(limits.max_holders, 1)), ${HIGHEST_LIMIT})`
 
-/** SQL expressions. */
-interface RoomRequest {
+/** Each field is an SQL expression. */
+interface HasRoomOperands {
   readonly key: string
   /** The claim in the key's row. */
   readonly keyClaim: string
@@ -26,8 +30,8 @@ interface RoomRequest {
   readonly limit: string
 }
 
-/** `hasRoom` of protocol/limit.ts, for a key without an exclusive holder. */
-export function hasRoom({ key, keyClaim, claim, limit }: RoomRequest): string {
+/** A condition: the claim may become a holder (`hasRoom` of protocol/limit.ts). Assumes no exclusive holder. */
+export function hasRoom({ key, keyClaim, claim, limit }: HasRoomOperands): string {
   const fromHolders = sql`
 FROM {holders} shared
 WHERE ${keyClaim} = '${SHARED_CLAIM}' AND shared.lease_key = ${key} AND v_now_us < shared.expires_us
@@ -73,6 +77,7 @@ IF ${IS_SHARED} THEN
 END IF;
 `
 
+/** Adds `p_claim` as a holder with `v_next_token`. The caller updates the key's row. */
 export const ADD_SHARED_HOLDER = sql`
 -- Drop the holders that have expired, or are left from an earlier use of the key.
 DELETE FROM {holders}

@@ -1,4 +1,6 @@
-// Polls the keys for which a process is waiting, with one query that locks nothing.
+// MySQL cannot notify a waiting process that a key is free, so the process polls this stored procedure, which locks
+// nothing. It takes a JSON array of keys and claims (request ids), and returns the positions, counted from 1, of those
+// that should try to acquire again. A reservation keeps a free key for the first waiter in its queue.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'
@@ -6,7 +8,7 @@ import { requestsTable } from './batch.js'
 import { hasRoom, SMALLEST_WAITER_LIMIT, WAITERS_WITH_LIMITS } from './limit.js'
 import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
-const OWN_LIMIT = sql`
+const WAITER_LIMIT = sql`
 (
   -- (taken as the highest if the claim is not queued, since a needless wake-up is harmless)
   SELECT ${SMALLEST_WAITER_LIMIT}
@@ -19,7 +21,7 @@ const HAS_ROOM = hasRoom({
   key: 'key_row.lease_key',
   keyClaim: 'key_row.claim',
   claim: 'UNHEX(request.claim_hex)',
-  limit: OWN_LIMIT,
+  limit: WAITER_LIMIT,
 })
 
 export const POLL = sql`

@@ -1,20 +1,27 @@
-// Deletes the rows of unused keys, one page of keys in each call.
+// A released key keeps its row, so the tables would grow forever. This stored procedure cleans up one page of keys:
+//
+// 1. Find the keys that have been free for long enough, without locking them.
+// 2. Lock each, and delete it unless it still has a live waiter, or an ended request that must be remembered.
+// 3. Save the highest deleted fencing token, above which new keys start.
+//
+// Names in braces are tables of tables.ts, which explains their columns.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
-const IS_OLD = sql`
+/** Tokens are normally timestamps in µs, so they can be compared with the clock. */
+const IS_LONG_UNUSED = sql`
 (claim = '' OR expires_us <= v_now_us)
 AND expires_us <= v_now_us - p_older_than_ms * 1000
 AND token <= v_now_us
 `
 
-const DELETE_IF_FORGETTABLE = sql`
+const DELETE_KEY_IF_STILL_UNUSED = sql`
 -- The cursor has locked nothing, so check the key again while locking it.
 SET v_token = NULL;
 SELECT token INTO v_token FROM {leases}
 WHERE lease_key = v_key
-  AND ${IS_OLD}
+  AND ${IS_LONG_UNUSED}
   AND NOT EXISTS (SELECT 1 FROM {waiters} WHERE lease_key = v_key AND fresh_us > v_now_us)
   AND NOT EXISTS (SELECT 1 FROM {ended} WHERE lease_key = v_key AND until_us > v_now_us)
 FOR UPDATE SKIP LOCKED;
@@ -45,7 +52,7 @@ BEGIN
       SELECT lease_key FROM {leases}
       WHERE lease_key > p_after_key
         AND (v_last_key IS NULL OR lease_key <= v_last_key)
-        AND ${IS_OLD}
+        AND ${IS_LONG_UNUSED}
       ORDER BY lease_key;
     -- A SELECT INTO without a row also runs this handler, so the flag is reset before each FETCH.
     DECLARE CONTINUE HANDLER FOR NOT FOUND SET v_is_at_end = 1;
@@ -62,7 +69,7 @@ BEGIN
       IF v_is_at_end THEN
         LEAVE each_key;
       END IF;
-      ${DELETE_IF_FORGETTABLE}
+      ${DELETE_KEY_IF_STILL_UNUSED}
       SET v_is_at_end = 0;
     END LOOP;
     CLOSE v_old_keys;

@@ -1,17 +1,23 @@
-// Adds waiters to the queue of a key, and advances it. The fragments use the variables of row.ts.
+// The SQL for the FIFO queue of a key. Each waiter has a row in `{waiters}` with its claim (the id of its request) and
+// its position, `place`. The row expires at `fresh_us` unless the waiter keeps polling. When the key becomes free, it
+// is reserved for the first waiter (the head) until `reserved_us`, so that no other client can jump the queue.
+//
+// The fragments run while the key's row is locked, and use the `v_` variables of row.ts.
 import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
 import { IGNORE_NOT_FOUND } from './transaction.js'
 
-const FRESH_UNTIL = `v_now_us + ${commentedNumber(2_000, 'two polls')} * p_poll_ms`
+/** Two poll intervals from now. The factor also converts ms to µs. */
+const ENTRY_EXPIRY = `v_now_us + ${commentedNumber(2_000, 'two polls')} * p_poll_ms`
 
+/** Appends `p_claim` to the queue, or extends its entry. A semaphore's waiter also stores its limit. */
 export const JOIN_QUEUE = sql`
 -- joinQueue: a claim that is already queued keeps its place.
 IF p_limit > 1 THEN
   DELETE FROM {waiterLimits} WHERE lease_key = p_key AND (claim = p_claim OR fresh_us <= v_now_us);
   INSERT INTO {waiterLimits} (lease_key, claim, fresh_us, max_holders)
-  VALUES (p_key, p_claim, ${FRESH_UNTIL}, p_limit);
+  VALUES (p_key, p_claim, ${ENTRY_EXPIRY}, p_limit);
 END IF;
-UPDATE {waiters} SET poll_ms = p_poll_ms, fresh_us = ${FRESH_UNTIL}
+UPDATE {waiters} SET poll_ms = p_poll_ms, fresh_us = ${ENTRY_EXPIRY}
 WHERE lease_key = p_key AND claim = p_claim;
 IF NOT EXISTS (SELECT 1 FROM {waiters} WHERE lease_key = p_key AND claim = p_claim) THEN
   DELETE FROM {waiters} WHERE lease_key = p_key AND fresh_us <= v_now_us;
@@ -22,14 +28,14 @@ IF NOT EXISTS (SELECT 1 FROM {waiters} WHERE lease_key = p_key AND claim = p_cla
     FROM {waiters} WHERE lease_key = p_key
   );
   INSERT INTO {waiters} (lease_key, place, claim, holder, since_us, poll_ms, fresh_us)
-  VALUES (p_key, v_place, p_claim, p_holder, v_now_us, p_poll_ms, ${FRESH_UNTIL});
+  VALUES (p_key, v_place, p_claim, p_holder, v_now_us, p_poll_ms, ${ENTRY_EXPIRY});
   IF NOT v_more THEN
     UPDATE {leases} SET more = 1 WHERE lease_key = p_key;
   END IF;
 END IF;
 `
 
-/** Stores the reservation, and recomputes the column `more`. */
+/** Stores the reservation, and recomputes `more`: whether the key has any waiters or ended claims. */
 export const WRITE_QUEUE_STATE = sql`
 UPDATE {leases} SET
   reserved_us = v_reserved_us,

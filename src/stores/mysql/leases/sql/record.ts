@@ -1,10 +1,14 @@
-// Describes keys for `inspect`, `list` and `revoke`, and the store for `serverId`. These queries lock nothing.
+// The read-only stored procedures behind `inspect`, `list` and `serverId`. They lock nothing. A record describes a key:
+// its lease, its waiters, and all its holders if it is shared (a semaphore). Names in braces are tables of tables.ts.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
-/** `readRecords` in reply.ts decodes the result. */
+/**
+ * Selects the records of `keyRows`, a table or subquery, for `parseLeaseRecords` in ../reply.ts. The join with `part`
+ * puts waiters and holders in separate rows: 2 waiters and 3 holders give 5 rows, instead of every combination.
+ */
 const selectRecords = (keyRows: string, condition = 'TRUE'): string => sql`
 -- A key has one row for each waiter (at least one row), and a shared key also has one for each holder.
 -- Numbers are sent as text, so that no client rounds them.
@@ -60,6 +64,7 @@ BEGIN
 END
 `
 
+/** Without `p_includes_free`, selects only keys that are held or may have waiters (`more`). */
 const PAGE_OF_KEYS = sql`
 (
   SELECT * FROM {leases}

@@ -1,4 +1,10 @@
-// Releases leases: one key, or a batch.
+// The stored procedures that release leases. `RELEASE` takes a batch (see ../request.ts), and frees the keys without
+// waiters in one bulk statement. It passes each remaining request to `RELEASE_ONE`, which handles every case. That also
+// reserves the freed key for the head of its queue (`pass_turn`), and returns the waiter to wake in `o_wake`: a claim,
+// '' for any waiter, or NULL for none.
+//
+// A claim is the id of a request for a lease. A shared key is a semaphore. `more` means that the key may have waiters
+// or ended claims. row.ts copies the key's row into `v_` variables, and tables.ts explains the columns.
 import { LOCKED, LOST, OK, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { NO_WAKE } from '../reply.js'
@@ -75,6 +81,7 @@ step: BEGIN
 END
 `
 
+/** Inserts nothing: it updates through ON DUPLICATE KEY, because a plain UPDATE cannot skip locked rows. */
 const RELEASE_KEYS_WITHOUT_WAITERS = sql`
 INSERT INTO {leases} (lease_key, expires_us)
 SELECT key_row.lease_key, v_now_us

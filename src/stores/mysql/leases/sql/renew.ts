@@ -1,4 +1,9 @@
-// Renews leases: one key, or a batch.
+// The stored procedures that renew leases. `RENEW` takes a batch (see ../request.ts), and extends the exclusive leases
+// in one bulk statement. It passes the rest to `RENEW_ONE`: leases that are shared (semaphores), about to expire, lost,
+// or in a locked row. The result lists only the failures, as `ordinal,code;`.
+//
+// A claim is the id of the request that got the lease. `is_last` marks a holder's final renewal, which may shorten the
+// lease. row.ts copies the key's row into `v_` variables, and tables.ts explains the columns.
 import { LOCKED, LOST, OK, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import {
@@ -64,6 +69,7 @@ step: BEGIN
 END
 `
 
+/** Inserts nothing: it updates through ON DUPLICATE KEY, because a plain UPDATE cannot skip locked rows. */
 const RENEW_EXCLUSIVE_LEASES = sql`
 INSERT INTO {leases} (lease_key, expires_us, ttl_ms)
 SELECT key_row.lease_key, GREATEST(key_row.expires_us, v_now_us + request.ttl_ms * 1000), request.ttl_ms

@@ -1,4 +1,8 @@
-// Revokes the leases of all holders of a key.
+// The stored procedure that revokes the leases of all holders of a key. It locks the key's row, and selects the key's
+// current state for the caller. A normal revocation then only sets a flag that makes renewals fail. A forced one ends
+// each holder's claim (the id of its request) immediately. A semaphore's row has `SHARED_CLAIM` in place of a claim.
+//
+// The reply is `code,wake`: ok, locked or not held, and the waiter to wake (see ../reply.ts).
 import { LOCKED, NOT_HELD, OK, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'
@@ -7,10 +11,11 @@ import { SELECT_RECORD } from './record.js'
 import { CHECK_IF_LOCKED, IS_HELD } from './row.js'
 import { COMMIT_TRANSACTION, IGNORE_NOT_FOUND, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
-const FORGET_CLAIM =
+/** Ends `v_claim`, and refuses its delayed requests for at least `p_ended_retention_ms`. See withdraw.ts. */
+const FORCE_END_CLAIM =
   'CALL {procedure:forget_one}(p_key, v_claim, p_ended_retention_ms, 1 /* revoked */, v_code, v_wake);'
 
-const FORGET_SHARED_HOLDERS = sql`
+const FORCE_END_ALL_HOLDERS = sql`
 -- Go through the holders in the order of their tokens.
 SET v_token = 0;
 REPEAT
@@ -18,7 +23,7 @@ REPEAT
   SELECT claim, token INTO v_claim, v_token FROM {holders}
   WHERE lease_key = p_key AND v_now_us < expires_us AND token > v_token ORDER BY token LIMIT 1;
   IF v_claim IS NOT NULL THEN
-    ${FORGET_CLAIM}
+    ${FORCE_END_CLAIM}
   END IF;
 UNTIL v_claim IS NULL OR v_code <> ${OK} END REPEAT;
 `
@@ -50,9 +55,9 @@ BEGIN
     ELSEIF ${IS_HELD} THEN
       SET v_code = ${OK};
       IF p_force AND v_claim = '${SHARED_CLAIM}' THEN
-        ${FORGET_SHARED_HOLDERS}
+        ${FORCE_END_ALL_HOLDERS}
       ELSEIF p_force THEN
-        ${FORGET_CLAIM}
+        ${FORCE_END_CLAIM}
       ELSE
         UPDATE {leases} SET revoked = 1 WHERE lease_key = p_key;
       END IF;

@@ -1,5 +1,6 @@
-// Locks the row of the key `p_key`, and copies it into variables: `v_token` for the column `token`, and so on.
-// These fragments run in the procedures for one key, whose body has the label `step`.
+// Each stored procedure for one key begins with these SQL fragments. They lock the row of `p_key`, and copy it into
+// variables: `v_token` for the column `token`, and so on (tables.ts explains the columns). A row that is already locked
+// is skipped: the procedure then returns the code `LOCKED`, and the store retries. `LEAVE step` exits the procedure.
 import { LOCKED, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'
@@ -18,10 +19,10 @@ DECLARE v_revoked, v_more INT DEFAULT 0;
 /** `isHeld` of protocol/state.ts. */
 export const IS_HELD = "v_claim <> '' AND v_now_us < v_expires_us"
 
-/** Whether the key is held with a limit above 1. The table of holders counts only if this is true. */
+/** Whether the key is held as a semaphore. Its rows in the table of holders are valid only if this is true. */
 export const IS_SHARED = `v_claim = '${SHARED_CLAIM}' AND v_now_us < v_expires_us`
 
-/** When a lease expires that the request acquires or renews. */
+/** The expiry of the lease that is being acquired or renewed. */
 export const NEW_EXPIRY = 'v_now_us + p_ttl_ms * 1000'
 
 export const LOCK_ROW = sql`
@@ -39,6 +40,7 @@ SELECT COUNT(*) INTO v_is_locked FROM {leases} WHERE lease_key = p_key;
 export const CHECK_IF_TABLE_HAS_ROWS =
   'SELECT COUNT(*) INTO v_table_has_rows FROM (SELECT 1 FROM {leases} LIMIT 1) any_row;'
 
+/** Sets `v_is_locked` while a backup is being restored. `{created:…}` is a query for a table's creation time. */
 const CHECK_IF_RESTORING = sql`
 -- A restore creates the table empty, and stops if it then loads a key that was inserted meanwhile. So all keys
 -- count as locked while the table is empty, just created, and newer than the meta table. The last condition excludes
@@ -63,6 +65,7 @@ DECLARE EXIT HANDLER FOR ${LOCK_TIMEOUT} BEGIN
 END;
 `
 
+/** A new row starts at `pruned_token`, the highest token of any deleted key, so that a key's tokens never decrease. */
 export const LOCK_OR_CREATE_ROW = sql`
 -- Lock the row, and create it if there is none.
 WHILE v_token IS NULL DO

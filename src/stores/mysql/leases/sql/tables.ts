@@ -1,10 +1,10 @@
-// The tables of the lease store. Keys, claims and holders are binary, since a collation would ignore case, accents or
-// trailing spaces.
+// The tables of the lease store. ../schema.ts replaces the names in braces. Keys, claims and holders are binary, since
+// a collation would ignore case, accents or trailing spaces.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { SCHEMA_VERSION } from '../../../shared/sql/schema-version.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 
-const OPTIONS = 'ENGINE = InnoDB ROW_FORMAT = DYNAMIC DEFAULT CHARACTER SET = utf8mb4'
+const TABLE_OPTIONS = 'ENGINE = InnoDB ROW_FORMAT = DYNAMIC DEFAULT CHARACTER SET = utf8mb4'
 
 const LEASES = sql`
 CREATE TABLE IF NOT EXISTS {leases} (
@@ -27,7 +27,7 @@ CREATE TABLE IF NOT EXISTS {leases} (
   -- fence.whileHeld locks an entry of this index. A new grant changes the token, and so has to wait for that lock.
   -- A renewal must not wait, so no index covers a column that it changes.
   UNIQUE KEY by_token (lease_key, token)
-) ${OPTIONS}
+) ${TABLE_OPTIONS}
 `
 
 const WAITERS = sql`
@@ -41,7 +41,7 @@ CREATE TABLE IF NOT EXISTS {waiters} (
   poll_ms BIGINT NOT NULL,           -- how often it repeats its acquire
   fresh_us BIGINT NOT NULL,          -- when this entry expires: two poll intervals after the latest acquire
   PRIMARY KEY (lease_key, place)
-) ${OPTIONS}
+) ${TABLE_OPTIONS}
 `
 
 const WAITER_LIMITS = sql`
@@ -52,7 +52,7 @@ CREATE TABLE IF NOT EXISTS {waiterLimits} (
   fresh_us BIGINT NOT NULL,          -- as in the queue, or else this row is left from an earlier request and is ignored
   max_holders INT NOT NULL,          -- the limit of the request
   PRIMARY KEY (lease_key, claim)
-) ${OPTIONS}
+) ${TABLE_OPTIONS}
 `
 
 const HOLDERS = sql`
@@ -68,7 +68,7 @@ CREATE TABLE IF NOT EXISTS {holders} (
   revoked TINYINT NOT NULL DEFAULT 0, -- if 1 here or in the row of the key, this holder cannot renew
   meta MEDIUMBLOB,                    -- the JSON that the holder attached to its lease
   PRIMARY KEY (lease_key, claim)
-) ${OPTIONS}
+) ${TABLE_OPTIONS}
 `
 
 const ENDED = sql`
@@ -79,7 +79,7 @@ CREATE TABLE IF NOT EXISTS {ended} (
   until_us BIGINT NOT NULL,          -- when this entry may be deleted
   revoked TINYINT NOT NULL,          -- 1 if revoked, 0 if withdrawn
   PRIMARY KEY (lease_key, claim)
-) ${OPTIONS}
+) ${TABLE_OPTIONS}
 `
 
 const META = sql`
@@ -90,9 +90,9 @@ CREATE TABLE IF NOT EXISTS {meta} (
   pruned_token BIGINT NOT NULL DEFAULT 0,     -- the highest token of any deleted key: new keys start above it
   name CHAR(36) CHARACTER SET ascii NOT NULL, -- a UUID, by which a quorum detects that a node is a replica of another
   PRIMARY KEY (id)
-) ${OPTIONS}
+) ${TABLE_OPTIONS}
 `
 
-const META_ROW = `INSERT INTO {meta} (id, version, name) VALUES (1, ${SCHEMA_VERSION}, UUID()) ON DUPLICATE KEY UPDATE id = 1`
+const INSERT_META_ROW = `INSERT INTO {meta} (id, version, name) VALUES (1, ${SCHEMA_VERSION}, UUID()) ON DUPLICATE KEY UPDATE id = 1`
 
-export const TABLES: readonly string[] = [LEASES, WAITERS, WAITER_LIMITS, HOLDERS, ENDED, META, META_ROW]
+export const TABLES: readonly string[] = [LEASES, WAITERS, WAITER_LIMITS, HOLDERS, ENDED, META, INSERT_META_ROW]

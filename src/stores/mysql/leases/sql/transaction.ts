@@ -1,4 +1,6 @@
-// The transaction of each procedure that the store calls. READ COMMITTED takes no gap locks.
+// SQL fragments that wrap a stored procedure in a transaction at READ COMMITTED, which takes no gap locks:
+//
+//   BEGIN  PREPARE_SESSION  BEGIN  (declarations)  START_TRANSACTION  (work)  COMMIT_TRANSACTION  END;  END
 //
 // The procedures skip locked rows, so they wait only when another transaction is inserting the same row. The lock
 // timeout for that wait is one second, which is MySQL's minimum. MariaDB allows 0, but version 10.11 then fails SKIP
