@@ -96,7 +96,7 @@ describe('pruning in MySQL', () => {
     expect([await records.prune(), await hasIndex(table)]).toEqual([3, false])
   })
 
-  it('a pruning restores the row that keeps its position', async () => {
+  it('a pruning restores the row that keeps its cursor', async () => {
     printedWarnings()
     const table = fresh('leases')
     const store = bench.store({ table }) // The lenient clock would stretch the repair's wait beyond the timeout.
