@@ -1,5 +1,9 @@
-// A `Node` is one simulated process, from its start until it crashes or closes. It has a client, runs the callers that
-// use the client, and records in the history what those callers see. It is unrelated to the nodes of a quorum.
+// The application code of the simulation. An `AppInstance` lives in one simulated process, until that crashes or
+// closes. It runs tasks (the planned calls of plan.ts) on a real lock client, and records what each caller sees as
+// facts in the history, which is checked after the run.
+//
+// A typical call records these facts: `asked` (it starts), `holds` (it has the lease), `looked` (each read of
+// `lease.held`), `worked` (its work has ended) and `settled` (it returns or throws).
 
 import { Client } from '../../client/client.js'
 import type { Lease, LeaseSet } from '../../client/lease.js'
@@ -12,7 +16,7 @@ import type { Ending, Fact } from './history.js'
 import type { Moment, Task } from './plan.js'
 import type { SimulatedProcess } from './process.js'
 
-/** The parts of the simulation that a `Node` uses. */
+/** The parts of the simulation that an `AppInstance` uses. */
 export interface SimulationContext {
   readonly seed: string
   /** The store as this process sees it. */
@@ -24,11 +28,11 @@ export interface SimulationContext {
   /**
    * Reports a step of a call, such as getting the lease. The plan of the run may have a fault that waits for this step.
    */
-  onMomentReached(node: AppInstance, moment: Moment): void
+  onMomentReached(instance: AppInstance, moment: Moment): void
   /** Returns another running process, which can adopt a lease. */
-  findOtherRunningInstance(node: AppInstance): AppInstance | undefined
+  findOtherRunningInstance(instance: AppInstance): AppInstance | undefined
   /** The keys that this process passes to `hold`, in a scenario with lists of keys. */
-  keyList(node: AppInstance): readonly string[] | undefined
+  keyList(instance: AppInstance): readonly string[] | undefined
 }
 
 /** The error that the work throws if its task has `throws`. */
@@ -42,11 +46,11 @@ export class AppInstance {
   readonly store: LeaseStore
   /** The leases whose work runs, by claim. */
   readonly heldLeases = new Map<string, HeldTask>()
-  /** Calls that have not ended. */
+  /** The calls that have not ended, by call id. */
   readonly openCalls = new Map<string, Task>()
   closing: 'no' | 'begun' | 'done' = 'no'
   readonly #world: SimulationContext
-  #calls = 0
+  #callCount = 0
 
   constructor(process: SimulatedProcess, world: SimulationContext) {
     this.process = process
@@ -74,7 +78,7 @@ export class AppInstance {
       // first. If the first caller's lease expires, a queued caller may notice that before the holder does. The
       // simulation must cover this case.
       const program = task.program === 'tryHold' && i > 0 ? 'hold' : task.program
-      void this.#call({ ...task, program }, `${task.name}.${this.process.name}.${++this.#calls}`)
+      void this.#runCall({ ...task, program }, `${task.name}.${this.process.name}.${++this.#callCount}`)
     }
   }
 
@@ -94,78 +98,83 @@ export class AppInstance {
     this.#record({ is: 'closed', atMs: this.#world.now(), process: this.process.name, about })
   }
 
-  async #call(task: Task, call: string): Promise<void> {
+  /** Makes one call to the client. Its work returns `callId`, so the history shows whose result each caller got. */
+  async #runCall(task: Task, callId: string): Promise<void> {
     const { program, key } = task
-    const caller = task.abortAfterMs > 0 ? new AbortController() : undefined
-    if (caller !== undefined)
-      this.process.clock.setTimer(task.abortAfterMs, () => caller.abort(new Error(`${call} was aborted`)))
+    const abortController = task.abortAfterMs > 0 ? new AbortController() : undefined
+    if (abortController !== undefined)
+      this.process.clock.setTimer(task.abortAfterMs, () => abortController.abort(new Error(`${callId} was aborted`)))
     // In an `adopt` task, this process only acquires the lease. Another process adopts the lease and renews it.
     const options = {
-      ...optionsOf(task),
-      signal: caller?.signal,
+      ...toAcquireOptions(task),
+      signal: abortController?.signal,
       ...(task.limit === undefined ? {} : { limit: task.limit }),
       ...(program === 'adopt' ? { renew: false } : {}),
     }
-    const { waitMs: _, ...once } = options
-    const work = (lease: Lease) => this.#work(task, call, lease)
-    this.openCalls.set(call, task)
+    const { waitMs: _, ...tryHoldOptions } = options
+    const work = (lease: Lease) => this.#workOnLease(task, callId, lease)
+
+    this.openCalls.set(callId, task)
     const keys = program === 'hold' ? this.#world.keyList(this) : undefined
     const waits = program !== 'tryHold' && task.waitMs > 0 && keys === undefined
     const { clockRate } = this.process
-    this.#record({ is: 'asked', ...this.#ofCall(key, call), program, waits, waitMs: task.waitMs, clockRate })
+    this.#record({ is: 'asked', ...this.#callFields(key, callId), program, waits, waitMs: task.waitMs, clockRate })
     this.#world.onMomentReached(this, 'asked')
+
     try {
       let outcome: string
       if (program === 'tryHold') {
-        const run = await this.leases.tryHold(key, once, work)
+        const run = await this.leases.tryHold(key, tryHoldOptions, work)
         outcome = run.held ? run.value : 'held'
       } else if (keys !== undefined)
-        outcome = await this.leases.hold(keys, options, (set) => this.#workOnSet(task, call, set))
+        outcome = await this.leases.hold(keys, options, (set) => this.#workOnSet(task, callId, set))
       else if (program === 'hold') outcome = await this.leases.hold(key, options, work)
       else if (program === 'coalesce') outcome = await this.leases.coalesce(key, options, work)
-      else outcome = await this.#acquire(task, call, options)
-      this.#settled(
+      else outcome = await this.#acquireAndWork(task, callId, options)
+      this.#recordSettled(
         key,
-        call,
+        callId,
         outcome === 'held' ? 'held' : 'done',
         outcome === 'held' || outcome === '' ? '' : `returned ${outcome}`,
       )
     } catch (error) {
-      this.#settled(key, call, ...this.#classify(error, caller?.signal))
+      this.#recordSettled(key, callId, ...this.#classifyError(error, abortController?.signal))
     }
   }
 
-  async #acquire(task: Task, call: string, options: AcquireOptions): Promise<string> {
+  async #acquireAndWork(task: Task, callId: string, options: AcquireOptions): Promise<string> {
     const lease = await this.leases.acquire(task.key, options)
-    const other = task.program === 'adopt' ? this.#world.findOtherRunningInstance(this) : undefined
-    if (other !== undefined) {
+    const adopter = task.program === 'adopt' ? this.#world.findOtherRunningInstance(this) : undefined
+    if (adopter !== undefined) {
       const grant = lease.detach()
-      this.#record({ is: 'passed', ...this.#ofLease(lease) })
-      other.adopt(task, call, grant)
+      this.#record({ is: 'passed', ...this.#leaseFields(lease) })
+      adopter.adopt(task, callId, grant)
       return '' // The adopting process does the work and releases the lease.
     }
+
     try {
-      return await this.#work(task, call, lease)
+      return await this.#workOnLease(task, callId, lease)
     } finally {
       await lease.release()
     }
   }
 
   /** Adopts a lease that another process has acquired. */
-  adopt(task: Task, from: string, grant: Grant): void {
-    const call = `${from}.adopted`
+  adopt(task: Task, acquiringCallId: string, grant: Grant): void {
+    const callId = `${acquiringCallId}.adopted`
     const run = async () => {
-      const lease = await this.leases.adopt(grant, optionsOf(task))
+      const lease = await this.leases.adopt(grant, toAcquireOptions(task))
       try {
-        return await this.#work(task, call, lease)
+        return await this.#workOnLease(task, callId, lease)
       } finally {
         await lease.release()
       }
     }
-    this.openCalls.set(call, task)
+
+    this.openCalls.set(callId, task)
     run().then(
-      (name) => this.#settled(task.key, call, 'done', `returned ${name}`),
-      (error) => this.#settled(task.key, call, ...this.#classify(error, undefined)),
+      (name) => this.#recordSettled(task.key, callId, 'done', `returned ${name}`),
+      (error) => this.#recordSettled(task.key, callId, ...this.#classifyError(error, undefined)),
     )
   }
 
@@ -173,25 +182,28 @@ export class AppInstance {
    * The work under a lease. Each step checks `held`, waits for `gapMs`, and writes. If the process freezes between the
    * check and the write, the write may come after the lease has ended.
    */
-  async #work(task: Task, call: string, lease: Lease): Promise<string> {
+  async #workOnLease(task: Task, callId: string, lease: Lease): Promise<string> {
     const { process } = this
     const { claim } = lease.grant
-    const ofLease = () => this.#ofLease(lease)
-    this.heldLeases.set(claim, { lease, task, call })
+    const leaseFields = () => this.#leaseFields(lease)
+    this.heldLeases.set(claim, { lease, task, call: callId })
     this.#record({
       is: 'holds',
-      ...ofLease(),
-      call,
+      ...leaseFields(),
+      call: callId,
       minHoldMs: task.minHoldMs,
       marginMs: task.marginMs,
       listens: task.listens,
     })
+
     let threw = true
-    let lost = ''
-    const onAbort = () => this.#record({ is: 'told', ...ofLease(), reason: reasonOf(lease.signal.reason) })
+    let lossReason = ''
+    const onAbort = () =>
+      this.#record({ is: 'told', ...leaseFields(), reason: describeAbortReason(lease.signal.reason) })
     if (task.listens) lease.signal.addEventListener('abort', onAbort)
     if (task.listens && lease.signal.aborted) onAbort() // aborted before the listener was added
     this.#world.onMomentReached(this, 'holds')
+
     try {
       for (let step = 0; step < task.steps; step++) {
         await process.wait(task.workMs / task.steps, task.obedient ? lease.signal : undefined)
@@ -202,38 +214,39 @@ export class AppInstance {
         if (lease.grant.limit !== undefined) continue // a fence refuses every grant that has a `limit`
         for (const register of ['plain', 'fenced'] as const) this.#world.write(process, register, lease.grant)
       }
-      if (task.throws) throw new WorkFailed(call)
+      if (task.throws) throw new WorkFailed(callId)
       threw = false
-      return call
+      return callId
     } finally {
-      if (!this.#readHeld(lease)) lost = this.#lossOf(lease)
+      if (!this.#readHeld(lease)) lossReason = this.#readLossReason(lease)
       this.heldLeases.delete(claim)
       if (task.listens) lease.signal.removeEventListener('abort', onAbort)
-      this.#record({ is: 'worked', ...ofLease(), call, threw, lost })
+      this.#record({ is: 'worked', ...leaseFields(), call: callId, threw, lost: lossReason })
       this.#world.onMomentReached(this, 'worked')
     }
   }
 
   /** The work under several keys: it checks `held` of the whole set, and writes under each grant. */
-  async #workOnSet(task: Task, call: string, set: LeaseSet): Promise<string> {
+  async #workOnSet(task: Task, callId: string, set: LeaseSet): Promise<string> {
     await this.process.wait(task.workMs, task.obedient ? set.signal : undefined)
     const { held, grants } = set
     for (const grant of grants) {
-      const ofLease = this.#ofLease({ grant })
-      this.#record({ is: 'looked', ...ofLease, held })
+      const leaseFields = this.#leaseFields({ grant })
+      this.#record({ is: 'looked', ...leaseFields, held })
       if (held) this.#world.write(this.process, 'fenced', grant)
-      this.#record({ is: 'worked', ...ofLease, call, threw: false, lost: this.#lossOf(set) })
+      this.#record({ is: 'worked', ...leaseFields, call: callId, threw: false, lost: this.#readLossReason(set) })
     }
-    return call
+    return callId
   }
 
   #readHeld(lease: Lease): boolean {
     const held = lease.held
-    this.#record({ is: 'looked', ...this.#ofLease(lease), held })
+    this.#record({ is: 'looked', ...this.#leaseFields(lease), held })
     return held
   }
 
-  #lossOf(lease: Pick<Lease, 'assertHeld'>): string {
+  /** Returns an empty string if the lease is still held. */
+  #readLossReason(lease: Pick<Lease, 'assertHeld'>): string {
     try {
       lease.assertHeld()
     } catch (error) {
@@ -246,10 +259,11 @@ export class AppInstance {
   #onRenewal(key: string, claim: string): void {
     this.#world.onMomentReached(this, 'renewed')
     const lease = this.heldLeases.get(claim)?.lease
-    if (lease !== undefined && !lease.held) this.#record({ is: 'renewed-late', ...this.#ofLease(lease), key })
+    if (lease !== undefined && !lease.held) this.#record({ is: 'renewed-late', ...this.#leaseFields(lease), key })
   }
 
-  #classify(error: unknown, signal: AbortSignal | undefined): [Ending, string, number?] {
+  /** Returns the `ending`, `outcome` and `waitedMs` for `#recordSettled`. */
+  #classifyError(error: unknown, signal: AbortSignal | undefined): [Ending, string, number?] {
     if (error instanceof LeaseLostError) {
       const { outcome } = error
       if (outcome?.is === 'returned') return ['lost', `returned ${outcome.value}`]
@@ -265,22 +279,22 @@ export class AppInstance {
     return ['strange', String(error)]
   }
 
-  #settled(key: string, call: string, ending: Ending, outcome: string, waitedMs?: number): void {
-    this.openCalls.delete(call)
+  #recordSettled(key: string, callId: string, ending: Ending, outcome: string, waitedMs?: number): void {
+    this.openCalls.delete(callId)
     this.#record({
       is: 'settled',
-      ...this.#ofCall(key, call),
+      ...this.#callFields(key, callId),
       ending,
       outcome,
       ...(waitedMs === undefined ? {} : { waitedMs }),
     })
   }
 
-  #ofCall(key: string, call: string) {
-    return { atMs: this.#world.now(), process: this.process.name, key, call }
+  #callFields(key: string, callId: string) {
+    return { atMs: this.#world.now(), process: this.process.name, key, call: callId }
   }
 
-  #ofLease({ grant: { key, claim, token } }: Pick<Lease, 'grant'>) {
+  #leaseFields({ grant: { key, claim, token } }: Pick<Lease, 'grant'>) {
     return { atMs: this.#world.now(), process: this.process.name, key, claim, token }
   }
 
@@ -289,9 +303,9 @@ export class AppInstance {
   }
 }
 
-const reasonOf = (reason: unknown) => (reason instanceof LeaseLostError ? reason.reason : 'aborted')
+const describeAbortReason = (reason: unknown) => (reason instanceof LeaseLostError ? reason.reason : 'aborted')
 
-function optionsOf(task: Task): AcquireOptions {
+function toAcquireOptions(task: Task): AcquireOptions {
   const { ttlMs, marginMs, waitMs, renew, minHoldMs, maxHoldMs } = task
   const callTimeoutMs = task.callTimeoutMs === 0 ? undefined : task.callTimeoutMs
   return { ttlMs, marginMs, waitMs, renew, minHoldMs, maxHoldMs, callTimeoutMs }

@@ -58,7 +58,7 @@ export interface SimulationOptions {
  */
 export async function simulate(options: SimulationOptions): Promise<Simulated> {
   checkOptions(options, ['seed', 'scenario', 'keep'])
-  const { seed, scenario = scenarioOf(seed), keep } = options
+  const { seed, scenario = pickScenarioForSeed(seed), keep } = options
   const plan = generatePlan(seed, scenario)
   if (keep === undefined) return simulatePlan(plan)
   return simulatePlan({ ...plan, lastCallers: 1, parts: plan.parts.filter(({ name }) => keep.includes(name)) })
@@ -79,7 +79,7 @@ export async function simulatePlan(plan: Plan): Promise<Simulated> {
   return { plan, history, violations: findViolations(history), counts: countFacts(history) }
 }
 
-function scenarioOf(seed: number): ScenarioName {
+function pickScenarioForSeed(seed: number): ScenarioName {
   const name = scenarioNames[Math.abs(seed) % scenarioNames.length]
   if (name === undefined) throw new TypeError(`a seed is a whole number, not ${seed}`)
   return name

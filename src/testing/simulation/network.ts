@@ -1,5 +1,8 @@
-// The network between the processes and the store. A request or a reply can be lost, duplicated, or delayed by many
-// ttls. A call can also fail with an unknown outcome. A request still arrives after its caller has given up.
+// The simulated network between the processes and one server. It gives each process a stub of the server's API, whose
+// requests and replies travel as events in simulated time.
+//
+// When a request is sent, `#drawDelivery` decides from the seed whether it is lost, duplicated, or delayed (possibly by
+// many TTLs), and whether its reply is lost or delayed. A request still arrives after its caller has given up.
 import { StoreError } from '../../core/errors.js'
 import type { Grant, LeaseStore, WatchOptions } from '../../protocol/contract.js'
 import type { KubernetesLease, KubernetesLeases } from '../../stores/kubernetes/driver/client.js'
@@ -29,11 +32,10 @@ export interface NetworkFaults {
   readonly lateMsMax: number
 }
 
-/** A good network. */
 export const NO_NETWORK_FAULTS: NetworkFaults = { lost: 0, replyLost: 0, twice: 0, late: 0, replyLate: 0, lateMsMax: 0 }
 
 /** The delays of one request, of its duplicate and of its reply. Undefined means that this message never arrives. */
-interface Fate {
+interface Delivery {
   readonly requestMs: number | undefined
   readonly copyMs: number | undefined
   readonly replyMs: number | undefined
@@ -55,58 +57,68 @@ export class SimulatedNetwork {
    * messages are held back until `untilMs`.
    */
   readonly partitions = new Map<number, { readonly untilMs: number; readonly vanish: boolean }>()
-  readonly #schedule: EventQueue
+  readonly #eventQueue: EventQueue
   readonly #server: SimulatedServer
   readonly #seed: string
-  readonly #name: string
+  readonly #nodeName: string
   readonly #record: (fact: Fact) => void
-  #sent = 0
-  readonly #counts = new Map<string, number>()
-  /** The unanswered calls and open watches. A restart of the store resets their connections. */
-  readonly #open = new Set<(error: StoreError) => void>()
+  #sentCount = 0
+  readonly #messageCountByName = new Map<string, number>()
+  /** One callback for each unanswered call and open watch, which resets its connection when the store restarts. */
+  readonly #connectionResets = new Set<(error: StoreError) => void>()
 
   /**
    * In a quorum, each node has its own network, and `name` identifies the node. With a single store, `name` is empty.
    */
-  constructor(schedule: EventQueue, server: SimulatedServer, seed: string, record: (fact: Fact) => void, name = '') {
-    this.#schedule = schedule
+  constructor(eventQueue: EventQueue, server: SimulatedServer, seed: string, record: (fact: Fact) => void, name = '') {
+    this.#eventQueue = eventQueue
     this.#server = server
     this.#seed = seed + name
-    this.#name = name
+    this.#nodeName = name
     this.#record = record
   }
 
   /** The store goes down: connections are reset, and replies in flight are lost. */
   resetConnections(): void {
-    for (const reset of [...this.#open]) reset(new StoreError('the connection was reset', { outcome: 'unknown' }))
+    for (const reset of [...this.#connectionResets])
+      reset(new StoreError('the connection was reset', { outcome: 'unknown' }))
   }
 
   /** The store as one process sees it. */
-  storeFor(process: SimulatedProcess, onSend: (key: string, claim: string) => void): LeaseStore {
+  storeFor(process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore {
     const server = this.#server
-    const call = <Answer>(operation: string, key: string, serve: (by: Sender) => Promise<unknown>) =>
-      this.#call<Answer>(process, operation, key, serve)
+    const call = <Answer>(operation: string, key: string, serve: (sender: Sender) => Promise<unknown>) =>
+      this.#sendRequest<Answer>(process, operation, key, serve)
     return {
       name: 'simulated',
       contract: 1,
       capabilities: server.store.capabilities,
-      acquire: (request) => call('acquire', request.key, (by) => server.acquire(request, by)),
+      acquire: (request) => call('acquire', request.key, (sender) => server.acquire(request, sender)),
       renew: (requests) => {
         for (const { key, claim, succeeds } of requests) {
-          onSend(key, claim)
+          onRenewal(key, claim)
           if (succeeds === undefined) continue
           const { claim: before, token } = succeeds
-          this.#record({ is: 'succeeds', atMs: this.#schedule.nowMs, process: process.name, key, claim, token, before })
+          this.#record({
+            is: 'succeeds',
+            atMs: this.#eventQueue.nowMs,
+            process: process.name,
+            key,
+            claim,
+            token,
+            before,
+          })
         }
-        return call('renew', requests[0]?.key ?? '', (by) => server.renew(requests, by))
+        return call('renew', requests[0]?.key ?? '', (sender) => server.renew(requests, sender))
       },
-      release: (grant) => call('release', grant.key, (by) => server.release(grant, by)),
-      withdraw: (key, claim) => call('withdraw', key, (by) => server.withdraw(key, claim, by)),
-      revoke: (key, { force = false } = {}) => call('revoke', key, (by) => server.revoke(key, force, by)),
+      release: (grant) => call('release', grant.key, (sender) => server.release(grant, sender)),
+      withdraw: (key, claim) => call('withdraw', key, (sender) => server.withdraw(key, claim, sender)),
+      revoke: (key, { force = false } = {}) => call('revoke', key, (sender) => server.revoke(key, force, sender)),
       inspect: (key) => call('inspect', key, () => server.store.inspect(key)),
       async *list() {},
-      watch: (key, options) => this.#watch(process, key, options, (name, how) => server.store.watch?.(name, how) ?? []),
-      serverId: () => call('serverId', '', async () => this.#name),
+      watch: (key, options) =>
+        this.#watch(process, key, options, (name, watchOptions) => server.store.watch?.(name, watchOptions) ?? []),
+      serverId: () => call('serverId', '', async () => this.#nodeName),
       keptForMs: () => call('keptForMs', '', async () => server.keptForMs),
       close: async () => {},
     }
@@ -118,9 +130,9 @@ export class SimulatedNetwork {
     const subscribe = (key: string, { signal }: { signal: AbortSignal }) =>
       register.connect().watch?.(key, signal) ?? []
     return {
-      read: (key) => this.#call(process, 'read', key, async () => register.read(key)),
-      write: (key, record, over, kind) =>
-        this.#call(process, `write ${kind}`, key, async () => register.write(key, record, over, kind)),
+      read: (key) => this.#sendRequest(process, 'read', key, async () => register.read(key)),
+      write: (key, record, expected, kind) =>
+        this.#sendRequest(process, `write ${kind}`, key, async () => register.write(key, record, expected, kind)),
       async *list() {},
       watch: (key, signal) => this.#watch(process, key, { claim: key, signal }, subscribe),
       close: async () => {},
@@ -131,7 +143,7 @@ export class SimulatedNetwork {
   leasesFor(process: SimulatedProcess): KubernetesLeases {
     const { leases } = this.#server
     const call = (operation: string, key: string, serve: () => KubernetesLease) =>
-      this.#call<KubernetesLease>(process, operation, key, async () => serve())
+      this.#sendRequest<KubernetesLease>(process, operation, key, async () => serve())
     return {
       readNamespacedLease: ({ name }) => call('get', name, () => leases.read(name)),
       createNamespacedLease: ({ body }) => call('create', body.metadata?.name ?? '', () => leases.create(body)),
@@ -145,164 +157,178 @@ export class SimulatedNetwork {
    * or duplicated.
    */
   write(process: SimulatedProcess, register: 'plain' | 'fenced', grant: Grant): void {
-    const fate = this.#fate(process, `write-${register}`, grant.key)
-    const arrive = (copy: boolean) => () =>
+    const delivery = this.#drawDelivery(process, `write-${register}`, grant.key)
+    const arriveAtServer = (copy: boolean) => () =>
       this.#server.write(register, grant, { process: process.name, copy, sent: 0 })
-    if (fate.requestMs !== undefined) this.#schedule.after(fate.requestMs, arrive(false), true)
-    if (fate.copyMs !== undefined) this.#schedule.after(fate.copyMs, arrive(true), true)
+    if (delivery.requestMs !== undefined) this.#eventQueue.after(delivery.requestMs, arriveAtServer(false), true)
+    if (delivery.copyMs !== undefined) this.#eventQueue.after(delivery.copyMs, arriveAtServer(true), true)
   }
 
-  #call<Answer>(
+  /** Runs `serve` when the request arrives. If a message is lost without a reset, the promise never settles. */
+  #sendRequest<Answer>(
     process: SimulatedProcess,
     operation: string,
     key: string,
-    serve: (by: Sender) => Promise<unknown>,
+    serve: (sender: Sender) => Promise<unknown>,
   ): Promise<Answer> {
-    const fate = this.#fate(process, operation, key)
-    const sender = { process: process.name, sent: ++this.#sent }
+    const delivery = this.#drawDelivery(process, operation, key)
+    const sender = { process: process.name, sent: ++this.#sentCount }
+
     return new Promise<Answer>((resolve, reject) => {
-      const back = (settle: () => void) => {
-        if (!this.#open.delete(reset)) return
+      const deliverOnce = (settle: () => void) => {
+        // A reply and a reset can both be in flight. Only the first one reaches the process.
+        if (!this.#connectionResets.delete(reset)) return
         process.deliver('message', settle)
       }
-      const reset = (error: StoreError) => this.#schedule.after(1, () => back(() => reject(error)))
-      this.#open.add(reset)
+      const reset = (error: StoreError) => this.#eventQueue.after(1, () => deliverOnce(() => reject(error)))
+      this.#connectionResets.add(reset)
 
-      const reply = (settle: () => void) => {
-        const isMute = (this.repliesDroppedUntilMs.get(process.slot) ?? 0) > this.#schedule.nowMs
-        const backMs = isMute ? undefined : this.#throughCut(process, fate.replyMs)
-        if (backMs !== undefined) this.#schedule.after(backMs, () => back(settle))
-        else if (fate.resets)
+      const sendReply = (settle: () => void) => {
+        const areRepliesDropped = (this.repliesDroppedUntilMs.get(process.slot) ?? 0) > this.#eventQueue.nowMs
+        const replyDelayMs = areRepliesDropped ? undefined : this.#applyPartition(process, delivery.replyMs)
+        if (replyDelayMs !== undefined) this.#eventQueue.after(replyDelayMs, () => deliverOnce(settle))
+        else if (delivery.resets)
           reset(new StoreError(`${operation}: the connection broke before the reply`, { outcome: 'unknown' }))
-        else this.#open.delete(reset)
+        else this.#connectionResets.delete(reset)
       }
-      const arrive = () => {
+
+      const arriveAtServer = () => {
         if (!this.#server.isUp) {
-          if (fate.resets) reset(new StoreError(`${operation}: connection refused`, { outcome: 'none' }))
-          else this.#open.delete(reset)
+          if (delivery.resets) reset(new StoreError(`${operation}: connection refused`, { outcome: 'none' }))
+          else this.#connectionResets.delete(reset)
           return
         }
         serve({ ...sender, copy: false }).then(
-          (answer) => reply(() => resolve(answer as Answer)),
-          (error) => reply(() => reject(error)),
+          (answer) => sendReply(() => resolve(answer as Answer)),
+          (error) => sendReply(() => reject(error)),
         )
       }
-      if (fate.requestMs !== undefined) this.#schedule.after(fate.requestMs, arrive)
-      else if (fate.resets) reset(new StoreError(`${operation}: could not connect`, { outcome: 'none' }))
-      else this.#open.delete(reset)
-      if (fate.copyMs !== undefined)
-        this.#schedule.after(fate.copyMs, () => {
+
+      if (delivery.requestMs !== undefined) this.#eventQueue.after(delivery.requestMs, arriveAtServer)
+      else if (delivery.resets) reset(new StoreError(`${operation}: could not connect`, { outcome: 'none' }))
+      else this.#connectionResets.delete(reset)
+      if (delivery.copyMs !== undefined)
+        this.#eventQueue.after(delivery.copyMs, () => {
           if (this.#server.isUp) serve({ ...sender, copy: true }).catch(() => {})
         })
     })
   }
 
-  /** Wake-ups cross the network too, and a lost one is not sent again (G8). */
+  /** Subscribes at the server, and yields each wake-up that reaches the process. A lost one is not sent again. */
   async *#watch(
     process: SimulatedProcess,
     key: string,
     { claim, signal }: WatchOptions,
-    wakeUps: (key: string, options: WatchOptions) => AsyncIterable<unknown> | Iterable<never>,
+    watchAtServer: (key: string, options: WatchOptions) => AsyncIterable<unknown> | Iterable<never>,
   ): AsyncGenerator<undefined> {
-    const atStore = new AbortController()
-    let pending = false
-    let broken: StoreError | undefined
-    let wake: (() => void) | undefined
-    const resume = () => wake?.()
+    const subscription = new AbortController()
+    let hasWakeUp = false
+    let connectionError: StoreError | undefined
+    let resolveWait: (() => void) | undefined
+
+    const resume = () => resolveWait?.()
     const onWakeUp = () => {
-      pending = true
+      hasWakeUp = true
       resume()
     }
     const reset = (error: StoreError) => {
-      atStore.abort(null)
-      this.#open.delete(reset)
-      this.#schedule.after(1, () =>
+      subscription.abort(null)
+      this.#connectionResets.delete(reset)
+      this.#eventQueue.after(1, () =>
         process.deliver('message', () => {
-          broken = error
+          connectionError = error
           resume()
         }),
       )
     }
+
     const subscribe = async () => {
       if (!this.#server.isUp) return reset(new StoreError('watch: connection refused', { outcome: 'none' }))
-      for await (const _ of wakeUps(key, { claim, signal: atStore.signal })) {
-        const { requestMs } = this.#fate(process, 'hint', key)
-        const delayMs = this.#throughCut(process, requestMs)
-        if (delayMs !== undefined) this.#schedule.after(delayMs, () => process.deliver('message', onWakeUp))
+      for await (const _ of watchAtServer(key, { claim, signal: subscription.signal })) {
+        const { requestMs } = this.#drawDelivery(process, 'hint', key)
+        const delayMs = this.#applyPartition(process, requestMs)
+        if (delayMs !== undefined) this.#eventQueue.after(delayMs, () => process.deliver('message', onWakeUp))
       }
     }
-    const { requestMs } = this.#fate(process, 'watch', key)
-    if (requestMs !== undefined) this.#schedule.after(requestMs, () => !atStore.signal.aborted && void subscribe())
-    this.#open.add(reset)
+
+    const { requestMs } = this.#drawDelivery(process, 'watch', key)
+    if (requestMs !== undefined)
+      this.#eventQueue.after(requestMs, () => !subscription.signal.aborted && void subscribe())
+    this.#connectionResets.add(reset)
     signal.addEventListener('abort', resume)
+
     try {
       while (!signal.aborted) {
-        if (broken !== undefined) throw broken
-        if (pending) {
-          pending = false
+        if (connectionError !== undefined) throw connectionError
+        if (hasWakeUp) {
+          hasWakeUp = false
           yield
           continue
         }
         await new Promise<void>((resolve) => {
-          wake = resolve
+          resolveWait = resolve
         })
       }
     } finally {
       signal.removeEventListener('abort', resume)
-      this.#open.delete(reset)
-      this.#schedule.after(this.#delay(new RandomStream(this.#seed, process.name, 'unwatch', claim)), () =>
-        atStore.abort(null),
+      this.#connectionResets.delete(reset)
+      this.#eventQueue.after(this.#drawLatencyMs(new RandomStream(this.#seed, process.name, 'unwatch', claim)), () =>
+        subscription.abort(null),
       )
     }
   }
 
-  #fate(process: SimulatedProcess, operation: string, key: string): Fate {
+  #drawDelivery(process: SimulatedProcess, operation: string, key: string): Delivery {
     const name = `${process.name} ${operation} ${key}`
-    const count = (this.#counts.get(name) ?? 0) + 1
-    this.#counts.set(name, count)
-    const draws = new RandomStream(this.#seed, name, count)
+    const count = (this.#messageCountByName.get(name) ?? 0) + 1
+    this.#messageCountByName.set(name, count)
+    const random = new RandomStream(this.#seed, name, count)
+
     const { lost, replyLost, twice, late, replyLate, lateMsMax } = this.faults
-    const fault = (what: string) => this.#recordFault(process, what, `${operation} ${count} of ${key}`)
-    const delay = (isLate: boolean) => {
-      const ms = this.#delay(draws)
-      if (!isLate) return ms
-      fault('late')
-      return ms + draws.unit() * draws.unit() * lateMsMax
+    const recordFault = (what: string) => this.#recordFault(process, what, `${operation} ${count} of ${key}`)
+    const drawDelayMs = (isLate: boolean) => {
+      const delayMs = this.#drawLatencyMs(random)
+      if (!isLate) return delayMs
+      recordFault('late')
+      return delayMs + random.unit() * random.unit() * lateMsMax
     }
-    const resets = draws.chance(0.4)
-    if (draws.chance(lost)) {
-      fault('lost')
+
+    const resets = random.chance(0.4)
+    if (random.chance(lost)) {
+      recordFault('lost')
       return { requestMs: undefined, copyMs: undefined, replyMs: undefined, resets }
     }
-    const requestMs = this.#throughCut(process, delay(draws.chance(late)))
-    const isReplyLost = draws.chance(replyLost)
-    if (isReplyLost) fault('reply lost')
-    const isTwice = draws.chance(twice) && requestMs !== undefined
-    if (isTwice) fault('twice')
+
+    const requestMs = this.#applyPartition(process, drawDelayMs(random.chance(late)))
+    const isReplyLost = random.chance(replyLost)
+    if (isReplyLost) recordFault('reply lost')
+    const isDuplicated = random.chance(twice) && requestMs !== undefined
+    if (isDuplicated) recordFault('twice')
     return {
       requestMs,
-      copyMs: isTwice ? requestMs + delay(false) + draws.unit() * draws.unit() * lateMsMax : undefined,
-      replyMs: isReplyLost ? undefined : delay(draws.chance(replyLate)),
+      copyMs: isDuplicated ? requestMs + drawDelayMs(false) + random.unit() * random.unit() * lateMsMax : undefined,
+      replyMs: isReplyLost ? undefined : drawDelayMs(random.chance(replyLate)),
       resets,
     }
   }
 
-  #delay(draws: RandomStream): number {
-    const share = draws.unit()
-    return share < 0.9 ? 0.2 + 2 * draws.unit() : 2 + 40 * draws.unit()
+  /** The latency without faults: 0.2 to 2.2 ms for nine messages in ten, and otherwise 2 to 42 ms. */
+  #drawLatencyMs(random: RandomStream): number {
+    const quantile = random.unit()
+    return quantile < 0.9 ? 0.2 + 2 * random.unit() : 2 + 40 * random.unit()
   }
 
   /**
-   * Adjusts the delay of a message while the process is cut off from the store. If the cut drops messages, the result
-   * is undefined. If the cut holds messages back, the rest of the cut's duration is added to the delay.
+   * Adjusts the delay of a message while the process is partitioned from the store. If the partition drops messages,
+   * the result is undefined. If it holds them back, the rest of its duration is added to the delay.
    */
-  #throughCut(process: SimulatedProcess, ms: number | undefined): number | undefined {
-    const cut = this.partitions.get(process.slot)
-    if (cut === undefined || ms === undefined || cut.untilMs <= this.#schedule.nowMs) return ms
-    return cut.vanish ? undefined : cut.untilMs - this.#schedule.nowMs + ms
+  #applyPartition(process: SimulatedProcess, delayMs: number | undefined): number | undefined {
+    const partition = this.partitions.get(process.slot)
+    if (partition === undefined || delayMs === undefined || partition.untilMs <= this.#eventQueue.nowMs) return delayMs
+    return partition.vanish ? undefined : partition.untilMs - this.#eventQueue.nowMs + delayMs
   }
 
   #recordFault(process: SimulatedProcess, fault: string, about: string): void {
-    this.#record({ is: 'fault', atMs: this.#schedule.nowMs, fault, process: process.name, about })
+    this.#record({ is: 'fault', atMs: this.#eventQueue.nowMs, fault, process: process.name, about })
   }
 }

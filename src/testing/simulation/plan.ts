@@ -1,5 +1,7 @@
 // The plan of one simulation run, generated from the seed before the run starts. It is a list of calls and faults, each
 // with its time. A plan is plain data, so that a failing plan can be shortened by removing items.
+//
+// All choices are drawn from one seeded stream, so adding or reordering a draw changes the plan of each seed.
 
 import type { FaultKind, Program } from './kinds.js'
 import type { NetworkFaults } from './network.js'
@@ -114,7 +116,7 @@ export interface Plan {
 }
 
 /** The choices that all calls and faults of a plan share. */
-interface Setting extends Pick<Plan, 'keys' | 'safetyMs'> {
+interface PlanContext extends Pick<Plan, 'keys' | 'safetyMs'> {
   readonly draws: RandomStream
   readonly scenario: Scenario
   /** The number of processes. */
@@ -124,26 +126,28 @@ interface Setting extends Pick<Plan, 'keys' | 'safetyMs'> {
 }
 
 /** The number of calls made after the faults have stopped, so that every run has grants. */
-const LAST_CALLS = 45
+const CALLS_AFTER_FAULTS = 45
 
-/** The plan of this seed in this scenario. */
 export function generatePlan(seed: number, name: ScenarioName): Plan {
   const scenario: Scenario = scenarios[name]
-  const draws = new RandomStream(seed, name, 'plan')
-  const keys = Array.from({ length: draws.integerBetween(1, 3) }, (_, i) => `k${i + 1}`)
-  const slots = Array.from({ length: scenario.processes ?? draws.integerBetween(3, 4) }, () =>
-    drawRates(draws, scenario),
+  const random = new RandomStream(seed, name, 'plan')
+
+  const keys = Array.from({ length: random.integerBetween(1, 3) }, (_, i) => `k${i + 1}`)
+  const slots = Array.from({ length: scenario.processes ?? random.integerBetween(3, 4) }, () =>
+    drawClockRates(random, scenario),
   )
-  const safetyMs = draws.between(...scenario.safetyMs)
-  const ttls = Object.fromEntries(keys.map((key) => [key, draws.pick(scenario.ttls)]))
-  const setting: Setting = { draws, scenario, slots: slots.length, keys, ttls, safetyMs }
-  const tasks = Array.from({ length: scenario.tasks }, (_, i) => drawTask(setting, `t${i + 1}`))
-  const faults = Object.entries(scenario.blows).flatMap(([kind, most]) =>
-    Array.from({ length: draws.integerBetween(Math.ceil(most / 2), most) }, (_, i) =>
-      drawFault(setting, kind as FaultKind, `${kind}${i + 1}`),
+  const safetyMs = random.between(...scenario.safetyMs)
+  const ttls = Object.fromEntries(keys.map((key) => [key, random.pick(scenario.ttls)]))
+
+  const context: PlanContext = { draws: random, scenario, slots: slots.length, keys, ttls, safetyMs }
+  const tasks = Array.from({ length: scenario.tasks }, (_, i) => drawTask(context, `t${i + 1}`))
+  const faults = Object.entries(scenario.blows).flatMap(([kind, maxCount]) =>
+    Array.from({ length: random.integerBetween(Math.ceil(maxCount / 2), maxCount) }, (_, i) =>
+      drawFault(context, kind as FaultKind, `${kind}${i + 1}`),
     ),
   )
-  const lastCallers = Math.ceil(LAST_CALLS / (slots.length * keys.length))
+
+  const lastCallers = Math.ceil(CALLS_AFTER_FAULTS / (slots.length * keys.length))
   const parts = [...tasks, ...faults].sort((a, b) => a.atMs - b.atMs)
   return {
     seed,
@@ -162,21 +166,22 @@ export function generatePlan(seed: number, name: ScenarioName): Plan {
  * Draws how fast the clocks of a machine run. Some scenarios choose a drift that is more than a lease's margin can
  * absorb.
  */
-function drawRates(draws: RandomStream, { drift, wallsDiffer }: Scenario): Rates {
-  const mono = 1 + draws.between(-drift, drift)
-  const wall = draws.chance(0.7) ? mono : 1 + draws.between(-drift, drift)
+function drawClockRates(random: RandomStream, { drift, wallsDiffer }: Scenario): Rates {
+  const mono = 1 + random.between(-drift, drift)
+  const wall = random.chance(0.7) ? mono : 1 + random.between(-drift, drift)
   return { mono, wall: wallsDiffer ? wall : 1, wallsDiffer }
 }
 
-function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, name: string): Task {
+function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: PlanContext, name: string): Task {
   const key = draws.pick(keys)
   const ttlMs = ttls[key] ?? 1_000
   const program = draws.pickWeighted(scenario.programs)
   const renew = draws.chance(0.75)
-  const isLong = draws.chance(scenario.longWork)
+  const isLongWork = draws.chance(scenario.longWork)
   const minHoldMs = draws.chance(0.06) ? draws.between(0.2, 2) * Math.min(ttlMs, 2_000) : 0
   // Some tasks start after the faults have stopped.
   const atMs = draws.between(0, safetyMs + scenario.lateMs)
+
   return {
     is: 'task',
     name,
@@ -196,7 +201,7 @@ function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, nam
     marginMs: scenario.drift > 0 || draws.chance(0.5) ? ttlMs / 10 : Math.max(40, ttlMs / 20),
     callTimeoutMs: !renew && draws.chance(scenario.patience) ? draws.between(0.3, 2) * ttlMs : 0,
     waitMs: draws.pick([200, 1_000, 5_000, 20_000]),
-    workMs: isLong ? draws.between(0.3, 3) * Math.min(ttlMs, scenario.longMs) : draws.between(0, 120),
+    workMs: isLongWork ? draws.between(0.3, 3) * Math.min(ttlMs, scenario.longMs) : draws.between(0, 120),
     steps: draws.integerBetween(1, 4),
     gapMs: draws.chance(0.5) ? 0 : draws.between(0, 30),
     forgetful: draws.chance(0.25),
@@ -213,19 +218,20 @@ function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: Setting, nam
 }
 
 function drawFault(
-  { draws, scenario, slots, keys, ttls, safetyMs }: Setting,
-  is: FaultKind,
+  { draws, scenario, slots, keys, ttls, safetyMs }: PlanContext,
+  kind: FaultKind,
   name: string,
 ): PlannedFault {
   const key = draws.pick(keys)
   const ttlMs = ttls[key] ?? 1_000
-  const atMoment =
-    ['pause', 'crash', 'sleep', 'cut', 'revoke', 'force', 'store-restart'].includes(is) && draws.chance(0.6)
+  const isTriggeredByMoment =
+    ['pause', 'crash', 'sleep', 'cut', 'revoke', 'force', 'store-restart'].includes(kind) && draws.chance(0.6)
+
   return {
-    is,
+    is: kind,
     name,
-    atMs: draws.between(0, is === 'mute' ? safetyMs + scenario.lateMs : safetyMs),
-    after: atMoment
+    atMs: draws.between(0, kind === 'mute' ? safetyMs + scenario.lateMs : safetyMs),
+    after: isTriggeredByMoment
       ? {
           moment: draws.pick<Moment>(['asked', 'holds', 'looked', 'worked', 'renewed']),
           nth: draws.integerBetween(1, 25),
@@ -233,30 +239,31 @@ function drawFault(
       : undefined,
     slot: draws.integerBetween(0, slots - 1),
     key,
-    ms: drawMs(draws, is, ttlMs),
+    ms: drawFaultMs(draws, kind, ttlMs),
     variant: draws.chance(0.5),
   }
 }
 
-function drawMs(draws: RandomStream, is: FaultKind, ttlMs: number): number {
+/** Draws `PlannedFault.ms`: a duration, or the size of a clock jump. Most kinds scale with the TTL. */
+function drawFaultMs(random: RandomStream, kind: FaultKind, ttlMs: number): number {
   const scaleMs = Math.min(ttlMs, 6_000)
-  switch (is) {
+  switch (kind) {
     case 'step':
-      return draws.pick([-3_600_000, -5_000, -scaleMs, scaleMs / 3, 5_000, 3_600_000])
+      return random.pick([-3_600_000, -5_000, -scaleMs, scaleMs / 3, 5_000, 3_600_000])
     case 'store-step':
-      return draws.pick([-1, 1]) * draws.between(0.2, 3) * scaleMs
+      return random.pick([-1, 1]) * random.between(0.2, 3) * scaleMs
     case 'sleep':
-      return draws.between(0.3, 6) * scaleMs
+      return random.between(0.3, 6) * scaleMs
     case 'store-restart':
     case 'store-amnesia':
-      return draws.between(5, 1.5 * scaleMs)
+      return random.between(5, 1.5 * scaleMs)
     case 'mute':
-      return draws.between(0.3, 1.2) * ttlMs
+      return random.between(0.3, 1.2) * ttlMs
     case 'prune':
-      return draws.between(0, 5_000)
+      return random.between(0, 5_000)
     case 'crash':
-      return draws.between(20, 3_000)
+      return random.between(20, 3_000)
     default:
-      return draws.pick([0.1, 0.5, 1.2, 3]) * draws.between(0.7, 1.3) * scaleMs
+      return random.pick([0.1, 0.5, 1.2, 3]) * random.between(0.7, 1.3) * scaleMs
   }
 }

@@ -23,7 +23,7 @@ export interface Rates {
   readonly wallsDiffer: boolean
 }
 
-interface Due {
+interface DueCallback {
   readonly kind: 'timer' | 'message'
   readonly run: () => void
 }
@@ -35,28 +35,31 @@ export class SimulatedProcess {
   readonly name: string
   readonly clock: Clock
   state: 'running' | 'paused' | 'asleep' | 'dead' = 'running'
-  readonly #schedule: EventQueue
+  readonly #eventQueue: EventQueue
   readonly #rates: Rates
-  readonly #draws: RandomStream
+  readonly #random: RandomStream
   #monoMs: number
   #wallMs: number
-  #readMs: number
-  #backlog: Due[] = []
+  /** The simulation's time when `#monoMs` and `#wallMs` were last updated. */
+  #clocksUpdatedAtMs: number
+  /** The callbacks that became due while the process was paused or asleep. */
+  #backlog: DueCallback[] = []
   readonly #timers = new Set<{ alive: boolean }>()
 
-  constructor(schedule: EventQueue, slot: number, start: number, rates: Rates, draws: RandomStream) {
-    this.#schedule = schedule
+  constructor(eventQueue: EventQueue, slot: number, startCount: number, rates: Rates, random: RandomStream) {
+    this.#eventQueue = eventQueue
     this.slot = slot
-    this.name = `${'ABCDEFGH'[slot]}${start}`
+    this.name = `${'ABCDEFGH'[slot]}${startCount}`
     this.#rates = rates
-    this.#draws = draws
-    this.#monoMs = draws.integerBetween(0, 1_000_000)
-    const aheadMs = draws.integerBetween(-5_000, 5_000)
+    this.#random = random
+
+    this.#monoMs = random.integerBetween(0, 1_000_000)
+    const aheadMs = random.integerBetween(-5_000, 5_000)
     this.#wallMs = Date.UTC(2026, 0, 1) + (rates.wallsDiffer ? aheadMs : 0)
-    this.#readMs = schedule.nowMs
+    this.#clocksUpdatedAtMs = eventQueue.nowMs
     this.clock = {
-      monoMs: () => this.#read()[0],
-      wallMs: () => this.#read()[1],
+      monoMs: () => this.#updateClocks()[0],
+      wallMs: () => this.#updateClocks()[1],
       setTimer: (delayMs, fn) => this.#setTimer(delayMs, fn),
     }
   }
@@ -75,7 +78,7 @@ export class SimulatedProcess {
    * Runs the callback of a timer or a message. If the process is paused or asleep, the callback waits until the process
    * resumes. If the process has crashed, the callback is dropped.
    */
-  deliver(kind: Due['kind'], run: () => void): void {
+  deliver(kind: DueCallback['kind'], run: () => void): void {
     if (this.state === 'running') run()
     else if (this.state !== 'dead') this.#backlog.push({ kind, run })
   }
@@ -86,15 +89,15 @@ export class SimulatedProcess {
   }
 
   pause(): void {
-    this.#change('paused')
+    this.#setState('paused')
   }
 
   sleep(): void {
-    this.#change('asleep')
+    this.#setState('asleep')
   }
 
   crash(): void {
-    this.#change('dead')
+    this.#setState('dead')
     this.#backlog = []
     this.#timers.clear()
   }
@@ -102,35 +105,36 @@ export class SimulatedProcess {
   /** Resumes the process, and delivers its overdue timers and messages in a burst. Either kind may come first. */
   resume(): void {
     if (this.state !== 'paused' && this.state !== 'asleep') return
-    this.#change('running')
-    const first = this.#draws.chance(0.5) ? 'timer' : 'message'
+    this.#setState('running')
+
+    const firstKind = this.#random.chance(0.5) ? 'timer' : 'message'
     const backlog = this.#backlog
     this.#backlog = []
     for (const { kind, run } of [
-      ...backlog.filter((due) => due.kind === first),
-      ...backlog.filter((due) => due.kind !== first),
+      ...backlog.filter((due) => due.kind === firstKind),
+      ...backlog.filter((due) => due.kind !== firstKind),
     ])
-      this.#schedule.after(0, () => this.deliver(kind, run))
+      this.#eventQueue.after(0, () => this.deliver(kind, run))
   }
 
   /** Sets the time of day forward or back. */
   stepWall(ms: number): void {
-    this.#read()
+    this.#updateClocks()
     this.#wallMs += ms
   }
 
-  #change(state: SimulatedProcess['state']): void {
-    this.#read()
+  #setState(state: SimulatedProcess['state']): void {
+    this.#updateClocks()
     if (this.state !== 'dead') this.state = state
   }
 
   /** Brings both clocks up to now. */
-  #read(): [monoMs: number, wallMs: number] {
-    const passedMs = this.#schedule.nowMs - this.#readMs
-    if (passedMs > 0) {
-      this.#readMs = this.#schedule.nowMs
-      this.#wallMs += passedMs * this.#rates.wall
-      if (this.state !== 'asleep') this.#monoMs += passedMs * this.#rates.mono
+  #updateClocks(): [monoMs: number, wallMs: number] {
+    const elapsedMs = this.#eventQueue.nowMs - this.#clocksUpdatedAtMs
+    if (elapsedMs > 0) {
+      this.#clocksUpdatedAtMs = this.#eventQueue.nowMs
+      this.#wallMs += elapsedMs * this.#rates.wall
+      if (this.state !== 'asleep') this.#monoMs += elapsedMs * this.#rates.mono
     }
     return [this.#monoMs, this.#wallMs]
   }
@@ -139,25 +143,27 @@ export class SimulatedProcess {
     if (Number.isNaN(delayMs)) throw new TypeError('delayMs of a timer is NaN')
     const handle = { alive: true }
     this.#timers.add(handle)
-    const dueMs = this.#read()[0] + Math.max(0, delayMs)
+    const dueAtMonoMs = this.#updateClocks()[0] + Math.max(0, delayMs)
+
     // The monotonic clock stops while the machine sleeps. After a sleep, `fire` may therefore run before the timer is
     // due by that clock. In that case `fire` schedules itself again for the remaining time.
     const fire = () => {
       if (!this.#timers.has(handle)) return
-      const leftMs = dueMs - this.#read()[0]
-      if (leftMs > 0) return arm(leftMs)
+      const remainingMs = dueAtMonoMs - this.#updateClocks()[0]
+      if (remainingMs > 0) return arm(remainingMs)
       this.#timers.delete(handle)
       fn()
     }
-    const arm = (leftMs: number) => {
-      happening = this.#schedule.after(leftMs / this.#rates.mono + 1e-6, () => this.deliver('timer', fire))
+    const arm = (remainingMs: number) => {
+      scheduledEvent = this.#eventQueue.after(remainingMs / this.#rates.mono + 1e-6, () => this.deliver('timer', fire))
     }
-    let happening: ReturnType<EventQueue['after']> | undefined
+    let scheduledEvent: ReturnType<EventQueue['after']> | undefined
     arm(Math.max(0, delayMs))
+
     return {
       cancel: () => {
         this.#timers.delete(handle)
-        if (happening !== undefined) happening.run = undefined
+        if (scheduledEvent !== undefined) scheduledEvent.run = undefined
       },
       keepAlive: (on) => {
         handle.alive = on

@@ -27,13 +27,13 @@ export class RandomStream {
     return this.unit() < probability
   }
 
-  between(least: number, most: number): number {
-    return least + (most - least) * this.unit()
+  between(min: number, max: number): number {
+    return min + (max - min) * this.unit()
   }
 
   /** A whole number, both ends included. */
-  integerBetween(least: number, most: number): number {
-    return least + Math.floor((most - least + 1) * this.unit())
+  integerBetween(min: number, max: number): number {
+    return min + Math.floor((max - min + 1) * this.unit())
   }
 
   pick<T>(list: readonly T[]): T {
@@ -45,10 +45,10 @@ export class RandomStream {
   /** Picks a name, with a probability proportional to its weight. */
   pickWeighted<Name extends string>(weights: Partial<Record<Name, number>>): Name {
     const entries = Object.entries(weights) as [Name, number][]
-    let left = this.unit() * entries.reduce((sum, [, weight]) => sum + weight, 0)
+    let remainingWeight = this.unit() * entries.reduce((sum, [, weight]) => sum + weight, 0)
     for (const [name, weight] of entries) {
-      left -= weight
-      if (left < 0) return name
+      remainingWeight -= weight
+      if (remainingWeight < 0) return name
     }
     const last = entries.at(-1)
     if (last === undefined) throw new Error('nothing to pick from')

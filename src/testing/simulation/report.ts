@@ -11,11 +11,12 @@ export type Histogram = Record<string, number>
 /** Counts what happened: grants, refusals, ends, faults that took effect, events. */
 export function countFacts({ facts }: History): Histogram {
   const counts: Histogram = {}
-  for (const fact of facts) for (const name of namesOf(fact)) counts[name] = (counts[name] ?? 0) + 1
+  for (const fact of facts) for (const name of toCounterNames(fact)) counts[name] = (counts[name] ?? 0) + 1
   return counts
 }
 
-function namesOf(fact: Fact): string[] {
+/** The names of the counters that this fact increments. */
+function toCounterNames(fact: Fact): string[] {
   switch (fact.is) {
     case 'served': {
       const answer = fact.answer as { is?: string; because?: string; reason?: string } | null | undefined
@@ -50,22 +51,23 @@ function namesOf(fact: Fact): string[] {
 /** One fact as one line: when, who, what. */
 export function describeFact(fact: Fact): string {
   const { is, atMs, ...rest } = fact
-  const { process = '', answer, ...others } = rest as { process?: string; answer?: unknown }
-  const details = Object.entries(others).map(([name, value]) => `${name}=${short(value)}`)
-  const answered = answer === undefined ? [] : [`-> ${short(answer)}`]
-  return [atMs.toFixed(3).padStart(12), process.padEnd(3), is.padEnd(8), ...details, ...answered].join(' ')
+  const { process = '', answer, ...otherFields } = rest as { process?: string; answer?: unknown }
+  const details = Object.entries(otherFields).map(([name, value]) => `${name}=${formatBriefly(value)}`)
+  const answerColumn = answer === undefined ? [] : [`-> ${formatBriefly(answer)}`]
+  return [atMs.toFixed(3).padStart(12), process.padEnd(3), is.padEnd(8), ...details, ...answerColumn].join(' ')
 }
 
 /**
  * Formats a value briefly. Of a claim, only the first and the last few characters are kept. The first characters
  * identify the process, and the last ones tell the claims of that process apart.
  */
-function short(value: unknown): string {
+function formatBriefly(value: unknown): string {
   if (typeof value === 'object' && value !== null)
     return Object.entries(value)
       .filter(([name]) => name !== 'is')
-      .reduce((text, [name, part]) => `${text} ${name}=${short(part)}`, 'is' in value ? String(value.is) : '')
+      .reduce((text, [name, part]) => `${text} ${name}=${formatBriefly(part)}`, 'is' in value ? String(value.is) : '')
       .trim()
+
   if (typeof value === 'number') return Number.isInteger(value) ? String(value) : value.toFixed(3)
   const text = String(value)
   return text.length > 28 && !text.includes(' ') ? `${text.slice(0, 4)}…${text.slice(-6)}` : text

@@ -78,7 +78,7 @@ export interface Scenario {
   readonly roundMs?: number
 }
 
-const basic: Scenario = {
+const DEFAULTS: Scenario = {
   about: '',
   tasks: 110,
   programs: { hold: 5, tryHold: 2, acquire: 3, coalesce: 1 },
@@ -145,7 +145,7 @@ const MINORITY_DOWN: Partial<Scenario> = {
 }
 
 /** The shared settings of scenarios whose store has no clock. */
-const OBSERVED: Partial<Scenario> = {
+const CLOCKLESS_STORE: Partial<Scenario> = {
   tasks: 70,
   drift: 0.04,
   longWork: 0.3,
@@ -155,7 +155,7 @@ const OBSERVED: Partial<Scenario> = {
   gapMsMax: 60_000,
 }
 
-const scenario = (about: string, over: Partial<Scenario>): Scenario => ({ ...basic, ...over, about })
+const scenario = (about: string, overrides: Partial<Scenario>): Scenario => ({ ...DEFAULTS, ...overrides, about })
 
 /**
  * Every scenario by its name.
@@ -291,12 +291,12 @@ export const scenarios = {
     allows: { forgets: true },
   }),
   observed: scenario('a store without a clock: waiting clients watch for heartbeats, each by its own drifting clock', {
-    ...OBSERVED,
+    ...CLOCKLESS_STORE,
     weather: { ...LOSSY, late: 0.02, lateMsMax: 3_000 },
     blows: { pause: 24, cut: 12, sleep: 8, step: 8, crash: 3, 'store-restart': 4 },
   }),
   'observed-late': scenario('a store without a clock, whose unanswered writes arrive late by many ttls', {
-    ...OBSERVED,
+    ...CLOCKLESS_STORE,
     longWork: 0.5,
     weather: { lost: 0.03, replyLost: 0.15, twice: 0.1, late: 0.2, replyLate: 0.1, lateMsMax: 15_000 },
     blows: { pause: 16, cut: 8, mute: 8 },
@@ -311,7 +311,7 @@ export const scenarios = {
     },
   ),
   kubernetes: scenario('Leases of Kubernetes, whose PUTs time out and are applied all the same, early, late or twice', {
-    ...OBSERVED,
+    ...CLOCKLESS_STORE,
     kubernetes: true,
     longWork: 0.4,
     weather: { lost: 0.03, replyLost: 0.12, twice: 0.08, late: 0.12, replyLate: 0.1, lateMsMax: 12_000 },

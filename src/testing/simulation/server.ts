@@ -1,6 +1,8 @@
-// The simulated server: a store, and the data that the leases protect. The data consists of two registers for each key.
-// The plain register accepts any write. The fenced register refuses a write with an outdated token. Every operation is
-// recorded in the history.
+// The database server of the simulation. It wraps an in-memory lease store, and records each request with its response
+// as a `served` fact in the history, which is checked after the run.
+//
+// It also hosts the data that the leases protect: two values, called registers, for each key. The plain register
+// accepts any write, while the fenced register refuses a write with an outdated fencing token.
 import type { Clock } from '../../core/clock.js'
 import { type Admission, admits } from '../../fence/fence.js'
 import type { AcquireRequest, Grant, LeaseStore, RenewRequest } from '../../protocol/contract.js'
@@ -26,43 +28,43 @@ export interface StoreClock {
   readonly rate: number
 }
 
-type At = Pick<Served, 'atMs' | 'storeMs' | 'node' | keyof Sender>
+/** When and where a request arrived, and who sent it. */
+type Arrival = Pick<Served, 'atMs' | 'storeMs' | 'node' | keyof Sender>
 
 export class SimulatedServer {
   /** By how much faults have set the server's clock forward or back in total. */
   clockOffsetMs = 0
   /** False while the store is down: requests that arrive are refused or vanish. */
   isUp = true
-  readonly #schedule: EventQueue
+  readonly #eventQueue: EventQueue
   readonly #record: (fact: Fact) => void
   readonly #clock: Clock
   readonly #localHandover: boolean
   /** The server's index in a quorum. */
-  readonly #node: number | undefined
+  readonly #nodeIndex: number | undefined
   #store: MemoryStore
   /** The data in scenarios whose store has versioned records and no clock. */
   readonly register = new VersionedRegister()
   /** The data in the Kubernetes scenario. */
   readonly leases: LeaseObjects
-  #bornMs = Number.NEGATIVE_INFINITY
-  /** The last recorded token of each key. */
-  readonly #tokens = new Map<string, number>()
-  /** The last sender of each claim. */
-  readonly #senders = new Map<string, Sender>()
+  #dataLostAtMs = Number.NEGATIVE_INFINITY
+  readonly #lastRecordedTokenByKey = new Map<string, number>()
+  readonly #lastSenderByClaim = new Map<string, Sender>()
   readonly #registers = { plain: new Map<string, Admission>(), fenced: new Map<string, Admission>() }
 
   constructor(
-    schedule: EventQueue,
+    eventQueue: EventQueue,
     record: (fact: Fact) => void,
     localHandover: boolean,
-    node?: number,
+    nodeIndex?: number,
     clock: StoreClock = TRUE_TIME,
   ) {
     this.#localHandover = localHandover
-    this.#schedule = schedule
+    this.#eventQueue = eventQueue
     this.#record = record
-    this.#node = node
-    const nowMs = () => clock.aheadMs + schedule.nowMs * clock.rate + this.clockOffsetMs
+    this.#nodeIndex = nodeIndex
+
+    const nowMs = () => clock.aheadMs + eventQueue.nowMs * clock.rate + this.clockOffsetMs
     this.#clock = {
       monoMs: nowMs,
       wallMs: nowMs,
@@ -70,6 +72,7 @@ export class SimulatedServer {
         throw new Error('the memory store sets no timers')
       },
     }
+
     this.#store = memoryStore({ clock: this.#clock, localHandover: this.#localHandover })
     this.leases = new LeaseObjects(nowMs)
   }
@@ -81,21 +84,22 @@ export class SimulatedServer {
   /** Erases the store's data. */
   loseData(): void {
     this.#store = memoryStore({ clock: this.#clock, localHandover: this.#localHandover })
-    this.#bornMs = this.#clock.monoMs()
+    this.#dataLostAtMs = this.#clock.monoMs()
   }
 
   /** The time since the last loss of data, by the server's clock. */
   get keptForMs(): number {
-    return this.#clock.monoMs() - this.#bornMs
+    return this.#clock.monoMs() - this.#dataLostAtMs
   }
 
   prune(olderThanMs: number): void {
     this.#store.prune({ olderThanMs })
   }
 
-  async acquire(request: AcquireRequest, by: Sender): Promise<unknown> {
-    const at = this.#at(by)
+  async acquire(request: AcquireRequest, sender: Sender): Promise<unknown> {
+    const arrival = this.#describeArrival(sender)
     const answer = await this.#store.acquire(request)
+
     const { key, claim, ttlMs, replaces, limit, queue } = request
     this.#record({
       is: 'served',
@@ -106,21 +110,23 @@ export class SimulatedServer {
       ...(replaces === undefined ? {} : { replaces }),
       ...(limit === undefined ? {} : { limit }),
       ...(queue === undefined ? {} : { pollMs: queue.pollMs }),
-      ...at,
+      ...arrival,
       answer,
     })
-    this.#senders.set(claim, by)
-    if (answer.is === 'granted') this.#tokens.set(key, answer.token)
+
+    this.#lastSenderByClaim.set(claim, sender)
+    if (answer.is === 'granted') this.#lastRecordedTokenByKey.set(key, answer.token)
     return answer
   }
 
-  async renew(requests: readonly RenewRequest[], by: Sender): Promise<unknown> {
-    const at = this.#at(by)
+  async renew(requests: readonly RenewRequest[], sender: Sender): Promise<unknown> {
+    const arrival = this.#describeArrival(sender)
     const answers = await this.#store.renew(requests)
+
     for (const [i, { key, claim, ttlMs, succeeds, last }] of requests.entries()) {
       if (succeeds !== undefined) {
-        this.#senders.set(claim, by)
-        await this.#recordHandover(key, at, succeeds.claim)
+        this.#lastSenderByClaim.set(claim, sender)
+        await this.#recordHandover(key, arrival, succeeds.claim)
       }
       this.#record({
         is: 'served',
@@ -128,7 +134,7 @@ export class SimulatedServer {
         key,
         claim,
         ttlMs,
-        ...at,
+        ...arrival,
         answer: answers[i],
         ...(last ? { last } : {}),
       })
@@ -136,42 +142,43 @@ export class SimulatedServer {
     return answers
   }
 
-  async release(grant: Grant, by: Sender): Promise<unknown> {
-    const at = this.#at(by)
+  async release(grant: Grant, sender: Sender): Promise<unknown> {
+    const arrival = this.#describeArrival(sender)
     const answer = await this.#store.release(grant)
-    this.#record({ is: 'served', verb: 'release', key: grant.key, claim: grant.claim, ...at, answer })
+    this.#record({ is: 'served', verb: 'release', key: grant.key, claim: grant.claim, ...arrival, answer })
     return answer
   }
 
-  async withdraw(key: string, claim: string, by: Sender): Promise<void> {
-    const at = this.#at(by)
+  async withdraw(key: string, claim: string, sender: Sender): Promise<void> {
+    const arrival = this.#describeArrival(sender)
     await this.#store.withdraw(key, claim)
-    this.#record({ is: 'served', verb: 'withdraw', key, claim, ...at, answer: undefined })
+    this.#record({ is: 'served', verb: 'withdraw', key, claim, ...arrival, answer: undefined })
   }
 
-  async revoke(key: string, force: boolean, by: Sender): Promise<unknown> {
-    const at = this.#at(by)
+  async revoke(key: string, force: boolean, sender: Sender): Promise<unknown> {
+    const arrival = this.#describeArrival(sender)
     const answer = await this.#store.revoke(key, { force })
-    this.#record({ is: 'served', verb: 'revoke', key, claim: '', force, ...at, answer })
+    this.#record({ is: 'served', verb: 'revoke', key, claim: '', force, ...arrival, answer })
     return answer
   }
 
   /** Applies a write to a register. The fenced register compares tokens in the same atomic step. */
-  write(kind: 'plain' | 'fenced', grant: Grant, by: Sender): void {
+  write(kind: 'plain' | 'fenced', grant: Grant, sender: Sender): void {
     const { key, token, claim } = grant
     const register = this.#registers[kind].get(key) ?? { token: 0, claim: '' }
-    const over = register.token
+    const previousToken = register.token
     const admitted = kind === 'plain' || admits(register, grant)
     if (admitted) this.#registers[kind].set(key, { token, claim })
+
     this.#record({
       is: 'wrote',
-      atMs: this.#schedule.nowMs,
-      process: by.process,
+      atMs: this.#eventQueue.nowMs,
+      process: sender.process,
       register: kind,
       key,
       claim,
       token,
-      over,
+      over: previousToken,
       admitted,
     })
   }
@@ -180,11 +187,12 @@ export class SimulatedServer {
    * A client reports a local handover in a renewal. If the store has accepted the handover, the key has a new holder
    * and token. This method records that change as a grant, so that the checkers see the new holder.
    */
-  async #recordHandover(key: string, at: At, replaces: string): Promise<void> {
+  async #recordHandover(key: string, arrival: Arrival, replaces: string): Promise<void> {
     const record = await this.#store.inspect(key)
-    if (record?.state !== 'held' || this.#tokens.get(key) === record.token) return
+    if (record?.state !== 'held' || this.#lastRecordedTokenByKey.get(key) === record.token) return
+
     const { claim, token, remainingMs } = record
-    this.#tokens.set(key, token)
+    this.#lastRecordedTokenByKey.set(key, token)
     this.#record({
       is: 'served',
       verb: 'acquire',
@@ -193,16 +201,16 @@ export class SimulatedServer {
       ttlMs: remainingMs,
       told: true,
       replaces,
-      ...at,
-      process: this.#senders.get(claim)?.process ?? '',
-      copy: this.#senders.get(claim)?.copy ?? false,
+      ...arrival,
+      process: this.#lastSenderByClaim.get(claim)?.process ?? '',
+      copy: this.#lastSenderByClaim.get(claim)?.copy ?? false,
       answer: { is: 'granted', token, ttlMs: remainingMs },
     })
   }
 
-  #at(by: Sender): At {
-    const at = { atMs: this.#schedule.nowMs, storeMs: this.#clock.monoMs(), ...by }
-    return this.#node === undefined ? at : { ...at, node: this.#node }
+  #describeArrival(sender: Sender): Arrival {
+    const arrival = { atMs: this.#eventQueue.nowMs, storeMs: this.#clock.monoMs(), ...sender }
+    return this.#nodeIndex === undefined ? arrival : { ...arrival, node: this.#nodeIndex }
   }
 }
 

@@ -3,7 +3,7 @@
 // goes on.
 //
 // The remaining messages mostly keep their delays and losses after a removal, because each message draws from its own
-// stream of random numbers (draws.ts).
+// stream of random numbers (random-stream.ts).
 import { findViolations } from './checkers/index.js'
 import type { Violation } from './history.js'
 import type { Plan } from './plan.js'
@@ -33,34 +33,38 @@ export interface Shrunk {
  */
 export async function shrink(plan: Plan, guarantee: string, triesMax = 300): Promise<Shrunk | undefined> {
   let tried = 0
-  const breaks = async (candidate: Plan): Promise<Violation | undefined> => {
+  const reproduce = async (candidate: Plan): Promise<Violation | undefined> => {
     tried++
     return findViolations(await executePlan(candidate)).find((violation) => violation.guarantee === guarantee)
   }
-  let best = plan
-  let violation = await breaks(plan)
+
+  let shortest = plan
+  let violation = await reproduce(plan)
   if (violation === undefined) return undefined
 
-  const calmer = { ...best, lastCallers: 1 }
-  const broken = await breaks(calmer)
-  if (broken !== undefined) {
-    best = calmer
-    violation = broken
+  // First reduce the calls that every process makes after the faults have stopped.
+  const withFewerCallers = { ...shortest, lastCallers: 1 }
+  const reproduced = await reproduce(withFewerCallers)
+  if (reproduced !== undefined) {
+    shortest = withFewerCallers
+    violation = reproduced
   }
-  for (let size = Math.ceil(best.parts.length / 2); size >= 1 && tried < triesMax; ) {
-    let isShorter = false
-    for (let from = 0; from < best.parts.length && tried < triesMax; ) {
-      const candidate = { ...best, parts: best.parts.toSpliced(from, size) }
-      const broken = await breaks(candidate)
-      if (broken === undefined) from += size
+
+  for (let groupSize = Math.ceil(shortest.parts.length / 2); groupSize >= 1 && tried < triesMax; ) {
+    let hasShrunk = false
+    for (let groupStart = 0; groupStart < shortest.parts.length && tried < triesMax; ) {
+      const candidate = { ...shortest, parts: shortest.parts.toSpliced(groupStart, groupSize) }
+      const reproduced = await reproduce(candidate)
+      if (reproduced === undefined) groupStart += groupSize
       else {
-        best = candidate
-        violation = broken
-        isShorter = true
+        shortest = candidate
+        violation = reproduced
+        hasShrunk = true
       }
     }
-    if (size === 1 && !isShorter) break
-    if (!isShorter || size > best.parts.length) size = Math.max(1, Math.floor(size / 2))
+
+    if (groupSize === 1 && !hasShrunk) break
+    if (!hasShrunk || groupSize > shortest.parts.length) groupSize = Math.max(1, Math.floor(groupSize / 2))
   }
-  return { plan: best, violation, tried }
+  return { plan: shortest, violation, tried }
 }

@@ -1,7 +1,8 @@
-// Builds the store of a simulation run. The scenario chooses one of three kinds. The first is a single server that
-// expires leases by its own clock. The second is a single server that only keeps versioned records, so the clients must
-// decide when a lease has expired. The third is a quorum of servers whose clocks are far apart. Each server has its own
-// simulated network.
+// Builds the lease store of a simulation run from simulated servers, each behind its own simulated network. The
+// scenario chooses one of three kinds, which differ in what `decides` that a lease has expired:
+// - `store`: a single server, by its own clock.
+// - `observers`: the clients, because the single server has no clock and only keeps versioned records.
+// - `majority`: a quorum of servers (nodes), whose clocks are far apart.
 import { mixedHash } from '../../core/hash.js'
 import type { Grant, LeaseRecord, LeaseStore } from '../../protocol/contract.js'
 import { kubernetesStore } from '../../stores/kubernetes/leases/store.js'
@@ -27,7 +28,7 @@ export interface StoreNode {
 }
 
 /** The largest difference between the clocks of two nodes. */
-const APART_MS = 12 * 3_600_000
+const CLOCK_SKEW_MS_MAX = 12 * 3_600_000
 
 /** The default for the quorum's `nodeTimeoutMs`. A node answers within this time unless a fault occurs. */
 const NODE_TIMEOUT_MS = 150
@@ -40,33 +41,37 @@ export class SimulatedStores {
   readonly #seed: string
   readonly #scenario: Scenario
 
-  constructor(schedule: EventQueue, scenario: Scenario, seed: string, record: (fact: Fact) => void) {
+  constructor(eventQueue: EventQueue, scenario: Scenario, seed: string, record: (fact: Fact) => void) {
     this.#seed = seed
     this.#scenario = scenario
     const { nodes, nodeDrift, observed, successors } = scenario
     this.decides = observed ? 'observers' : nodes === 1 ? 'store' : 'majority'
+
     if (nodes === 1) {
-      const server = new SimulatedServer(schedule, record, successors)
-      this.all = [{ server, network: new SimulatedNetwork(schedule, server, seed, record), node: undefined }]
+      const server = new SimulatedServer(eventQueue, record, successors)
+      this.all = [{ server, network: new SimulatedNetwork(eventQueue, server, seed, record), node: undefined }]
       return
     }
-    const draws = new RandomStream(seed, 'nodes')
+
+    const random = new RandomStream(seed, 'nodes')
     const clocks = Array.from({ length: nodes }, () => ({
-      aheadMs: draws.integerBetween(0, APART_MS),
-      rate: 1 + draws.between(-nodeDrift, nodeDrift),
+      aheadMs: random.integerBetween(0, CLOCK_SKEW_MS_MAX),
+      rate: 1 + random.between(-nodeDrift, nodeDrift),
     }))
     this.clockRates = clocks.map(({ rate }) => rate)
     this.all = clocks.map((clock, node) => {
-      const server = new SimulatedServer(schedule, record, successors, node, clock)
-      return { server, network: new SimulatedNetwork(schedule, server, seed, record, ` node ${node}`), node }
+      const server = new SimulatedServer(eventQueue, record, successors, node, clock)
+      return { server, network: new SimulatedNetwork(eventQueue, server, seed, record, ` node ${node}`), node }
     })
   }
 
   /** The store as one process sees it. */
   storeFor(process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore {
-    const [only] = this.all
-    if (only !== undefined && this.decides === 'observers') return this.#observed(only.network, process, onRenewal)
-    if (only !== undefined && this.clockRates === undefined) return only.network.storeFor(process, onRenewal)
+    const [firstNode] = this.all
+    if (firstNode !== undefined && this.decides === 'observers')
+      return this.#createClocklessStore(firstNode.network, process, onRenewal)
+    if (firstNode !== undefined && this.clockRates === undefined) return firstNode.network.storeFor(process, onRenewal)
+
     const nodes = this.all.map(({ network }) => network.storeFor(process, () => {}))
     const quorum = quorumStore(nodes, {
       clock: process.clock,
@@ -74,10 +79,10 @@ export class SimulatedStores {
       nodeTimeoutMs: this.#scenario.nodeTimeoutMs ?? NODE_TIMEOUT_MS,
       waitAfterLossMs: this.#scenario.waitAfterLossMs,
     })
-    return reportingRenewals(quorum, onRenewal)
+    return withRenewalReports(quorum, onRenewal)
   }
 
-  #observed(
+  #createClocklessStore(
     network: SimulatedNetwork,
     process: SimulatedProcess,
     onRenewal: (key: string, claim: string) => void,
@@ -85,11 +90,12 @@ export class SimulatedStores {
     const random = seededRandom(mixedHash(`${this.#seed} ${process.name} observed`))
     if (this.#scenario.kubernetes) {
       const { clock } = process
-      return reportingRenewals(
+      return withRenewalReports(
         kubernetesStore(network.leasesFor(process), { namespace: 'simulated', clock, random }),
         onRenewal,
       )
     }
+
     const store = createVersionedStore({
       name: 'observed',
       capabilities: {
@@ -104,7 +110,7 @@ export class SimulatedStores {
       clock: process.clock,
       random,
     })
-    return reportingRenewals(store, onRenewal)
+    return withRenewalReports(store, onRenewal)
   }
 
   /** Sends a holder's write to the simulated resource that the leases protect. The first server hosts that resource. */
@@ -112,20 +118,21 @@ export class SimulatedStores {
     this.all[0]?.network.write(process, register, grant)
   }
 
-  set networkFaults(weather: NetworkFaults) {
-    for (const { network } of this.all) network.faults = weather
+  set networkFaults(faults: NetworkFaults) {
+    for (const { network } of this.all) network.faults = faults
   }
 
   /** Hangs or stops a minority of the nodes until `untilMs`, if the scenario asks for it. */
-  takeDownMinority(slots: number, untilMs: number): void {
+  takeDownMinority(processCount: number, untilMs: number): void {
     if (this.#scenario.minorityDown !== true) return
-    const draws = new RandomStream(this.#seed, 'minority')
+
+    const random = new RandomStream(this.#seed, 'minority')
     // Take down the last nodes. The first node must stay up, because it also hosts the resource that holders write to.
     for (const { server, network } of this.all.slice(
-      -draws.integerBetween(1, this.all.length - majorityOf(this.all.length)),
+      -random.integerBetween(1, this.all.length - majorityOf(this.all.length)),
     )) {
-      if (draws.chance(0.3)) server.isUp = false
-      else for (let slot = 0; slot < slots; slot++) network.partitions.set(slot, { untilMs, vanish: false })
+      if (random.chance(0.3)) server.isUp = false
+      else for (let slot = 0; slot < processCount; slot++) network.partitions.set(slot, { untilMs, vanish: false })
     }
   }
 
@@ -152,11 +159,11 @@ export class SimulatedStores {
   /** Returns the record of the key's current holder. In a quorum, a majority of the nodes must agree on the holder. */
   async findHeldRecord(key: string): Promise<LeaseRecord | undefined> {
     const records = await Promise.all(this.all.map(({ server }) => server.store.inspect(key)))
-    const held = records.filter((record) => record?.state === 'held')
-    const holders = held.find(
-      (record) => held.filter((other) => other?.claim === record?.claim).length >= majorityOf(this.all.length),
+    const heldRecords = records.filter((record) => record?.state === 'held')
+    const majorityRecord = heldRecords.find(
+      (record) => heldRecords.filter((other) => other?.claim === record?.claim).length >= majorityOf(this.all.length),
     )
-    return holders ?? undefined
+    return majorityRecord ?? undefined
   }
 
   /** Counts the claims in the key's queues. */
@@ -167,7 +174,7 @@ export class SimulatedStores {
 }
 
 /** Wraps a store so that each renewal is reported before it is sent. */
-const reportingRenewals = (store: LeaseStore, report: (key: string, claim: string) => void): LeaseStore => ({
+const withRenewalReports = (store: LeaseStore, report: (key: string, claim: string) => void): LeaseStore => ({
   ...store,
   renew(requests, call) {
     for (const { key, claim } of requests) report(key, claim)

@@ -1,6 +1,11 @@
-// Carries out the plan of one simulation run, with simulated processes, networks and stores. In the first phase,
-// `safety`, faults are injected, and every guarantee must hold. Then the faults stop, and every call must end within a
-// bounded time.
+// Executes the plan of one simulation run: starts its calls (tasks) and injects its faults, in simulated processes,
+// networks and stores. Everything that happens is recorded as a fact in the history, which is checked afterwards.
+//
+// A run has four phases:
+// 1. `safety`: faults are injected, and every guarantee must hold.
+// 2. `liveness`: the faults stop, and every call must end within a bounded time.
+// 3. `quiet`: leases get time to expire. No lease, waiter or timer that keeps a process alive may be left.
+// 4. `closing`: every client's `close()` must end.
 //
 // Each process runs in a numbered slot. When a process is restarted, the new process takes over the same slot.
 import type { Grant, LeaseStore } from '../../protocol/contract.js'
@@ -16,7 +21,7 @@ import { type Scenario, scenarios } from './scenarios.js'
 import { SimulatedStores, type StoreNode } from './stores.js'
 
 /** The part of `process` that reports unhandled rejections. */
-type Rejections = {
+type RejectionEmitter = {
   on(event: 'unhandledRejection', fn: (cause: unknown) => void): void
   off(event: 'unhandledRejection', fn: (cause: unknown) => void): void
 }
@@ -24,7 +29,7 @@ type Rejections = {
 /** Carries out a plan and returns its history. The same plan gives the same history, on every machine. */
 export async function executePlan(plan: Plan): Promise<History> {
   const world = new World(plan)
-  const host = (globalThis as { process?: Rejections }).process
+  const host = (globalThis as { process?: RejectionEmitter }).process
   const onRejection = (cause: unknown) => world.fail(`unhandled rejection: ${cause}`)
   host?.on('unhandledRejection', onRejection)
   try {
@@ -32,10 +37,11 @@ export async function executePlan(plan: Plan): Promise<History> {
   } finally {
     host?.off('unhandledRejection', onRejection)
   }
+
   const { allows, gapMsMax, limits, keyLists, minorityDown, roundMs }: Scenario = scenarios[plan.scenario]
-  const { decides, clockRates: rates } = world.stores
+  const { decides, clockRates } = world.stores
   const shared = limits !== undefined || keyLists === true
-  const quorum = rates === undefined ? {} : { nodeRates: rates, minorityDown: minorityDown === true }
+  const quorum = clockRates === undefined ? {} : { nodeRates: clockRates, minorityDown: minorityDown === true }
   return { facts: world.facts, allows, gapMsMax, decides, shared, inRounds: roundMs !== undefined, ...quorum }
 }
 
@@ -44,30 +50,32 @@ class World implements SimulationContext {
   readonly seed: string
   readonly stores: SimulatedStores
   readonly #plan: Plan
-  readonly #schedule = new EventQueue()
-  readonly #nodes: AppInstance[] = []
-  /** How often the process of each slot has been started. */
-  readonly #starts: number[]
-  readonly #waitingFaults: { fault: PlannedFault; left: number }[] = []
+  readonly #eventQueue = new EventQueue()
+  readonly #instances: AppInstance[] = []
+  readonly #startCountBySlot: number[]
+  /** Faults that occur when a process reaches a step of a call for the nth time. `left` counts down to that time. */
+  readonly #triggeredFaults: { fault: PlannedFault; left: number }[] = []
   #isHealed = false
-  #grants = 0
+  #grantCount = 0
   /**
    * Two clock faults can cancel out. Suppose that a machine sleeps for 5 s, and its wall clock is then set back by 5 s.
    * Unless the client reads its clocks between the two faults, it cannot detect the lost time. So the simulation keeps
    * clock faults apart. This map has the earliest time for the next clock fault of each slot.
    */
-  readonly #clockQuietUntilMs = new Map<number, number>()
+  readonly #clockCooldownUntilMs = new Map<number, number>()
 
   constructor(plan: Plan) {
     this.#plan = plan
     this.seed = `${plan.seed} ${plan.scenario}`
-    this.stores = new SimulatedStores(this.#schedule, scenarios[plan.scenario], this.seed, (fact) => this.record(fact))
-    this.#starts = plan.slots.map(() => 0)
-    for (const slot of plan.slots.keys()) this.#startNode(slot)
+    this.stores = new SimulatedStores(this.#eventQueue, scenarios[plan.scenario], this.seed, (fact) =>
+      this.record(fact),
+    )
+    this.#startCountBySlot = plan.slots.map(() => 0)
+    for (const slot of plan.slots.keys()) this.#startInstance(slot)
   }
 
   now(): number {
-    return this.#schedule.nowMs
+    return this.#eventQueue.nowMs
   }
 
   record(fact: Fact): void {
@@ -89,49 +97,52 @@ class World implements SimulationContext {
 
   async live(): Promise<void> {
     const { parts, safetyMs, lateMs, weather } = this.#plan
-    this.#phase('safety')
+    this.#recordPhase('safety')
     this.stores.networkFaults = weather
     this.stores.takeDownMinority(this.#plan.slots.length, safetyMs)
     for (const part of parts) {
-      if (part.is === 'task') this.#schedule.at(part.atMs, () => this.#start(part))
-      else if (part.after === undefined) this.#schedule.at(part.atMs, () => this.#strike(part))
-      else this.#waitingFaults.push({ fault: part, left: part.after.nth })
+      if (part.is === 'task') this.#eventQueue.at(part.atMs, () => this.#startTask(part))
+      else if (part.after === undefined) this.#eventQueue.at(part.atMs, () => this.#injectFault(part))
+      else this.#triggeredFaults.push({ fault: part, left: part.after.nth })
     }
-    await this.#schedule.runUntil(safetyMs)
+    await this.#eventQueue.runUntil(safetyMs)
 
     this.#heal()
-    this.#phase('liveness')
-    await this.#schedule.runUntil(safetyMs + lateMs)
-    const open = () => this.#nodes.flatMap((node) => (isAlive(node) ? [...node.openCalls] : []))
-    await this.#schedule.runUntil(this.now() + this.#boundMs(open().map(([, task]) => task)), () =>
-      this.#nodes.every((node) => node.openCalls.size === 0 || !isAlive(node)),
+    this.#recordPhase('liveness')
+    await this.#eventQueue.runUntil(safetyMs + lateMs)
+    const listOpenCalls = () =>
+      this.#instances.flatMap((instance) => (isAlive(instance) ? [...instance.openCalls] : []))
+    await this.#eventQueue.runUntil(this.now() + this.#livenessTimeoutMs(listOpenCalls().map(([, task]) => task)), () =>
+      this.#instances.every((instance) => instance.openCalls.size === 0 || !isAlive(instance)),
     )
-    for (const [call, task] of open()) this.#left('G8', task.key, `${call} has not ended (${task.program})`)
+    for (const [call, task] of listOpenCalls())
+      this.#recordLeftover('G8', task.key, `${call} has not ended (${task.program})`)
 
-    this.#phase('quiet')
+    this.#recordPhase('quiet')
     const longestMs = Math.max(
       ...parts.map((part) => (part.is === 'task' ? Math.max(part.ttlMs + part.marginMs, part.callTimeoutMs) : 0)),
     )
-    await this.#schedule.runUntil(this.now() + Math.max(longestMs * 1.1, WITHDRAWAL_SETTLE_MS) + 2_000)
+    await this.#eventQueue.runUntil(this.now() + Math.max(longestMs * 1.1, WITHDRAWAL_SETTLE_MS) + 2_000)
     await this.#recordLeftovers()
 
-    this.#phase('closing')
-    const alive = this.#nodes.filter(isAlive)
-    for (const node of alive) if (node.closing === 'no') void node.close(2_000)
-    await this.#schedule.runUntil(this.now() + WITHDRAWAL_SETTLE_MS, () =>
+    this.#recordPhase('closing')
+    const alive = this.#instances.filter(isAlive)
+    for (const instance of alive) if (instance.closing === 'no') void instance.close(2_000)
+    await this.#eventQueue.runUntil(this.now() + WITHDRAWAL_SETTLE_MS, () =>
       alive.every(({ closing }) => closing === 'done'),
     )
-    for (const node of alive)
-      if (node.closing !== 'done') this.#left('G12', '', `close() of ${node.process.name} has not ended`)
-    this.#phase('end')
+    for (const instance of alive)
+      if (instance.closing !== 'done')
+        this.#recordLeftover('G12', '', `close() of ${instance.process.name} has not ended`)
+    this.#recordPhase('end')
   }
 
-  onMomentReached(node: AppInstance, moment: Moment): void {
+  onMomentReached(instance: AppInstance, moment: Moment): void {
     if (this.#isHealed) return
-    for (const waiting of this.#waitingFaults) {
-      const { fault } = waiting
-      if (fault.slot !== node.process.slot || fault.after?.moment !== moment || --waiting.left !== 0) continue
-      this.#schedule.after(0, () => this.#strike(fault))
+    for (const trigger of this.#triggeredFaults) {
+      const { fault } = trigger
+      if (fault.slot !== instance.process.slot || fault.after?.moment !== moment || --trigger.left !== 0) continue
+      this.#eventQueue.after(0, () => this.#injectFault(fault))
     }
   }
 
@@ -141,27 +152,29 @@ class World implements SimulationContext {
     return process.slot % 2 === 0 ? keys : keys.toReversed()
   }
 
-  findOtherRunningInstance(node: AppInstance): AppInstance | undefined {
-    return this.#nodes.find((other) => other !== node && other.process.state === 'running' && other.closing === 'no')
+  findOtherRunningInstance(instance: AppInstance): AppInstance | undefined {
+    return this.#instances.find(
+      (other) => other !== instance && other.process.state === 'running' && other.closing === 'no',
+    )
   }
 
   /** Records the claims, queue entries and timers that are left after all calls have ended. */
   async #recordLeftovers(): Promise<void> {
     for (const key of this.#plan.keys) {
       const record = await this.stores.findHeldRecord(key)
-      if (record !== undefined) this.#left('G6', key, `claim ${record.claim} of ${record.holder} still holds`)
-      const queued = await this.stores.countWaiters(key)
-      if (queued > 0) this.#left('G8', key, `${queued} still wait in the queue`)
+      if (record !== undefined) this.#recordLeftover('G6', key, `claim ${record.claim} of ${record.holder} still holds`)
+      const waiterCount = await this.stores.countWaiters(key)
+      if (waiterCount > 0) this.#recordLeftover('G8', key, `${waiterCount} still wait in the queue`)
     }
-    for (const { process } of this.#nodes.filter(isAlive))
-      if (process.keepsAlive) this.#left('G9', '', `a timer keeps ${process.name} alive`)
+    for (const { process } of this.#instances.filter(isAlive))
+      if (process.keepsAlive) this.#recordLeftover('G9', '', `a timer keeps ${process.name} alive`)
   }
 
   /**
    * Returns how long the open calls may take to end. The limit allows a few times the longest ttl, plus enough time for
    * all callers to do their work one after another.
    */
-  #boundMs(tasks: readonly Task[]): number {
+  #livenessTimeoutMs(tasks: readonly Task[]): number {
     const longestMs = Math.max(0, ...this.#plan.parts.map((part) => (part.is === 'task' ? part.ttlMs : 0)))
     return tasks.reduce(
       (sum, task) => sum + 1.5 * task.workMs + task.minHoldMs + task.steps * task.gapMs + 4_000,
@@ -173,16 +186,16 @@ class World implements SimulationContext {
   #heal(): void {
     this.#isHealed = true
     this.stores.heal()
-    for (const { process } of this.#nodes) process.resume()
+    for (const { process } of this.#instances) process.resume()
     for (const slot of this.#plan.slots.keys()) {
-      if (this.#nodeAt(slot) === undefined) this.#startNode(slot)
-      for (const key of this.#plan.keys) this.#start(this.#lastTask(slot, key))
+      if (this.#findInstance(slot) === undefined) this.#startInstance(slot)
+      for (const key of this.#plan.keys) this.#startTask(this.#buildFinalTask(slot, key))
     }
   }
 
-  #lastTask(slot: number, key: string): Task {
-    const like = this.#plan.parts.find((part) => part.is === 'task' && part.key === key) as Task | undefined
-    const ttlMs = like?.ttlMs ?? 1_000
+  #buildFinalTask(slot: number, key: string): Task {
+    const plannedTask = this.#plan.parts.find((part) => part.is === 'task' && part.key === key) as Task | undefined
+    const ttlMs = plannedTask?.ttlMs ?? 1_000
     return {
       is: 'task',
       name: `last-${key}`,
@@ -210,83 +223,90 @@ class World implements SimulationContext {
     }
   }
 
-  #start(task: Task): void {
-    const node = this.#nodeAt(task.slot)
-    if (node === undefined) return
-    node.process.deliver('message', () => {
-      if (node.closing === 'no') node.start(task)
+  #startTask(task: Task): void {
+    const instance = this.#findInstance(task.slot)
+    if (instance === undefined) return
+    instance.process.deliver('message', () => {
+      if (instance.closing === 'no') instance.start(task)
     })
   }
 
-  #startNode(slot: number): void {
-    const rates = this.#plan.slots[slot]
-    if (rates === undefined) return
-    const start = (this.#starts[slot] ?? 0) + 1
-    this.#starts[slot] = start
-    const draws = new RandomStream(this.seed, 'process', slot, start)
-    this.#nodes.push(new AppInstance(new SimulatedProcess(this.#schedule, slot, start, rates, draws), this))
+  #startInstance(slot: number): void {
+    const clockRates = this.#plan.slots[slot]
+    if (clockRates === undefined) return
+    const startCount = (this.#startCountBySlot[slot] ?? 0) + 1
+    this.#startCountBySlot[slot] = startCount
+    const random = new RandomStream(this.seed, 'process', slot, startCount)
+    this.#instances.push(
+      new AppInstance(new SimulatedProcess(this.#eventQueue, slot, startCount, clockRates, random), this),
+    )
   }
 
   /** Returns the live process of this slot, even if that process is paused or asleep. */
-  #nodeAt(slot: number): AppInstance | undefined {
-    return this.#nodes.findLast((node) => node.process.slot === slot && isAlive(node))
+  #findInstance(slot: number): AppInstance | undefined {
+    return this.#instances.findLast((instance) => instance.process.slot === slot && isAlive(instance))
   }
 
-  #strike(fault: PlannedFault): void {
-    const node = this.#nodeAt(fault.slot)
+  #injectFault(fault: PlannedFault): void {
+    const instance = this.#findInstance(fault.slot)
     // A `mute` fault drops the replies to a process. It is the only fault that may begin after the `safety` phase.
-    if ((this.#isHealed && fault.is !== 'mute') || node === undefined) return
-    const took = this.#effects[fault.is](fault, node)
-    if (took === undefined) return
-    const lasts = LASTING.includes(fault.is) ? { untilMs: this.now() + fault.ms } : {}
-    const about = `${fault.name}: ${took}`
-    const { node: place } = this.stores.pickNodeForFault(fault)
-    const where = ON_STORE.includes(fault.is) && place !== undefined ? { node: place } : {}
+    if ((this.#isHealed && fault.is !== 'mute') || instance === undefined) return
+
+    const description = this.#faultHandlers[fault.is](fault, instance)
+    if (description === undefined) return
+
+    const untilField = LASTING_FAULTS.includes(fault.is) ? { untilMs: this.now() + fault.ms } : {}
+    const about = `${fault.name}: ${description}`
+    const { node: nodeIndex } = this.stores.pickNodeForFault(fault)
+    const nodeField = STORE_FAULTS.includes(fault.is) && nodeIndex !== undefined ? { node: nodeIndex } : {}
     this.record({
       is: 'fault',
       atMs: this.now(),
       fault: fault.is,
-      process: node.process.name,
+      process: instance.process.name,
       about,
-      ...lasts,
+      ...untilField,
       ...(fault.is === 'step' && { steppedMs: fault.ms }),
-      ...where,
+      ...nodeField,
     })
   }
 
-  /** Applies each kind of fault. Returns a description, or undefined if the fault cannot strike now. */
-  readonly #effects: Record<PlannedFault['is'], (fault: PlannedFault, node: AppInstance) => string | undefined> = {
+  /** Applies each kind of fault. Returns a description, or undefined if the fault cannot occur now. */
+  readonly #faultHandlers: Record<
+    PlannedFault['is'],
+    (fault: PlannedFault, instance: AppInstance) => string | undefined
+  > = {
     pause: ({ ms, variant }, { process }) => {
       if (process.state !== 'running') return undefined
       process.pause()
-      this.#schedule.after(ms, () => this.#wake(process, variant))
+      this.#eventQueue.after(ms, () => this.#resumeProcess(process, variant))
       return `${Math.round(ms)} ms`
     },
     sleep: ({ slot, ms, variant }, { process }) => {
-      if (process.state !== 'running' || this.#isClockQuiet(slot)) return undefined
+      if (process.state !== 'running' || this.#isInClockCooldown(slot)) return undefined
       process.sleep()
-      this.#clockQuietUntilMs.set(slot, this.now() + ms + CLOCK_QUIET_MS)
-      this.#schedule.after(ms, () => this.#wake(process, variant))
+      this.#clockCooldownUntilMs.set(slot, this.now() + ms + CLOCK_COOLDOWN_MS)
+      this.#eventQueue.after(ms, () => this.#resumeProcess(process, variant))
       return `${Math.round(ms)} ms`
     },
     step: ({ slot, ms }, { process }) => {
-      if (process.state !== 'running' || this.#isClockQuiet(slot)) return undefined
+      if (process.state !== 'running' || this.#isInClockCooldown(slot)) return undefined
       process.stepWall(ms)
-      this.#clockQuietUntilMs.set(slot, this.now() + CLOCK_QUIET_MS)
+      this.#clockCooldownUntilMs.set(slot, this.now() + CLOCK_COOLDOWN_MS)
       return `${Math.round(ms)} ms`
     },
     crash: ({ slot, ms }, { process }) => {
       process.crash()
-      this.#schedule.after(ms, () => {
-        if (this.#nodeAt(slot) === undefined) this.#startNode(slot)
+      this.#eventQueue.after(ms, () => {
+        if (this.#findInstance(slot) === undefined) this.#startInstance(slot)
       })
       return `starts again after ${Math.round(ms)} ms`
     },
-    close: ({ slot, ms }, node) => {
-      if (node.closing !== 'no') return undefined
-      node.process.deliver('message', () => {
-        void node.close(ms).then(() => {
-          if (this.#nodeAt(slot) === undefined) this.#startNode(slot)
+    close: ({ slot, ms }, instance) => {
+      if (instance.closing !== 'no') return undefined
+      instance.process.deliver('message', () => {
+        void instance.close(ms).then(() => {
+          if (this.#findInstance(slot) === undefined) this.#startInstance(slot)
         })
       })
       return `drains for ${Math.round(ms)} ms`
@@ -302,18 +322,18 @@ class World implements SimulationContext {
         network.repliesDroppedUntilMs.set(fault.slot, this.now() + fault.ms)
       return `${Math.round(fault.ms)} ms`
     },
-    revoke: ({ key }, node) => this.#revoke(key, node, false),
-    force: ({ key }, node) => this.#revoke(key, node, true),
+    revoke: ({ key }, instance) => this.#revoke(key, instance, false),
+    force: ({ key }, instance) => this.#revoke(key, instance, true),
     prune: (fault) => {
       this.stores.pickNodeForFault(fault).server.prune(fault.ms)
       return `what was last used ${Math.round(fault.ms)} ms ago`
     },
     'store-restart': (fault) => this.#restartStore(this.stores.pickNodeForFault(fault), fault.ms),
     'store-amnesia': (fault) => {
-      const struck = this.stores.pickNodeForFault(fault)
-      if (!struck.server.isUp) return undefined
-      struck.server.loseData()
-      return this.#restartStore(struck, fault.ms)
+      const storeNode = this.stores.pickNodeForFault(fault)
+      if (!storeNode.server.isUp) return undefined
+      storeNode.server.loseData()
+      return this.#restartStore(storeNode, fault.ms)
     },
     'store-step': (fault) => {
       this.stores.pickNodeForFault(fault).server.clockOffsetMs += fault.ms
@@ -321,16 +341,16 @@ class World implements SimulationContext {
     },
   }
 
-  #wake(process: SimulatedProcess, checksFirst: boolean): void {
+  #resumeProcess(process: SimulatedProcess, checksLeasesFirst: boolean): void {
     if (process.state === 'running' || process.state === 'dead') return
     process.resume()
-    const node = this.#nodes.find((each) => each.process === process)
-    if (checksFirst) node?.checkLeases()
+    const instance = this.#instances.find((each) => each.process === process)
+    if (checksLeasesFirst) instance?.checkLeases()
   }
 
-  #revoke(key: string, node: AppInstance, force: boolean): string | undefined {
-    if (node.process.state !== 'running') return undefined
-    node.store.revoke(key, { force }).catch(() => {})
+  #revoke(key: string, instance: AppInstance, force: boolean): string | undefined {
+    if (instance.process.state !== 'running') return undefined
+    instance.store.revoke(key, { force }).catch(() => {})
     return key
   }
 
@@ -338,14 +358,14 @@ class World implements SimulationContext {
     if (!server.isUp) return undefined
     server.isUp = false
     network.resetConnections()
-    this.#schedule.after(ms, () => {
+    this.#eventQueue.after(ms, () => {
       server.isUp = true
     })
     return `down for ${Math.round(ms)} ms`
   }
 
-  #isClockQuiet(slot: number): boolean {
-    return (this.#clockQuietUntilMs.get(slot) ?? 0) > this.now()
+  #isInClockCooldown(slot: number): boolean {
+    return (this.#clockCooldownUntilMs.get(slot) ?? 0) > this.now()
   }
 
   /**
@@ -353,28 +373,28 @@ class World implements SimulationContext {
    * processes read `lease.held` of their leases on that key. This check runs for half of the grants, chosen at random.
    */
   #onGrant(key: string, claim: string): void {
-    this.#grants++
-    if (new RandomStream(this.seed, 'looks', this.#grants).chance(0.5)) return
-    for (const node of this.#nodes)
-      if (node.process.state === 'running' && !node.heldLeases.has(claim)) node.checkLeases(key)
+    this.#grantCount++
+    if (new RandomStream(this.seed, 'looks', this.#grantCount).chance(0.5)) return
+    for (const instance of this.#instances)
+      if (instance.process.state === 'running' && !instance.heldLeases.has(claim)) instance.checkLeases(key)
   }
 
-  #phase(phase: Extract<Fact, { is: 'phase' }>['phase']): void {
+  #recordPhase(phase: Extract<Fact, { is: 'phase' }>['phase']): void {
     this.record({ is: 'phase', atMs: this.now(), phase })
   }
 
-  #left(guarantee: string, key: string, about: string): void {
+  /** Records a violation. `guarantee` is its number in docs/guarantees.md. */
+  #recordLeftover(guarantee: string, key: string, about: string): void {
     this.record({ is: 'left', atMs: this.now(), guarantee, key, about })
   }
 }
 
 /** Faults that stop a process, a connection or a store for a while. */
-const LASTING: readonly PlannedFault['is'][] = ['pause', 'sleep', 'cut', 'store-restart', 'store-amnesia']
+const LASTING_FAULTS: readonly PlannedFault['is'][] = ['pause', 'sleep', 'cut', 'store-restart', 'store-amnesia']
 
-/** Faults of a store. */
-const ON_STORE: readonly PlannedFault['is'][] = ['store-restart', 'store-amnesia', 'store-step', 'prune']
+const STORE_FAULTS: readonly PlannedFault['is'][] = ['store-restart', 'store-amnesia', 'store-step', 'prune']
 
 /** The minimum time between two clock faults of one slot. A holder reads its clocks at least once in this time. */
-const CLOCK_QUIET_MS = 1_000
+const CLOCK_COOLDOWN_MS = 1_000
 
-const isAlive = (node: AppInstance) => node.process.state !== 'dead' && node.closing !== 'done'
+const isAlive = (instance: AppInstance) => instance.process.state !== 'dead' && instance.closing !== 'done'

@@ -1,4 +1,4 @@
-// G1: by the store's clock, at most one claim holds a key.
+// Checks mutual exclusion: the store never grants a key while, by its own clock, another claim still holds it.
 import type { History, Violation } from '../history.js'
 import { findInHistory, isGrant } from './store-view.js'
 

@@ -1,32 +1,32 @@
-// Checks the fence (G7). A fence must refuse a write whose token is lower than the last admitted token. It must also
-// refuse an equal token that comes from another claim.
+// Checks fencing. A fence must refuse a write whose token is lower than the last admitted token. It must also refuse an
+// equal token that comes from another claim.
 //
 // The simulated holders write to two copies of their data, called registers. Only one register has a fence. The
 // register without a fence is a control: former holders are expected to overwrite newer data in it. If that never
 // happens in a series of runs, then the fence had nothing to refuse, and those runs have not tested it.
 import type { Fact, History, Violation } from '../history.js'
 
-type Wrote = Extract<Fact, { is: 'wrote' }>
+type WriteFact = Extract<Fact, { is: 'wrote' }>
 
 export function fence({ facts }: History): Violation | undefined {
-  const last = new Map<string, Wrote>()
+  const lastAdmittedByKey = new Map<string, WriteFact>()
   for (const fact of facts) {
     if (fact.is !== 'wrote' || fact.register !== 'fenced') continue
-    const before = last.get(fact.key)
+    const lastAdmitted = lastAdmittedByKey.get(fact.key)
     if (fact.admitted) {
-      if (before !== undefined && isStale(fact, before))
+      if (lastAdmitted !== undefined && isStale(fact, lastAdmitted))
         return {
           guarantee: 'G7',
-          what: `a write with token ${fact.token} landed over one with token ${before.token}`,
-          first: before,
+          what: `a write with token ${fact.token} landed over one with token ${lastAdmitted.token}`,
+          first: lastAdmitted,
           second: fact,
         }
-      last.set(fact.key, fact)
-    } else if (before === undefined || !isStale(fact, before)) {
+      lastAdmittedByKey.set(fact.key, fact)
+    } else if (lastAdmitted === undefined || !isStale(fact, lastAdmitted)) {
       return {
         guarantee: 'G7',
         what: `a write with token ${fact.token} was refused for no reason`,
-        first: before,
+        first: lastAdmitted,
         second: fact,
       }
     }
@@ -34,5 +34,5 @@ export function fence({ facts }: History): Violation | undefined {
   return undefined
 }
 
-const isStale = (fact: Wrote, before: Wrote) =>
-  fact.token < before.token || (fact.token === before.token && fact.claim !== before.claim)
+const isStale = (fact: WriteFact, lastAdmitted: WriteFact) =>
+  fact.token < lastAdmitted.token || (fact.token === lastAdmitted.token && fact.claim !== lastAdmitted.claim)

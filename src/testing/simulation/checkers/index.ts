@@ -18,7 +18,7 @@ import { signals } from './signals.js'
 import { tokens } from './tokens.js'
 import { waiting } from './waiting.js'
 
-const all = {
+const ALL_CHECKERS = {
   exclusion,
   tokens,
   repeats,
@@ -45,7 +45,7 @@ const all = {
  * @deprecated The simulation is internal to Holdfast's own tests.
  */
 export const checkers = {
-  ...all,
+  ...ALL_CHECKERS,
   /** @deprecated Use `deadlines`. */
   belief: deadlines,
   /** @deprecated Use `signals`. */
@@ -61,7 +61,7 @@ export const checkers = {
  * That is not true of runs with a quorum, a store without a clock, `limit` or lists of keys. Such runs use only the
  * checkers in this list.
  */
-const OVER_ANY_STORE: readonly (keyof typeof checkers)[] = [
+const CHECKERS_FOR_EVERY_RUN: readonly (keyof typeof checkers)[] = [
   'fence',
   'order',
   'quiet',
@@ -76,10 +76,10 @@ const OVER_ANY_STORE: readonly (keyof typeof checkers)[] = [
 
 /** Returns the first violation of each checker that applies to the history. */
 export function findViolations(history: History): Violation[] {
-  return Object.entries(all).flatMap(([name, checker]) => {
+  return Object.entries(ALL_CHECKERS).flatMap(([name, checker]) => {
     if (
       (history.decides !== 'store' || history.shared === true) &&
-      !(OVER_ANY_STORE as readonly string[]).includes(name)
+      !(CHECKERS_FOR_EVERY_RUN as readonly string[]).includes(name)
     )
       return []
     return (checker as (history: History) => Violation | undefined)(history) ?? []

@@ -1,28 +1,33 @@
-// Checks the guarantees in simulation runs where callers share a key (`limit`) or lock several keys in one call. The
-// other checkers assume one holder per key and one key per call. This checker tracks each claim separately.
+// Checks simulation runs in which callers share a key as a semaphore (`limit`) or lock several keys in one call. The
+// other checkers assume one holder per key and one key per call.
+//
+// It replays the run's log (`facts`) into a model of each key, with one entry per claim (the id of an acquisition).
+// Each response of the store (`served`) and each read of `lease.held` (`looked`) must agree with that model.
 import { getOrInsert } from '../../../core/maps.js'
 import type { Fact, History, Served, Violation } from '../history.js'
 import { ENDED_RETENTION_MS, isAnswer } from './store-view.js'
 
 interface Holder {
+  /** The acquire that was granted. */
   readonly since: Served
   readonly token: number
   untilMs: number
   revoked: boolean
 }
 
-/** A guarantee, and how it was broken. */
-type Broken = readonly [guarantee: string, what: string] | undefined
+/** A guarantee's number in docs/guarantees.md, and how it was broken. Undefined if none was. */
+type BrokenGuarantee = readonly [guarantee: string, what: string] | undefined
 
 export function limits({ facts, shared }: History): Violation | undefined {
   if (shared !== true) return undefined
-  const keys = new Map<string, KeyView>()
+
+  const modelByKey = new Map<string, KeyModel>()
   for (const fact of facts) {
     if (!('key' in fact)) continue
-    const view = getOrInsert(keys, fact.key, () => new KeyView())
-    const first = view.lastGrant
-    const broken = view.apply(fact)
-    if (broken !== undefined) return { guarantee: broken[0], what: broken[1], first, second: fact }
+    const model = getOrInsert(modelByKey, fact.key, () => new KeyModel())
+    const previousGrant = model.lastGrant
+    const broken = model.apply(fact)
+    if (broken !== undefined) return { guarantee: broken[0], what: broken[1], first: previousGrant, second: fact }
   }
   return undefined
 }
@@ -31,7 +36,7 @@ export function limits({ facts, shared }: History): Violation | undefined {
  * The holders and waiters of one key, derived from the store's answers. Expiry is computed from `atMs`, the
  * simulation's time. That is exact, because the scenarios with `limit` or lists of keys never change the store's clock.
  */
-class KeyView {
+class KeyModel {
   lastGrant: Served | undefined
   #highestToken = 0
   readonly #holders = new Map<string, Holder>()
@@ -39,72 +44,81 @@ class KeyView {
   /** The latest refusal of each queued claim. */
   readonly #waiters = new Map<string, Served>()
 
-  apply(fact: Fact): Broken {
+  apply(fact: Fact): BrokenGuarantee {
     for (const [claim, { untilMs }] of this.#holders) if (untilMs <= fact.atMs) this.#holders.delete(claim)
+
     if (fact.is === 'looked' && fact.held && !this.#holders.has(fact.claim))
       return ['G5', `${fact.process} considers itself a holder of ${fact.key}, but the store does not`]
+
     if (fact.is !== 'served') return undefined
-    if (fact.verb === 'acquire') return this.#acquire(fact)
-    if (fact.verb === 'renew') return this.#renew(fact)
+    if (fact.verb === 'acquire') return this.#applyAcquire(fact)
+    if (fact.verb === 'renew') return this.#applyRenewal(fact)
     if (fact.verb === 'revoke') for (const holder of this.#holders.values()) holder.revoked = true
     if (fact.verb === 'withdraw') this.#withdrawnAtMs.set(fact.claim, fact.atMs)
-    this.#end(fact.claim)
+    this.#removeClaim(fact.claim)
     return undefined
   }
 
-  #acquire(fact: Served): Broken {
+  #applyAcquire(fact: Served): BrokenGuarantee {
     const { claim, atMs, ttlMs = 0 } = fact
     const { token, because } = fact.answer as { token: number; because?: string }
     if (because === 'ended') return undefined
-    if (fact.replaces !== undefined) this.#end(fact.replaces)
-    const own = this.#holders.get(claim)
-    if (own?.revoked) return undefined
-    if (own !== undefined) {
-      own.untilMs = Math.max(own.untilMs, atMs + ttlMs)
-      const isSame = isAnswer(fact, 'granted') && token === own.token
-      return isSame ? undefined : ['G3', 'a holder that asks again does not get its own token']
+    if (fact.replaces !== undefined) this.#removeClaim(fact.replaces)
+
+    const existingHolder = this.#holders.get(claim)
+    if (existingHolder?.revoked) return undefined
+    if (existingHolder !== undefined) {
+      existingHolder.untilMs = Math.max(existingHolder.untilMs, atMs + ttlMs)
+      const keepsToken = isAnswer(fact, 'granted') && token === existingHolder.token
+      return keepsToken ? undefined : ['G3', 'a holder that asks again does not get its own token']
     }
-    if (isAnswer(fact, 'granted')) return this.#grant(fact, token)
+
+    if (isAnswer(fact, 'granted')) return this.#applyGrant(fact, token)
     if (fact.pollMs !== undefined) this.#waiters.set(claim, fact)
     return undefined
   }
 
-  #grant(fact: Served, token: number): Broken {
+  #applyGrant(fact: Served, token: number): BrokenGuarantee {
     const { key, claim, atMs, ttlMs = 0 } = fact
     if (token <= this.#highestToken) return ['G2', `token ${token} is granted after ${this.#highestToken}`]
     if (atMs < (this.#withdrawnAtMs.get(claim) ?? Number.NEGATIVE_INFINITY) + ENDED_RETENTION_MS)
       return ['G6', 'a withdrawn claim is granted']
+
     this.#highestToken = token
     this.lastGrant = fact
     this.#holders.set(claim, { since: fact, token, untilMs: atMs + ttlMs, revoked: false })
     const holders = [...this.#holders.values()].map(({ since }) => since)
-    if (!fitTogether(holders)) return ['G1', `${key} has ${holders.length} holders, more than their limits allow`]
+    if (!areWithinAllLimits(holders))
+      return ['G1', `${key} has ${holders.length} holders, more than their limits allow`]
 
-    // A new request must not take a place that a waiter needs. The check is skipped if the grant went to a waiter,
+    // A new request must not take a permit that a waiter needs. The check is skipped if the grant went to a waiter,
     // because this checker does not know which other waiters were ahead in the queue.
     if (this.#waiters.delete(claim)) return undefined
-    const ahead = [...this.#waiters.values()].filter((waiter) => isWaiting(waiter, atMs))
-    return fitTogether([...holders, ...ahead]) ? undefined : ['G8', `a new request takes a waiter's place in ${key}`]
+    const waitersAhead = [...this.#waiters.values()].filter((waiter) => isWaiting(waiter, atMs))
+    return areWithinAllLimits([...holders, ...waitersAhead])
+      ? undefined
+      : ['G8', `a new request takes a waiter's place in ${key}`]
   }
 
-  #renew(fact: Served): Broken {
+  #applyRenewal(fact: Served): BrokenGuarantee {
     const holder = this.#holders.get(fact.claim)
     const isRenewed = isAnswer(fact, 'renewed')
     if (holder === undefined || holder.revoked)
       return isRenewed ? ['G4', 'a claim that has expired or was revoked is renewed'] : undefined
     if (!isRenewed) return ['G1', 'the store has dropped a holder before its expiry']
+
     const untilMs = fact.atMs + (fact.ttlMs ?? 0)
     holder.untilMs = fact.last === true ? untilMs : Math.max(holder.untilMs, untilMs)
     return undefined
   }
 
-  #end(claim: string): void {
+  #removeClaim(claim: string): void {
     this.#holders.delete(claim)
     this.#waiters.delete(claim)
   }
 }
 
-const fitTogether = (requests: readonly Served[]): boolean =>
+const areWithinAllLimits = (requests: readonly Served[]): boolean =>
   requests.every(({ limit = 1 }) => requests.length <= limit)
 
 /** A waiter keeps its place for at least one poll interval after its last request. */

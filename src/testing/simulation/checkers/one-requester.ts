@@ -5,27 +5,29 @@ import type { History, Served, Violation } from '../history.js'
 
 export function oneRequester({ facts }: History): Violation | undefined {
   /** The first and the last acquire that was sent for each claim. The map key is `<process> <key> <claim>`. */
-  const first = new Map<string, Served>()
-  const last = new Map<string, Served>()
+  const firstAcquires = new Map<string, Served>()
+  const lastAcquires = new Map<string, Served>()
   for (const fact of facts) {
     if (fact.is !== 'served' || fact.verb !== 'acquire' || fact.copy || fact.told === true) continue
-    const name = `${fact.process} ${fact.key} ${fact.claim}`
-    if (fact.sent <= (first.get(name)?.sent ?? Number.POSITIVE_INFINITY)) first.set(name, fact)
-    if (fact.sent >= (last.get(name)?.sent ?? 0)) last.set(name, fact)
+    const claimId = `${fact.process} ${fact.key} ${fact.claim}`
+    if (fact.sent <= (firstAcquires.get(claimId)?.sent ?? Number.POSITIVE_INFINITY)) firstAcquires.set(claimId, fact)
+    if (fact.sent >= (lastAcquires.get(claimId)?.sent ?? 0)) lastAcquires.set(claimId, fact)
   }
-  const newest = new Map<string, Served>()
-  for (const [name, begin] of [...first].sort(([, a], [, b]) => a.sent - b.sent)) {
-    const stage = `${begin.process} ${begin.key}`
-    const before = newest.get(stage)
-    if (before !== undefined && before.sent > begin.sent)
+
+  // Visit the claims in sending order. Each must begin after the last acquire of the claim before it.
+  const latestByProcessAndKey = new Map<string, Served>()
+  for (const [claimId, firstAcquire] of [...firstAcquires].sort(([, a], [, b]) => a.sent - b.sent)) {
+    const processAndKey = `${firstAcquire.process} ${firstAcquire.key}`
+    const previousAcquire = latestByProcessAndKey.get(processAndKey)
+    if (previousAcquire !== undefined && previousAcquire.sent > firstAcquire.sent)
       return {
         guarantee: 'G8',
-        what: `${begin.process} asks for ${begin.key} with two claims at a time`,
-        first: begin,
-        second: before,
+        what: `${firstAcquire.process} asks for ${firstAcquire.key} with two claims at a time`,
+        first: firstAcquire,
+        second: previousAcquire,
       }
-    const end = last.get(name)
-    if (end !== undefined) newest.set(stage, end)
+    const lastAcquire = lastAcquires.get(claimId)
+    if (lastAcquire !== undefined) latestByProcessAndKey.set(processAndKey, lastAcquire)
   }
   return undefined
 }

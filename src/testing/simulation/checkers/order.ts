@@ -1,14 +1,15 @@
-// Local order: the callers of one process get a key in the order in which they asked for it (G8).
+// Checks that the callers of one process get a key first in, first out. It rebuilds each process's queue from the
+// history: a call joins when it starts (`asked`), and leaves when it gets the lease (`holds`) or ends (`settled`).
 import type { Fact, History, Violation } from '../history.js'
 
-type Asked = Extract<Fact, { is: 'asked' }>
+type AskedFact = Extract<Fact, { is: 'asked' }>
 
 /**
  * When its `waitMs` has passed, a caller leaves the queue immediately. The client then inspects the key before it
  * throws LeaseHeldError, and the process may freeze or crash meanwhile. So the end of the call does not show when the
  * caller left. The length of its wait does, once it is converted from the clocks of its process to true time.
  */
-function hasGivenUp(asked: Asked, facts: readonly Fact[], atMs: number): boolean {
+function hasGivenUp(asked: AskedFact, facts: readonly Fact[], atMs: number): boolean {
   const end = facts.find(
     (fact) =>
       (fact.is === 'settled' && fact.call === asked.call) ||
@@ -20,7 +21,7 @@ function hasGivenUp(asked: Asked, facts: readonly Fact[], atMs: number): boolean
 }
 
 /** A client counts a forward jump of its wall clock as time that it has waited, although no time has passed. */
-function jumpedForwardMs(asked: Asked, facts: readonly Fact[], untilMs: number): number {
+function jumpedForwardMs(asked: AskedFact, facts: readonly Fact[], untilMs: number): number {
   let sumMs = 0
   for (const fact of facts) {
     if (fact.is !== 'fault' || fact.process !== asked.process) continue
@@ -30,28 +31,30 @@ function jumpedForwardMs(asked: Asked, facts: readonly Fact[], untilMs: number):
 }
 
 export function order({ facts }: History): Violation | undefined {
-  const queues = new Map<string, Asked[]>()
+  const queues = new Map<string, AskedFact[]>()
   for (const fact of facts) {
     if (fact.is !== 'asked' && fact.is !== 'holds' && fact.is !== 'settled') continue
-    const name = `${fact.process} ${fact.key}`
-    const queue = queues.get(name) ?? []
+    const processAndKey = `${fact.process} ${fact.key}`
+    const queue = queues.get(processAndKey) ?? []
     if (fact.is === 'asked') {
       // Callers of `coalesce` share one request for the key, so they have no place of their own in the queue.
-      if (fact.waits && fact.program !== 'coalesce') queues.set(name, [...queue, fact])
+      if (fact.waits && fact.program !== 'coalesce') queues.set(processAndKey, [...queue, fact])
       continue
     }
-    const place = queue.findIndex(({ call }) => call === fact.call)
-    if (place < 0) continue
-    const earlier = fact.is === 'holds' ? queue.slice(0, place) : []
-    const before = earlier.find((asked) => !hasGivenUp(asked, facts, fact.atMs))
-    if (fact.is === 'holds' && before !== undefined)
+
+    const position = queue.findIndex(({ call }) => call === fact.call)
+    if (position < 0) continue
+
+    const callsAhead = fact.is === 'holds' ? queue.slice(0, position) : []
+    const overtaken = callsAhead.find((asked) => !hasGivenUp(asked, facts, fact.atMs))
+    if (fact.is === 'holds' && overtaken !== undefined)
       return {
         guarantee: 'G8',
-        what: `${fact.call} got ${fact.key} before ${before.call}, which asked first`,
-        first: before,
+        what: `${fact.call} got ${fact.key} before ${overtaken.call}, which asked first`,
+        first: overtaken,
         second: fact,
       }
-    queues.set(name, queue.toSpliced(place, 1))
+    queues.set(processAndKey, queue.toSpliced(position, 1))
   }
   return undefined
 }

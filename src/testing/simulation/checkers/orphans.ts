@@ -1,5 +1,7 @@
-// Checks that no lease is left behind without a caller that uses it (G6). A claim that has ended is never granted
-// again. After the faults have stopped, an abandoned claim holds its key only until the client has withdrawn the claim.
+// Searches the log of a simulation run (`facts`, see history.ts) for orphaned leases, which lock a key although no
+// caller uses them. To prevent these, a client withdraws (cancels) each claim, or acquisition, that it abandons. So:
+// - A claim that has ended is never granted again.
+// - After the faults have stopped, an abandoned claim holds its key for at most `WITHDRAWAL_SETTLE_MS`.
 //
 // In two cases, an abandoned lease may stay until it expires. The first is that the network duplicated a request, and
 // the duplicate granted or extended the lease. The second is that the process cannot withdraw the claim, for example
@@ -15,84 +17,94 @@ import { findInHistory, isGrant, type StoreView, type TrackedLease } from './sto
 export const WITHDRAWAL_SETTLE_MS = 8_000
 
 export function orphans({ facts, allows }: History): Violation | undefined {
-  const wanted = wantedUntil(facts)
-  const excused = excusedProcesses(facts)
-  const healedMs = facts.find((fact) => fact.is === 'phase' && fact.phase === 'liveness')?.atMs ?? 0
+  const usedUntilMsByClaim = findClaimUseEnds(facts)
+  const exemptProcesses = findProcessesThatMayLeaveOrphans(facts)
+  const faultsStoppedAtMs = facts.find((fact) => fact.is === 'phase' && fact.phase === 'liveness')?.atMs ?? 0
 
-  /**
-   * `open` has the unfinished calls of each process and key, and `newest` has the claim that the process used last.
-   * While a call is unfinished, the process may still be trying to acquire the key with that claim. The claim then does
-   * not count as abandoned.
-   */
-  const open = new Map<string, Set<string>>()
-  const newest = new Map<string, string>()
-  const known = new Set<string>()
-  const reportedRevoked = new Set<string>()
-  const acquiringUntil = new Map<string, number>()
+  // While a process has an open call for a key, it may still be trying to acquire the key with its newest claim, which
+  // then does not count as abandoned. Both maps are keyed by `<process> <key>`.
+  const openCalls = new Map<string, Set<string>>()
+  const newestClaims = new Map<string, string>()
+
+  const seenClaims = new Set<string>()
+  const claimsReportedRevoked = new Set<string>()
+  const acquiringUntilMsByClaim = new Map<string, number>()
   const isAcquiring = ({ process, key, claim }: TrackedLease) =>
-    newest.get(`${process} ${key}`) === claim && (open.get(`${process} ${key}`)?.size ?? 0) > 0
+    newestClaims.get(`${process} ${key}`) === claim && (openCalls.get(`${process} ${key}`)?.size ?? 0) > 0
 
-  const judge = (hold: TrackedLease | undefined, endMs: number, second: Fact): Violation | undefined => {
-    if (hold === undefined || hold.byCopy || excused.has(hold.process) || allows.ghostsStay === true) return undefined
+  /** Reports a lease that has been abandoned for too long at `endMs`. */
+  const checkLease = (lease: TrackedLease | undefined, endMs: number, currentFact: Fact): Violation | undefined => {
+    if (lease === undefined || lease.byCopy || exemptProcesses.has(lease.process) || allows.ghostsStay === true)
+      return undefined
     // A grant whose reply has not reached the waiting caller yet is not an orphan, unless the store has told the caller
     // that it was revoked. The caller then switches to a new claim, and the old claim must be withdrawn.
-    if (!wanted.has(hold.claim) && isAcquiring(hold) && !reportedRevoked.has(hold.claim)) return undefined
-    const fromMs = Math.max(
-      healedMs,
-      wanted.get(hold.claim) ?? Math.max(hold.extended.atMs, acquiringUntil.get(hold.claim) ?? 0),
+    if (!usedUntilMsByClaim.has(lease.claim) && isAcquiring(lease) && !claimsReportedRevoked.has(lease.claim))
+      return undefined
+
+    const abandonedAtMs = Math.max(
+      faultsStoppedAtMs,
+      usedUntilMsByClaim.get(lease.claim) ??
+        Math.max(lease.extended.atMs, acquiringUntilMsByClaim.get(lease.claim) ?? 0),
     )
-    if (endMs - fromMs <= WITHDRAWAL_SETTLE_MS) return undefined
+    if (endMs - abandonedAtMs <= WITHDRAWAL_SETTLE_MS) return undefined
     return {
       guarantee: 'G6',
-      what: `an abandoned claim of ${hold.process} holds ${hold.key} for ${Math.round(endMs - fromMs)} ms`,
-      first: hold.extended,
-      second,
+      what: `an abandoned claim of ${lease.process} holds ${lease.key} for ${Math.round(endMs - abandonedAtMs)} ms`,
+      first: lease.extended,
+      second: currentFact,
     }
   }
 
-  const ends = new Map<string, TrackedLease>()
+  const leaseByKey = new Map<string, TrackedLease>()
   return findInHistory(facts, (fact, view) => {
-    if (fact.is === 'asked') getOrInsert(open, `${fact.process} ${fact.key}`, () => new Set()).add(fact.call)
+    // Track which claims are still being acquired.
+    if (fact.is === 'asked') getOrInsert(openCalls, `${fact.process} ${fact.key}`, () => new Set()).add(fact.call)
     if (fact.is === 'settled') {
-      const name = `${fact.process} ${fact.key}`
-      open.get(name)?.delete(fact.call)
-      if (open.get(name)?.size === 0) acquiringUntil.set(newest.get(name) ?? '', fact.atMs)
+      const processAndKey = `${fact.process} ${fact.key}`
+      openCalls.get(processAndKey)?.delete(fact.call)
+      if (openCalls.get(processAndKey)?.size === 0)
+        acquiringUntilMsByClaim.set(newestClaims.get(processAndKey) ?? '', fact.atMs)
     }
     // Only a claim's first acquire counts. Otherwise a delayed repeat would make an old claim the newest again.
-    if (fact.is === 'served' && fact.verb === 'acquire' && !known.has(fact.claim)) {
-      known.add(fact.claim)
-      const name = `${fact.process} ${fact.key}`
-      const before = newest.get(name)
-      if (before !== undefined && before !== fact.claim) acquiringUntil.set(before, fact.atMs)
-      newest.set(name, fact.claim)
+    if (fact.is === 'served' && fact.verb === 'acquire' && !seenClaims.has(fact.claim)) {
+      seenClaims.add(fact.claim)
+      const processAndKey = `${fact.process} ${fact.key}`
+      const previousClaim = newestClaims.get(processAndKey)
+      if (previousClaim !== undefined && previousClaim !== fact.claim)
+        acquiringUntilMsByClaim.set(previousClaim, fact.atMs)
+      newestClaims.set(processAndKey, fact.claim)
     }
-    if (fact.is === 'phase' && fact.phase === 'end') return lastHolds(ends, view, fact, judge)
+
+    if (fact.is === 'phase' && fact.phase === 'end') return checkFinalLeases(leaseByKey, view, fact, checkLease)
     if (fact.is !== 'served') return undefined
-    if (fact.answer && 'because' in fact.answer && fact.answer.because === 'revoked') reportedRevoked.add(fact.claim)
+    if (fact.answer && 'because' in fact.answer && fact.answer.because === 'revoked')
+      claimsReportedRevoked.add(fact.claim)
     if (isGrant(fact)) {
-      const end = view.requestThatEndedClaim(fact.key, fact.claim, fact.storeMs)
-      if (end !== undefined)
-        return { guarantee: 'G6', what: 'a claim that was ended is granted again', first: end, second: fact }
+      const endingRequest = view.requestThatEndedClaim(fact.key, fact.claim, fact.storeMs)
+      if (endingRequest !== undefined)
+        return { guarantee: 'G6', what: 'a claim that was ended is granted again', first: endingRequest, second: fact }
     }
-    const hold = view.latestLease(fact.key)
-    if (hold === undefined) return undefined
-    ends.set(fact.key, hold)
+
+    const lease = view.latestLease(fact.key)
+    if (lease === undefined) return undefined
+    leaseByKey.set(fact.key, lease)
     // After the faults have stopped, the store's clock equals the simulation's time, so `untilMs` and `atMs` can be
     // compared.
-    return hold.ended === undefined ? judge(hold, Math.min(hold.untilMs, fact.atMs), fact) : undefined
+    return lease.ended === undefined ? checkLease(lease, Math.min(lease.untilMs, fact.atMs), fact) : undefined
   })
 }
 
-function lastHolds(
-  holds: ReadonlyMap<string, TrackedLease>,
+function checkFinalLeases(
+  leaseByKey: ReadonlyMap<string, TrackedLease>,
   view: StoreView,
-  end: Fact,
-  judge: (hold: TrackedLease | undefined, endMs: number, second: Fact) => Violation | undefined,
+  endOfRun: Fact,
+  checkLease: (lease: TrackedLease | undefined, endMs: number, currentFact: Fact) => Violation | undefined,
 ): Violation | undefined {
-  for (const key of holds.keys()) {
-    const hold = view.latestLease(key)
-    const found = hold?.ended === undefined ? judge(hold, Math.min(hold?.untilMs ?? 0, end.atMs), end) : undefined
-    if (found !== undefined) return found
+  for (const key of leaseByKey.keys()) {
+    const lease = view.latestLease(key)
+    const violation =
+      lease?.ended === undefined ? checkLease(lease, Math.min(lease?.untilMs ?? 0, endOfRun.atMs), endOfRun) : undefined
+    if (violation !== undefined) return violation
   }
   return undefined
 }
@@ -101,39 +113,40 @@ function lastHolds(
  * Returns the time at which each claim stopped being used. That is when its call has ended and its `minHoldMs` has
  * passed.
  */
-function wantedUntil(facts: readonly Fact[]): Map<string, number> {
-  const until = new Map<string, number>()
-  const least = new Map<string, number>()
-  const claimOf = new Map<string, string>()
+function findClaimUseEnds(facts: readonly Fact[]): Map<string, number> {
+  const usedUntilMs = new Map<string, number>()
+  const minHoldUntilMs = new Map<string, number>()
+  const claimByCall = new Map<string, string>()
   for (const fact of facts) {
     // After `detach()`, the lease belongs to another process, so the process that acquired it must not withdraw it.
-    if (fact.is === 'passed') least.set(fact.claim, Number.POSITIVE_INFINITY)
+    if (fact.is === 'passed') minHoldUntilMs.set(fact.claim, Number.POSITIVE_INFINITY)
     // The factor 1.5 allows for a process whose clock runs slow.
     if (fact.is === 'holds')
-      least.set(fact.claim, Math.max(least.get(fact.claim) ?? 0, fact.atMs + fact.minHoldMs * 1.5))
+      minHoldUntilMs.set(fact.claim, Math.max(minHoldUntilMs.get(fact.claim) ?? 0, fact.atMs + fact.minHoldMs * 1.5))
     if (fact.is === 'holds') {
-      until.set(fact.claim, Number.POSITIVE_INFINITY)
-      claimOf.set(fact.call, fact.claim)
+      usedUntilMs.set(fact.claim, Number.POSITIVE_INFINITY)
+      claimByCall.set(fact.call, fact.claim)
     }
-    if (fact.is === 'worked') until.set(fact.claim, Math.max(fact.atMs, least.get(fact.claim) ?? 0))
+
+    if (fact.is === 'worked') usedUntilMs.set(fact.claim, Math.max(fact.atMs, minHoldUntilMs.get(fact.claim) ?? 0))
     // After the work, the call waits for its release, at worst until the timeout. The claim is in use until the call
     // ends.
-    const claim = fact.is === 'settled' ? claimOf.get(fact.call) : undefined
-    if (claim !== undefined) until.set(claim, Math.max(fact.atMs, until.get(claim) ?? 0))
-    if (fact.is === 'passed') until.set(fact.claim, Number.POSITIVE_INFINITY)
+    const claim = fact.is === 'settled' ? claimByCall.get(fact.call) : undefined
+    if (claim !== undefined) usedUntilMs.set(claim, Math.max(fact.atMs, usedUntilMs.get(claim) ?? 0))
+    if (fact.is === 'passed') usedUntilMs.set(fact.claim, Number.POSITIVE_INFINITY)
   }
-  return until
+  return usedUntilMs
 }
 
-function excusedProcesses(facts: readonly Fact[]): Set<string> {
-  const excused = new Set<string>()
+function findProcessesThatMayLeaveOrphans(facts: readonly Fact[]): Set<string> {
+  const exemptProcesses = new Set<string>()
   for (const fact of facts) {
     // The fault `step` changes the wall clock of a process. If the clock jumps forward, the process considers its
     // leases expired, and sees no need to withdraw them. But the store still keeps those leases.
-    const isGone = fact.is === 'fault' && (fact.fault === 'crash' || fact.fault === 'step')
+    const hasCrashedOrJumped = fact.is === 'fault' && (fact.fault === 'crash' || fact.fault === 'step')
     const hasGivenUp = fact.is === 'event' && fact.type === 'withdrawal-failed'
-    const ranOut = fact.is === 'closed' && fact.about !== 'drained'
-    if ((isGone || hasGivenUp || ranOut) && 'process' in fact) excused.add(fact.process)
+    const hasFailedToDrain = fact.is === 'closed' && fact.about !== 'drained'
+    if ((hasCrashedOrJumped || hasGivenUp || hasFailedToDrain) && 'process' in fact) exemptProcesses.add(fact.process)
   }
-  return excused
+  return exemptProcesses
 }

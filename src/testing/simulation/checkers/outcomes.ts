@@ -1,4 +1,4 @@
-// Checks that the outcome of the work reaches the caller (G10). A call ends with the result or error of its work, or
+// Checks that the outcome of the work reaches the caller. A call ends with the result or error of its work, or
 // with a LeaseLostError that carries that result or error. If the client notices before the release that the lease was
 // lost, the call must report the loss. Callers of `coalesce` share one run of the work. A caller must never get the
 // result of a run that had already begun when the caller called `coalesce`.
@@ -9,47 +9,60 @@ type Settled = Extract<Fact, { is: 'settled' }>
 type Asked = Extract<Fact, { is: 'asked' }>
 
 export function outcomes({ facts }: History): Violation | undefined {
-  const asked = new Map<string, { fact: Asked; place: number }>()
-  const began = new Map<string, number>()
-  const worked = new Map<string, Worked>()
+  const requestByCall = new Map<string, { fact: Asked; place: number }>()
+  const workStartIndexByCall = new Map<string, number>()
+  const workByCall = new Map<string, Worked>()
+
   for (const [place, fact] of facts.entries()) {
-    if (fact.is === 'asked') asked.set(fact.call, { fact, place })
-    else if (fact.is === 'holds') began.set(fact.call, place)
-    else if (fact.is === 'worked') worked.set(fact.call, fact)
+    if (fact.is === 'asked') requestByCall.set(fact.call, { fact, place })
+    else if (fact.is === 'holds') workStartIndexByCall.set(fact.call, place)
+    else if (fact.is === 'worked') workByCall.set(fact.call, fact)
     else if (fact.is === 'settled') {
-      const ask = asked.get(fact.call)
-      const [how, name = ''] = fact.outcome.split(' ')
-      const work = worked.get(name)
-      const what =
-        faultOf(fact, how, name, work, ask?.fact) ??
-        (ask?.fact.program === 'coalesce' && (began.get(name) ?? Number.POSITIVE_INFINITY) < ask.place
-          ? `${fact.call} was given the result of ${name}, which had begun before it asked`
+      const request = requestByCall.get(fact.call)
+      // For example, `returned t1.A1.3` names the call whose work ran. The outcome is empty if the caller got none.
+      const [verb, workCall = ''] = fact.outcome.split(' ')
+      const work = workByCall.get(workCall)
+
+      const problem =
+        describeWrongOutcome(fact, verb, workCall, work, request?.fact) ??
+        (request?.fact.program === 'coalesce' &&
+        (workStartIndexByCall.get(workCall) ?? Number.POSITIVE_INFINITY) < request.place
+          ? `${fact.call} was given the result of ${workCall}, which had begun before it asked`
           : undefined) ??
-        (ask?.fact.program !== 'coalesce' && name === '' && worked.has(fact.call) && fact.ending !== 'aborted'
+        (request?.fact.program !== 'coalesce' &&
+        workCall === '' &&
+        workByCall.has(fact.call) &&
+        fact.ending !== 'aborted'
           ? `the work of ${fact.call} has ended, but its outcome was lost`
           : undefined)
-      if (what !== undefined)
-        return { guarantee: 'G10', what, first: work ?? worked.get(fact.call) ?? ask?.fact, second: fact }
+      if (problem !== undefined)
+        return {
+          guarantee: 'G10',
+          what: problem,
+          first: work ?? workByCall.get(fact.call) ?? request?.fact,
+          second: fact,
+        }
     }
   }
   return undefined
 }
 
-function faultOf(
+function describeWrongOutcome(
   { call, ending, outcome }: Settled,
-  how: string | undefined,
-  name: string,
+  verb: string | undefined,
+  workCall: string,
   work: Worked | undefined,
-  ask: Asked | undefined,
+  request: Asked | undefined,
 ): string | undefined {
   if (ending === 'strange') return `${call} ended with an unexpected error: ${outcome}`
-  if (name === '') return undefined
-  if (work === undefined) return `${call} ended with the outcome of ${name}, which has not ended`
-  if (ask?.program !== 'coalesce' && name !== call) return `${call} ended with the outcome of ${name}`
-  if ((how === 'threw') !== work.threw) return `${call} says ${outcome}, but the work did not`
+  if (workCall === '') return undefined
+  if (work === undefined) return `${call} ended with the outcome of ${workCall}, which has not ended`
+  if (request?.program !== 'coalesce' && workCall !== call) return `${call} ended with the outcome of ${workCall}`
+  if ((verb === 'threw') !== work.threw) return `${call} says ${outcome}, but the work did not`
+
   // Only `hold` and `tryHold` must report a lost lease. A caller of `acquire` has to check the lease itself.
-  const isScope = ask?.program === 'hold' || ask?.program === 'tryHold'
-  if (isScope && work.lost !== '' && ending !== 'lost')
+  const mustReportLoss = request?.program === 'hold' || request?.program === 'tryHold'
+  if (mustReportLoss && work.lost !== '' && ending !== 'lost')
     return `${call} kept quiet that its lease was lost: ${work.lost}`
   return undefined
 }

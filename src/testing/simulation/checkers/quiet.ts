@@ -1,5 +1,5 @@
-// G9: nothing fails in the background. Also checks the end of a simulation run, after the faults have stopped: every
-// call has ended, the queues are empty, no timer keeps a process alive, and `close()` resolves.
+// Checks that nothing fails in the background, and that nothing is left at the end of a run: every call has ended, the
+// queues are empty, no timer keeps a process alive, and `close()` resolves.
 import type { History, Violation } from '../history.js'
 
 export function quiet({ facts }: History): Violation | undefined {

@@ -1,4 +1,4 @@
-// Checks that callers who compete for a free key are never all refused (G8). An error is not a refusal.
+// Checks that callers who compete for a free key are never all refused. An error is not a refusal.
 import { getOrInsert } from '../../../core/maps.js'
 import type { Fact, History, Violation } from '../history.js'
 
@@ -11,6 +11,7 @@ interface Round {
 
 export function refusals({ facts, inRounds }: History): Violation | undefined {
   if (inRounds !== true) return undefined
+
   const rounds = new Map<string, Round>()
   for (const fact of facts) {
     if (fact.is !== 'asked' && fact.is !== 'settled') continue
@@ -19,9 +20,11 @@ export function refusals({ facts, inRounds }: History): Violation | undefined {
       round.open.add(fact.call)
       continue
     }
+
     round.open.delete(fact.call)
     round.areAllRefused &&= fact.ending === 'held'
     if (round.open.size > 0) continue
+
     if (round.areAllRefused)
       return {
         guarantee: 'G8',

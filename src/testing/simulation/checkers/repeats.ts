@@ -1,4 +1,4 @@
-// G3: if the holder repeats its acquire, the acquire succeeds. So a retry after a lost reply is safe.
+// Checks that a retry after a lost reply is safe: if the holder repeats its acquire, the acquire succeeds.
 import type { History, Violation } from '../history.js'
 import { findInHistory, isAnswer } from './store-view.js'
 

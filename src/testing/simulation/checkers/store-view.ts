@@ -1,13 +1,15 @@
-// Tracks the holder of each key, using only the store's answers. The checkers compare later answers and `lease.held`
-// with this view.
+// The simulation's checkers need to know who should hold each key at any point of a run. `StoreView` is their model of
+// the store. It is built by replaying the run's log (`facts`), mainly the requests and their responses (`Served`). The
+// checkers compare later responses and `lease.held` with it.
 import type { Fact, Served } from '../history.js'
 
-/** The lease of one claim. */
+/** The lease of one claim. A claim is the unique id of an acquisition. */
 export interface TrackedLease {
   readonly key: string
   readonly claim: string
   readonly process: string
   readonly token: number
+  /** The acquire that was granted. */
   readonly since: Served
   /** When it expires, on the store's clock. */
   readonly untilMs: number
@@ -20,53 +22,53 @@ export interface TrackedLease {
   readonly ended: Served | undefined
   /**
    * Whether the store has served a request for the key after the expiry. From then on the lease must stay expired, even
-   * if the store's clock is set back (G4).
+   * if the store's clock is set back.
    */
   readonly expired: boolean
 }
 
 /** The highest token of a key, and the fact that issued it: a grant by the store, or a local handover. */
-interface Biggest {
+interface IssuedToken {
   readonly token: number
   readonly fact: Served | Extract<Fact, { is: 'succeeds' }>
 }
 
-/** How long a store must remember a withdrawn claim, in ms. */
+/** How long a store must remember a claim that its client has withdrawn (cancelled). */
 export const ENDED_RETENTION_MS = 60_000
 
 export class StoreView {
-  readonly #holds = new Map<string, TrackedLease>()
+  readonly #leaseByKey = new Map<string, TrackedLease>()
   /** The local handovers. Each entry maps the new holder's claim to the previous holder's claim. */
-  readonly #before = new Map<string, string>()
-  readonly #biggest = new Map<string, Biggest>()
-  readonly #withdrawn = new Map<string, Served>()
-  readonly #lastEnded = new Map<string, { claim: string; fact: Served }>()
+  readonly #predecessorByClaim = new Map<string, string>()
+  readonly #highestTokenByKey = new Map<string, IssuedToken>()
+  /** Withdrawals and forced revocations, keyed by `<key> <claim>`. */
+  readonly #withdrawals = new Map<string, Served>()
+  readonly #lastEndedByKey = new Map<string, { claim: string; fact: Served }>()
 
   /** The key's latest lease, which may have ended. */
   latestLease(key: string): TrackedLease | undefined {
-    return this.#holds.get(key)
+    return this.#leaseByKey.get(key)
   }
 
   /**
-   * Like `hold`, but allows for a local handover to `claim`. A process hands a lease over first, and tells the store
-   * afterwards. Until then, the store still lists the previous claim. During that time, this method returns the lease
-   * with `claim` as its holder.
+   * Like `latestLease`, but allows for a local handover, in which a process passes its lease to its own next waiter,
+   * `claim`, and tells the store afterwards. While the store still lists the previous claim, this method returns the
+   * lease with `claim` as its holder.
    */
   latestLeaseForClaim(key: string, claim: string): TrackedLease | undefined {
-    const hold = this.#holds.get(key)
-    return hold !== undefined && hold.claim === this.#before.get(claim) ? { ...hold, claim } : hold
+    const lease = this.#leaseByKey.get(key)
+    return lease !== undefined && lease.claim === this.#predecessorByClaim.get(claim) ? { ...lease, claim } : lease
   }
 
   /** The lease that is valid at this time of the store's clock. */
   validLeaseAt(key: string, storeMs: number): TrackedLease | undefined {
-    const hold = this.#holds.get(key)
-    const isOver = hold === undefined || hold.ended !== undefined || hold.expired || storeMs >= hold.untilMs
-    return isOver ? undefined : hold
+    const lease = this.#leaseByKey.get(key)
+    const isOver = lease === undefined || lease.ended !== undefined || lease.expired || storeMs >= lease.untilMs
+    return isOver ? undefined : lease
   }
 
-  /** The highest token that was granted. */
-  highestToken(key: string): Biggest | undefined {
-    return this.#biggest.get(key)
+  highestToken(key: string): IssuedToken | undefined {
+    return this.#highestTokenByKey.get(key)
   }
 
   /**
@@ -74,82 +76,95 @@ export class StoreView {
    * that ended the claim.
    */
   requestThatEndedClaim(key: string, claim: string, storeMs: number): Served | undefined {
-    const last = this.#lastEnded.get(key)
-    if (last?.claim === claim) return last.fact
-    const withdrawn = this.#withdrawn.get(`${key} ${claim}`)
-    return withdrawn !== undefined && storeMs < withdrawn.storeMs + ENDED_RETENTION_MS ? withdrawn : undefined
+    const lastEnded = this.#lastEndedByKey.get(key)
+    if (lastEnded?.claim === claim) return lastEnded.fact
+    const withdrawal = this.#withdrawals.get(`${key} ${claim}`)
+    return withdrawal !== undefined && storeMs < withdrawal.storeMs + ENDED_RETENTION_MS ? withdrawal : undefined
   }
 
   apply(fact: Fact): void {
     if (fact.is === 'fault' && fact.fault === 'store-amnesia') this.#forgetAll()
     // When the store prunes old records, it may forget which claim last held a free key. It must still remember
     // withdrawn claims.
-    if (fact.is === 'fault' && fact.fault === 'prune') this.#lastEnded.clear()
+    if (fact.is === 'fault' && fact.fault === 'prune') this.#lastEndedByKey.clear()
     if (fact.is === 'succeeds') {
-      this.#before.set(fact.claim, fact.before)
-      this.#given(fact, fact.token)
+      this.#predecessorByClaim.set(fact.claim, fact.before)
+      this.#trackToken(fact, fact.token)
     }
+
     if (fact.is !== 'served') return
-    const before = this.#holds.get(fact.key)
-    if (before !== undefined && fact.storeMs >= before.untilMs) this.#holds.set(fact.key, { ...before, expired: true })
-    if (fact.verb === 'acquire') this.#acquired(fact)
-    else if (fact.verb === 'renew' && isAnswer(fact, 'renewed')) this.#extend(fact)
-    else if (fact.verb === 'release' && isAnswer(fact, 'released')) this.#end(fact, fact.claim)
+    const lease = this.#leaseByKey.get(fact.key)
+    if (lease !== undefined && fact.storeMs >= lease.untilMs)
+      this.#leaseByKey.set(fact.key, { ...lease, expired: true })
+
+    if (fact.verb === 'acquire') this.#applyAcquire(fact)
+    else if (fact.verb === 'renew' && isAnswer(fact, 'renewed')) this.#extendLease(fact)
+    else if (fact.verb === 'release' && isAnswer(fact, 'released')) this.#endLease(fact, fact.claim)
     else if (fact.verb === 'withdraw') {
-      this.#withdrawn.set(`${fact.key} ${fact.claim}`, fact)
-      this.#end(fact, fact.claim)
-    } else if (fact.verb === 'revoke' && fact.answer !== null) this.#revoked(fact)
+      this.#withdrawals.set(`${fact.key} ${fact.claim}`, fact)
+      this.#endLease(fact, fact.claim)
+    } else if (fact.verb === 'revoke' && fact.answer !== null) this.#applyRevoke(fact)
   }
 
-  #acquired(fact: Served): void {
-    const because = 'because' in (fact.answer ?? {}) ? (fact.answer as { because: string }).because : ''
-    if (fact.replaces !== undefined && because !== 'ended') this.#end(fact, fact.replaces)
+  #applyAcquire(fact: Served): void {
+    const refusalReason = 'because' in (fact.answer ?? {}) ? (fact.answer as { because: string }).because : ''
+    if (fact.replaces !== undefined && refusalReason !== 'ended') this.#endLease(fact, fact.replaces)
     if (!isAnswer(fact, 'granted')) return
+
     const { token } = fact.answer as { token: number }
-    this.#given(fact, token)
+    this.#trackToken(fact, token)
     if (this.validLeaseAt(fact.key, fact.storeMs)?.claim === fact.claim) {
-      this.#extend(fact)
+      this.#extendLease(fact)
       return
     }
+
     const { key, claim, process, copy, storeMs, ttlMs = 0 } = fact
-    this.#holds.set(key, {
+    this.#leaseByKey.set(key, {
       ...{ key, claim, process, token, since: fact, extended: fact },
       ...{ untilMs: storeMs + ttlMs, revoked: false, byCopy: copy, ended: undefined, expired: false },
     })
   }
 
-  #given(fact: Biggest['fact'], token: number): void {
-    if (token > (this.#biggest.get(fact.key)?.token ?? 0)) this.#biggest.set(fact.key, { token, fact })
+  #trackToken(fact: IssuedToken['fact'], token: number): void {
+    if (token > (this.#highestTokenByKey.get(fact.key)?.token ?? 0))
+      this.#highestTokenByKey.set(fact.key, { token, fact })
   }
 
-  #extend(fact: Served): void {
-    const hold = this.#holds.get(fact.key)
+  #extendLease(fact: Served): void {
+    const lease = this.#leaseByKey.get(fact.key)
     const untilMs = fact.storeMs + (fact.ttlMs ?? 0)
-    if (hold?.claim !== fact.claim || (untilMs <= hold.untilMs && fact.last !== true)) return
-    this.#holds.set(fact.key, { ...hold, untilMs, extended: fact, byCopy: hold.byCopy || fact.copy, expired: false })
+    // Only a claim's final renewal (`last`) can shorten its lease.
+    if (lease?.claim !== fact.claim || (untilMs <= lease.untilMs && fact.last !== true)) return
+    this.#leaseByKey.set(fact.key, {
+      ...lease,
+      untilMs,
+      extended: fact,
+      byCopy: lease.byCopy || fact.copy,
+      expired: false,
+    })
   }
 
-  #end(fact: Served, claim: string): void {
-    const hold = this.#holds.get(fact.key)
-    if (hold?.claim !== claim || hold.ended !== undefined) return
-    this.#holds.set(fact.key, { ...hold, ended: fact })
-    this.#lastEnded.set(fact.key, { claim, fact })
+  #endLease(fact: Served, claim: string): void {
+    const lease = this.#leaseByKey.get(fact.key)
+    if (lease?.claim !== claim || lease.ended !== undefined) return
+    this.#leaseByKey.set(fact.key, { ...lease, ended: fact })
+    this.#lastEndedByKey.set(fact.key, { claim, fact })
   }
 
-  #revoked(fact: Served): void {
-    const hold = this.validLeaseAt(fact.key, fact.storeMs)
-    if (hold === undefined) return
+  #applyRevoke(fact: Served): void {
+    const lease = this.validLeaseAt(fact.key, fact.storeMs)
+    if (lease === undefined) return
     if (fact.force === true) {
-      this.#withdrawn.set(`${fact.key} ${hold.claim}`, fact)
-      this.#end(fact, hold.claim)
-    } else this.#holds.set(fact.key, { ...hold, revoked: true, extended: fact })
+      this.#withdrawals.set(`${fact.key} ${lease.claim}`, fact)
+      this.#endLease(fact, lease.claim)
+    } else this.#leaseByKey.set(fact.key, { ...lease, revoked: true, extended: fact })
   }
 
   #forgetAll(): void {
-    this.#holds.clear()
-    this.#biggest.clear()
-    this.#withdrawn.clear()
-    this.#lastEnded.clear()
+    this.#leaseByKey.clear()
+    this.#highestTokenByKey.clear()
+    this.#withdrawals.clear()
+    this.#lastEndedByKey.clear()
   }
 }
 
@@ -160,17 +175,17 @@ export const isAnswer = (fact: Served, is: 'granted' | 'held' | 'renewed' | 'los
 export const isGrant = (fact: Served): boolean => fact.verb === 'acquire' && isAnswer(fact, 'granted')
 
 /**
- * Passes each entry of the history to `judge`, with the store's state before that entry. Returns the first result that
+ * Passes each entry of the history to `check`, with the store's state before that entry. Returns the first result that
  * is not undefined.
  */
-export function findInHistory<Found>(
+export function findInHistory<Result>(
   facts: readonly Fact[],
-  judge: (fact: Fact, view: StoreView) => Found | undefined,
-): Found | undefined {
+  check: (fact: Fact, view: StoreView) => Result | undefined,
+): Result | undefined {
   const view = new StoreView()
   for (const fact of facts) {
-    const found = judge(fact, view)
-    if (found !== undefined) return found
+    const result = check(fact, view)
+    if (result !== undefined) return result
     view.apply(fact)
   }
   return undefined
