@@ -48,11 +48,11 @@ export const conformance: readonly ConformanceCase[] = [
  * definition can require further features.
  */
 function defineCases(definitions: readonly CaseDefinition[], needs?: readonly ConformanceNeed[]): ConformanceCase[] {
-  return definitions.map((one) => ({
+  return definitions.map((definition) => ({
     aboutFault: true,
-    ...one,
-    guarantee: one.id.split('-')[0] as Guarantee,
-    ...(needs === undefined ? {} : { needs: [...needs, ...(one.needs ?? [])] }),
-    run: (world) => one.run(world, world.claims()),
+    ...definition,
+    guarantee: definition.id.split('-')[0] as Guarantee,
+    ...(needs === undefined ? {} : { needs: [...needs, ...(definition.needs ?? [])] }),
+    run: (world) => definition.run(world, world.claims()),
   }))
 }

@@ -12,15 +12,19 @@ export function check(condition: unknown, message: string): asserts condition {
 }
 
 /** Throws unless `actual` and `expected` are deeply equal. */
-export function checkEqual(actual: unknown, expected: unknown, what: string): void {
-  check(sameValue(actual, expected), `${what} should be ${formatValue(expected)}, but is ${formatValue(actual)}`)
+export function checkEqual(actual: unknown, expected: unknown, label: string): void {
+  check(isDeepEqual(actual, expected), `${label} should be ${formatValue(expected)}, but is ${formatValue(actual)}`)
 }
 
 /** Throws unless `actual` has all the properties of `expected`, with the same values. */
-export function checkFields<Shape extends object>(actual: object | null, expected: Partial<Shape>, what: string): void {
-  check(actual !== null, `${what} should exist, but is null`)
+export function checkFields<Shape extends object>(
+  actual: object | null,
+  expected: Partial<Shape>,
+  label: string,
+): void {
+  check(actual !== null, `${label} should exist, but is null`)
   for (const [name, value] of Object.entries(expected)) {
-    checkEqual((actual as Record<string, unknown>)[name], value, `${name} of ${what}`)
+    checkEqual((actual as Record<string, unknown>)[name], value, `${name} of ${label}`)
   }
 }
 
@@ -28,28 +32,32 @@ export function checkFields<Shape extends object>(actual: object | null, expecte
 export async function checkRejects(
   promise: Promise<unknown>,
   outcome: 'none' | 'unknown',
-  what: string,
+  label: string,
 ): Promise<void> {
   const error = await promise.then(
     (value) => {
-      throw new ConformanceFailure(`${what} should reject, but resolved with ${formatValue(value)}`)
+      throw new ConformanceFailure(`${label} should reject, but resolved with ${formatValue(value)}`)
     },
     (reason: unknown) => reason,
   )
   if (error instanceof ConformanceFailure) throw error
-  check(error instanceof StoreError, `${what} should reject with a StoreError, but rejected with ${formatValue(error)}`)
-  checkEqual(error.outcome, outcome, `the outcome of ${what}`)
+  check(
+    error instanceof StoreError,
+    `${label} should reject with a StoreError, but rejected with ${formatValue(error)}`,
+  )
+  checkEqual(error.outcome, outcome, `the outcome of ${label}`)
 }
 
-function sameValue(a: unknown, b: unknown): boolean {
+function isDeepEqual(a: unknown, b: unknown): boolean {
   if (Object.is(a, b)) return true
   if (typeof a !== 'object' || typeof b !== 'object' || a === null || b === null) return false
   if (Array.isArray(a) !== Array.isArray(b) || Object.getPrototypeOf(a) !== Object.getPrototypeOf(b)) return false
+
   const names = Object.keys(a)
   if (names.length !== Object.keys(b).length) return false
   const left = a as Record<string, unknown>
   const right = b as Record<string, unknown>
-  return names.every((name) => name in right && sameValue(left[name], right[name]))
+  return names.every((name) => name in right && isDeepEqual(left[name], right[name]))
 }
 
 /** Formats a value for a message. */

@@ -1,5 +1,8 @@
-// G4: expiry is final. An expired lease can be neither renewed nor released. A renewal or release that comes too late
-// does not affect other claims.
+// Conformance cases for expiry, which is final: an expired lease can be neither renewed nor released. A renewal or
+// release that comes too late does not affect the next holder.
+//
+// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
+// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
 import type { CaseDefinition } from './case.js'
 import { checkEqual } from './check.js'
 import { checkTokenAbove, grantAndExpire } from './steps.js'
@@ -19,9 +22,9 @@ export const expiry: readonly CaseDefinition[] = [
     title: 'a renewal after another claim took the key is lost (taken), and does not affect that claim',
     async run(w, [a, b]) {
       await grantAndExpire(w, a)
-      const taken = await w.granted(b)
+      const takeover = await w.granted(b)
       await w.lost(a, ['taken'])
-      await w.untouched(b, taken)
+      await w.untouched(b, takeover)
     },
   },
   {
@@ -29,9 +32,9 @@ export const expiry: readonly CaseDefinition[] = [
     title: 'a renewal by a former holder does not extend the lease of the current one',
     async run(w, [a, b, c]) {
       await grantAndExpire(w, a)
-      const taken = await w.granted(b, { ttlMs: w.ttlMs })
+      const takeover = await w.granted(b, { ttlMs: w.ttlMs })
       await w.lost(a)
-      await w.expire(taken)
+      await w.expire(takeover)
       await w.granted(c)
     },
   },
@@ -49,9 +52,9 @@ export const expiry: readonly CaseDefinition[] = [
     title: 'a release after another claim took the key is lost (taken), and does not affect that claim',
     async run(w, [a, b, c]) {
       await grantAndExpire(w, a)
-      const taken = await w.granted(b)
+      const takeover = await w.granted(b)
       await w.releaseIsLost(a, ['taken'])
-      await w.untouched(b, taken)
+      await w.untouched(b, takeover)
       await w.refused(c, 'held')
     },
   },

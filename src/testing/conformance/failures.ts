@@ -1,5 +1,7 @@
-// G13: how a store reports failures. If a key is held, the store returns a refusal and does not throw. If a call fails,
-// the store throws a `StoreError`, whose `outcome` says whether the call may have been applied.
+// Conformance cases for how a store reports failures. If a key is held, the store returns a refusal and does not throw.
+// If a call fails, the store throws a `StoreError`, whose `outcome` says whether the call may have been applied.
+//
+// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import { StoreError } from '../../core/errors.js'
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual, checkRejects } from './check.js'
@@ -39,8 +41,9 @@ export const failures: readonly CaseDefinition[] = [
       await w.passMs(w.ttlMs / 2)
       await w.store.close()
       await w.until(() => watching.ended, 'the end of the watch')
-      const late = w.watch(b)
-      await w.until(() => late.ended, 'the end of a watch that begins after that')
+
+      const lateWatch = w.watch(b)
+      await w.until(() => lateWatch.ended, 'the end of a watch that begins after that')
     },
   },
   {
@@ -55,6 +58,7 @@ export const failures: readonly CaseDefinition[] = [
         check(error instanceof StoreError, 'an aborted acquire should reject with a StoreError')
         if (error.outcome === 'unknown') return
       }
+
       checkEqual(
         (await w.inspect())?.state ?? 'free',
         'free',
@@ -68,11 +72,12 @@ export const failures: readonly CaseDefinition[] = [
     title: 'an abandoned call leaves the store usable',
     aboutFault: false,
     async run(w, [a, b]) {
-      const ending = new AbortController()
+      const controller = new AbortController()
       const request = { key: w.key, claim: a, holder: w.holder(a), ttlMs: w.longMs }
-      const call = w.store.acquire(request, { signal: ending.signal, timeoutMs: w.longMs }).catch(() => undefined)
-      ending.abort()
+      const call = w.store.acquire(request, { signal: controller.signal, timeoutMs: w.longMs }).catch(() => undefined)
+      controller.abort()
       await call
+
       await w.granted(b, { key: `${w.key}other` })
       await w.freed(b, { key: `${w.key}other` })
     },

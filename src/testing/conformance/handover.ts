@@ -1,5 +1,8 @@
 // Cases for handovers. A handover is an acquire whose field `replaces` names the claim that holds the key. The store
 // ends that claim and grants the key to the new claim in one atomic step.
+//
+// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
+// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual, checkFields } from './check.js'
 import { checkTokenAbove, grantAndExpire } from './steps.js'
@@ -23,16 +26,18 @@ export const handover: readonly CaseDefinition[] = [
     id: 'G1-replaces-a-claim-that-was-read',
     title: 'a caller replaces the claim that inspect showed; a second caller that read the same claim is refused',
     async run(w, [a, b, c, d]) {
-      const other = w.canOpen ? await w.open() : w.store
+      const otherStore = w.canOpen ? await w.open() : w.store
       await w.granted(a, { meta: 1 })
-      const replaces = (await w.inspect({ on: other }))?.claim ?? ''
-      const second = await w.granted(b, { replaces, meta: 2 }, other)
+      const replaces = (await w.inspect({ on: otherStore }))?.claim ?? ''
+      const second = await w.granted(b, { replaces, meta: 2 }, otherStore)
       checkEqual(second.replaced, true, 'replaced')
+
       await w.refused(c, 'held', { replaces, meta: 3 })
       checkFields(await w.inspect(), { state: 'held', claim: b, token: second.token, meta: 2 }, 'the record')
       await w.lost(a)
+
       await w.granted(d, { replaces: b, meta: 4 })
-      checkFields(await w.inspect({ on: other }), { state: 'held', claim: d, meta: 4 }, 'the record')
+      checkFields(await w.inspect({ on: otherStore }), { state: 'held', claim: d, meta: 4 }, 'the record')
     },
   },
   {
@@ -68,9 +73,9 @@ export const handover: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       await w.granted(a)
       const second = await w.granted(b, { replaces: a })
-      const again = await w.granted(b, { replaces: a })
-      checkEqual(again.token, second.token, 'the token of the repeat')
-      checkEqual(again.replaced, true, 'replaced in the repeated response')
+      const repeat = await w.granted(b, { replaces: a })
+      checkEqual(repeat.token, second.token, 'the token of the repeat')
+      checkEqual(repeat.replaced, true, 'replaced in the repeated response')
       await w.untouched(b, second)
     },
   },
@@ -89,10 +94,10 @@ export const handover: readonly CaseDefinition[] = [
     title: 'a handover from a claim that lost the key to another is refused, and leaves the other alone',
     async run(w, [a, b, c]) {
       await grantAndExpire(w, a)
-      const taken = await w.granted(c)
-      const held = await w.refused(b, 'held', { replaces: a })
-      checkEqual(held.replaced, false, 'replaced')
-      await w.untouched(c, taken)
+      const takeover = await w.granted(c)
+      const refusal = await w.refused(b, 'held', { replaces: a })
+      checkEqual(refusal.replaced, false, 'replaced')
+      await w.untouched(c, takeover)
     },
   },
   {

@@ -1,5 +1,8 @@
 // Cases for a "last renewal", which is a renewal with `last: true`. An ordinary renewal never shortens a lease. After a
 // last renewal, the lease expires when the requested ttl is over, even if more time was left before.
+//
+// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
+// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 import { mayLag } from './lag.js'
@@ -7,7 +10,7 @@ import { grantAndExpire, passStoreTime } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** Sends a last renewal, and returns the ttl that the store granted. */
-async function renewedLast(w: ConformanceWorld, claim: string, ttlMs: number): Promise<number> {
+async function sendLastRenewal(w: ConformanceWorld, claim: string, ttlMs: number): Promise<number> {
   const outcome = await w.renew(claim, { ttlMs, last: true })
   check(outcome.is === 'renewed', `the last renewal should be renewed, but is ${outcome.is}`)
   check(outcome.ttlMs >= ttlMs, `the last renewal should last for at least ${ttlMs} ms, but lasts for ${outcome.ttlMs}`)
@@ -20,13 +23,14 @@ export const lastRenewal: readonly CaseDefinition[] = [
     title: 'the last renewal ends a longer lease when its own TTL expires, and not before',
     async run(w, [a, b]) {
       const grant = await w.granted(a)
-      const ttlMs = await renewedLast(w, a, w.ttlMs)
+      const ttlMs = await sendLastRenewal(w, a, w.ttlMs)
       const refusal = await w.refused(b, 'held')
-      // A lagging node may still report the longer lease.
+      // In a quorum, a node that lags behind the majority may still report the longer lease.
       check(
         mayLag(w.store) || refusal.remainingMs < w.longMs / 2,
         `a lease of ${ttlMs} ms should not have ${refusal.remainingMs} ms left`,
       )
+
       await w.expire({ ...grant, ttlMs })
       await w.lost(a, ['expired'])
       await w.granted(b)
@@ -37,7 +41,7 @@ export const lastRenewal: readonly CaseDefinition[] = [
     title: 'the last renewal keeps the key taken beyond the ttl that was left',
     async run(w, [a, b]) {
       const grant = await w.granted(a, { ttlMs: w.ttlMs })
-      await renewedLast(w, a, w.longMs)
+      await sendLastRenewal(w, a, w.longMs)
       await w.expire(grant)
       await w.refused(b, 'held')
       await w.freed(a)
@@ -50,7 +54,7 @@ export const lastRenewal: readonly CaseDefinition[] = [
     needs: ['open'],
     async run(w, [a, b]) {
       await w.granted(a)
-      await passStoreTime(w, await renewedLast(w, a, w.ttlMs))
+      await passStoreTime(w, await sendLastRenewal(w, a, w.ttlMs))
       await w.granted(b, {}, await w.open())
     },
   },
@@ -60,9 +64,11 @@ export const lastRenewal: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       await grantAndExpire(w, a)
       await w.lost(a, ['expired'], { last: true })
-      const taken = await w.granted(b)
+
+      const takeover = await w.granted(b)
       await w.lost(a, ['taken', 'expired'], { last: true, ttlMs: w.ttlMs })
-      await w.untouched(b, taken)
+      await w.untouched(b, takeover)
+
       await w.store.revoke(w.key)
       await w.lost(b, ['revoked'], { last: true })
     },
@@ -72,8 +78,8 @@ export const lastRenewal: readonly CaseDefinition[] = [
     title: 'the last renewal, repeated after a lost response, is renewed again, and the last response counts',
     async run(w, [a, b]) {
       const grant = await w.granted(a)
-      await renewedLast(w, a, w.longMs)
-      const ttlMs = await renewedLast(w, a, w.ttlMs)
+      await sendLastRenewal(w, a, w.longMs)
+      const ttlMs = await sendLastRenewal(w, a, w.ttlMs)
       checkEqual((await w.inspect())?.changes, 1, 'the number of changes')
       await w.expire({ ...grant, ttlMs })
       await w.granted(b)

@@ -1,24 +1,27 @@
-// Cases for the queue of a key that several claims may hold at once (option `limit`). A new request must not take a
-// place that an earlier waiter needs. When there is room for several waiters, the store must wake them all. In this
+// Cases for the queue of a semaphore: a key that may have up to `limit` holders. A new request must not take
+// a permit that an earlier waiter needs. When there is room for several waiters, the store must wake them all. In this
 // file, a "reader" is a request with a high limit, and a "writer" is a request with `limit: 1`.
+//
+// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { checkEqual } from './check.js'
 import { passStoreTime, queuedWithLongPoll, queuedWithShortPoll } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
 /** A request that keeps its place in the queue for longer than any case takes. */
-const queued = (w: ConformanceWorld, limit: number) => ({ limit, ...queuedWithLongPoll(w) })
+const queuedWithLimit = (w: ConformanceWorld, limit: number) => ({ limit, ...queuedWithLongPoll(w) })
 
 /** Queues two readers, then checks that `change` wakes both and that they can acquire the key in any order. */
-async function wakesBothReaders(w: ConformanceWorld, change: () => Promise<unknown>): Promise<void> {
+async function checkWakesBothReaders(w: ConformanceWorld, change: () => Promise<unknown>): Promise<void> {
   const readers = w.claims().slice(-2)
-  for (const claim of readers) await w.refused(claim, 'held', queued(w, 9))
+  for (const claim of readers) await w.refused(claim, 'held', queuedWithLimit(w, 9))
   const watches = readers.map((claim) => w.watch(claim))
   await w.subscribed(...watches)
   for (const watch of watches) watch.wakeUps = 0
+
   await change()
   await w.until(() => watches.every((watch) => watch.wakeUps > 0), 'a wake-up for each reader')
-  for (const claim of readers.reverse()) await w.granted(claim, queued(w, 9))
+  for (const claim of readers.reverse()) await w.granted(claim, queuedWithLimit(w, 9))
   checkEqual(await w.waiters(), [], 'the queue')
 }
 
@@ -28,12 +31,12 @@ export const limitQueue: readonly CaseDefinition[] = [
     title: 'a waiter keeps one free place for itself, and later requests may take the others',
     async run(w, [a, b, c, d]) {
       await w.granted(a)
-      await w.refused(b, 'held', queued(w, 2))
+      await w.refused(b, 'held', queuedWithLimit(w, 2))
       await w.freed(a)
       await w.refused(d, 'reserved')
       await w.granted(c, { limit: 2 })
-      await w.refused(d, 'held', queued(w, 2))
-      await w.granted(b, queued(w, 2))
+      await w.refused(d, 'held', queuedWithLimit(w, 2))
+      await w.granted(b, queuedWithLimit(w, 2))
       checkEqual(await w.waiters(), [w.holder(d)], 'the queue')
     },
   },
@@ -42,12 +45,12 @@ export const limitQueue: readonly CaseDefinition[] = [
     title: 'readers that come after a waiting writer wait behind it, also in a handover',
     async run(w, [a, writer, c]) {
       await w.granted(a, { limit: 9 })
-      await w.refused(writer, 'held', queued(w, 1))
-      await w.refused(c, 'held', queued(w, 9))
-      await w.refused(c, 'reserved', { ...queued(w, 9), replaces: a })
-      await w.granted(writer, queued(w, 1))
+      await w.refused(writer, 'held', queuedWithLimit(w, 1))
+      await w.refused(c, 'held', queuedWithLimit(w, 9))
+      await w.refused(c, 'reserved', { ...queuedWithLimit(w, 9), replaces: a })
+      await w.granted(writer, queuedWithLimit(w, 1))
       await w.freed(writer)
-      await w.granted(c, queued(w, 9))
+      await w.granted(c, queuedWithLimit(w, 9))
     },
   },
   {
@@ -66,7 +69,7 @@ export const limitQueue: readonly CaseDefinition[] = [
     needs: ['watch'],
     async run(w, [writer]) {
       await w.granted(writer)
-      await wakesBothReaders(w, () => w.freed(writer))
+      await checkWakesBothReaders(w, () => w.freed(writer))
     },
   },
   {
@@ -76,7 +79,7 @@ export const limitQueue: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       await w.granted(a, { limit: 9 })
       await w.granted(b, { limit: 2 })
-      await wakesBothReaders(w, () => w.freed(b))
+      await checkWakesBothReaders(w, () => w.freed(b))
     },
   },
   {
@@ -87,7 +90,7 @@ export const limitQueue: readonly CaseDefinition[] = [
       await w.granted(a, { limit: 9 })
       await w.granted(b, { limit: 2 })
       await w.refused(writer, 'held', queuedWithShortPoll(w))
-      await wakesBothReaders(w, async () => {
+      await checkWakesBothReaders(w, async () => {
         await passStoreTime(w, 2 * w.ttlMs)
         await w.freed(b)
       })
@@ -99,8 +102,8 @@ export const limitQueue: readonly CaseDefinition[] = [
     needs: ['watch'],
     async run(w, [a, writer]) {
       await w.granted(a, { limit: 9 })
-      await w.refused(writer, 'held', queued(w, 1))
-      await wakesBothReaders(w, () => w.withdraw(writer))
+      await w.refused(writer, 'held', queuedWithLimit(w, 1))
+      await checkWakesBothReaders(w, () => w.withdraw(writer))
     },
   },
   {
@@ -109,7 +112,7 @@ export const limitQueue: readonly CaseDefinition[] = [
     needs: ['watch'],
     async run(w, [writer, b]) {
       await w.granted(writer)
-      await wakesBothReaders(w, () => w.granted(b, { limit: 9, replaces: writer }))
+      await checkWakesBothReaders(w, () => w.granted(b, { limit: 9, replaces: writer }))
     },
   },
 ]

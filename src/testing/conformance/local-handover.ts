@@ -1,6 +1,9 @@
 // Cases for local handovers. A process passes a lease directly to the next waiter in the same process. Afterwards the
 // process informs the store, with a renewal whose field `succeeds` names the previous claim. The new holder uses the
 // previous token plus 1, which the store has reserved for this purpose.
+//
+// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
+// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
 import type { Granted } from '../../protocol/contract.js'
 import type { CaseDefinition } from './case.js'
 import { checkEqual } from './check.js'
@@ -10,7 +13,7 @@ import type { ConformanceWorld } from './world.js'
 const handoverFrom = (claim: string, { token }: Granted) => ({ succeeds: { claim, token: token + 1 } })
 
 /** Grants the key to `a` and hands it over to `b`. Returns both grants. */
-async function succeeded(w: ConformanceWorld, a: string, b: string): Promise<[Granted, Granted]> {
+async function grantAndHandOver(w: ConformanceWorld, a: string, b: string): Promise<[Granted, Granted]> {
   const first = await w.granted(a)
   checkEqual((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')
   return [first, { ...first, token: first.token + 1 }]
@@ -21,7 +24,7 @@ export const localHandover: readonly CaseDefinition[] = [
     id: 'G2-successor-has-the-token-left-to-it',
     title: 'a local handover ends the old claim and gives the new one the reserved token',
     async run(w, [a, b, c]) {
-      const [, second] = await succeeded(w, a, b)
+      const [, second] = await grantAndHandOver(w, a, b)
       await w.untouched(b, second)
       await w.lost(a, ['released'])
       await w.refused(a, 'ended')
@@ -45,7 +48,7 @@ export const localHandover: readonly CaseDefinition[] = [
     id: 'G3-succession-repeated',
     title: 'a repeated local handover is a renewal: it keeps the token and counts as one grant',
     async run(w, [a, b]) {
-      const [first, second] = await succeeded(w, a, b)
+      const [first, second] = await grantAndHandOver(w, a, b)
       checkEqual((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the repeated renewal')
       await w.untouched(b, second)
       checkEqual((await w.inspect())?.changes, 2, 'the number of grants')
@@ -79,9 +82,9 @@ export const localHandover: readonly CaseDefinition[] = [
     title: 'a local handover from a former holder is lost, and leaves the current holder alone',
     async run(w, [a, b, c]) {
       const first = await grantAndExpire(w, a)
-      const taken = await w.granted(c)
+      const takeover = await w.granted(c)
       await w.lost(b, ['taken', 'expired'], handoverFrom(a, first))
-      await w.untouched(c, taken)
+      await w.untouched(c, takeover)
     },
   },
   {

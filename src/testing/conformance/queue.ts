@@ -1,4 +1,8 @@
-// The queue serves waiting claims first in, first out. A free key is reserved for the first of them.
+// Conformance cases for a store's queue, which serves waiters first in, first out. A waiter polls by repeating its
+// acquire, and a free key is reserved for the first waiter.
+//
+// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
+// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 import { checkTokenAbove, grantAndQueue, queuedWithLongPoll } from './steps.js'
@@ -14,9 +18,11 @@ export const queue: readonly CaseDefinition[] = [
       await w.refused(c, 'reserved', queuedWithLongPoll(w))
       await w.granted(b, queuedWithLongPoll(w))
       await w.refused(d, 'held', queuedWithLongPoll(w))
+
       await w.freed(b)
       await w.refused(d, 'reserved', queuedWithLongPoll(w))
       await w.granted(c, queuedWithLongPoll(w))
+
       await w.freed(c)
       await w.granted(d, queuedWithLongPoll(w))
       checkEqual(await w.waiters(), [], 'the queue in the end')
@@ -38,8 +44,9 @@ export const queue: readonly CaseDefinition[] = [
     title: 'a claim that polls repeatedly is queued once, and keeps its place',
     async run(w, [a, b, c]) {
       await grantAndQueue(w, a, [b, c])
-      for (let ask = 0; ask < 3; ask++) await w.refused(b, 'held', queuedWithLongPoll(w))
+      for (let poll = 0; poll < 3; poll++) await w.refused(b, 'held', queuedWithLongPoll(w))
       checkEqual(await w.waiters(), [w.holder(b), w.holder(c)], 'the queue')
+
       await w.freed(a)
       await w.granted(b, queuedWithLongPoll(w))
       checkEqual(await w.waiters(), [w.holder(c)], 'the queue after the first was served')
@@ -53,9 +60,9 @@ export const queue: readonly CaseDefinition[] = [
     async run(w, [a, b, c]) {
       await grantAndQueue(w, a, [b])
       await w.freed(a)
-      const held = await w.refused(c, 'reserved')
-      checkEqual(held.holder, w.holder(b), 'the waiter for which the key is reserved')
-      check(held.remainingMs > 0, `the reservation should have time left, but remainingMs is ${held.remainingMs}`)
+      const refusal = await w.refused(c, 'reserved')
+      checkEqual(refusal.holder, w.holder(b), 'the waiter for which the key is reserved')
+      check(refusal.remainingMs > 0, `the reservation should have time left, but remainingMs is ${refusal.remainingMs}`)
       await w.granted(b)
     },
   },
@@ -76,10 +83,11 @@ export const queue: readonly CaseDefinition[] = [
     title: 'a handover is refused (reserved) if another claim is queued, and the old claim still ends',
     async run(w, [a, b, c]) {
       const first = await grantAndQueue(w, a, [c])
-      const held = await w.refused(b, 'reserved', { replaces: a, ...queuedWithLongPoll(w) })
-      checkEqual(held.replaced, true, 'replaced')
+      const refusal = await w.refused(b, 'reserved', { replaces: a, ...queuedWithLongPoll(w) })
+      checkEqual(refusal.replaced, true, 'replaced')
       await w.lost(a, ['released'])
       await w.refused(a, 'ended')
+
       const second = await w.granted(c, queuedWithLongPoll(w))
       checkTokenAbove(second, first.token)
       checkEqual(await w.waiters(), [w.holder(b)], 'the queue')
@@ -104,8 +112,8 @@ export const queue: readonly CaseDefinition[] = [
       await grantAndQueue(w, a, [b, c])
       await w.freed(a)
       const first = await w.granted(b, queuedWithLongPoll(w))
-      const again = await w.granted(b, queuedWithLongPoll(w))
-      checkEqual(again.token, first.token, 'the token of the repeat')
+      const repeat = await w.granted(b, queuedWithLongPoll(w))
+      checkEqual(repeat.token, first.token, 'the token of the repeat')
       checkEqual(await w.waiters(), [w.holder(c)], 'the queue')
       await w.refused(c, 'held', queuedWithLongPoll(w))
     },
@@ -115,15 +123,17 @@ export const queue: readonly CaseDefinition[] = [
     title: 'two handles share one queue',
     needs: ['open'],
     async run(w, [a, b, c]) {
-      const other = await w.open()
+      const otherStore = await w.open()
       await w.granted(a)
-      await w.refused(b, 'held', queuedWithLongPoll(w), other)
+      await w.refused(b, 'held', queuedWithLongPoll(w), otherStore)
       await w.refused(c, 'held', queuedWithLongPoll(w))
+
       await w.freed(a)
       await w.refused(c, 'reserved', queuedWithLongPoll(w))
-      await w.granted(b, queuedWithLongPoll(w), other)
-      await w.freed(b, { on: other })
-      await w.refused(b, 'ended', queuedWithLongPoll(w), other)
+      await w.granted(b, queuedWithLongPoll(w), otherStore)
+
+      await w.freed(b, { on: otherStore })
+      await w.refused(b, 'ended', queuedWithLongPoll(w), otherStore)
       await w.granted(c, queuedWithLongPoll(w))
     },
   },

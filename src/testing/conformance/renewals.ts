@@ -1,4 +1,6 @@
 // Cases for renewing many leases in one call. Each lease gets its own outcome, in the order of the requests.
+//
+// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 
@@ -18,11 +20,11 @@ export const renewals: readonly CaseDefinition[] = [
       await w.freed(a, { key: key('released') })
       await w.granted(a, { key: key('last') })
 
-      const asked = ['last', 'other', 'expired', 'unknown', 'first', 'revoked', 'released', 'first']
-      const outcomes = await w.store.renew(asked.map((name) => ({ key: key(name), claim: a, ttlMs: w.longMs })))
+      const keyNames = ['last', 'other', 'expired', 'unknown', 'first', 'revoked', 'released', 'first']
+      const outcomes = await w.store.renew(keyNames.map((name) => ({ key: key(name), claim: a, ttlMs: w.longMs })))
       const reasons = outcomes.map((outcome) => (outcome.is === 'lost' ? outcome.reason : outcome.is))
       const expected = ['renewed', 'taken', 'expired', 'expired', 'renewed', 'revoked', 'released', 'renewed']
-      checkEqual(reasons, expected, `the outcomes of renewing ${asked.join(', ')}`)
+      checkEqual(reasons, expected, `the outcomes of renewing ${keyNames.join(', ')}`)
     },
   },
   {

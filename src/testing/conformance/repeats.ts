@@ -1,5 +1,8 @@
-// G3: if the holder repeats its acquire, the store answers with the same token and never shortens the lease. A client
-// can therefore retry after a lost reply, and a duplicated request does no harm. The same holds for a release.
+// Conformance cases for safe retries. If the holder repeats its acquire, the store returns the same token and never
+// shortens the lease. A client can therefore retry after a lost reply, and a duplicated request does no harm. A release
+// is safe to repeat too.
+//
+// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 
@@ -9,8 +12,8 @@ export const repeats: readonly CaseDefinition[] = [
     title: 'a repeated acquire is granted with the same token, and counts as one grant',
     async run(w, [a, b]) {
       const first = await w.granted(a)
-      const again = await w.granted(a)
-      checkEqual(again.token, first.token, 'the token of the repeat')
+      const repeat = await w.granted(a)
+      checkEqual(repeat.token, first.token, 'the token of the repeat')
       checkEqual((await w.inspect())?.changes, 1, 'the number of grants')
       await w.refused(b, 'held')
     },
@@ -19,9 +22,9 @@ export const repeats: readonly CaseDefinition[] = [
     id: 'G3-delivered-twice',
     title: 'two copies of one acquire that arrive together get one token',
     async run(w, [a]) {
-      const [one, two] = await Promise.all([w.granted(a), w.granted(a)])
-      checkEqual(two.token, one.token, 'the token of the second copy')
-      await w.untouched(a, one)
+      const [first, second] = await Promise.all([w.granted(a), w.granted(a)])
+      checkEqual(second.token, first.token, 'the token of the second copy')
+      await w.untouched(a, first)
     },
   },
   {
@@ -29,8 +32,8 @@ export const repeats: readonly CaseDefinition[] = [
     title: 'a repeated acquire restarts its TTL',
     async run(w, [a, b]) {
       const first = await w.granted(a, { ttlMs: w.ttlMs })
-      const again = await w.granted(a)
-      check(again.ttlMs >= w.longMs, `the granted ttl should be at least ${w.longMs}, but is ${again.ttlMs}`)
+      const repeat = await w.granted(a)
+      check(repeat.ttlMs >= w.longMs, `the granted ttl should be at least ${w.longMs}, but is ${repeat.ttlMs}`)
       await w.expire(first)
       await w.refused(b, 'held')
       await w.untouched(a, first)
@@ -51,9 +54,9 @@ export const repeats: readonly CaseDefinition[] = [
     title: 'a repeated acquire with a shorter ttl does not shorten the lease',
     async run(w, [a, b]) {
       const first = await w.granted(a)
-      const short = await w.granted(a, { ttlMs: w.ttlMs })
-      checkEqual(short.token, first.token, 'the token of the repeat')
-      await w.expire({ ...short, ttlMs: w.ttlMs })
+      const shortRepeat = await w.granted(a, { ttlMs: w.ttlMs })
+      checkEqual(shortRepeat.token, first.token, 'the token of the repeat')
+      await w.expire({ ...shortRepeat, ttlMs: w.ttlMs })
       await w.refused(b, 'held')
       await w.untouched(a, first)
     },

@@ -1,5 +1,8 @@
 // Cases for `revoke`. The store refuses to renew a revoked lease, but keeps the key taken until the lease expires or is
 // released. This gives the holder time to stop. With the option `force`, the key is free at once.
+//
+// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
+// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
 import type { CaseDefinition } from './case.js'
 import { checkEqual, checkFields } from './check.js'
 import { lagMs, mayLag } from './lag.js'
@@ -15,6 +18,7 @@ export const revocation: readonly CaseDefinition[] = [
       checkFields(record, { state: 'held', claim: a, token: first.token }, 'the record returned by revoke')
       await w.refused(b, 'held')
       await w.lost(a, ['revoked'])
+
       await w.expire(first)
       await w.lost(a)
       const second = await w.granted(b)
@@ -51,9 +55,11 @@ export const revocation: readonly CaseDefinition[] = [
       await w.granted(a)
       await w.store.revoke(w.key)
       checkFields(await w.inspect(), { state: 'held', claim: a, revoked: true }, 'the record of the revoked lease')
+
       await w.freed(a)
       await w.granted(b)
       checkFields(await w.inspect(), { state: 'held', claim: b, revoked: false }, 'the record of the next lease')
+
       await w.freed(b)
       const grant = await w.granted(c, { ttlMs: w.ttlMs })
       await w.store.revoke(w.key)
@@ -73,6 +79,7 @@ export const revocation: readonly CaseDefinition[] = [
       const first = await w.granted(a)
       const record = await w.store.revoke(w.key, { force: true })
       checkFields(record, { state: 'held', claim: a, token: first.token }, 'the record returned by revoke')
+
       const second = await w.granted(b)
       checkTokenAbove(second, first.token)
       await w.lost(a, ['revoked'])
@@ -98,6 +105,8 @@ export const revocation: readonly CaseDefinition[] = [
       await grantAndExpire(w, a)
       checkEqual(await w.store.revoke(w.key), null, 'revoking an expired lease')
       checkEqual(await w.store.revoke(w.key, { force: true }), null, 'revoking an expired lease by force')
+
+      // In a quorum, a revocation that reaches a node late would revoke the next lease there.
       if (mayLag(w.store)) await w.passMs(lagMs(w.store, w.ttlMs))
       await w.granted(b)
       checkEqual((await w.renew(b)).is, 'renewed', 'the renewal of the next holder')

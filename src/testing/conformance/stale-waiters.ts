@@ -1,5 +1,8 @@
-// Cases for queued waiters that have crashed or given up. Such a waiter may delay the waiters behind it only for a
-// bounded time. A waiter that keeps polling must keep its place in the queue.
+// Cases for queued waiters that have crashed or given up. Such a waiter may delay those behind it only for a
+// bounded time: a free key is reserved for the first waiter for one poll interval, and a waiter that has not polled for
+// two intervals is dropped. A waiter that keeps polling must keep its place in the queue.
+//
+// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 import { grantAndQueue, passStoreTime, queuedWithLongPoll, queuedWithShortPoll } from './steps.js'
@@ -12,12 +15,14 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.granted(a)
       await w.refused(b, 'held', queuedWithShortPoll(w))
       await w.refused(c, 'held', queuedWithLongPoll(w))
+
       await w.freed(a)
-      const held = await w.refused(c, 'reserved', queuedWithLongPoll(w))
+      const refusal = await w.refused(c, 'reserved', queuedWithLongPoll(w))
       check(
-        held.remainingMs <= w.ttlMs,
-        `the reservation should expire within one poll, but remainingMs is ${held.remainingMs}`,
+        refusal.remainingMs <= w.ttlMs,
+        `the reservation should expire within one poll, but remainingMs is ${refusal.remainingMs}`,
       )
+
       await w.passMs(w.ttlMs / 2)
       // The free key is reserved for `b`, the first waiter. A request from `c` must not extend that reservation.
       await w.acquire(c, queuedWithLongPoll(w))
@@ -36,6 +41,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
       for (let crashed = 0; crashed < 10; crashed++)
         await w.refused(`crashed ${crashed}`, 'held', queuedWithShortPoll(w))
       await w.refused(b, 'held', queuedWithLongPoll(w))
+
       await w.freed(a)
       await w.refused(b, 'reserved', queuedWithLongPoll(w))
       await passStoreTime(w, w.ttlMs)
@@ -52,6 +58,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
       for (let crashed = 0; crashed < 10; crashed++)
         await w.refused(`crashed ${crashed}`, 'held', queuedWithShortPoll(w))
       await w.refused(b, 'held', queuedWithLongPoll(w))
+
       await passStoreTime(w, w.ttlMs)
       await passStoreTime(w, w.ttlMs)
       checkEqual(await w.waiters(), [w.holder(b)], 'the queue')
@@ -66,10 +73,12 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.granted(a)
       await w.refused(b, 'held', { queue: { pollMs: 2 * w.ttlMs } })
       await w.refused(c, 'held', queuedWithLongPoll(w))
+
       for (let poll = 0; poll < 5; poll++) {
         await passStoreTime(w, w.ttlMs)
         await w.refused(b, 'held', { queue: { pollMs: 2 * w.ttlMs } })
       }
+
       await w.freed(a)
       await w.refused(c, 'reserved', queuedWithLongPoll(w))
       await w.granted(b, queuedWithLongPoll(w))
@@ -95,6 +104,7 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.granted(a)
       await w.refused(b, 'held', queuedWithShortPoll(w))
       await w.refused(c, 'held', queuedWithLongPoll(w))
+
       await w.freed(a)
       await w.granted(b, queuedWithShortPoll(w))
       await passStoreTime(w, w.ttlMs)
@@ -135,13 +145,14 @@ export const staleWaiters: readonly CaseDefinition[] = [
       await w.granted(a)
       await w.refused(b, 'held', queuedWithShortPoll(w))
       await w.refused(c, 'held', queuedWithLongPoll(w))
+
       await w.freed(a)
       await w.withdraw(b)
-      const held = await w.refused(d, 'reserved')
-      checkEqual(held.holder, w.holder(c), 'the waiter for which the key is reserved')
+      const refusal = await w.refused(d, 'reserved')
+      checkEqual(refusal.holder, w.holder(c), 'the waiter for which the key is reserved')
       check(
-        held.remainingMs > w.ttlMs,
-        `the next waiter should get a full reservation, but remainingMs is ${held.remainingMs}`,
+        refusal.remainingMs > w.ttlMs,
+        `the next waiter should get a full reservation, but remainingMs is ${refusal.remainingMs}`,
       )
       await w.granted(c, queuedWithLongPoll(w))
     },

@@ -22,7 +22,7 @@ export async function grantAndExpire(w: ConformanceWorld, claim: string): Promis
   return grant
 }
 
-/** Grants the key to `holder`, and queues `waiters` in this order with `patient` requests. */
+/** Grants the key to `holder`, and queues `waiters` in this order. They stay queued without polling. */
 export async function grantAndQueue(w: ConformanceWorld, holder: string, waiters: readonly string[]): Promise<Granted> {
   const grant = await w.granted(holder)
   for (const claim of waiters) await w.refused(claim, 'held', queuedWithLongPoll(w))

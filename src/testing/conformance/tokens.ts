@@ -1,25 +1,29 @@
-// G2: each new holder gets a higher token, whatever happened to the key in between.
+// Conformance cases for fencing tokens: each new holder gets a higher token, whatever happened to the key in between.
+// An acquire can also ask for a minimum token, with `tokenFloor`.
+//
+// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual, checkRejects } from './check.js'
 import { mayLag } from './lag.js'
 import { checkTokenAbove, passStoreTime } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
-/** Builds a case in which `a` holds the key, `between` ends that lease, and `b` must then get a higher token. */
-const rises = (
-  how: string,
+/** Builds a case in which `a` holds the key, `endLease` runs, and `b` must then get a higher token. */
+const tokenRisesAfter = (
+  event: string,
   title: string,
-  between: (w: ConformanceWorld, a: string) => Promise<void>,
+  endLease: (w: ConformanceWorld, a: string) => Promise<void>,
   needs: CaseDefinition['needs'] = [],
 ): CaseDefinition => ({
-  id: `G2-token-rises-after-${how}`,
+  id: `G2-token-rises-after-${event}`,
   title,
   needs,
   async run(w, [a, b, c]) {
     const first = await w.granted(a, { ttlMs: w.ttlMs })
-    await between(w, a)
+    await endLease(w, a)
     const second = await w.granted(b)
-    check(second.token > first.token, `after ${how} the token should be above ${first.token}, but is ${second.token}`)
+    check(second.token > first.token, `after ${event} the token should be above ${first.token}, but is ${second.token}`)
+
     await w.freed(b)
     const third = await w.granted(c)
     check(third.token > second.token, `the token after that should be above ${second.token}, but is ${third.token}`)
@@ -27,17 +31,17 @@ const rises = (
 })
 
 export const tokens: readonly CaseDefinition[] = [
-  rises('release', 'the token increases after a release', (w, a) => w.freed(a)),
-  rises('expiry', 'the token increases after an expiry', (w) => outlive(w)),
-  rises('revocation', 'the token increases after a revoked lease has expired', async (w) => {
+  tokenRisesAfter('release', 'the token increases after a release', (w, a) => w.freed(a)),
+  tokenRisesAfter('expiry', 'the token increases after an expiry', (w) => waitForExpiry(w)),
+  tokenRisesAfter('revocation', 'the token increases after a revoked lease has expired', async (w) => {
     await w.store.revoke(w.key)
-    await outlive(w)
+    await waitForExpiry(w)
   }),
-  rises('force', 'the token increases after a forced revocation', async (w) => {
+  tokenRisesAfter('force', 'the token increases after a forced revocation', async (w) => {
     await w.store.revoke(w.key, { force: true })
   }),
-  rises('withdrawal', 'the token increases after the holder was withdrawn', (w, a) => w.withdraw(a)),
-  rises(
+  tokenRisesAfter('withdrawal', 'the token increases after the holder was withdrawn', (w, a) => w.withdraw(a)),
+  tokenRisesAfter(
     'pruning',
     'the token increases after the free key was pruned',
     async (w, a) => {
@@ -54,15 +58,15 @@ export const tokens: readonly CaseDefinition[] = [
       const first = await w.granted(a)
       await w.freed(a)
       await w.store.close()
-      const again = await w.open()
-      checkTokenAbove(await w.granted(b, {}, again), first.token)
+      const reopenedStore = await w.open()
+      checkTokenAbove(await w.granted(b, {}, reopenedStore), first.token)
     },
   },
   {
     id: 'G2-token-rises-as-a-number',
     title: 'a hundred grants give a hundred increasing safe integers',
     async run(w) {
-      let last = 0
+      let previousToken = 0
       for (let round = 1; round <= 101; round++) {
         const claim = `round ${round}`
         const { token } = await w.granted(claim)
@@ -70,8 +74,8 @@ export const tokens: readonly CaseDefinition[] = [
           Number.isSafeInteger(token),
           `the token should be a safe integer, but is ${typeof token} ${String(token)}`,
         )
-        check(token > last, `the token should be above ${last}, but is ${token}`)
-        last = token
+        check(token > previousToken, `the token should be above ${previousToken}, but is ${token}`)
+        previousToken = token
         await w.freed(claim)
       }
     },
@@ -92,10 +96,10 @@ export const tokens: readonly CaseDefinition[] = [
     async run(w, [a, b]) {
       const grant = await w.granted(a)
       for (let round = 0; round < 3; round++) {
-        const held = await w.refused(b, 'held')
-        // A lagging node may have granted a higher token than the majority.
-        if (mayLag(w.store) && held.token > grant.token) continue
-        checkEqual(held.token, grant.token, 'the highest token granted so far')
+        const refusal = await w.refused(b, 'held')
+        // In a quorum, a lagging node may have granted a higher token than the majority.
+        if (mayLag(w.store) && refusal.token > grant.token) continue
+        checkEqual(refusal.token, grant.token, 'the highest token granted so far')
       }
       await w.untouched(a, grant)
     },
@@ -105,7 +109,7 @@ export const tokens: readonly CaseDefinition[] = [
     title: 'the token is at least tokenFloor, and later tokens increase from there',
     needs: ['tokenFloor'],
     async run(w, [a, b]) {
-      const floor = (await farAbove(w)) + 5
+      const floor = (await pickHugeToken(w)) + 5
       const first = await w.granted(a, { tokenFloor: floor })
       check(first.token >= floor, `the token should be at least ${floor}, but is ${first.token}`)
       await w.freed(a)
@@ -118,7 +122,7 @@ export const tokens: readonly CaseDefinition[] = [
     needs: ['tokenFloor'],
     async run(w, [a]) {
       await w.granted(a)
-      const floor = await farAbove(w)
+      const floor = await pickHugeToken(w)
       const raised = await w.granted(a, { tokenFloor: floor })
       check(raised.token >= floor, `the token should be raised to ${floor}, but is ${raised.token}`)
       await w.untouched(a, raised)
@@ -129,7 +133,7 @@ export const tokens: readonly CaseDefinition[] = [
     title: 'a tokenFloor below the last token has no effect',
     needs: ['tokenFloor'],
     async run(w, [a, b]) {
-      const first = await w.granted(a, { tokenFloor: await farAbove(w) })
+      const first = await w.granted(a, { tokenFloor: await pickHugeToken(w) })
       checkEqual(
         (await w.granted(a, { tokenFloor: 1 })).token,
         first.token,
@@ -154,10 +158,11 @@ export const tokens: readonly CaseDefinition[] = [
   },
 ]
 
-const outlive = async (w: ConformanceWorld) => {
+const waitForExpiry = async (w: ConformanceWorld) => {
+  // A store without a clock on the server starts to count the TTL when it first reads the record.
   await w.inspect()
   await passStoreTime(w, w.ttlMs)
 }
 
 /** Returns a token far higher than a store would derive from its clock or counter, but still well below 2^53. */
-const farAbove = async (w: ConformanceWorld) => ((await w.inspect())?.token ?? 0) + 2 ** 52
+const pickHugeToken = async (w: ConformanceWorld) => ((await w.inspect())?.token ?? 0) + 2 ** 52

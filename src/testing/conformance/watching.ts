@@ -1,5 +1,7 @@
-// G8: a watch wakes a waiter when that waiter may be able to acquire the key. The waiters further back in the queue get
-// no wake-up.
+// Cases for `watch`, which sends a waiter a notification (a wake-up) when it may be able to acquire the key.
+// The waiters further back in the queue get no wake-up.
+//
+// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { checkEqual } from './check.js'
 import { grantAndQueue, passStoreTime, queuedWithLongPoll, queuedWithShortPoll } from './steps.js'
@@ -13,9 +15,9 @@ export const watching: readonly CaseDefinition[] = [
       await w.granted(a)
       const watching = w.watch(b)
       await w.subscribed(watching)
-      const before = watching.wakeUps
+      const wakeUpsBefore = watching.wakeUps
       await w.freed(a)
-      await w.until(() => watching.wakeUps > before, 'a wake-up after the release')
+      await w.until(() => watching.wakeUps > wakeUpsBefore, 'a wake-up after the release')
     },
   },
   {
@@ -36,14 +38,16 @@ export const watching: readonly CaseDefinition[] = [
       await w.granted(a)
       const watching = w.watch(c)
       await w.subscribed(watching)
-      let before = watching.wakeUps
+
+      let wakeUpsBefore = watching.wakeUps
       await w.withdraw(a)
-      await w.until(() => watching.wakeUps > before, 'a wake-up after the withdrawal')
+      await w.until(() => watching.wakeUps > wakeUpsBefore, 'a wake-up after the withdrawal')
+
       await w.granted(b)
       await w.passMs(w.ttlMs / 2)
-      before = watching.wakeUps
+      wakeUpsBefore = watching.wakeUps
       await w.store.revoke(w.key, { force: true })
-      await w.until(() => watching.wakeUps > before, 'a wake-up after the forced revocation')
+      await w.until(() => watching.wakeUps > wakeUpsBefore, 'a wake-up after the forced revocation')
     },
   },
   {
@@ -56,9 +60,10 @@ export const watching: readonly CaseDefinition[] = [
       watching.stop()
       await w.until(() => watching.ended, 'the end of the watch')
       checkEqual(watching.error, undefined, 'the error of the watch')
-      const late = w.watch(b)
-      late.stop()
-      await w.until(() => late.ended, 'the end of a watch that was aborted immediately')
+
+      const abortedWatch = w.watch(b)
+      abortedWatch.stop()
+      await w.until(() => abortedWatch.ended, 'the end of a watch that was aborted immediately')
     },
   },
   {
@@ -70,9 +75,9 @@ export const watching: readonly CaseDefinition[] = [
       await w.refused(b, 'held', queuedWithLongPoll(w))
       const watching = w.watch(b)
       await w.expire(grant)
-      const before = watching.wakeUps
+      const wakeUpsBefore = watching.wakeUps
       await w.refused(c, 'reserved')
-      await w.until(() => watching.wakeUps > before, 'a wake-up for the head of the queue')
+      await w.until(() => watching.wakeUps > wakeUpsBefore, 'a wake-up for the head of the queue')
     },
   },
   {
@@ -98,14 +103,16 @@ export const watching: readonly CaseDefinition[] = [
       const head = w.watch(b)
       const other = w.watch(c)
       await w.subscribed(head, other)
-      const before = { head: head.wakeUps, other: other.wakeUps }
+
+      const wakeUpsBefore = { head: head.wakeUps, other: other.wakeUps }
       await w.freed(a)
-      await w.until(() => head.wakeUps > before.head, 'a wake-up for the head of the queue')
+      await w.until(() => head.wakeUps > wakeUpsBefore.head, 'a wake-up for the head of the queue')
       await w.passMs(w.ttlMs / 2)
-      checkEqual(other.wakeUps, before.other, 'the number of wake-ups for the second waiter')
+      checkEqual(other.wakeUps, wakeUpsBefore.other, 'the number of wake-ups for the second waiter')
+
       await w.granted(b, queuedWithLongPoll(w))
       await w.freed(b)
-      await w.until(() => other.wakeUps > before.other, 'a wake-up for the next')
+      await w.until(() => other.wakeUps > wakeUpsBefore.other, 'a wake-up for the next')
     },
   },
 ]

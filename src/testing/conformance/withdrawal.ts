@@ -1,5 +1,9 @@
-// G6: a caller that gives up on an acquire withdraws its claim. The store refuses the claim from then on, even if the
-// acquire arrives after the withdrawal. Otherwise a late acquire would lock the key for a caller that has left.
+// Conformance cases for `withdraw`, with which a caller cancels an acquire that it has given up on. The store then
+// refuses that acquire, even if it arrives after the withdrawal. Otherwise it would lock the key for a caller that has
+// left.
+//
+// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
+// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 import { grantAndExpire } from './steps.js'
@@ -141,11 +145,11 @@ export const withdrawal: readonly CaseDefinition[] = [
     title: 'a claim withdrawn through one handle is refused through another',
     needs: ['open'],
     async run(w, [a, b]) {
-      const other = await w.open()
-      await w.withdraw(a, { on: other })
+      const otherStore = await w.open()
+      await w.withdraw(a, { on: otherStore })
       await w.refused(a, 'ended')
-      await w.granted(b, {}, other)
-      await w.refused(a, 'ended', {}, other)
+      await w.granted(b, {}, otherStore)
+      await w.refused(a, 'ended', {}, otherStore)
     },
   },
 ]

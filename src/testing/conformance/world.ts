@@ -1,4 +1,6 @@
-// The helpers of a conformance case: the store under test, a unique key, and a short form of each operation.
+// The test fixture of a conformance case: the store under test, a unique key, and a short form of each operation.
+// Methods named after an operation (`acquire`, `release`) return the store's response. Methods named after a result
+// (`granted`, `refused`, `freed`, `lost`) also assert it. A claim is the unique id of one acquisition.
 import { splitIntoChunks } from '../../core/lists.js'
 import { systemRandom } from '../../core/random.js'
 import type {
@@ -36,7 +38,7 @@ type Renewed = Where & Partial<Pick<RenewRequest, 'ttlMs' | 'succeeds' | 'last'>
 
 /** A TTL that is longer than any case takes. */
 const LONG_MS = 3_600_000
-const AT_ONCE = 25
+const CONCURRENCY_MAX = 25
 /** How many claims in a row a quorum may end before it has to grant the key or name the holder. */
 const ENDED_CLAIMS_MAX = 5
 
@@ -50,11 +52,11 @@ export class ConformanceWorld {
   /** A TTL that is longer than any case takes. */
   readonly longMs = LONG_MS
   readonly #target: ConformanceTarget
-  readonly #opened: LeaseStore[] = []
-  readonly #watching: Watching[] = []
-  readonly #tokens = new Map<string, number>()
+  readonly #openedStores: LeaseStore[] = []
+  readonly #watches: Watching[] = []
+  readonly #tokenByClaim = new Map<string, number>()
   /** The claims that stand in for those that a quorum has ended, by key and original claim. */
-  readonly #substitutes = new Map<string, string>()
+  readonly #substituteClaims = new Map<string, string>()
 
   constructor(target: ConformanceTarget) {
     this.#target = target
@@ -65,8 +67,8 @@ export class ConformanceWorld {
 
   /** Six claims, whose first letters are a to f. */
   claims(): [string, string, string, string, string, string] {
-    const made = (letter: string) => `${letter}${systemRandom.claim()}`
-    return [made('a'), made('b'), made('c'), made('d'), made('e'), made('f')]
+    const createClaim = (letter: string) => `${letter}${systemRandom.claim()}`
+    return [createClaim('a'), createClaim('b'), createClaim('c'), createClaim('d'), createClaim('e'), createClaim('f')]
   }
 
   /** The holder label that these helpers send with a claim. */
@@ -77,28 +79,28 @@ export class ConformanceWorld {
   async acquire(claim: string, overrides: AcquireOverrides = {}, on = this.store): Promise<Granted | Refused> {
     const answer = await on.acquire({
       key: this.key,
-      claim: this.#current(claim, overrides.key),
+      claim: this.#resolveClaim(claim, overrides.key),
       holder: this.holder(claim),
       ttlMs: this.longMs,
       ...overrides,
     })
-    if (answer.is === 'granted') this.#tokens.set(claim, answer.token)
+    if (answer.is === 'granted') this.#tokenByClaim.set(claim, answer.token)
     return answer
   }
 
   /** Sends an acquire. If a quorum ends the claim, repeats the acquire with a new claim: see lag.ts. */
   async #acquireLikeClient(claim: string, overrides: AcquireOverrides, on: LeaseStore): Promise<Granted | Refused> {
-    for (let ended = 0; ; ended++) {
+    for (let endedCount = 0; ; endedCount++) {
       const answer = await this.acquire(claim, overrides, on)
       const isEnded = answer.is === 'held' && answer.because === 'ended'
-      if (!isEnded || !mayLag(on) || ended === ENDED_CLAIMS_MAX) return answer
-      this.#substitutes.set(idOf(overrides.key ?? this.key, claim), systemRandom.claim())
+      if (!isEnded || !mayLag(on) || endedCount === ENDED_CLAIMS_MAX) return answer
+      this.#substituteClaims.set(toSubstituteKey(overrides.key ?? this.key, claim), systemRandom.claim())
     }
   }
 
   /** The claim to send to the store for a claim of the case. */
-  #current(claim: string, key = this.key): string {
-    return this.#substitutes.get(idOf(key, claim)) ?? claim
+  #resolveClaim(claim: string, key = this.key): string {
+    return this.#substituteClaims.get(toSubstituteKey(key, claim)) ?? claim
   }
 
   /** An acquire that has to be granted. */
@@ -134,7 +136,7 @@ export class ConformanceWorld {
     claim: string,
     { key = this.key, on = this.store, ttlMs = this.longMs, ...more }: Renewed = {},
   ): Promise<RenewOutcome> {
-    const outcomes = await on.renew([{ key, claim: this.#current(claim, key), ttlMs, ...more }])
+    const outcomes = await on.renew([{ key, claim: this.#resolveClaim(claim, key), ttlMs, ...more }])
     checkEqual(outcomes.length, 1, 'the number of outcomes for one renewal')
     return outcomes[0] as RenewOutcome
   }
@@ -144,12 +146,12 @@ export class ConformanceWorld {
    * quorum may give any.
    */
   async lost(claim: string, reasons: readonly string[] = [], where: Renewed = {}): Promise<void> {
-    isLost(await this.renew(claim, where), mayLag(this.store) ? [] : reasons, `the renewal of claim ${claim[0]}`)
+    checkLost(await this.renew(claim, where), mayLag(this.store) ? [] : reasons, `the renewal of claim ${claim[0]}`)
   }
 
   async release(claim: string, { key = this.key, on = this.store }: Where = {}): Promise<ReleaseOutcome> {
-    const token = this.#tokens.get(claim) ?? 1
-    return await on.release({ key, claim: this.#current(claim, key), token, holder: this.holder(claim) })
+    const token = this.#tokenByClaim.get(claim) ?? 1
+    return await on.release({ key, claim: this.#resolveClaim(claim, key), token, holder: this.holder(claim) })
   }
 
   /**
@@ -157,7 +159,7 @@ export class ConformanceWorld {
    * quorum may give any.
    */
   async releaseIsLost(claim: string, reasons: readonly string[] = []): Promise<void> {
-    isLost(await this.release(claim), mayLag(this.store) ? [] : reasons, `the release of claim ${claim[0]}`)
+    checkLost(await this.release(claim), mayLag(this.store) ? [] : reasons, `the release of claim ${claim[0]}`)
   }
 
   /** A release that has to work. */
@@ -166,7 +168,7 @@ export class ConformanceWorld {
   }
 
   withdraw(claim: string, { key = this.key, on = this.store }: Where = {}): Promise<void> {
-    return on.withdraw(key, this.#current(claim, key))
+    return on.withdraw(key, this.#resolveClaim(claim, key))
   }
 
   inspect({ key = this.key, on = this.store }: Where = {}): Promise<LeaseRecord | null> {
@@ -176,9 +178,9 @@ export class ConformanceWorld {
   /** Checks that this claim still holds the key with this token, and is not revoked. */
   async untouched(claim: string, grant: Granted, where: Where = {}): Promise<void> {
     const record = await this.inspect(where)
-    const current = this.#current(claim, where.key)
+    const resolvedClaim = this.#resolveClaim(claim, where.key)
     check(
-      record?.state === 'held' && record.claim === current && record.token === grant.token && !record.revoked,
+      record?.state === 'held' && record.claim === resolvedClaim && record.token === grant.token && !record.revoked,
       `claim ${claim[0]} should still hold the key with token ${grant.token}, but the record is ${formatValue(record)}`,
     )
   }
@@ -193,7 +195,7 @@ export class ConformanceWorld {
 
   /** Calls `run` for each item. Up to 25 calls run concurrently, because some stores are slow to grant a new key. */
   async forAll<One>(all: readonly One[], run: (one: One) => Promise<unknown>): Promise<void> {
-    for (const part of splitIntoChunks(all, AT_ONCE)) await Promise.all(part.map(run))
+    for (const chunk of splitIntoChunks(all, CONCURRENCY_MAX)) await Promise.all(chunk.map(run))
   }
 
   /** Returns the holder labels of the waiters that are queued for the case's key. */
@@ -230,7 +232,7 @@ export class ConformanceWorld {
   async open(): Promise<LeaseStore> {
     const store = await this.#target.open?.()
     check(store !== undefined, 'this target cannot open a second handle: add open() to it')
-    this.#opened.push(store)
+    this.#openedStores.push(store)
     return store
   }
 
@@ -242,7 +244,7 @@ export class ConformanceWorld {
   /** Watches the key for a claim until `stop` or the end of the case, and counts the wake-ups. */
   watch(claim: string, on = this.store): Watching {
     const watching = new Watching(on, this.key, claim)
-    this.#watching.push(watching)
+    this.#watches.push(watching)
     return watching
   }
 
@@ -264,8 +266,8 @@ export class ConformanceWorld {
 
   /** Stops the case's watches, and closes the handles from `open`, the store and the target. */
   async close(): Promise<void> {
-    for (const watching of this.#watching) watching.stop()
-    for (const store of this.#opened) await store.close()
+    for (const watching of this.#watches) watching.stop()
+    for (const store of this.#openedStores) await store.close()
     await this.store.close()
     await this.#target.close?.()
   }
@@ -281,10 +283,10 @@ export class Watching {
   ended = false
   /** The error that ended the watch, if any. */
   error: unknown
-  readonly #ending = new AbortController()
+  readonly #stopController = new AbortController()
 
   constructor(store: LeaseStore, key: string, claim: string) {
-    void this.#run(store.watch?.(key, { claim, signal: this.#ending.signal }))
+    void this.#countWakeUps(store.watch?.(key, { claim, signal: this.#stopController.signal }))
   }
 
   /** @deprecated Use `wakeUps`. */
@@ -297,10 +299,10 @@ export class Watching {
   }
 
   stop(): void {
-    this.#ending.abort()
+    this.#stopController.abort()
   }
 
-  async #run(wakeUps: WakeUps | undefined): Promise<void> {
+  async #countWakeUps(wakeUps: WakeUps | undefined): Promise<void> {
     try {
       for await (const turn of wakeUps ?? []) {
         this.wakeUps++
@@ -313,12 +315,12 @@ export class Watching {
   }
 }
 
-const idOf = (key: string, claim: string): string => JSON.stringify([key, claim])
+const toSubstituteKey = (key: string, claim: string): string => JSON.stringify([key, claim])
 
-function isLost(outcome: RenewOutcome | ReleaseOutcome, reasons: readonly string[], what: string): void {
-  const fits = outcome.is === 'lost' && (reasons.length === 0 || reasons.includes(outcome.reason))
+function checkLost(outcome: RenewOutcome | ReleaseOutcome, reasons: readonly string[], what: string): void {
+  const isExpectedLoss = outcome.is === 'lost' && (reasons.length === 0 || reasons.includes(outcome.reason))
   check(
-    fits,
+    isExpectedLoss,
     `${what} should be lost${reasons.length > 0 ? ` (${reasons.join(' or ')})` : ''}, but is ${formatValue(outcome)}`,
   )
 }
