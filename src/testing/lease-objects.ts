@@ -35,7 +35,7 @@ export class LeaseObjects {
     if (this.#leases.has(name)) throw new Refused(409, 'AlreadyExists')
     const second = Math.floor(this.#nowMs() / 1e3)
     const creationTimestamp = toMicroTime(second * 1e6).replace('.000000', '')
-    return this.#store(name, body, { uid: `uid ${this.#version}`, creationTimestamp })
+    return this.#saveNewVersion(name, body, { uid: `uid ${this.#version}`, creationTimestamp })
   }
 
   replace(name: string, body: KubernetesLease): KubernetesLease {
@@ -43,11 +43,15 @@ export class LeaseObjects {
     const { uid, resourceVersion } = body.metadata ?? {}
     if (before?.uid !== uid) throw new Refused(409, 'Conflict')
     if (before?.resourceVersion !== resourceVersion) throw new Refused(409, 'Conflict')
-    return this.#store(name, body, { uid: uid ?? '', creationTimestamp: before?.creationTimestamp })
+    return this.#saveNewVersion(name, body, { uid: uid ?? '', creationTimestamp: before?.creationTimestamp })
   }
 
-  #store(name: string, body: KubernetesLease, fixed: { uid: string; creationTimestamp: unknown }): KubernetesLease {
-    const metadata = { ...body.metadata, ...fixed, resourceVersion: String(++this.#version) }
+  #saveNewVersion(
+    name: string,
+    body: KubernetesLease,
+    immutableFields: { uid: string; creationTimestamp: unknown },
+  ): KubernetesLease {
+    const metadata = { ...body.metadata, ...immutableFields, resourceVersion: String(++this.#version) }
     const lease = structuredClone({ ...body, metadata })
     this.#leases.set(name, lease)
     return structuredClone(lease)

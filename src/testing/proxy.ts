@@ -1,5 +1,8 @@
 // A TCP proxy that injects network faults between a client and its server: hangs, half-open connections, resets, delays
 // and lost replies. The client uses real sockets, so it gets the same errors as in production.
+//
+// `RunningProxy` keeps the active faults, and one `Link` for each client connection. A link has two `Pipe`s, one for
+// each direction, which apply the faults as they forward the data.
 import { createServer, connect as dial, type Server, type Socket } from 'node:net'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { checkOptions } from '../core/options.js'
@@ -98,13 +101,13 @@ export async function tcpProxy(options: TcpProxyOptions): Promise<TcpProxy> {
 const LISTEN_HOST = '127.0.0.1'
 
 /** The active faults of one direction. */
-interface Faults {
+interface DirectionFaults {
   hung: boolean
   delayMs: number
   swallow: boolean
 }
 
-const noFaults = (): Faults => ({ hung: false, delayMs: 0, swallow: false })
+const noFaults = (): DirectionFaults => ({ hung: false, delayMs: 0, swallow: false })
 
 class RunningProxy implements TcpProxy {
   readonly host = LISTEN_HOST
@@ -116,7 +119,7 @@ class RunningProxy implements TcpProxy {
   readonly #server: Server
   readonly #links = new Set<Link>()
   readonly #counts = { accepted: 0, reset: 0, bytesToServer: 0, bytesToClient: 0, bytesSwallowed: 0 }
-  #refusing = false
+  #isRefusing = false
 
   constructor(options: TcpProxyOptions) {
     this.#options = options
@@ -144,7 +147,7 @@ class RunningProxy implements TcpProxy {
   }
 
   hang(direction: ProxyDirection = 'both'): void {
-    for (const faults of this.#faultsOf(direction)) faults.hung = true
+    for (const faults of this.#selectFaults(direction)) faults.hung = true
     this.#pumpAll()
   }
 
@@ -157,11 +160,11 @@ class RunningProxy implements TcpProxy {
   }
 
   refuse(): void {
-    this.#refusing = true
+    this.#isRefusing = true
   }
 
   slow(delayMs: number, direction: ProxyDirection = 'both'): void {
-    for (const faults of this.#faultsOf(direction)) faults.delayMs = delayMs
+    for (const faults of this.#selectFaults(direction)) faults.delayMs = delayMs
     this.#pumpAll()
   }
 
@@ -171,7 +174,7 @@ class RunningProxy implements TcpProxy {
   }
 
   heal(): void {
-    this.#refusing = false
+    this.#isRefusing = false
     Object.assign(this.toServer, noFaults())
     Object.assign(this.toClient, noFaults())
     for (const link of [...this.#links]) {
@@ -190,23 +193,24 @@ class RunningProxy implements TcpProxy {
     if (this.#links.delete(link) && wasReset) this.#counts.reset++
   }
 
-  count(what: 'bytesToServer' | 'bytesToClient' | 'bytesSwallowed', bytes: number): void {
-    this.#counts[what] += bytes
+  count(counter: 'bytesToServer' | 'bytesToClient' | 'bytesSwallowed', bytes: number): void {
+    this.#counts[counter] += bytes
   }
 
   #accept(client: Socket): void {
     client.on('error', () => {})
     this.#counts.accepted++
-    if (this.#refusing) {
+    if (this.#isRefusing) {
       this.#counts.reset++
       client.resetAndDestroy()
       return
     }
+
     const { host = LISTEN_HOST, port } = this.#options
     this.#links.add(new Link(this, client, dial({ host, port, allowHalfOpen: true })))
   }
 
-  #faultsOf(direction: ProxyDirection): Faults[] {
+  #selectFaults(direction: ProxyDirection): DirectionFaults[] {
     if (direction === 'both') return [this.toServer, this.toClient]
     return [this[direction]]
   }
@@ -230,16 +234,18 @@ class Link {
     this.#proxy = proxy
     this.#client = client
     this.#server = server
-    const report = (what: 'bytesToServer' | 'bytesToClient') => (bytes: number, swallowed: boolean) => {
+
+    const createByteCounter = (counter: 'bytesToServer' | 'bytesToClient') => (bytes: number, swallowed: boolean) => {
       if (swallowed) this.broken = true
-      proxy.count(swallowed ? 'bytesSwallowed' : what, bytes)
+      proxy.count(swallowed ? 'bytesSwallowed' : counter, bytes)
     }
-    this.#requests = new Pipe(proxy.clock, proxy.toServer, client, server, report('bytesToServer'))
-    this.#replies = new Pipe(proxy.clock, proxy.toClient, server, client, report('bytesToClient'))
-    client.on('error', () => this.#failed(proxy.toServer))
-    server.on('error', () => this.#failed(proxy.toClient))
-    client.on('close', () => this.#closed())
-    server.on('close', () => this.#closed())
+    this.#requests = new Pipe(proxy.clock, proxy.toServer, client, server, createByteCounter('bytesToServer'))
+    this.#replies = new Pipe(proxy.clock, proxy.toClient, server, client, createByteCounter('bytesToClient'))
+
+    client.on('error', () => this.#onSocketError(proxy.toServer))
+    server.on('error', () => this.#onSocketError(proxy.toClient))
+    client.on('close', () => this.#onSocketClose())
+    server.on('close', () => this.#onSocketClose())
   }
 
   pump(): void {
@@ -267,12 +273,12 @@ class Link {
    * reset. But if that data is held back by `hang`, or if the link is already broken, the other side must not notice
    * the error. In those cases `heal` resets the sockets later.
    */
-  #failed(faults: Faults): void {
+  #onSocketError(faults: DirectionFaults): void {
     if (faults.hung) this.broken = true
     if (!this.broken) this.reset()
   }
 
-  #closed(): void {
+  #onSocketClose(): void {
     if (this.#client.closed && this.#server.closed) this.#proxy.remove(this, false)
   }
 }
@@ -280,50 +286,51 @@ class Link {
 /** One direction of a connection. Buffers the chunks while this direction hangs or is delayed. */
 class Pipe {
   readonly #clock: Clock
-  readonly #faults: Faults
-  readonly #from: Socket
-  readonly #to: Socket
-  readonly #report: (bytes: number, swallowed: boolean) => void
+  readonly #faults: DirectionFaults
+  readonly #source: Socket
+  readonly #destination: Socket
+  readonly #countBytes: (bytes: number, swallowed: boolean) => void
   /** The buffered chunks, with the time of their arrival. An undefined chunk marks the end of the stream. */
   readonly #queue: { readonly chunk: Buffer | undefined; readonly readMonoMs: number }[] = []
   #timer: Timer | undefined
-  #dropping = false
+  #isDropping = false
 
   constructor(
     clock: Clock,
-    faults: Faults,
-    from: Socket,
-    to: Socket,
-    report: (bytes: number, swallowed: boolean) => void,
+    faults: DirectionFaults,
+    source: Socket,
+    destination: Socket,
+    countBytes: (bytes: number, swallowed: boolean) => void,
   ) {
     this.#clock = clock
     this.#faults = faults
-    this.#from = from
-    this.#to = to
-    this.#report = report
-    from.on('data', (chunk: Buffer) => this.#read(chunk))
-    from.on('end', () => this.#read(undefined))
-    to.on('drain', () => this.pump())
-    if (faults.hung) from.pause()
+    this.#source = source
+    this.#destination = destination
+    this.#countBytes = countBytes
+    source.on('data', (chunk: Buffer) => this.#enqueue(chunk))
+    source.on('end', () => this.#enqueue(undefined))
+    destination.on('drain', () => this.pump())
+    if (faults.hung) source.pause()
   }
 
   /** Discards the buffered chunks and all later data. */
   drop(): void {
-    this.#dropping = true
+    this.#isDropping = true
     this.#queue.length = 0
     this.#timer?.cancel()
-    this.#from.resume()
+    this.#source.resume()
   }
 
   /** Writes the chunks that are due. */
   pump(): void {
     this.#timer?.cancel()
     this.#timer = undefined
-    if (this.#dropping) return
+    if (this.#isDropping) return
     if (this.#faults.hung) {
-      this.#from.pause()
+      this.#source.pause()
       return
     }
+
     for (let next = this.#queue[0]; next !== undefined; next = this.#queue[0]) {
       const waitMs = next.readMonoMs + this.#faults.delayMs - this.#clock.monoMs()
       if (waitMs > 0) {
@@ -331,23 +338,25 @@ class Pipe {
         break
       }
       this.#queue.shift()
-      this.#write(next.chunk)
+      this.#forward(next.chunk)
     }
-    if (this.#to.writableNeedDrain) this.#from.pause()
-    else this.#from.resume()
+
+    // Backpressure: stop reading until the destination has drained.
+    if (this.#destination.writableNeedDrain) this.#source.pause()
+    else this.#source.resume()
   }
 
-  #read(chunk: Buffer | undefined): void {
-    if (this.#dropping) return
+  #enqueue(chunk: Buffer | undefined): void {
+    if (this.#isDropping) return
     this.#queue.push({ chunk, readMonoMs: this.#clock.monoMs() })
     this.pump()
   }
 
-  #write(chunk: Buffer | undefined): void {
-    this.#report(chunk?.length ?? 0, this.#faults.swallow)
-    if (this.#faults.swallow || !this.#to.writable) return
-    if (chunk === undefined) this.#to.end()
-    else this.#to.write(chunk)
+  #forward(chunk: Buffer | undefined): void {
+    this.#countBytes(chunk?.length ?? 0, this.#faults.swallow)
+    if (this.#faults.swallow || !this.#destination.writable) return
+    if (chunk === undefined) this.#destination.end()
+    else this.#destination.write(chunk)
   }
 }
 

@@ -11,22 +11,26 @@ import type { RecordSnapshot, StoredRecord, VersionedBackend, WriteKind } from '
 export class VersionedRegister {
   readonly #records = new Map<string, RecordSnapshot>()
   readonly #watchers = new Map<string, Set<() => void>>()
-  #writes = 0
+  #writeCount = 0
 
   read(key: string): RecordSnapshot | null {
     return this.#records.get(key) ?? null
   }
 
+  /** Compare-and-set. `over` is the snapshot that the caller read, or null if none. Returns undefined on a conflict. */
   write(key: string, record: StoredRecord, over: RecordSnapshot | null, kind: WriteKind): RecordSnapshot | undefined {
     if (this.#records.get(key)?.version !== over?.version) return undefined
-    const number = ++this.#writes
-    const token = kind === 'grant' ? number : record.token
+
+    const writeNumber = ++this.#writeCount
+    const token = kind === 'grant' ? writeNumber : record.token
     const written = {
       record: { ...record, token },
-      version: String(number),
+      version: String(writeNumber),
+      // The heartbeat: clients watch this value to see whether the holder still renews.
       beat: `${record.claim} ${record.beats}`,
     }
     this.#records.set(key, written)
+
     for (const wake of this.#watchers.get(key) ?? []) wake()
     return written
   }
@@ -48,8 +52,8 @@ export class VersionedRegister {
       write: async (key, record, over, kind) => this.write(key, record, over, kind),
       list: async function* (this: VersionedRegister, prefix: string) {
         for (const key of this.keys()) {
-          const read = this.read(key)
-          if (key.startsWith(prefix) && read !== null) yield { key, read }
+          const snapshot = this.read(key)
+          if (key.startsWith(prefix) && snapshot !== null) yield { key, read: snapshot }
         }
       }.bind(this),
       watch: (key, signal) => this.#watch(key, signal),
@@ -57,30 +61,33 @@ export class VersionedRegister {
     }
   }
 
+  /** Yields the current record immediately, and again after writes. Several writes may be reported as one. */
   async *#watch(key: string, signal: AbortSignal): AsyncGenerator<RecordSnapshot | null> {
-    let pending = true
-    let stir: (() => void) | undefined
+    let shouldYield = true
+    let resolveWait: (() => void) | undefined
     const wake = () => {
-      pending = true
-      stir?.()
+      shouldYield = true
+      resolveWait?.()
     }
-    const off = this.onWrite(key, wake)
-    const end = () => stir?.()
-    signal.addEventListener('abort', end)
+
+    const unsubscribe = this.onWrite(key, wake)
+    const onAbort = () => resolveWait?.()
+    signal.addEventListener('abort', onAbort)
+
     try {
       while (!signal.aborted) {
-        if (pending) {
-          pending = false
+        if (shouldYield) {
+          shouldYield = false
           yield this.read(key)
           continue
         }
         await new Promise<void>((resolve) => {
-          stir = resolve
+          resolveWait = resolve
         })
       }
     } finally {
-      signal.removeEventListener('abort', end)
-      off()
+      signal.removeEventListener('abort', onAbort)
+      unsubscribe()
     }
   }
 }
