@@ -60,7 +60,8 @@ export async function readRestoreActivity({ query }: Executor, database?: string
   const { rows } = await query(
     `SELECT CONCAT(${fingerprintSql('tables', 'create_time')}, ${fingerprintSql('routines', 'created')}) AS stamp`,
   )
-  return { isRestoring: false, fingerprint: toText(rows[0]?.[0]) }
+  const [fingerprint] = rows[0] ?? []
+  return { isRestoring: false, fingerprint: toText(fingerprint) }
 }
 
 /** The longest table name whose marker fits MySQL's limit of 64 characters. */

@@ -55,7 +55,9 @@ export async function pruneFence(db: Queryable, table: string, { olderThanUs, pr
         [cutoffUs, cursorHex || LOWEST_KEY_HEX, prefixHex || LOWEST_KEY_HEX, `${prefixHex}ff`],
       )
       const oldKeys = page.filter(([, age]) => age === 'old').map(([hex = '']) => hex)
-      return { deleted: oldKeys.length > 0 ? await deleteUnlocked(oldKeys) : 0, last: page[PRUNE_BATCH_SIZE - 1]?.[0] }
+      // Undefined unless the page is full.
+      const [lastKeyHex] = page[PRUNE_BATCH_SIZE - 1] ?? []
+      return { deleted: oldKeys.length > 0 ? await deleteUnlocked(oldKeys) : 0, last: lastKeyHex }
     })
   } catch (error) {
     // The first fenced transaction has yet to create the table.
