@@ -113,7 +113,7 @@ export async function revoke(
     send: (store, nodeCall) => store.revoke(key, options, nodeCall),
     decide(replies) {
       const answers = successfulAnswers(replies)
-      const { claim, most: nodeCount } = findLeadingClaim(answers)
+      const { claim, nodeCount } = findLeadingClaim(answers)
       const unansweredCount = nodes.length - answers.length
       if (claim !== undefined && nodeCount >= majority)
         return shouldWaitForAgreement(quorum, replies) ? undefined : mergeRecords(key, answers, majority)
