@@ -46,18 +46,21 @@ async function* readPages(context: StoreContext, prefix: string): AsyncGenerator
     if (records.length > 0) {
       const reply = await runReadTxn(gateway, 'a list', reads, gateway.createDeadline(undefined))
       const responses = reply.responses ?? []
-      yield records.map((record, i) => ({
-        key: keys[i] ?? '',
-        record,
-        snapshot: {
-          held: parseHolder(responses[3 * i]?.response_range?.kvs?.[0]),
-          grant: parseGrant(record),
-          lastReleasedClaim: fromBase64(responses[3 * i + 1]?.response_range?.kvs?.[0]?.value),
-          endedReason: '',
-          queue: parseQueueEntries(responses[3 * i + 2]),
-          ownQueueEntry: undefined,
-        },
-      }))
+      yield records.map((record, i) => {
+        const [held, lastReleased, queue] = responses.slice(3 * i, 3 * (i + 1))
+        return {
+          key: keys[i] ?? '',
+          record,
+          snapshot: {
+            held: parseHolder(held?.response_range?.kvs?.[0]),
+            grant: parseGrant(record),
+            lastReleasedClaim: fromBase64(lastReleased?.response_range?.kvs?.[0]?.value),
+            endedReason: '',
+            queue: parseQueueEntries(queue),
+            ownQueueEntry: undefined,
+          },
+        }
+      })
     }
 
     // Appending NUL gives the smallest key after the last one. Keys are in base64.

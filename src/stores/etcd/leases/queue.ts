@@ -68,9 +68,10 @@ export async function joinQueue(
   // A concurrent request may have granted the key and unregistered the claim. The entry exists, so it must be tracked.
   queueLeases.recordRenewal(etcdLease, key, claim)
   context.queueRevisions.set(key, claim, existingEntry?.kv.create_revision ?? reply.header?.revision ?? '0')
-  return (reply.responses?.[1]?.response_range?.kvs ?? []).length > 0 || existingEntry !== undefined
-    ? 'waiting'
-    : 'again'
+
+  const [, holderRead] = reply.responses ?? []
+  const isHeld = (holderRead?.response_range?.kvs ?? []).length > 0
+  return isHeld || existingEntry !== undefined ? 'waiting' : 'again'
 }
 
 /** Called when a poll begins. A poll can take seconds while etcd elects a leader, and the entry must survive that. */

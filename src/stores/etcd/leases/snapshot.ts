@@ -60,15 +60,16 @@ export const buildNewestWaiterRead = (names: KeyNames, revision: string | undefi
 
 /** Parses the responses to `buildSnapshotReads`. */
 export function parseSnapshot(replies: readonly OpResponse[], claim: string): KeySnapshot {
-  const first = (place: number) => replies[place]?.response_range?.kvs?.[0]
-  const ownEntry = first(4)
+  const [held, record, lastReleased, endedMarker, queueEntry, queue] = replies
+  const firstKv = (reply: OpResponse | undefined): KeyValue | undefined => reply?.response_range?.kvs?.[0]
+  const ownEntry = firstKv(queueEntry)
   return {
-    held: parseHolder(first(0)),
-    grant: parseGrant(first(1)),
-    lastReleasedClaim: fromBase64(first(2)?.value),
-    endedReason: fromBase64(first(3)?.value),
+    held: parseHolder(firstKv(held)),
+    grant: parseGrant(firstKv(record)),
+    lastReleasedClaim: fromBase64(firstKv(lastReleased)?.value),
+    endedReason: fromBase64(firstKv(endedMarker)?.value),
     ownQueueEntry: ownEntry === undefined ? undefined : { claim, value: parseStoredValue(ownEntry), kv: ownEntry },
-    queue: parseQueueEntries(replies[5]),
+    queue: parseQueueEntries(queue),
   }
 }
 

@@ -81,15 +81,21 @@ async function readPosition({ gateway, batcher, names, claim }: KeyWatchOptions)
     buildNewestWaiterRead(names, undefined),
   ]
   const firstReply = await runReads(reads)
-  const ownEntry = firstReply.responses?.[1]?.response_range?.kvs?.[0]
+  const [, ownEntryRead, lastWaiterRead] = firstReply.responses ?? []
+  const ownEntry = ownEntryRead?.response_range?.kvs?.[0]
+
+  // A claim that has not joined the queue yet is behind the last waiter. A queued claim needs a second read.
   let latestReply = firstReply
-  let [waiterAhead] = parseQueueEntries(firstReply.responses?.[2])
+  let [waiterAhead] = parseQueueEntries(lastWaiterRead)
   if (ownEntry !== undefined) {
     const revisionBeforeJoin = previousRevision(ownEntry.create_revision ?? '1')
     latestReply = await runReads([get({ key: names.held }), buildNewestWaiterRead(names, revisionBeforeJoin)])
-    waiterAhead = parseQueueEntries(latestReply.responses?.[1])[0]
+    const [, waiterAheadRead] = latestReply.responses ?? []
+    waiterAhead = parseQueueEntries(waiterAheadRead)[0]
   }
-  const held = parseHolder(latestReply.responses?.[0]?.response_range?.kvs?.[0])
+
+  const [holderRead] = latestReply.responses ?? []
+  const held = parseHolder(holderRead?.response_range?.kvs?.[0])
   return {
     revision: latestReply.header?.revision ?? '0',
     before: waiterAhead?.kv.key ?? names.held,
