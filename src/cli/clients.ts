@@ -1,5 +1,5 @@
-// Finds the user's database clients: first in the project of the working directory, then where holdfast itself is
-// installed.
+// Holdfast does not depend on any database client, so the CLI loads the one that the user has installed. It searches
+// first the project in the working directory, then the location of holdfast itself.
 
 import { existsSync, readFileSync } from 'node:fs'
 import { createRequire, isBuiltin } from 'node:module'
@@ -28,26 +28,27 @@ interface Packages {
   libsql: { readonly default: SqliteDatabaseClass }
 }
 
-type Found<Name extends keyof Packages> = {
+/** `place` is the search path from which the package was resolved. */
+type ImportedClient<Name extends keyof Packages> = {
   [Each in Name]: { readonly name: Each; readonly module: Packages[Each]; readonly place: string }
 }[Name]
 
-/** The search for a package tries to resolve it from each of these scripts, which are given as file URLs. */
-const beside = [import.meta.url]
+/** A search path is the file URL of a script. Packages are resolved as if that script imported them. */
+const scriptSearchPaths = [import.meta.url]
 
 /** Makes the search include the packages that `script` can import. `script` is a file URL. */
 export function addClientSearchPath(script: string): void {
-  beside.push(script)
+  scriptSearchPaths.push(script)
 }
 
-/** The scripts that `lookBeside` has added, to be passed on to child processes. */
-export const extraClientSearchPaths = (): readonly string[] => beside.slice(1)
+/** The scripts that `addClientSearchPath` has added, to be passed on to child processes. */
+export const extraClientSearchPaths = (): readonly string[] => scriptSearchPaths.slice(1)
 
-function places(): readonly string[] {
+function allSearchPaths(): readonly string[] {
   try {
-    return [pathToFileURL(join(process.cwd(), 'package.json')).href, ...beside]
+    return [pathToFileURL(join(process.cwd(), 'package.json')).href, ...scriptSearchPaths]
   } catch {
-    return beside // the working directory has been deleted
+    return scriptSearchPaths // the working directory has been deleted
   }
 }
 
@@ -58,70 +59,74 @@ function places(): readonly string[] {
 export async function importClient<Name extends keyof Packages>(
   purpose: string,
   names: readonly Name[],
-  from: readonly string[] = places(),
-): Promise<Found<Name>> {
-  let failure: { name: string; error: unknown } | undefined
-  for (const place of from) {
+  searchPaths: readonly string[] = allSearchPaths(),
+): Promise<ImportedClient<Name>> {
+  let firstLoadFailure: { name: string; error: unknown } | undefined
+  for (const place of searchPaths) {
     for (const name of names) {
-      const file = locate(name, place)
+      const file = resolvePackage(name, place)
       if (file === undefined) continue
       try {
-        return { name, module: await import(file), place } as Found<Name>
+        return { name, module: await import(file), place } as ImportedClient<Name>
       } catch (error) {
-        failure ??= { name, error } // for example, a native addon that was built for another version of Node
+        firstLoadFailure ??= { name, error } // for example, a native addon that was built for another version of Node
       }
     }
   }
-  if (failure !== undefined) {
-    const why = messageOf(failure.error).split('\n')[0]
+
+  if (firstLoadFailure !== undefined) {
+    const why = messageOf(firstLoadFailure.error).split('\n')[0]
     throw new CliError(
       EXIT.unavailable,
-      `${purpose} needs ${failure.name}, which cannot be loaded: ${why}; reinstall it`,
+      `${purpose} needs ${firstLoadFailure.name}, which cannot be loaded: ${why}; reinstall it`,
       {
-        cause: failure.error,
+        cause: firstLoadFailure.error,
       },
     )
   }
+
   const packages = names
     .filter((name) => !name.startsWith('node:'))
     .map((name) => name.replace(/(?<=\w)\/promise$/, ''))
   throw new CliError(
     EXIT.unavailable,
-    `${purpose} needs the package ${packages.join(' or ')}, which is not installed: run npm install ${toInstall(packages[0])} (with --global if holdfast is installed globally)`,
+    `${purpose} needs the package ${packages.join(' or ')}, which is not installed: run npm install ${installSpecifier(packages[0])} (with --global if holdfast is installed globally)`,
   )
 }
 
 /** Version 2 of the Kubernetes client cannot be loaded on Node 20. */
-const toInstall = (name = ''): string => (name === '@kubernetes/client-node' ? `${name}@1.4` : name)
+const installSpecifier = (name = ''): string => (name === '@kubernetes/client-node' ? `${name}@1.4` : name)
 
 /** Returns the URL of the file that a script at `place` would load if it imported the package `name`. */
-function locate(name: string, place: string): string | undefined {
+function resolvePackage(name: string, place: string): string | undefined {
   if (isBuiltin(name)) return name
   const require = createRequire(place)
   try {
     return pathToFileURL(require.resolve(name)).href
   } catch (error) {
     // `require.resolve` fails for an ESM-only package. `import.meta.resolve` is no alternative, because it cannot
-    // search from `place`. So `locateForImport` reads the package's `exports` itself.
-    const isForImport = (error as { code?: unknown }).code === 'ERR_PACKAGE_PATH_NOT_EXPORTED'
-    return isForImport ? locateForImport(name, require.resolve.paths(name) ?? []) : undefined
+    // search from `place`. So `resolveEsmOnlyPackage` reads the package's `exports` itself.
+    const isEsmOnly = (error as { code?: unknown }).code === 'ERR_PACKAGE_PATH_NOT_EXPORTED'
+    return isEsmOnly ? resolveEsmOnlyPackage(name, require.resolve.paths(name) ?? []) : undefined
   }
 }
 
-function locateForImport(name: string, folders: readonly string[]): string | undefined {
-  const folder = folders.map((one) => join(one, name)).find((one) => existsSync(join(one, 'package.json')))
+function resolveEsmOnlyPackage(name: string, folders: readonly string[]): string | undefined {
+  const folder = folders.map((path) => join(path, name)).find((path) => existsSync(join(path, 'package.json')))
   if (folder === undefined) return undefined
-  const { exports } = JSON.parse(readFileSync(join(folder, 'package.json'), 'utf8')) as { exports: Exports }
-  const file = targetOf(typeof exports === 'object' && '.' in exports ? (exports['.'] as Exports) : exports)
+  const { exports } = JSON.parse(readFileSync(join(folder, 'package.json'), 'utf8')) as { exports: PackageExports }
+  const file = resolveExportConditions(
+    typeof exports === 'object' && '.' in exports ? (exports['.'] as PackageExports) : exports,
+  )
   return file === undefined ? undefined : pathToFileURL(join(folder, file)).href
 }
 
-type Exports = string | { readonly [condition: string]: Exports }
+type PackageExports = string | { readonly [condition: string]: PackageExports }
 
-function targetOf(exports: Exports): string | undefined {
+function resolveExportConditions(exports: PackageExports): string | undefined {
   if (typeof exports === 'string') return exports
   for (const [condition, target] of Object.entries(exports)) {
-    const file = ['node', 'import', 'default'].includes(condition) ? targetOf(target) : undefined
+    const file = ['node', 'import', 'default'].includes(condition) ? resolveExportConditions(target) : undefined
     if (file !== undefined) return file
   }
   return undefined

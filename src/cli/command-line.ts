@@ -32,7 +32,7 @@ Store URLs:
   ${SCHEMES.flatMap(({ forms }) => forms).join('\n  ')}
 A failure prints one line; HOLDFAST_DEBUG=1 adds the stack trace. See also: holdfast COMMAND --help`
 
-function program(): Command {
+function createProgram(): Command {
   const { version } = JSON.parse(readFileSync(resolveCliFile('../../package.json'), 'utf8')) as {
     version: string
   }
@@ -56,7 +56,8 @@ function program(): Command {
     })
     .addHelpText('after', HELP)
     .hook('preAction', (_, command) => checkOptionValues(command))
-  for (const add of [
+
+  for (const addCommand of [
     addDemo,
     addRun,
     addElect,
@@ -71,29 +72,37 @@ function program(): Command {
     addDoctor,
     addSchema,
   ])
-    add(root)
+    addCommand(root)
   return root
 }
 
-export async function runAndExit(clientsBeside: string | undefined): Promise<never> {
-  if (clientsBeside !== undefined) addClientSearchPath(clientsBeside)
+/** `wrapperScriptUrl` is a script whose dependencies are also searched for database clients. */
+export async function runAndExit(wrapperScriptUrl: string | undefined): Promise<never> {
+  if (wrapperScriptUrl !== undefined) addClientSearchPath(wrapperScriptUrl)
   if (!process.env.HOLDFAST_DEBUG) process.removeAllListeners('warning').on('warning', logHoldfastWarning)
-  process.stdout.on('error', exitWithoutOutput)
+  process.stdout.on('error', exitOnStdoutError)
   process.stderr.on('error', () => {})
+
   try {
-    await program().parseAsync()
+    await createProgram().parseAsync()
   } catch (error) {
-    process.exitCode = error instanceof CommanderError ? (error.exitCode === 0 ? EXIT.ok : EXIT.usage) : report(error)
+    process.exitCode =
+      error instanceof CommanderError ? (error.exitCode === 0 ? EXIT.ok : EXIT.usage) : logAndGetExitCode(error)
   }
+
   // Flush and exit explicitly: after a refused login, some clients keep their socket open for a minute.
   await new Promise((resolve) => process.stdout.write('', () => process.stderr.write('', resolve)))
   process.exit()
 }
 
-/** A closed pipe, as in `holdfast ls | head`, is not a failure. A command that has already failed keeps its exit code. */
-function exitWithoutOutput({ code, message }: NodeJS.ErrnoException): void {
+/**
+ * A closed pipe, as in `holdfast ls | head`, is not a failure. A command that has already failed keeps its exit code.
+ */
+function exitOnStdoutError({ code, message }: NodeJS.ErrnoException): void {
   if (code === 'EPIPE') process.exit()
-  const exitCode = report(new Error(`the output cannot be written: ${message}; check where stdout is redirected`))
+  const exitCode = logAndGetExitCode(
+    new Error(`the output cannot be written: ${message}; check where stdout is redirected`),
+  )
   process.exit(process.exitCode || exitCode)
 }
 
@@ -103,27 +112,29 @@ function exitWithoutOutput({ code, message }: NodeJS.ErrnoException): void {
  */
 function checkOptionValues(command: Command): void {
   const args = process.argv.slice(2)
-  const names = command.options.map(({ long }) => long)
-  const withValue = command.options.filter(({ required }) => required).map(({ long }) => long)
-  for (let place = 0; place < args.length && args[place] !== '--'; place++) {
-    const option = args[place] ?? ''
-    if (!withValue.includes(option)) continue
-    const value = args[++place] ?? ''
-    if (value === '--' || names.includes(value))
+  const flags = command.options.map(({ long }) => long)
+  const flagsWithValue = command.options.filter(({ required }) => required).map(({ long }) => long)
+
+  for (let index = 0; index < args.length && args[index] !== '--'; index++) {
+    const option = args[index] ?? ''
+    if (!flagsWithValue.includes(option)) continue
+    const value = args[++index] ?? ''
+    if (value === '--' || flags.includes(value))
       throw usageError(`${option} needs a value, but is followed by ${value}`)
   }
 }
 
-function report(error: unknown): number {
+function logAndGetExitCode(error: unknown): number {
   const { exitCode, message, cause } = asCliError(error)
   log(message)
-  if (process.env.HOLDFAST_DEBUG) process.stderr.write(hidePasswords(tracesOf(cause ?? error)))
+  if (process.env.HOLDFAST_DEBUG) process.stderr.write(hidePasswords(formatStackTraces(cause ?? error)))
   return exitCode
 }
 
 /** Returns the stacks of an error and its causes. Other properties are left out, since they can contain passwords. */
-function tracesOf(error: unknown): string {
+function formatStackTraces(error: unknown): string {
   const stack = error instanceof Error ? (error.stack ?? error.message) : String(error)
-  const cause = error instanceof Error && error.cause !== undefined ? `caused by: ${tracesOf(error.cause)}` : ''
+  const cause =
+    error instanceof Error && error.cause !== undefined ? `caused by: ${formatStackTraces(error.cause)}` : ''
   return `${stack}\n${cause}`
 }

@@ -20,11 +20,14 @@ export function configFiles(): string[] {
 export function readConfig(files: readonly string[]): { url: string; file: string } | undefined {
   const file = files.find(exists)
   if (file === undefined) return undefined
-  const config = parse(file, readText(file))
+
+  const config = parseJson(file, readText(file))
   const isObject = typeof config === 'object' && config !== null && !Array.isArray(config)
   const { store, ...others }: { store?: unknown } = isObject ? config : {}
-  const [unknown] = Object.keys(others)
-  if (unknown !== undefined) throw usageError(`${file} has the unknown setting ${quote(unknown)}; expected ${EXAMPLE}`)
+  const [unknownSetting] = Object.keys(others)
+  if (unknownSetting !== undefined)
+    throw usageError(`${file} has the unknown setting ${quote(unknownSetting)}; expected ${EXAMPLE}`)
+
   const url = typeof store === 'string' ? store.trim() : ''
   if (url === '') throw usageError(`${file} has no "store" URL; expected ${EXAMPLE}`)
   if (/(^|^quorum:|,)(sqlite|file):(?![/~]|[a-z]:)/i.test(url))
@@ -57,7 +60,7 @@ function readText(file: string): string {
   }
 }
 
-function parse(file: string, text: string): unknown {
+function parseJson(file: string, text: string): unknown {
   if (text.trim() === '') throw usageError(`${file} is empty; expected ${EXAMPLE}`)
   try {
     return JSON.parse(text)

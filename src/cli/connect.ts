@@ -19,15 +19,16 @@ export interface StoreChoice {
   readonly file?: string
 }
 
-/** `option` is the value of `--store`. */
+/** `storeFlag` is the value of `--store`. */
 export function chooseStore(
-  option: string | undefined,
+  storeFlag: string | undefined,
   env: NodeJS.ProcessEnv = process.env,
   files: readonly string[] = configFiles(),
 ): StoreChoice {
   // Lines of env files can end with a space or a carriage return.
-  const url = option ?? env.HOLDFAST_STORE?.trim()
-  if (url !== undefined && (url !== '' || option !== undefined)) return { url, isDefault: false }
+  const url = storeFlag ?? env.HOLDFAST_STORE?.trim()
+  if (url !== undefined && (url !== '' || storeFlag !== undefined)) return { url, isDefault: false }
+
   const configured = readConfig(files)
   if (url === '') warnOfEmptyVariable(configured?.file)
   if (configured !== undefined) return { ...configured, isDefault: false }
@@ -57,6 +58,7 @@ export async function connect(
     if (file === undefined || !(cause instanceof CliError)) throw cause
     throw new CliError(cause.exitCode, `${file}: ${cause.message}`, { cause })
   })
+
   try {
     if (!(forDoctor && connection.doctorWhenDown)) await connection.ready?.()
     return connection
@@ -76,9 +78,9 @@ export async function connectAs(
 ): Promise<StoreConnection> {
   if (flags.quiet) silenceUrlWarnings()
   const choice = chooseStore(flags.store)
-  const namesStore = choice.isDefault && (!flags.quiet || keepsRunning || !existsSync(sqliteUrlToPath(choice.url)))
+  const shouldLogPath = choice.isDefault && (!flags.quiet || keepsRunning || !existsSync(sqliteUrlToPath(choice.url)))
   const connection = await connect(choice, options)
-  if (namesStore) log(`using ${connection.shown} (choose another store with --store or HOLDFAST_STORE)`)
+  if (shouldLogPath) log(`using ${connection.shown} (choose another store with --store or HOLDFAST_STORE)`)
   return connection
 }
 

@@ -24,14 +24,14 @@ const UNPRINTABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu
 export const escapeUnprintable = (text: string): string =>
   text.replace(UNPRINTABLE, (character) => `\\u{${(character.codePointAt(0) ?? 0).toString(16)}}`)
 
-let hasStatus = false
+let isStatusShown = false
 
 /** Shows a temporary status line in the terminal, in place of the previous status. An empty text removes the line. */
 export function showStatus(text: string): void {
-  const erase = hasStatus ? '\r\x1b[K' : ''
-  hasStatus = text !== ''
+  const erase = isStatusShown ? '\r\x1b[K' : ''
+  isStatusShown = text !== ''
   // Line wrapping is turned off for the text, because only one row can be erased.
-  process.stderr.write(hasStatus ? `${erase}\x1b[?7lholdfast: ${escapeUnprintable(text)}\x1b[?7h` : erase)
+  process.stderr.write(isStatusShown ? `${erase}\x1b[?7lholdfast: ${escapeUnprintable(text)}\x1b[?7h` : erase)
 }
 
 /**
@@ -59,24 +59,26 @@ export function quote(input: string): string {
 export const COLUMN_GAP = '  '
 
 export const columnWidths = (heading: readonly string[], rows: readonly (readonly string[])[]): number[] =>
-  heading.map((title, column) => rows.reduce((widest, row) => Math.max(widest, width(row[column] ?? '')), width(title)))
+  heading.map((title, column) =>
+    rows.reduce((widest, row) => Math.max(widest, countCodePoints(row[column] ?? '')), countCodePoints(title)),
+  )
 
-/** Formats rows as a table. A column is right-aligned if its heading is in `right`. */
+/** Formats rows as a table with padded columns. */
 export function formatTable(
   heading: readonly string[],
   rows: readonly (readonly string[])[],
-  right: ReadonlySet<string> = new Set(),
+  rightAlignedHeadings: ReadonlySet<string> = new Set(),
 ): string {
   const widths = columnWidths(heading, rows)
-  const line = (cells: readonly string[]) =>
+  const formatRow = (cells: readonly string[]) =>
     cells
       .map((cell, column) => {
-        const padding = ' '.repeat(Math.max(0, (widths[column] ?? 0) - width(cell)))
-        return right.has(heading[column] ?? '') ? padding + cell : cell + padding
+        const padding = ' '.repeat(Math.max(0, (widths[column] ?? 0) - countCodePoints(cell)))
+        return rightAlignedHeadings.has(heading[column] ?? '') ? padding + cell : cell + padding
       })
       .join(COLUMN_GAP)
       .trimEnd()
-  return [heading, ...rows].map((cells) => `${line(cells)}\n`).join('')
+  return [heading, ...rows].map((cells) => `${formatRow(cells)}\n`).join('')
 }
 
-const width = (text: string) => [...text].length
+const countCodePoints = (text: string) => [...text].length

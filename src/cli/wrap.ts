@@ -1,4 +1,5 @@
-// Wraps `doctor`'s report to the width of the terminal. In a pipe nothing is wrapped, so that `grep` finds whole findings.
+// Wraps `doctor`'s report to the width of the terminal. In a pipe nothing is wrapped, so that `grep` finds whole
+// findings.
 import { COLUMN_GAP, columnWidths } from './text.js'
 
 const INDENT = '  '
@@ -8,7 +9,7 @@ const WIDTH_MIN = 20
 const terminalWidth = (): number => process.stdout.columns || Number.POSITIVE_INFINITY
 
 /** Breaks after spaces and commas. A longer word, such as a URL, stays whole. */
-function linesOf(text: string, width: number): string[] {
+function wrapLines(text: string, width: number): string[] {
   const lines: string[] = []
   let line = ''
   for (const word of text.split(/(?<=[ ,])(?! )/)) {
@@ -25,7 +26,7 @@ function linesOf(text: string, width: number): string[] {
 export function wrapParagraph(text: string, width: number = terminalWidth()): string {
   if (text.length <= width) return `${text}\n`
   const [, prose = text, ...command] = /^(.*? run:) (.*)$/.exec(text) ?? []
-  return `${[...linesOf(prose, width - INDENT.length), ...command].join(`\n${INDENT}`)}\n`
+  return `${[...wrapLines(prose, width - INDENT.length), ...command].join(`\n${INDENT}`)}\n`
 }
 
 /** Wraps the column with the heading `title`. Each additional line becomes a row of its own. */
@@ -35,11 +36,11 @@ export function wrapColumn(
   rows: readonly (readonly string[])[],
 ): string[][] {
   const column = heading.indexOf(title)
-  const others = columnWidths(heading, rows).filter((_, i) => i !== column)
-  const width = others.reduce((left, other) => left - other - COLUMN_GAP.length, terminalWidth())
+  const otherWidths = columnWidths(heading, rows).filter((_, i) => i !== column)
+  const width = otherWidths.reduce((remaining, other) => remaining - other - COLUMN_GAP.length, terminalWidth())
   return rows.flatMap((row) =>
-    linesOf(row[column] ?? '', width).map((line, number) =>
-      row.map((cell, i) => (i === column ? line : number === 0 ? cell : '')),
+    wrapLines(row[column] ?? '', width).map((line, lineIndex) =>
+      row.map((cell, i) => (i === column ? line : lineIndex === 0 ? cell : '')),
     ),
   )
 }

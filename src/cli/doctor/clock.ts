@@ -17,14 +17,14 @@ export async function measureServerClock(readServerMs: () => Promise<number>): P
   let best = { offsetMs: 0, errorMs: Number.POSITIVE_INFINITY }
   const roundTripsMs: number[] = []
   for (let round = 0; round < ROUNDS; round++) {
-    const from = performance.now()
-    const wallMs = performance.timeOrigin + from
+    const sentAtMs = performance.now()
+    const wallMs = performance.timeOrigin + sentAtMs
     const serverMs = await readServerMs()
-    const tookMs = performance.now() - from
-    roundTripsMs.push(tookMs)
+    const roundTripMs = performance.now() - sentAtMs
+    roundTripsMs.push(roundTripMs)
     // 1 ms is added, because that is the resolution of the wall clock on some platforms.
-    const errorMs = tookMs / 2 + 1
-    if (errorMs < best.errorMs) best = { offsetMs: serverMs - (wallMs + tookMs / 2), errorMs }
+    const errorMs = roundTripMs / 2 + 1
+    if (errorMs < best.errorMs) best = { offsetMs: serverMs - (wallMs + roundTripMs / 2), errorMs }
   }
   return { ...best, roundTripsMs: roundTripsMs.sort((a, b) => a - b) }
 }
