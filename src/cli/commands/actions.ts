@@ -1,4 +1,5 @@
-// `holdfast run-now`, `pause`, `resume` and `forget`: an operator's actions on tasks.
+// `holdfast run-now`, `pause`, `resume` and `forget`: an operator's actions on tasks (schedules, elections and
+// partition sets). The library's `Operator` performs each action, and this file defines the commands and their output.
 import { type Command, Option } from 'commander'
 import { createLeases, InvalidArgumentError } from '../../index.js'
 import { Operator } from '../../tasks/operator.js'
@@ -8,25 +9,28 @@ import { escapeName, quote, REPEAT_CAUTION } from '../text.js'
 import { checkKey } from './key.js'
 import { addStoreOption, type StoreOptions, withOpenStore } from './options.js'
 
-const NO_SCHEDULE = `Exits with ${EXIT.nothing} if the store has no schedule with that name.`
+const NO_SCHEDULE_HELP = `Exits with ${EXIT.nothing} if the store has no schedule with that name.`
 const RUN_NOW_HELP = `A worker starts the run within 30 seconds, or after the current run, even if the schedule is paused.
 Only one request can be pending at a time.
 Caution: ${REPEAT_CAUTION}.
 Exits with ${EXIT.nothing} if the store has no schedule with that name, or if --retry finds nothing to retry.`
 
-/** `done` follows the name in the output. `unchanged` does if there was nothing to do. */
+/**
+ * Each `name` is both a command and a method of `Operator`. The command prints the key followed by `done`, or by
+ * `unchanged` if there was nothing to do. Without an `unchanged` text, that case is an error.
+ */
 const ACTIONS = [
   {
     name: 'pause',
     description: 'pause a schedule, so that no scheduled runs start',
-    help: `A run in progress continues. Processes on Holdfast 0.3.0 or older ignore the pause.\n${NO_SCHEDULE}`,
+    help: `A run in progress continues. Processes on Holdfast 0.3.0 or older ignore the pause.\n${NO_SCHEDULE_HELP}`,
     done: 'is paused',
     unchanged: 'was already paused',
   },
   {
     name: 'resume',
     description: 'resume a paused schedule',
-    help: `Runs that were due during the pause are skipped.\n${NO_SCHEDULE}`,
+    help: `Runs that were due during the pause are skipped.\n${NO_SCHEDULE_HELP}`,
     done: 'was resumed',
     unchanged: 'was not paused',
   },
@@ -41,15 +45,16 @@ Exits with ${EXIT.nothing} if the store has no task with that name.`,
 ] as const
 
 export function addActions(program: Command): void {
-  const add = (name: string, description: string, help: string): Command =>
+  const addKeyCommand = (name: string, description: string, help: string): Command =>
     program
       .command(name)
       .usage('[options] KEY')
       .argument('<key>')
       .description(description)
       .addHelpText('after', `\n${help}`)
+
   addStoreOption(
-    add('run-now', 'trigger a schedule now, or backfill a failed or skipped run', RUN_NOW_HELP)
+    addKeyCommand('run-now', 'trigger a schedule now, or backfill a failed or skipped run', RUN_NOW_HELP)
       .option('--scheduled-for <time>', 'backfill the run due at this time, with a time zone: 2026-03-01T03:00:00Z')
       .addOption(
         new Option('--retry', 'retry the latest failed run, with its original scheduled time').conflicts(
@@ -57,10 +62,11 @@ export function addActions(program: Command): void {
         ),
       ),
   ).action(runNow)
+
   for (const { name, description, help, done, unchanged } of ACTIONS) {
-    addStoreOption(add(name, description, help)).action(async (key: string, options: StoreOptions) => {
-      const hasChanged = await operate(key, options, (operator) => operator[name](key))
-      if (!hasChanged && unchanged === undefined) throw unknown('schedule, election or partition set named', key)
+    addStoreOption(addKeyCommand(name, description, help)).action(async (key: string, options: StoreOptions) => {
+      const hasChanged = await withOperator(key, options, (operator) => operator[name](key))
+      if (!hasChanged && unchanged === undefined) throw notFoundError('schedule, election or partition set named', key)
       process.stdout.write(`${escapeName(key)} ${hasChanged ? done : unchanged}\n`)
     })
   }
@@ -68,29 +74,30 @@ export function addActions(program: Command): void {
 
 async function runNow(key: string, options: StoreOptions & RunNowOptions): Promise<void> {
   const { retry, scheduledFor } = options
-  const wanted = parseRunTarget({ retry, scheduledFor })
-  const result = await operate(key, options, (operator) => operator.requestRun(key, wanted))
+  const target = parseRunTarget({ retry, scheduledFor })
+  const result = await withOperator(key, options, (operator) => operator.requestRun(key, target))
   if (result.is === 'nothing-to-retry') {
     const why = 'each of its last ten runs has succeeded, was retried or is in progress'
     const advice = 'To backfill a skipped or older run, use --scheduled-for; for an extra run, omit --retry'
     throw new CliError(EXIT.nothing, `${quote(key)} has nothing to retry: ${why}. ${advice}`)
   }
+
   const time = new Date(result.time).toISOString()
-  const what = retry ? 'retry' : 'run'
+  const runKind = retry ? 'retry' : 'run'
   const nextStep =
-    wanted === 'now' || wanted === result.time
+    target === 'now' || target === result.time
       ? 'it starts when a process with this schedule is available'
       : 'repeat this command after that run'
-  const again =
+  const repeatNote =
     result.is === 'accepted' && result.hasSucceeded ? ', which has already succeeded and will run again' : ''
   const text =
     result.is === 'accepted'
-      ? `requested a ${what} of ${escapeName(key)} for ${time}${again}; check its progress with holdfast show`
-      : `a run of ${escapeName(key)} for ${time} is already pending, so no ${what} was added; ${nextStep}`
+      ? `requested a ${runKind} of ${escapeName(key)} for ${time}${repeatNote}; check its progress with holdfast show`
+      : `a run of ${escapeName(key)} for ${time} is already pending, so no ${runKind} was added; ${nextStep}`
   process.stdout.write(`${text}\n`)
 }
 
-async function operate<Result>(
+async function withOperator<Result>(
   key: string,
   options: StoreOptions,
   act: (operator: Operator) => Promise<Result>,
@@ -102,12 +109,12 @@ async function operate<Result>(
       return act(new Operator(Object(leases).internals)).finally(() => leases.close())
     })
   } catch (error) {
-    throw error instanceof InvalidArgumentError && error.option === 'name' ? unknown('schedule', key) : error
+    throw error instanceof InvalidArgumentError && error.option === 'name' ? notFoundError('schedule', key) : error
   }
 }
 
-const unknown = (what: string, key: string): CliError =>
+const notFoundError = (taskKind: string, key: string): CliError =>
   new CliError(
     EXIT.nothing,
-    `the store has no ${what} ${quote(key)}: check the store URL, and the name with holdfast ls`,
+    `the store has no ${taskKind} ${quote(key)}: check the store URL, and the name with holdfast ls`,
   )

@@ -25,19 +25,21 @@ export function addCheck(program: Command): void {
     .option('--look <duration>', 'how long to watch keys that may be stuck', formatExactDuration(WAITER_WINDOW_MS))
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)
+
   addStoreOption(command).action(async (options: StoreOptions & { prefix: string; look: string; json?: boolean }) => {
-    const lookMs = parseDuration('--look', options.look)
-    const facts = await withOpenStore(options, (_, store) =>
-      createHealthReader(store).readAndWatchStuckKeys({ prefix: options.prefix }, DEFAULT_THRESHOLDS.stuckMs, lookMs),
+    const watchMs = parseDuration('--look', options.look)
+    const snapshot = await withOpenStore(options, (_, store) =>
+      createHealthReader(store).readAndWatchStuckKeys({ prefix: options.prefix }, DEFAULT_THRESHOLDS.stuckMs, watchMs),
     ).catch((error: unknown) => {
       if (asCliError(error).exitCode !== EXIT.unavailable) throw error
       return storeDownSnapshot(asCliError(error).message, Date.now())
     })
-    const problems = detectProblems(facts)
-    const taskCount = facts.tasks.length
-    const seen = `${formatCount(problems.length, 'problem').replace(/^0/, 'no')}, ${formatCount(taskCount, 'task')} seen`
+
+    const problems = detectProblems(snapshot)
+    const taskCount = snapshot.tasks.length
+    const counts = `${formatCount(problems.length, 'problem').replace(/^0/, 'no')}, ${formatCount(taskCount, 'task')} seen`
     const summary =
-      taskCount === 0 && facts.storeError === undefined && !facts.sets?.length ? `${seen}. ${NO_TASKS}` : seen
+      taskCount === 0 && snapshot.storeError === undefined && !snapshot.sets?.length ? `${counts}. ${NO_TASKS}` : counts
     const details = problems.length === 0 ? '' : `${problemsTable(problems)}\n${formatNextSteps(problems)}\n`
     process.stdout.write(options.json ? formatJson({ problems, taskCount }) : `${details}${summary}\n`)
     if (problems.length > 0) process.exitCode = EXIT.unhealthy

@@ -1,4 +1,5 @@
-// `holdfast doctor`: checks the server's configuration for settings that weaken the guarantees.
+// `holdfast doctor`: checks the server's configuration for settings that weaken the guarantees. Each store has its own
+// checks in ../stores. This file prints their findings as a table, followed by advice and totals.
 import type { Command } from 'commander'
 import { GUARANTEE_NAMES } from '../../protocol/guarantees.js'
 import { chooseStore, connect } from '../connect.js'
@@ -22,15 +23,16 @@ export function addDoctor(program: Command): void {
     .description("check the server's configuration for settings that weaken the guarantees")
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)
+
   addStoreOption(command).action(async (options: StoreOptions & { json?: boolean }) => {
-    const { shown, findings } = await examine(options.store)
-    process.stdout.write(options.json ? asJson(shown, findings) : asText(shown, findings))
+    const { shown, findings } = await diagnoseStore(options.store)
+    process.stdout.write(options.json ? formatJsonReport(shown, findings) : formatTextReport(shown, findings))
     process.exitCode = findings.some(({ level }) => level === 'problem') ? EXIT.problem : EXIT.ok
   })
 }
 
-async function examine(option: string | undefined): Promise<{ shown: string; findings: Finding[] }> {
-  const connection = await connect(chooseStore(option), { reads: true, forDoctor: true })
+async function diagnoseStore(storeFlag: string | undefined): Promise<{ shown: string; findings: Finding[] }> {
+  const connection = await connect(chooseStore(storeFlag), { reads: true, forDoctor: true })
   const { store, shown, doctor } = connection
   try {
     return { shown, findings: await doctor() }
@@ -39,36 +41,38 @@ async function examine(option: string | undefined): Promise<{ shown: string; fin
   }
 }
 
-const asJson = (store: string, findings: readonly Finding[]): string =>
-  formatJson({ store, problems: countOf(findings, 'problem'), findings })
+const formatJsonReport = (displayUrl: string, findings: readonly Finding[]): string =>
+  formatJson({ store: displayUrl, problems: countAtLevel(findings, 'problem'), findings })
 
-function asText(store: string, findings: readonly Finding[]): string {
-  const several = findings.some(({ where }) => where !== undefined)
+function formatTextReport(displayUrl: string, findings: readonly Finding[]): string {
+  const hasServerColumn = findings.some(({ where }) => where !== undefined)
   const rows = findings.map(({ level, where, what, read, touches }) => [
     level,
-    ...(several ? [escapeUnprintable(where ?? '-')] : []),
+    ...(hasServerColumn ? [escapeUnprintable(where ?? '-')] : []),
     what,
     escapeUnprintable(read),
     touches.join(' ') || '-',
   ])
-  const heading = ['LEVEL', ...(several ? ['SERVER'] : []), 'CHECK', 'VALUE', 'AFFECTS']
+  const heading = ['LEVEL', ...(hasServerColumn ? ['SERVER'] : []), 'CHECK', 'VALUE', 'AFFECTS']
+
   const advice = LEVELS.flatMap((level) =>
     findings
-      .filter((one) => one.level === level && one.advice !== '')
+      .filter((finding) => finding.level === level && finding.advice !== '')
       .map(({ where, what, advice }) => {
-        const which = where === undefined ? what : `${what} on ${escapeUnprintable(where)}`
-        return wrapParagraph(`${level}: ${which}: ${escapeUnprintable(advice)}`)
+        const subject = where === undefined ? what : `${what} on ${escapeUnprintable(where)}`
+        return wrapParagraph(`${level}: ${subject}: ${escapeUnprintable(advice)}`)
       }),
   )
+
   const counts = LEVELS.map(
-    (level) => `${countOf(findings, level)} ${level}${countOf(findings, level) === 1 ? '' : 's'}`,
+    (level) => `${countAtLevel(findings, level)} ${level}${countAtLevel(findings, level) === 1 ? '' : 's'}`,
   )
   const checks = formatTable(heading, wrapColumn('VALUE', heading, rows))
-  return `${store}\n\n${checks}\n${legend(findings)}${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
+  return `${displayUrl}\n\n${checks}\n${formatLegend(findings)}${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
 }
 
 /** Names the guarantees that the AFFECTS column cites. */
-function legend(findings: readonly Finding[]): string {
+function formatLegend(findings: readonly Finding[]): string {
   const cited = new Set(findings.flatMap(({ touches }) => touches))
   const names = Object.entries({ ...GUARANTEE_NAMES, holdSurvives: 'leases survive a restart or a failover' })
     .filter(([id]) => cited.has(id))
@@ -79,4 +83,5 @@ function legend(findings: readonly Finding[]): string {
 /** The order in which advice is printed. */
 const LEVELS = ['problem', 'warning', 'note'] as const satisfies readonly Level[]
 
-const countOf = (findings: readonly Finding[], level: Level) => findings.filter((one) => one.level === level).length
+const countAtLevel = (findings: readonly Finding[], level: Level) =>
+  findings.filter((finding) => finding.level === level).length

@@ -32,16 +32,17 @@ export function addElect(program: Command): void {
     .argument('[command...]', 'the program and its arguments, after --')
     .description('keep a command running on one machine at a time')
     .addHelpText('after', HELP)
+
   addJobOptions(command).action(async () => {
     const options = command.opts<JobOptions>()
     const job = parseJob(splitAtDoubleDash(command.args, USAGE), options, USAGE)
-    await serve(job, options, (leases, run) =>
+    await serve(job, options, (leases, runCommand) =>
       leases.elect(job.key, async (lease) => {
-        const startedMs = performance.now()
-        const { code, isShutdown } = await run(lease)
+        const startedAtMs = performance.now()
+        const { code, isShutdown } = await runCommand(lease)
         if (isShutdown) return
         if (code !== 0) throw new JobFailure(`COMMAND exited with ${code}`)
-        if (performance.now() - startedMs < SHORTEST_TERM_MS)
+        if (performance.now() - startedAtMs < SHORTEST_TERM_MS)
           throw new JobFailure('COMMAND exited within a second, but must keep running in the foreground')
       }),
     )

@@ -1,4 +1,4 @@
-// `holdfast ls`: lists leases with their holders and waiters.
+// `holdfast ls`: prints up to three tables: the problems, the leases with their holders and waiters, and the schedules.
 import type { Command } from 'commander'
 import type { LeaseRecord } from '../../index.js'
 import type { Problem } from '../../tasks/health/problem-names.js'
@@ -31,10 +31,11 @@ export function addLs(program: Command): void {
     .option('--all', 'include free keys and partition keys, such as orders#7')
     .option('--json', 'print JSON')
     .addHelpText('after', HELP)
+
   addStoreOption(command).action(async (options: StoreOptions & { prefix: string; all?: boolean; json?: boolean }) => {
     const { prefix, all = false } = options
     const records: LeaseRecord[] = []
-    const facts = await withOpenStore(options, (_, store) =>
+    const snapshot = await withOpenStore(options, (_, store) =>
       createHealthReader(store).read({
         prefix,
         free: all,
@@ -42,16 +43,19 @@ export function addLs(program: Command): void {
         onRecord: (record) => records.push(record),
       }),
     )
-    const problems = detectProblems(facts)
+    const problems = detectProblems(snapshot)
+
+    // Registers are keys in which the library keeps its own state, such as a schedule's last run.
     const listed: ListedKey[] = []
     for await (const entry of withoutRegisters(records, prefix)) listed.push(entry)
     const shown = listed.filter(({ isOfPartitions }) => options.all || !isOfPartitions)
+
     if (options.json) {
-      process.stdout.write(formatJson(shown.map((entry) => asJson(entry, problems))))
+      process.stdout.write(formatJson(shown.map((entry) => toJsonEntry(entry, problems))))
       return
     }
     if (problems.length > 0) process.stdout.write(`${problemsTable(problems)}\n`)
-    process.stdout.write(asTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown, facts))
+    process.stdout.write(leasesTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown, snapshot))
     if (listed.length === 0) log('no leases are held')
     if (shown.length < listed.length) log(`--all shows ${listed.length - shown.length} more (partition keys)`)
   })
@@ -74,7 +78,7 @@ const NO_RECORD = {
   waiters: [],
 }
 
-const asJson = ({ key, record, schedule }: ListedKey, problems: readonly Problem[]): object => ({
+const toJsonEntry = ({ key, record, schedule }: ListedKey, problems: readonly Problem[]): object => ({
   key,
   ...(record === null ? NO_RECORD : recordAsJson(record)),
   ...schedule,
@@ -82,18 +86,18 @@ const asJson = ({ key, record, schedule }: ListedKey, problems: readonly Problem
 })
 
 function schedulesTable(listed: readonly ListedKey[], { tasks, nowMs }: HealthSnapshot): string {
-  const byKey = new Map(tasks.map((task) => [task.key, task]))
+  const tasksByKey = new Map(tasks.map((task) => [task.key, task]))
   const rows = listed.flatMap(({ key, schedule }) =>
-    schedule ? [[escapeName(key), ...scheduleCells(schedule, byKey.get(key), nowMs)]] : [],
+    schedule ? [[escapeName(key), ...scheduleCells(schedule, tasksByKey.get(key), nowMs)]] : [],
   )
   return rows.length === 0
     ? ''
     : `\n${formatTable(['SCHEDULE', ...SCHEDULE_FIELDS.map((name) => name.toUpperCase())], rows)}`
 }
 
-function asTable(records: readonly LeaseRecord[]): string {
+function leasesTable(records: readonly LeaseRecord[]): string {
   const rows = records
-    .flatMap(perHolder)
+    .flatMap(splitByHolder)
     .map((record) => [
       escapeName(record.key),
       escapeName(record.holder),
@@ -114,7 +118,7 @@ function asTable(records: readonly LeaseRecord[]): string {
  * Returns one row for each holder. Only the first row, that of the oldest holder, shows the waiters and `revoked`. A
  * store does not report `revoked` for the other holders.
  */
-const perHolder = (record: LeaseRecord): LeaseRecord[] =>
+const splitByHolder = (record: LeaseRecord): LeaseRecord[] =>
   record.holders?.map((holder, index) => ({
     ...record,
     ...holder,

@@ -1,4 +1,5 @@
-// Code that several commands share: the `--store` option, and the conversion of errors to exit codes.
+// Code that several commands share: the `--store` option, opening the store, and the conversion of errors to exit
+// codes.
 
 import type { Command } from 'commander'
 import { messageOf } from '../../core/causes.js'
@@ -18,23 +19,23 @@ const STORE_HELP = 'the store, such as postgres://host/database (default: see ho
 export const addStoreOption = (command: Command): Command => command.option('--store <url>', STORE_HELP)
 
 /** These commands do not retry a request, so they give a slow server a long timeout. */
-const PATIENT: CallOptions = { timeoutMs: 5_000, lateMs: 10_000 }
+const LONG_TIMEOUTS: CallOptions = { timeoutMs: 5_000, lateMs: 10_000 }
 
 /**
  * Runs `work` with an open store, without creating files or tables, and closes the store afterwards. The calls of
- * `store` have long timeouts. `plain` is for a client, which sets its own.
+ * `store` have long timeouts. `rawStore` is for a lease client, which sets its own.
  */
 export async function withOpenStore<Value>(
   options: StoreOptions,
-  work: (store: LeaseStore, plain: LeaseStore) => Promise<Value>,
+  work: (store: LeaseStore, rawStore: LeaseStore) => Promise<Value>,
 ): Promise<Value> {
   const { store } = await connectAs(options, { reads: true })
   try {
     return await work(
       {
         ...store,
-        inspect: (key) => store.inspect(key, PATIENT),
-        revoke: (key, revokeOptions) => store.revoke(key, revokeOptions, PATIENT),
+        inspect: (key) => store.inspect(key, LONG_TIMEOUTS),
+        revoke: (key, revokeOptions) => store.revoke(key, revokeOptions, LONG_TIMEOUTS),
       },
       store,
     )
@@ -46,18 +47,21 @@ export async function withOpenStore<Value>(
 /** Gives any error a message and an exit code. */
 export function asCliError(error: unknown): CliError {
   if (error instanceof CliError) return error
-  const cause = { cause: error }
+  const errorOptions = { cause: error }
   if (error instanceof InvalidArgumentError)
-    return new CliError(EXIT.usage, `${nameOf(error.option)} ${error.message.slice(error.option.length + 1)}`, cause)
+    return new CliError(
+      EXIT.usage,
+      `${libraryOptionToFlag(error.option)} ${error.message.slice(error.option.length + 1)}`,
+      errorOptions,
+    )
   if (error instanceof HoldfastError) {
     const code = error.code === 'LEASE_HELD' ? EXIT.held : error.code === 'LEASE_LOST' ? EXIT.lost : EXIT.unavailable
-    return new CliError(error.code === 'INVARIANT' ? EXIT.internal : code, error.message, cause)
+    return new CliError(error.code === 'INVARIANT' ? EXIT.internal : code, error.message, errorOptions)
   }
-  return new CliError(EXIT.internal, messageOf(error), cause)
+  return new CliError(EXIT.internal, messageOf(error), errorOptions)
 }
 
-/** Translates the name of a library option to its flag. */
-const nameOf = (option: string) =>
+const libraryOptionToFlag = (option: string) =>
   ({
     key: 'KEY',
     limit: '--limit',

@@ -10,7 +10,7 @@ import { checkKey } from './key.js'
 import { currentHolders, formatHolderNames, recordAsJson } from './lease-info.js'
 import { addStoreOption, type StoreOptions, withOpenStore } from './options.js'
 
-const POLL_MS = 250
+const POLL_INTERVAL_MS = 250
 
 const HELP = `
 The holder is asked to stop at its next renewal. The key stays held until the holder releases it or
@@ -29,6 +29,7 @@ export function addRevoke(program: Command): void {
     .option('--force', 'release the key immediately, even if its holder is still working (breaks mutual exclusion)')
     .option('--json', 'print one JSON object')
     .addHelpText('after', HELP)
+
   addStoreOption(command).action(
     async (key: string, options: StoreOptions & { force?: boolean; wait?: boolean; json?: boolean }) => {
       checkKey(key)
@@ -36,18 +37,22 @@ export function addRevoke(program: Command): void {
       await withOpenStore(options, async (store) => {
         // On an empty database, `store.revoke` would create the store's tables. So `inspect` first checks that the key
         // exists.
-        const before = (await store.inspect(key)) === null ? null : await store.revoke(key, { force })
-        if (before === null)
+        const revokedRecord = (await store.inspect(key)) === null ? null : await store.revoke(key, { force })
+        if (revokedRecord === null)
           throw new CliError(EXIT.nothing, `${quote(key)} is not held: list the held keys with holdfast ls`)
-        process.stdout.write(options.json ? formatJson(recordAsJson(before)) : asText(before, force))
+
+        process.stdout.write(
+          options.json ? formatJson(recordAsJson(revokedRecord)) : formatRevocation(revokedRecord, force),
+        )
         if (force)
           log(
             'warning: mutual exclusion is broken until the old holder tries to renew: stop that process, unless its writes are fenced',
           )
+
         if (!options.wait) return
-        await untilEnded(store, before)
+        await waitForHoldersToLeave(store, revokedRecord)
         if (!options.json)
-          process.stdout.write(`${escapeName(key)} is not held by ${formatHolderNames(before)} any more\n`)
+          process.stdout.write(`${escapeName(key)} is not held by ${formatHolderNames(revokedRecord)} any more\n`)
       })
     },
   )
@@ -57,15 +62,15 @@ export function addRevoke(program: Command): void {
  * Waits until the revoked holders are gone. Waiting for a free key could take forever, because a waiting client may
  * take the key as soon as it is released.
  */
-async function untilEnded(store: LeaseStore, revoked: LeaseRecord): Promise<void> {
+async function waitForHoldersToLeave(store: LeaseStore, revoked: LeaseRecord): Promise<void> {
   const claims = new Set(currentHolders(revoked).map(({ claim }) => claim))
   while (currentHolders(await store.inspect(revoked.key)).some(({ claim }) => claims.has(claim)))
-    await sleep(systemClock, POLL_MS)
+    await sleep(systemClock, POLL_INTERVAL_MS)
 }
 
-function asText(before: LeaseRecord, force: boolean): string {
-  const token = before.holders === undefined ? ` with token ${before.token}` : ''
-  const whose = `${escapeName(before.key)}, held by ${formatHolderNames(before)}${token}`
-  if (force) return `freed ${whose}\n`
-  return `revoked ${whose}: it cannot be renewed any more, and expires in ${roughDuration(before.remainingMs)} at the latest\n`
+function formatRevocation(revokedRecord: LeaseRecord, force: boolean): string {
+  const token = revokedRecord.holders === undefined ? ` with token ${revokedRecord.token}` : ''
+  const description = `${escapeName(revokedRecord.key)}, held by ${formatHolderNames(revokedRecord)}${token}`
+  if (force) return `freed ${description}\n`
+  return `revoked ${description}: it cannot be renewed any more, and expires in ${roughDuration(revokedRecord.remainingMs)} at the latest\n`
 }

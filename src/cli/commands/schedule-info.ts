@@ -1,4 +1,4 @@
-// Formats the runs of a schedule and the terms of an election, for `ls` and `show`.
+// Formats the runs of a schedule and the terms (periods of leadership) of an election, for `ls` and `show`.
 import type { LastRun, RecordedRun } from '../../index.js'
 import { findUnresolvedRuns } from '../../tasks/health/attempts.js'
 import { formatRoughDuration } from '../../tasks/health/format.js'
@@ -13,17 +13,18 @@ import { escapeName, escapeUnprintable, formatTable, REPEAT_CAUTION, roughDurati
 /** The names of the values that `scheduleCells` returns. */
 export const SCHEDULE_FIELDS = ['last run', 'outcome', 'started', 'took', 'ran on', 'next run'] as const
 
-const PERMIT_WAITS: Readonly<Record<WaitingRunKind, string>> = {
+/** Ends the "next run" cell while a run waits for a permit, which is a slot under a concurrency limit. */
+const PERMIT_WAIT_SUFFIXES: Readonly<Record<WaitingRunKind, string>> = {
   scheduled: '',
   request: ' for a concurrency slot',
   restart: '; a restart is waiting for a concurrency slot',
   attempt: '; the next attempt is waiting for a concurrency slot',
 }
 
-/** `task` has the facts that `fields` describe. */
+/** Returns one cell for each of `SCHEDULE_FIELDS`. `task` is the health status of the same schedule. */
 export function scheduleCells(fields: ScheduleInfoFields, task: TaskStatus | undefined, nowMs: number): string[] {
-  const waiting = task?.kind === 'schedule' ? inferRunAwaitingPermit(task, nowMs) : undefined
-  return [...runCells(fields.schedule.lastRun), nextOf(fields, waiting, nowMs)]
+  const runAwaitingPermit = task?.kind === 'schedule' ? inferRunAwaitingPermit(task, nowMs) : undefined
+  return [...runCells(fields.schedule.lastRun), formatNextRun(fields, runAwaitingPermit, nowMs)]
 }
 
 function runCells(lastRun: LastRun | undefined): string[] {
@@ -36,18 +37,22 @@ function runCells(lastRun: LastRun | undefined): string[] {
   ]
 }
 
-function nextOf(
+/** Describes the next scheduled time or the pause, followed by any pending manual run. */
+function formatNextRun(
   { schedule: { nextRun }, scheduleDetails: { pausedAt, requestedAt, retryFor } }: ScheduleInfoFields,
-  waiting: WaitingRunKind | undefined,
+  runAwaitingPermit: WaitingRunKind | undefined,
   nowMs: number,
 ): string {
-  const age = (date: Date): string => formatRoughDuration(nowMs - date.getTime())
+  const formatAge = (date: Date): string => formatRoughDuration(nowMs - date.getTime())
   const isOverdue = nextRun !== undefined && nowMs - nextRun.getTime() > ON_TIME_TOLERANCE_MS
-  const late = waiting === undefined ? ' (overdue)' : ' (waiting for a concurrency slot)'
-  const next = pausedAt ? `paused for ${age(pausedAt)}` : `${formatIsoTime(nextRun)}${isOverdue ? late : ''}`
-  const request = retryFor ? `a retry of ${formatIsoTime(retryFor)}` : 'a requested run'
-  const text = requestedAt ? `${next}; ${request} has waited ${age(requestedAt)}` : next
-  return waiting === undefined ? text : text + PERMIT_WAITS[waiting]
+  const overdueNote = runAwaitingPermit === undefined ? ' (overdue)' : ' (waiting for a concurrency slot)'
+  const next = pausedAt
+    ? `paused for ${formatAge(pausedAt)}`
+    : `${formatIsoTime(nextRun)}${isOverdue ? overdueNote : ''}`
+
+  const manualRun = retryFor ? `a retry of ${formatIsoTime(retryFor)}` : 'a requested run'
+  const text = requestedAt ? `${next}; ${manualRun} has waited ${formatAge(requestedAt)}` : next
+  return runAwaitingPermit === undefined ? text : text + PERMIT_WAIT_SUFFIXES[runAwaitingPermit]
 }
 
 export function runsTable(runs: readonly RecordedRun[]): string {
@@ -62,17 +67,18 @@ export function runsTable(runs: readonly RecordedRun[]): string {
   return formatTable(['RUN', 'OUTCOME', 'STARTED', 'TOOK', 'RAN ON', 'ERROR'], rows)
 }
 
-/** A paragraph with a command for a missed time, and for each listed time that has not succeeded. It can be empty. */
-export function rerunAdvice(facts: ScheduleStatus, nowMs: number): string {
-  // The time of a planned attempt runs again by itself.
-  const plannedMs = facts.nextAttemptMs === undefined ? undefined : facts.runs[0]?.scheduledMs
-  const failed = findUnresolvedRuns(facts.runs).filter(({ scheduledMs }) => scheduledMs !== plannedMs)
+/** Lists the commands that repeat a missed run and each unsuccessful run. Returns '' if there are none. */
+export function rerunAdvice(status: ScheduleStatus, nowMs: number): string {
+  // A run with a pending automatic retry needs no command.
+  const retryingScheduledMs = status.nextAttemptMs === undefined ? undefined : status.runs[0]?.scheduledMs
+  const failedRuns = findUnresolvedRuns(status.runs).filter(({ scheduledMs }) => scheduledMs !== retryingScheduledMs)
   const commands = new Set([
-    ...detectProblems({ nowMs, tasks: [facts], locks: [] }).flatMap(({ command }) => command ?? []),
-    ...failed.map(({ scheduledMs }) => rerunCommand(facts.key, scheduledMs)),
+    ...detectProblems({ nowMs, tasks: [status], locks: [] }).flatMap(({ command }) => command ?? []),
+    ...failedRuns.map(({ scheduledMs }) => rerunCommand(status.key, scheduledMs)),
   ])
+
   if (commands.size === 0) return ''
-  const caution = failed.length === 0 ? '' : `Caution: ${REPEAT_CAUTION}.\n`
+  const caution = failedRuns.length === 0 ? '' : `Caution: ${REPEAT_CAUTION}.\n`
   return `\nTo retry an unsuccessful run (one request at a time):\n  ${[...commands].join('\n  ')}\n${caution}`
 }
 

@@ -1,5 +1,6 @@
-// Finds a set of `scheduleEach` for `show`. A healthy set has no record of its own, so its entries show that it exists.
-// `show` can therefore miss a set whose list is empty, or whose name is also that of a task or a held lock.
+// Finds a schedule set for `holdfast show`. `scheduleEach` creates a set: one schedule (entry) for each item of a list.
+// A healthy set has no record of its own, so only its entries show that it exists. `show` can therefore miss a set
+// whose list is empty, or whose name is also that of a task or a held lock.
 import type { LeaseStore } from '../../index.js'
 import type { Problem } from '../../tasks/health/problem-names.js'
 import { detectProblems } from '../../tasks/health/problems.js'
@@ -26,18 +27,19 @@ export async function readScheduleSet(
 ): Promise<ScheduleSetInfo | undefined> {
   const prefix = `${name}:`
   const set = buildScheduleSetStatus(name, records)
-  const listed = keyFitsStore(store, prefix)
+  const snapshot = keyFitsStore(store, prefix)
     ? await createHealthReader(store).read({ prefix, isPatient: true }).catch(rethrowUnlessDenied)
     : undefined
-  const tasks = listed?.tasks.filter(({ kind }) => kind === 'schedule') ?? []
+  const tasks = snapshot?.tasks.filter(({ kind }) => kind === 'schedule') ?? []
   if (set === undefined && tasks.length === 0) return undefined
-  const problems = detectProblems({ nowMs: listed?.nowMs ?? Date.now(), tasks, locks: [], sets: set ? [set] : [] })
+
+  const problems = detectProblems({ nowMs: snapshot?.nowMs ?? Date.now(), tasks, locks: [], sets: set ? [set] : [] })
   return { entries: tasks.length, problems }
 }
 
 export function formatSetProblems({ problems }: ScheduleSetInfo): string {
   if (problems.length === 0) return ''
-  const more = problems.length - PROBLEMS_SHOWN
-  const rest = more > 0 ? `and ${more} more; run holdfast check to see all\n` : ''
-  return `\n${problemsTable(problems.slice(0, PROBLEMS_SHOWN))}${rest}\n${formatNextSteps(problems)}`
+  const hiddenCount = problems.length - PROBLEMS_SHOWN
+  const hiddenNote = hiddenCount > 0 ? `and ${hiddenCount} more; run holdfast check to see all\n` : ''
+  return `\n${problemsTable(problems.slice(0, PROBLEMS_SHOWN))}${hiddenNote}\n${formatNextSteps(problems)}`
 }

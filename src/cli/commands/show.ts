@@ -1,5 +1,6 @@
-// `holdfast show KEY`: prints the holders and waiters of a key, the runs of a schedule, the problems of a set, the
-// terms of an election, or the owners of partitions.
+// `holdfast show KEY`. KEY can name several things, so the command looks for each and prints whatever it finds: a
+// lock's holders and waiters, a schedule's runs, a schedule set's problems, an election's leaders, or the owners of
+// partitions.
 import type { Command } from 'commander'
 import { formatRedactedMeta } from '../../core/secrets.js'
 import type { LeaseRecord, LeaseStore } from '../../index.js'
@@ -24,17 +25,25 @@ export function addShow(program: Command): void {
     .description('show the holders of a key, the runs of a schedule, or the owners of partitions')
     .option('--json', 'print one JSON object')
     .addHelpText('after', `\nExits with ${EXIT.nothing} if the store has no record of the key.`)
+
   addStoreOption(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
     checkKey(key)
-    const { records, owners, task, set, nowMs } = await withOpenStore(options, (store) => read(store, key))
-    const record = records(key)
-    const schedule = buildScheduleInfo(key, records)
+    const {
+      records: getRecord,
+      owners,
+      task,
+      set,
+      nowMs,
+    } = await withOpenStore(options, (store) => readKeyDetails(store, key))
+    const record = getRecord(key)
+    const schedule = buildScheduleInfo(key, getRecord)
     const terms = task?.kind === 'leader' ? task.terms : undefined
     if (!record && !owners && !schedule && !terms && !set)
       throw new CliError(
         EXIT.nothing,
         `the store has no record of the key ${quote(key)}: check the store URL, and the name with holdfast ls --all`,
       )
+
     if (options.json) {
       const { members, partitions } = owners ?? {}
       process.stdout.write(
@@ -42,12 +51,14 @@ export function addShow(program: Command): void {
       )
       return
     }
-    const lines: Line[] = [['key', escapeName(key)]]
+
+    const lines: LabelledLine[] = [['key', escapeName(key)]]
     if (record) lines.push(...recordLines(record))
     if (schedule) lines.push(...scheduleLines(schedule, task, nowMs))
     if (set) lines.push(['entries', String(set.entries)])
     if (owners) lines.push(...partitionLines(owners))
     process.stdout.write(lines.map(([name, value]) => `${name.padEnd(12)} ${value}\n`).join(''))
+
     const { runs = [] } = schedule?.scheduleDetails ?? {}
     if (runs.length > 0) process.stdout.write(`\n${runsTable(runs)}`)
     if (task?.kind === 'schedule') process.stdout.write(rerunAdvice(task, nowMs))
@@ -56,31 +67,34 @@ export function addShow(program: Command): void {
   })
 }
 
-async function read(store: LeaseStore, key: string) {
-  const [records, owners] = await Promise.all([readTaskRecords(store, key), readPartitionOwners(store, key)])
+async function readKeyDetails(store: LeaseStore, key: string) {
+  const [getRecord, owners] = await Promise.all([readTaskRecords(store, key), readPartitionOwners(store, key)])
   const nowMs = Date.now()
-  const task = buildTaskStatus(key, records, nowMs)
-  // A listing can be slow on a large store, so a key that is known as something else is spared it.
-  const isKnown = task !== undefined || owners !== undefined || records(key)?.state === 'held'
-  const set = !isKnown || buildScheduleSetStatus(key, records) ? await readScheduleSet(store, key, records) : undefined
-  return { records, owners, task, set, nowMs }
+  const task = buildTaskStatus(key, getRecord, nowMs)
+
+  // Finding a schedule set means listing keys, which can be slow on a large store. Skip that if KEY is known to be
+  // something else and has no set record.
+  const isOtherKind = task !== undefined || owners !== undefined || getRecord(key)?.state === 'held'
+  const set =
+    !isOtherKind || buildScheduleSetStatus(key, getRecord) ? await readScheduleSet(store, key, getRecord) : undefined
+  return { records: getRecord, owners, task, set, nowMs }
 }
 
-type Line = [name: string, value: string]
+type LabelledLine = [name: string, value: string]
 
-function scheduleLines(schedule: ScheduleInfoFields, task: TaskStatus | undefined, nowMs: number): Line[] {
+function scheduleLines(schedule: ScheduleInfoFields, task: TaskStatus | undefined, nowMs: number): LabelledLine[] {
   const { pattern = '-', timezone, lastSuccess, failuresInARow, nextAttemptAt } = schedule.scheduleDetails
   return [
     ['schedule', escapeUnprintable(timezone === undefined ? pattern : `${pattern} (${timezone})`)],
     ['last success', formatIsoTime(lastSuccess)],
     ['failures', failuresInARow > 1 ? `${failuresInARow} in a row` : String(failuresInARow)],
-    ...scheduleCells(schedule, task, nowMs).map((cell, i): Line => [SCHEDULE_FIELDS[i] ?? '', cell]),
-    ...(nextAttemptAt === undefined ? [] : [['next attempt', formatIsoTime(nextAttemptAt)] satisfies Line]),
+    ...scheduleCells(schedule, task, nowMs).map((cell, i): LabelledLine => [SCHEDULE_FIELDS[i] ?? '', cell]),
+    ...(nextAttemptAt === undefined ? [] : [['next attempt', formatIsoTime(nextAttemptAt)] satisfies LabelledLine]),
   ]
 }
 
-function recordLines(record: LeaseRecord): Line[] {
-  const lines: Line[] = [
+function recordLines(record: LeaseRecord): LabelledLine[] {
+  const lines: LabelledLine[] = [
     ['state', `${record.state}${record.revoked ? ', revoked' : ''}`],
     ...(record.holders?.map(sharedHolderLine) ?? soleHolderLines(record)),
     ['changes', String(record.changes)],
@@ -90,24 +104,24 @@ function recordLines(record: LeaseRecord): Line[] {
   return lines
 }
 
-function soleHolderLines(record: LeaseRecord): Line[] {
-  const held = record.state === 'held'
+function soleHolderLines(record: LeaseRecord): LabelledLine[] {
+  const isHeld = record.state === 'held'
   return [
-    [held ? 'holder' : 'last holder', escapeName(record.holder) || '-'],
+    [isHeld ? 'holder' : 'last holder', escapeName(record.holder) || '-'],
     ['token', String(record.token)],
-    ['left', held ? `${formatTimeLeft(record)} of ${roughDuration(record.ttlMs)}` : '-'],
-    ['held for', held ? roughDuration(record.heldMs) : '-'],
+    ['left', isHeld ? `${formatTimeLeft(record)} of ${roughDuration(record.ttlMs)}` : '-'],
+    ['held for', isHeld ? roughDuration(record.heldMs) : '-'],
   ]
 }
 
-function sharedHolderLine({ holder, token, limit, heldMs, remainingMs, meta }: HolderRecord): Line {
+function sharedHolderLine({ holder, token, limit, heldMs, remainingMs, meta }: HolderRecord): LabelledLine {
   const times = `held for ${roughDuration(heldMs)}, ${roughDuration(remainingMs)} left`
-  const more = meta === null ? '' : `, meta ${escapeUnprintable(formatRedactedMeta(meta))}`
-  return ['holder', `${escapeName(holder)} (token ${token}, limit ${limit}, ${times}${more})`]
+  const metaSuffix = meta === null ? '' : `, meta ${escapeUnprintable(formatRedactedMeta(meta))}`
+  return ['holder', `${escapeName(holder)} (token ${token}, limit ${limit}, ${times}${metaSuffix})`]
 }
 
-function partitionLines({ partitions, shares }: PartitionOwners): Line[] {
-  const lines = shares.map(({ holder, partitions: owned }): Line => {
+function partitionLines({ partitions, shares }: PartitionOwners): LabelledLine[] {
+  const lines = shares.map(({ holder, partitions: owned }): LabelledLine => {
     const numbers = owned.join(', ')
     return holder === null ? ['no owner', numbers] : ['owner', `${escapeName(holder)}: ${numbers || 'none'}`]
   })

@@ -16,25 +16,29 @@ import { currentHolders } from './lease-info.js'
 
 export const keyFitsStore = (store: LeaseStore, key: string): boolean => Buffer.byteLength(key) <= maxKeyBytes(store)
 
-/** Reads the key `name`, the records that a schedule, a set or an election of this name keeps, and its set's permits. */
+/**
+ * Reads the key `name`, and the records that a schedule, schedule set or election of this name would keep. These
+ * include the permits, the leases that limit a set's concurrent runs.
+ */
 export async function readTaskRecords(store: LeaseStore, name: string): Promise<RecordLookup> {
-  const read = async (key: string) => [key, keyFitsStore(store, key) ? await store.inspect(key) : null] as const
-  const optional = (key: string) => read(key).catch((error: unknown) => [key, rethrowUnlessDenied(error)] as const)
+  const readEntry = async (key: string) => [key, keyFitsStore(store, key) ? await store.inspect(key) : null] as const
+  const readEntryIfAllowed = (key: string) =>
+    readEntry(key).catch((error: unknown) => [key, rethrowUnlessDenied(error)] as const)
   const records = new Map<string, LeaseRecord | null | undefined>(
     await Promise.all([
-      read(name),
-      read(name + PROGRESS_SUFFIX),
-      optional(name + CONTROL_SUFFIX),
-      optional(name + TERMS_SUFFIX),
-      optional(name + HEALTH_SUFFIX),
-      ...possiblePermitKeys(name).map(optional),
+      readEntry(name),
+      readEntry(name + PROGRESS_SUFFIX),
+      readEntryIfAllowed(name + CONTROL_SUFFIX),
+      readEntryIfAllowed(name + TERMS_SUFFIX),
+      readEntryIfAllowed(name + HEALTH_SUFFIX),
+      ...possiblePermitKeys(name).map(readEntryIfAllowed),
     ]),
   )
   return (key) => records.get(key)
 }
 
-/** The partitions of one process. With the `holder` null, the partitions without an owner. */
-interface Share {
+/** The partitions of one process. If `holder` is null, they are the partitions without an owner. */
+interface OwnerShare {
   readonly holder: string | null
   /** The token of the process's lease on NAME#members, by which the plan names it. */
   readonly member?: number
@@ -47,7 +51,7 @@ export interface PartitionOwners {
   readonly members: readonly string[]
   /** `holder` and `token` are null while a partition has no owner. */
   readonly partitions: readonly { partition: number; holder: string | null; token: number | null }[]
-  readonly shares: readonly Share[]
+  readonly shares: readonly OwnerShare[]
 }
 
 /**
@@ -60,27 +64,29 @@ export async function readPartitionOwners(store: LeaseStore, name: string): Prom
   const planRecord = await store.inspect(`${name}#plan`)
   const count = readTaskStateNumber(planRecord, 'count')
   if (count === undefined || count > PARTITIONS_MAX) return undefined
+
   const members = currentHolders(await store.inspect(`${name}#members`))
-  const byKey = new Map<string, LeaseRecord>()
-  for await (const record of store.list({ prefix: `${name}#` })) byKey.set(record.key, record)
+  const recordsByKey = new Map<string, LeaseRecord>()
+  for await (const record of store.list({ prefix: `${name}#` })) recordsByKey.set(record.key, record)
   const partitions = Array.from({ length: count }, (_, partition) => {
-    const [owner] = currentHolders(byKey.get(`${name}#${partition}`) ?? null)
+    const [owner] = currentHolders(recordsByKey.get(`${name}#${partition}`) ?? null)
     return { partition, holder: owner?.holder ?? null, token: owner?.token ?? null }
   })
-  const shares = sharesOf(members, partitions, decodePlan(planRecord?.meta ?? null))
+
+  const shares = groupByOwner(members, partitions, decodePlan(planRecord?.meta ?? null))
   return { members: members.map(({ holder }) => holder), partitions, shares }
 }
 
 /** Containers can have the same host name and pid. The plan decides between processes with the same name. */
-function sharesOf(
+function groupByOwner(
   members: readonly HolderRecord[],
   partitions: PartitionOwners['partitions'],
   plan: PartitionPlan,
-): Share[] {
-  const shares = members.map(({ holder, token }): Share => ({ holder, member: token, partitions: [] }))
+): OwnerShare[] {
+  const shares = members.map(({ holder, token }): OwnerShare => ({ holder, member: token, partitions: [] }))
   for (const { partition, holder } of partitions) {
-    const namesakes = shares.filter((share) => share.holder === holder)
-    const share = namesakes.find(({ member }) => member === plan[partition]) ?? namesakes[0]
+    const sharesWithSameName = shares.filter((share) => share.holder === holder)
+    const share = sharesWithSameName.find(({ member }) => member === plan[partition]) ?? sharesWithSameName[0]
     if (share === undefined) shares.push({ holder, partitions: [partition] })
     else share.partitions.push(partition)
   }

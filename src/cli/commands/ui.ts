@@ -31,27 +31,35 @@ export function addUi(program: Command): void {
     .option('--actions', 'add buttons to stop holders, force release keys, and run, pause or forget tasks')
     .option('--demo', 'show sample processes with problems, using a temporary SQLite file')
     .addHelpText('after', HELP)
+
   addStoreOption(command).action(async (options: UiOptions) => {
     if (!/^\d+$/.test(options.port) || Number(options.port) > 65_535)
       throw usageError(`--port must be a number from 0 to 65535; got ${quote(options.port)}`)
     if (options.demo && options.store !== undefined) throw usageError('--demo has its own store: remove --store')
-    const stopped = new Promise<void>(onStopRequest)
+
+    const stopRequested = new Promise<void>(onStopRequest)
     const demo = options.demo ? new Demo() : undefined
     try {
-      await serve(options, demo, stopped)
+      await serveUntilStopped(options, demo, stopRequested)
     } finally {
       await demo?.stop()
     }
   })
 }
 
-async function serve(options: UiOptions, demo: Demo | undefined, stopped: Promise<unknown>): Promise<void> {
-  const { store, shown } = await connectAs(demo ? { store: demo.url } : options, { reads: demo === undefined })
+async function serveUntilStopped(
+  options: UiOptions,
+  demo: Demo | undefined,
+  stopRequested: Promise<unknown>,
+): Promise<void> {
+  const { store, shown: displayUrl } = await connectAs(demo ? { store: demo.url } : options, {
+    reads: demo === undefined,
+  })
   const leases = createLeases({ store })
   try {
     const dashboard = createDashboard(leases, {
       hasActions: options.actions === true,
-      storeName: shown,
+      storeName: displayUrl,
       lingerMs: Number.POSITIVE_INFINITY,
       ...(demo && { hasActions: true, storeName: 'demo on SQLite', thresholds: DEMO_THRESHOLDS }),
     })
@@ -60,8 +68,9 @@ async function serve(options: UiOptions, demo: Demo | undefined, stopped: Promis
     // While no browser has the page open, the dashboard polls the store rarely, and would miss the demo's short leases.
     // So the demo simulates a visit every second.
     demo?.start(() => void dashboard.poller.noteVisitAndPoll())
-    process.stdout.write(`${shown}\nhttp://localhost:${port}   (Ctrl-C to stop)\n`)
-    await stopped
+
+    process.stdout.write(`${displayUrl}\nhttp://localhost:${port}   (Ctrl-C to stop)\n`)
+    await stopRequested
   } finally {
     await leases.close()
   }

@@ -11,7 +11,7 @@ import { checkKey } from './key.js'
 import { currentHolders, formatHolderNames, recordAsJson } from './lease-info.js'
 import { addStoreOption, type StoreOptions, withOpenStore } from './options.js'
 
-const POLL_MS = 250
+const POLL_INTERVAL_MS = 250
 
 const HELP = `
 Prints the current state, then a line when the key is acquired, revoked, released or expires, or
@@ -26,29 +26,31 @@ export function addWatch(program: Command): void {
     .description('print a line whenever a lease changes, until Ctrl-C')
     .option('--json', 'print one JSON object per line')
     .addHelpText('after', HELP)
+
   addStoreOption(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
     checkKey(key)
     await withOpenStore(options, async (store) => {
       const stop = new AbortController()
       onStopRequest(() => stop.abort())
-      let before: string | undefined
+
+      let previousFingerprint: string | undefined
       while (!stop.signal.aborted) {
         const record = await store.inspect(key)
-        const seen = summaryOf(record)
-        if (seen !== before)
+        const fingerprint = buildFingerprint(record)
+        if (fingerprint !== previousFingerprint)
           process.stdout.write(
-            options.json ? `${JSON.stringify(record && recordAsJson(record))}\n` : `${asLine(key, record)}\n`,
+            options.json ? `${JSON.stringify(record && recordAsJson(record))}\n` : `${formatLine(key, record)}\n`,
           )
-        before = seen
-        await sleep(systemClock, POLL_MS, { signal: stop.signal })
+        previousFingerprint = fingerprint
+        await sleep(systemClock, POLL_INTERVAL_MS, { signal: stop.signal })
       }
     })
     process.exitCode = EXIT.ok
   })
 }
 
-/** `watch` prints a line when this summary changes. Renewals and the passing of time do not change the summary. */
-function summaryOf(record: LeaseRecord | null): string {
+/** `watch` prints a line when this fingerprint changes. Renewals and the passing of time do not change it. */
+function buildFingerprint(record: LeaseRecord | null): string {
   if (record === null) return ''
   const { state, token, changes, revoked, waiters } = record
   return JSON.stringify([
@@ -61,13 +63,14 @@ function summaryOf(record: LeaseRecord | null): string {
   ])
 }
 
-function asLine(key: string, record: LeaseRecord | null): string {
+function formatLine(key: string, record: LeaseRecord | null): string {
   const time = new Date().toISOString()
   if (record === null) return `${time}  ${escapeName(key)}  unknown`
+
   const { token, changes } = record
   const waiting = record.waiters.length === 0 ? '' : `, ${record.waiters.length} waiting`
-  const facts = `token ${token}, ${changes} ${changes === 1 ? 'change' : 'changes'}${waiting}`
-  if (record.state === 'free') return `${time}  ${escapeName(key)}  free (${facts})`
+  const details = `token ${token}, ${changes} ${changes === 1 ? 'change' : 'changes'}${waiting}`
+  if (record.state === 'free') return `${time}  ${escapeName(key)}  free (${details})`
   const revoked = record.revoked ? ', revoked' : ''
-  return `${time}  ${escapeName(key)}  held by ${formatHolderNames(record)} (${facts}, ${roughDuration(record.remainingMs)} left${revoked})`
+  return `${time}  ${escapeName(key)}  held by ${formatHolderNames(record)} (${details}, ${roughDuration(record.remainingMs)} left${revoked})`
 }
