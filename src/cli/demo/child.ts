@@ -10,15 +10,16 @@ import { CliError, EXIT } from '../exit.js'
 import { resolveCliFile } from '../files.js'
 import type { ClientInstruction, ClientSetup, DatabaseInstruction, Reply } from './messages.js'
 
-const START_MS = 15_000
+const REPLY_TIMEOUT_MS = 15_000
 
-const POLL_MS = 5
+const FREEZE_POLL_INTERVAL_MS = 5
 
 export class Child {
   readonly name: string
   readonly #process: ChildProcess
-  readonly #ended: Promise<void>
-  #answer: { resolve(reply: Reply): void; reject(error: Error): void } | undefined
+  readonly #exited: Promise<void>
+  /** Replies carry no id, so only one request may be pending at a time. */
+  #pendingReply: { resolve(reply: Reply): void; reject(error: Error): void } | undefined
 
   constructor(name: string, file: string) {
     this.name = name
@@ -26,11 +27,12 @@ export class Child {
       execArgv: ['--no-warnings'],
       stdio: ['ignore', 'ignore', 'inherit', 'ipc'],
     })
-    this.#ended = new Promise((resolve) => this.#process.once('exit', () => resolve()))
+
+    this.#exited = new Promise((resolve) => this.#process.once('exit', () => resolve()))
     this.#process.on('error', () => {})
-    this.#process.on('message', (reply: Reply) => this.#answer?.resolve(reply))
+    this.#process.on('message', (reply: Reply) => this.#pendingReply?.resolve(reply))
     this.#process.on('exit', () =>
-      this.#answer?.reject(
+      this.#pendingReply?.reject(
         new CliError(
           EXIT.internal,
           `demo process ${name} exited unexpectedly: run the demo again, and report a bug if this repeats`,
@@ -46,18 +48,20 @@ export class Child {
   /** Sends an instruction and returns the reply. */
   async request(
     instruction: ClientInstruction | DatabaseInstruction,
-    timeoutMs = START_MS,
+    timeoutMs = REPLY_TIMEOUT_MS,
   ): Promise<Exclude<Reply, { is: 'failed' }>> {
     const timedOut = (): Error =>
       new CliError(EXIT.internal, `demo process ${this.name} does not respond: run the demo again`)
-    const reply = await withTimeLimit(systemClock, { ms: timeoutMs, timedOut }, () => this.#exchange(instruction))
+    const reply = await withTimeLimit(systemClock, { ms: timeoutMs, timedOut }, () =>
+      this.#sendAndAwaitReply(instruction),
+    )
     if (reply.is === 'failed') throw new CliError(EXIT.unavailable, `${this.name}: ${reply.message}`)
     return reply
   }
 
-  #exchange(instruction: ClientInstruction | DatabaseInstruction): Promise<Reply> {
+  #sendAndAwaitReply(instruction: ClientInstruction | DatabaseInstruction): Promise<Reply> {
     return new Promise((resolve, reject) => {
-      this.#answer = { resolve, reject }
+      this.#pendingReply = { resolve, reject }
       this.send(instruction)
     })
   }
@@ -70,11 +74,11 @@ export class Child {
     this.#process.send(message, () => {})
   }
 
-  /** Sends SIGSTOP. On Linux it also waits until the process has stopped. */
+  /** Sends SIGSTOP. On Linux it also waits until /proc shows the state T (stopped). */
   async freeze(): Promise<void> {
     this.#process.kill('SIGSTOP')
     while (process.platform === 'linux' && !/\) T /.test(readFileSync(`/proc/${this.pid}/stat`, 'latin1'))) {
-      await sleep(systemClock, POLL_MS)
+      await sleep(systemClock, FREEZE_POLL_INTERVAL_MS)
     }
   }
 
@@ -84,15 +88,15 @@ export class Child {
 
   /** Kills the process, even if it is frozen, and waits for its exit. */
   async end(): Promise<void> {
-    this.#answer = undefined
+    this.#pendingReply = undefined
     this.#process.kill('SIGKILL')
-    await this.#ended
+    await this.#exited
   }
 
   /** Disconnects, and waits for the process to clean up and exit. */
   async leave(): Promise<void> {
     if (this.#process.connected) this.#process.disconnect()
-    await this.#ended
+    await this.#exited
   }
 
   /** Kills the process without waiting. */

@@ -1,4 +1,5 @@
-// The client processes `a` and `b` of the demo. They use the library as any program would, one instruction at a time.
+// The client processes `a` and `b` of `holdfast demo`, which compete for one lease. They use the library as any program
+// would, but take each step only when the main process (steps.ts) instructs them to.
 import { createLeases, type Lease, LeaseHeldError, type Leases, type StoreCapabilities } from '../../index.js'
 import { connect } from '../connect.js'
 import { followInstructions } from './instructions.js'
@@ -8,13 +9,13 @@ import { connectToDemoDatabase, type RpcCall, remoteStore } from './remote-store
 let name = ''
 let setup: ClientSetup | undefined
 let leases: Leases | undefined
-let call: RpcCall | undefined
+let callDatabase: RpcCall | undefined
 let lease: Lease | undefined
 
 process.on('disconnect', () => process.exit())
-followInstructions(act)
+followInstructions(handleInstruction)
 
-async function act(instruction: ClientInstruction): Promise<Reply> {
+async function handleInstruction(instruction: ClientInstruction): Promise<Reply> {
   switch (instruction.do) {
     case 'start':
       return start(instruction.name, instruction.setup)
@@ -22,28 +23,35 @@ async function act(instruction: ClientInstruction): Promise<Reply> {
       return acquire(instruction.waitMs)
     case 'check':
       // After this check, the demo's main process freezes this client (SIGSTOP), and then tells it to write.
-      mine().assertHeld()
+      requireLease().assertHeld()
       return { is: 'checked', held: true }
     case 'write':
-      return need(call)<WriteResult>('write', instruction.register, `the report of ${name}`, mine().grant)
+      return required(callDatabase)<WriteResult>(
+        'write',
+        instruction.register,
+        `the report of ${name}`,
+        requireLease().grant,
+      )
     case 'status':
-      return { is: 'checked', held: mine().held }
+      return { is: 'checked', held: requireLease().held }
     case 'release':
-      await mine().release()
+      await requireLease().release()
       return { is: 'done' }
   }
 }
 
-async function start(as: string, into: ClientSetup): Promise<Reply> {
-  name = as
-  setup = into
-  const connection = await connectToDemoDatabase(into.socket)
-  call = connection.call
+async function start(clientName: string, clientSetup: ClientSetup): Promise<Reply> {
+  name = clientName
+  setup = clientSetup
+  const connection = await connectToDemoDatabase(clientSetup.socket)
+  callDatabase = connection.call
+
   const store =
-    into.storeUrl === null
-      ? remoteStore(call, connection.socket, await call<StoreCapabilities>('capabilities'))
-      : (await connect({ url: into.storeUrl, isDefault: false })).store
-  const { ttlMs } = into
+    clientSetup.storeUrl === null
+      ? remoteStore(callDatabase, connection.socket, await callDatabase<StoreCapabilities>('capabilities'))
+      : (await connect({ url: clientSetup.storeUrl, isDefault: false })).store
+
+  const { ttlMs } = clientSetup
   // The default call timeout is a fraction of the ttl, and the demo's ttl is short. A distant store or a first
   // connection could take longer than that default.
   leases = createLeases({ store, holder: name, ttlMs, renewEveryMs: ttlMs / 3, callTimeoutMs: ttlMs / 2 })
@@ -51,19 +59,19 @@ async function start(as: string, into: ClientSetup): Promise<Reply> {
 }
 
 async function acquire(waitMs: number): Promise<Reply> {
-  const from = performance.now()
+  const startedAtMs = performance.now()
   try {
-    lease = await need(leases).acquire(need(setup).key, { waitMs })
-    return { is: 'granted', token: lease.token, waitedMs: performance.now() - from }
+    lease = await required(leases).acquire(required(setup).key, { waitMs })
+    return { is: 'granted', token: lease.token, waitedMs: performance.now() - startedAtMs }
   } catch (error) {
     if (!(error instanceof LeaseHeldError)) throw error
     return { is: 'held', by: error.holder, remainingMs: error.remainingMs }
   }
 }
 
-const mine = () => need(lease)
+const requireLease = () => required(lease)
 
-function need<Value>(value: Value | undefined): Value {
+function required<Value>(value: Value | undefined): Value {
   if (value === undefined) throw new Error('the steps of the demo ran out of order: please report this as a bug')
   return value
 }

@@ -15,21 +15,25 @@ import { storeOperations } from './remote-store.js'
 import { type RpcHandlers, serveRpc } from './rpc.js'
 
 /** The time limit for removing the registers after the main process has disconnected. */
-const CLEAR_MS = 3_000
+const CLEANUP_TIMEOUT_MS = 3_000
 
-const clients: number[] = []
+const clientPids: number[] = []
 let registers: DemoRegisters = memoryRegisters()
 let folder: string | undefined
-let monoMs = 0
+let simulatedNowMs = 0
 const store = memoryStore({
-  clock: { monoMs: () => monoMs, wallMs: () => monoMs, setTimer: () => ({ cancel() {}, keepAlive() {} }) },
+  clock: {
+    monoMs: () => simulatedNowMs,
+    wallMs: () => simulatedNowMs,
+    setTimer: () => ({ cancel() {}, keepAlive() {} }),
+  },
 })
 
 const operations: RpcHandlers = {
   ...storeOperations(store),
   capabilities: async () => store.capabilities,
   advance: async (ms: number) => {
-    monoMs += ms
+    simulatedNowMs += ms
   },
   write: (register: RegisterName, text: string, grant: Grant) => registers.write(register, text, grant),
   read: (register: RegisterName) => registers.read(register),
@@ -38,60 +42,63 @@ const operations: RpcHandlers = {
 // Ctrl-C reaches the whole process group. This process must outlive the main process to clean up.
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.on(signal, () => {})
 
-followInstructions(act)
+followInstructions(handleInstruction)
 
-async function act(instruction: DatabaseInstruction): Promise<Reply | undefined> {
+async function handleInstruction(instruction: DatabaseInstruction): Promise<Reply | undefined> {
   switch (instruction.do) {
     case 'open': {
       folder = dirname(instruction.socket)
-      if (instruction.storeUrl !== null) registers = await registersOf(instruction.storeUrl, instruction.name, folder)
+      if (instruction.storeUrl !== null) registers = await openRegisters(instruction.storeUrl, instruction.name, folder)
       const server = createServer((connection) => serveRpc(connection, operations))
       await new Promise<void>((resolve) => server.listen(instruction.socket, resolve))
       return { is: 'done' }
     }
     case 'supervise':
-      clients.push(instruction.pid)
+      clientPids.push(instruction.pid)
       return undefined
     case 'clear': {
-      const before = registers
+      const oldRegisters = registers
       registers = memoryRegisters()
-      await before.close()
+      await oldRegisters.close()
       return { is: 'done' }
     }
   }
 }
 
-async function registersOf(url: string, name: string, folder: string): Promise<DemoRegisters> {
+/** Creates the registers in the user's database, or in memory if the demo has no fence for that store. */
+async function openRegisters(url: string, name: string, folder: string): Promise<DemoRegisters> {
   const connection = await openStoreUrl(url)
   if (connection.registers === undefined) {
     await connection.store.close()
     return memoryRegisters()
   }
+
   await connection.ready?.()
-  const opened = await connection.registers({ name, folder })
+  const storeRegisters = await connection.registers({ name, folder })
   return {
-    ...opened,
+    ...storeRegisters,
     async close() {
-      await opened.close()
+      await storeRegisters.close()
       await connection.store.close()
     },
   }
 }
 
 process.on('disconnect', async () => {
-  for (const pid of clients) {
+  for (const pid of clientPids) {
     try {
       process.kill(pid, 'SIGKILL')
     } catch {
       // The process has already exited.
     }
   }
+
   // The main process normally removes the folder, but it may have been killed.
-  const end = () => {
+  const removeFolderAndExit = () => {
     if (folder !== undefined) rmSync(folder, { recursive: true, force: true })
     process.exit()
   }
-  setTimeout(end, CLEAR_MS)
+  setTimeout(removeFolderAndExit, CLEANUP_TIMEOUT_MS)
   await registers.close().catch(() => {})
-  end()
+  removeFolderAndExit()
 })

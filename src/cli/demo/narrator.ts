@@ -4,8 +4,8 @@ import { styleText } from 'node:util'
 export type Speaker = 'a' | 'b' | 'db' | 'demo'
 
 export interface Narrator {
-  /** `facts` are additional fields of the JSON output. */
-  step(who: Speaker, text: string, facts: Readonly<Record<string, unknown>>): void
+  /** `jsonFields` appear only in the JSON output. */
+  step(who: Speaker, text: string, jsonFields: Readonly<Record<string, unknown>>): void
   /** Prints a closing line. */
   conclude(text: string): void
 }
@@ -17,12 +17,12 @@ export const wantsColours = (option: boolean, env: NodeJS.ProcessEnv = process.e
   option && process.stdout.isTTY === true && (env.NO_COLOR === undefined || env.NO_COLOR === '') && env.TERM !== 'dumb'
 
 export function createNarrator(json: boolean, colours: boolean): Narrator {
-  let count = 0
+  let stepNumber = 0
   const write = (line: string) => process.stdout.write(`${line}\n`)
   if (json) {
     return {
-      step: (who, text, facts) => write(JSON.stringify({ step: ++count, who, ...facts, text })),
-      conclude: (text) => write(JSON.stringify({ step: ++count, who: 'demo', is: 'shown', text })),
+      step: (who, text, jsonFields) => write(JSON.stringify({ step: ++stepNumber, who, ...jsonFields, text })),
+      conclude: (text) => write(JSON.stringify({ step: ++stepNumber, who: 'demo', is: 'shown', text })),
     }
   }
   const paint = (format: Parameters<typeof styleText>[0], text: string) =>

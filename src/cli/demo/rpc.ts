@@ -5,34 +5,35 @@ import { createInterface, type Interface } from 'node:readline'
 import { messageOf } from '../../core/causes.js'
 import { StoreError } from '../../index.js'
 
-interface Request {
+interface RpcRequest {
   readonly id: number
   readonly operation: string
   readonly args: readonly unknown[]
 }
 
-type Answer =
+/** `failed` is an error message. As in `StoreError`, `outcome` says whether the operation may have taken effect. */
+type RpcReply =
   | { readonly id: number; readonly value?: unknown }
   | { readonly id: number; readonly failed: string; readonly outcome: 'none' | 'unknown' }
 
 export type RpcHandlers = Readonly<Record<string, (...args: never[]) => Promise<unknown>>>
 
 /** An error only closes the socket. `readline` repeats each error of its input, so it needs a listener too. */
-function linesOf(socket: Socket): Interface {
+function createLineReader(socket: Socket): Interface {
   socket.on('error', () => socket.destroy())
   return createInterface({ input: socket }).on('error', () => {})
 }
 
 /** Serves the requests that arrive on a socket. */
 export function serveRpc(socket: Socket, operations: RpcHandlers): void {
-  linesOf(socket).on('line', async (line) => {
-    const { id, operation, args } = JSON.parse(line) as Request
-    let reply: Answer
+  createLineReader(socket).on('line', async (line) => {
+    const { id, operation, args } = JSON.parse(line) as RpcRequest
+    let reply: RpcReply
     try {
-      const run = operations[operation]
-      if (run === undefined)
+      const handler = operations[operation]
+      if (handler === undefined)
         throw new StoreError(`no such operation: ${operation}; please report this as a bug`, { outcome: 'none' })
-      reply = { id, value: await run(...(args as never[])) }
+      reply = { id, value: await handler(...(args as never[])) }
     } catch (error) {
       reply = {
         id,
@@ -46,24 +47,26 @@ export function serveRpc(socket: Socket, operations: RpcHandlers): void {
 
 /** Returns a function that sends requests. If the socket closes, pending requests fail with an unknown outcome. */
 export function rpcClient(socket: Socket): <Value>(operation: string, ...args: readonly unknown[]) => Promise<Value> {
-  const open = new Map<number, (answer: Answer) => void>()
+  const pendingById = new Map<number, (reply: RpcReply) => void>()
   let lastId = 0
+
   socket.on('close', () => {
-    for (const [id, settle] of open)
+    for (const [id, settle] of pendingById)
       settle({ id, failed: 'the connection to the demo store was closed: run the demo again', outcome: 'unknown' })
   })
-  linesOf(socket).on('line', (line) => {
-    const reply = JSON.parse(line) as Answer
-    open.get(reply.id)?.(reply)
+  createLineReader(socket).on('line', (line) => {
+    const reply = JSON.parse(line) as RpcReply
+    pendingById.get(reply.id)?.(reply)
   })
+
   return <Value>(operation: string, ...args: readonly unknown[]) =>
     new Promise<Value>((resolve, reject) => {
       const id = ++lastId
-      open.set(id, (reply) => {
-        open.delete(id)
+      pendingById.set(id, (reply) => {
+        pendingById.delete(id)
         if ('failed' in reply) reject(new StoreError(reply.failed, { outcome: reply.outcome }))
         else resolve(reply.value as Value)
       })
-      socket.write(`${JSON.stringify({ id, operation, args } satisfies Request)}\n`)
+      socket.write(`${JSON.stringify({ id, operation, args } satisfies RpcRequest)}\n`)
     })
 }

@@ -12,22 +12,22 @@ import { createTemporaryFolder, deleteTemporaryFolder } from '../temporary-folde
 export const DEMO_THRESHOLDS: ProblemThresholds = { ...DEFAULT_THRESHOLDS, stuckMs: 4_000, noLeaderMs: 5_000 }
 
 const PROGRAM = resolveCliFile('ui/demo-process.js')
-const NAMES = ['web-1', 'web-2', 'web-3', 'worker-1']
+const PROCESS_NAMES = ['web-1', 'web-2', 'web-3', 'worker-1']
 /** How long the first leader runs before it is killed. This is long enough for one renewal of its lease. */
 const FIRST_TERM_MS = 2_000
 const LATER_TERM_MS = 45_000
-const RESTART_MS = 4_000
+const RESTART_DELAY_MS = 4_000
 
 export class Demo {
   readonly #folder = createTemporaryFolder('holdfast-ui-')
   readonly url: string = pathToSqliteUrl(join(this.#folder, 'leases.db'))
   readonly #children = new Set<ChildProcess>()
-  #terms = 0
+  #leaderCount = 0
   #isStopped = false
 
   /** `everySecond` is called until the process exits. */
   start(everySecond: () => void): void {
-    for (const name of NAMES) this.#fork(name)
+    for (const name of PROCESS_NAMES) this.#startAndKeepRunning(name)
     setInterval(everySecond, 1_000)
   }
 
@@ -37,17 +37,19 @@ export class Demo {
     deleteTemporaryFolder(this.#folder)
   }
 
-  #fork(name: string): void {
+  #startAndKeepRunning(name: string): void {
     if (this.#isStopped) return
     const child = fork(PROGRAM, [this.url, name, ...extraClientSearchPaths()], {
       stdio: ['ignore', 'ignore', 'inherit', 'ipc'],
     })
     this.#children.add(child)
     // A child sends a message only when it has become the leader.
-    child.once('message', () => setTimeout(() => child.kill('SIGKILL'), this.#terms++ ? LATER_TERM_MS : FIRST_TERM_MS))
+    child.once('message', () =>
+      setTimeout(() => child.kill('SIGKILL'), this.#leaderCount++ ? LATER_TERM_MS : FIRST_TERM_MS),
+    )
     child.once('exit', () => {
       this.#children.delete(child)
-      setTimeout(() => this.#fork(name), RESTART_MS)
+      setTimeout(() => this.#startAndKeepRunning(name), RESTART_DELAY_MS)
     })
   }
 }
