@@ -1,6 +1,6 @@
 // Derives the margin and the grace period from the ttl. If renewals fail, the command gets SIGTERM one margin before
 // the lease expires, and SIGKILL after the grace period. The grace period is shorter than the margin, so the command is
-// dead before the lease expires in the store.
+// dead before the lease expires in the store. With a ttl of 30 s, SIGTERM is due after 24 s and SIGKILL after 27 s.
 import { usageError } from '../exit.js'
 import { formatExactDuration } from '../text.js'
 
@@ -20,13 +20,12 @@ const SPARE_MS = 250
 
 const GRACE_MS_DEFAULT_MAX = 10_000
 
-/** The margin of a ttl: a fifth, at least a second. */
-const marginOf = (ttlMs: number): number => Math.max(1_000, Math.ceil(ttlMs / 5))
+const computeMarginMs = (ttlMs: number): number => Math.max(1_000, Math.ceil(ttlMs / 5))
 
 export function resolveJobDurations(ttlMs: number, graceMs: number | undefined): JobDurations {
   if (ttlMs < TTL_MS_MIN)
     throw usageError(`--ttl must be at least ${formatExactDuration(TTL_MS_MIN)}, got ${formatExactDuration(ttlMs)}`)
-  const marginMs = marginOf(ttlMs)
+  const marginMs = computeMarginMs(ttlMs)
   const graceMsMax = marginMs - SPARE_MS
   if (graceMs !== undefined && graceMs > graceMsMax) {
     throw usageError(

@@ -8,8 +8,8 @@ import { subscribe } from 'node:diagnostics_channel'
 import type { LeaseEvent } from '../../index.js'
 
 /**
- * The events that `Runner` and `WaitingLine` need, plus `lost`. Subscribing to `lost` turns off the library's warning
- * about a lost lease, for which `Runner` has its own message.
+ * The events that `CommandRunner` and `WaitingLine` need, plus `lost`. Subscribing to `lost` turns off the library's
+ * warning about a lost lease, for which `CommandRunner` has its own message.
  */
 export const LEASE_EVENTS = ['acquired', 'waiting', 'renewed', 'renewal-failed', 'lost'] as const
 

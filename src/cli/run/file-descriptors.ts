@@ -13,24 +13,30 @@ import { existsSync, readdirSync, readlinkSync } from 'node:fs'
  */
 export function listInheritedDescriptors(): number[] {
   if (!existsSync('/proc/self/fd')) return []
-  const open = new Map<number, string>()
+
+  const targetByFd = new Map<number, string>()
   for (const name of readdirSync('/proc/self/fd')) {
     try {
-      open.set(Number(name), readlinkSync(`/proc/self/fd/${name}`))
+      targetByFd.set(Number(name), readlinkSync(`/proc/self/fd/${name}`))
     } catch {
       // The list includes the descriptor that `readdirSync` itself used, which is already closed.
     }
   }
-  const targets = [...open.values()]
-  const first = Math.min(...[...open.keys()].filter((fd) => open.get(fd) === 'anon_inode:[eventpoll]'))
-  const isOfNode = (target: string) =>
+
+  const targets = [...targetByFd.values()]
+  const firstNodeFd = Math.min(
+    ...[...targetByFd.keys()].filter((fd) => targetByFd.get(fd) === 'anon_inode:[eventpoll]'),
+  )
+  const belongsToNode = (target: string) =>
     target.startsWith('anon_inode:') ||
     (target.startsWith('pipe:') && targets.indexOf(target) !== targets.lastIndexOf(target))
-  return [...open].filter(([fd, target]) => fd > 2 && (fd < first || !isOfNode(target))).map(([fd]) => fd)
+  return [...targetByFd]
+    .filter(([fd, target]) => fd > 2 && (fd < firstNodeFd || !belongsToNode(target)))
+    .map(([fd]) => fd)
 }
 
 /** Returns the `stdio` option for a child that inherits the standard streams and these descriptors. */
-export function buildStdioOption(files: readonly number[]): (number | 'ignore' | 'ipc')[] {
-  const inherited = new Set([0, 1, 2, ...files])
+export function buildStdioOption(descriptors: readonly number[]): (number | 'ignore' | 'ipc')[] {
+  const inherited = new Set([0, 1, 2, ...descriptors])
   return Array.from({ length: Math.max(...inherited) + 1 }, (_, fd) => (inherited.has(fd) ? fd : 'ignore'))
 }

@@ -23,7 +23,7 @@ export type ToWatchdog =
     }
   /** The lease was renewed. */
   | { readonly is: 'deadline'; readonly deadline: Instant }
-  /** Forward this signal in the order of `stopOrderOf`, and from then on wait for the command's whole session. */
+  /** Forward this signal in the order of `computeStopOrder`, and from then on wait for the command's whole session. */
   | { readonly is: 'stop'; readonly signal: NodeJS.Signals }
   /** End the command now, because the lease's signal has aborted or `--timeout` has passed. */
   | { readonly is: 'end' }

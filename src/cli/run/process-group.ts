@@ -17,8 +17,9 @@ export function signalGroup(pgid: number, signal: NodeJS.Signals | 0): boolean {
 
 /** The groups of a session, in the order in which they get a forwarded signal. */
 export interface StopOrder {
-  /** The command's group, and its steps under `timeout`. */
+  /** The command's group, and the groups of the `timeout` programs that it runs. */
   readonly first: ReadonlySet<number>
+  /** These get the signal only once the first groups are empty. */
   readonly others: readonly number[]
 }
 
@@ -27,12 +28,14 @@ export interface StopOrder {
  * leaves the group without its parent's knowledge, so the parent would wait for it without passing the signal on.
  */
 export function computeStopOrder(sid: number): StopOrder {
-  const processes = processesOf(sid)
+  const processes = listSessionProcesses(sid)
   const groupByPid = new Map(processes.map(({ pid, pgid }) => [pid, pgid]))
-  const steps = processes.filter(({ name }) => name === 'timeout')
+  const timeoutProcesses = processes.filter(({ name }) => name === 'timeout')
+
   const first = new Set([sid])
-  // The loop also visits the groups that it adds, and so finds the steps inside a step.
-  for (const pgid of first) for (const step of steps) if (groupByPid.get(step.ppid) === pgid) first.add(step.pgid)
+  // The loop also visits the groups that it adds, and so finds nested uses of `timeout`.
+  for (const pgid of first)
+    for (const child of timeoutProcesses) if (groupByPid.get(child.ppid) === pgid) first.add(child.pgid)
   return { first, others: [...new Set(groupByPid.values())].filter((pgid) => !first.has(pgid)) }
 }
 
@@ -46,7 +49,7 @@ export const terminateSession = (sid: number): void => signalSession(sid, 'SIGTE
 
 /** A group that starts during this call is missed, so repeat the call until the session is gone. */
 export function killSession(sid: number): void {
-  // The leader's group does not wait for the listing, which takes longer the more processes the machine has.
+  // Kill the leader's group first, because listing the session takes longer the more processes the machine has.
   signalGroup(sid, 'SIGKILL')
   signalSession(sid, 'SIGKILL')
 }
@@ -58,9 +61,10 @@ export function killSession(sid: number): void {
 export function isGroupGone(pgid: number): boolean {
   if (!signalGroup(pgid, 0)) return true
   if (process.platform !== 'linux') return false
+
   try {
     process.kill(-pgid, 0)
-    return !liveProcesses().some((each) => each.pgid === pgid)
+    return !listLiveProcesses().some((stat) => stat.pgid === pgid)
   } catch {
     return !signalGroup(pgid, 0)
   }
@@ -69,30 +73,30 @@ export function isGroupGone(pgid: number): boolean {
 export const isSessionGone = (sid: number): boolean => isGroupGone(sid) && listSessionGroups(sid).length === 0
 
 /** The group of each live process of the session. */
-export const listSessionGroups = (sid: number): number[] => processesOf(sid).map(({ pgid }) => pgid)
+export const listSessionGroups = (sid: number): number[] => listSessionProcesses(sid).map(({ pgid }) => pgid)
 
 /** The live processes of the session. Empty without the /proc of Linux. */
-function processesOf(sid: number): ProcessStat[] {
+function listSessionProcesses(sid: number): ProcessStat[] {
   if (process.platform !== 'linux') return []
   try {
-    return liveProcesses().filter((each) => each.sid === sid)
+    return listLiveProcesses().filter((stat) => stat.sid === sid)
   } catch {
     return []
   }
 }
 
 /** Lists all processes except zombies. Throws if /proc cannot be read. */
-function liveProcesses(): ProcessStat[] {
+function listLiveProcesses(): ProcessStat[] {
   return readdirSync('/proc')
     .filter((name) => /^\d+$/.test(name))
-    .flatMap((pid) => statOf(pid) ?? [])
+    .flatMap((pid) => readProcessStat(pid) ?? [])
     .filter(({ state }) => state !== 'Z' && state !== 'X')
 }
 
 /** Whether this process is known to be the foreground job of its terminal. Only Linux reveals that. */
 export function isInForeground(): boolean {
-  const own = statOf('self')
-  return own !== undefined && own.pgid === own.foregroundPgid
+  const ownStat = readProcessStat('self')
+  return ownStat !== undefined && ownStat.pgid === ownStat.foregroundPgid
 }
 
 interface ProcessStat {
@@ -106,10 +110,10 @@ interface ProcessStat {
 }
 
 /** Reads /proc/PID/stat. Undefined if it is missing. */
-function statOf(pid: string): ProcessStat | undefined {
+function readProcessStat(pid: string): ProcessStat | undefined {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, 'latin1')
-    // The name is in brackets, and can contain spaces and brackets itself.
+    // The format is "pid (name) state ppid pgid sid tty foregroundPgid …". The name can contain spaces and brackets.
     const nameEnd = stat.lastIndexOf(')')
     const [state = 'X', ppid, pgid, sid, , foregroundPgid] = stat.slice(nameEnd + 2).split(' ')
     return {
