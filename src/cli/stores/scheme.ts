@@ -16,7 +16,7 @@ export interface StoreScheme {
 }
 
 /**
- * Parses the URL and creates the store without waiting for a server. Throws `CliError` 64 for an invalid URL. Messages
+ * Parses the URL and creates the store without waiting for a server. Throws a usage error for an invalid URL. Messages
  * must not contain secrets from the URL. `openOther` opens the nodes of a quorum.
  */
 export type StoreOpener = (
@@ -37,7 +37,7 @@ export interface StoreConnection {
   /** The URL without secrets, for messages. */
   readonly shown: string
   /**
-   * Waits for the connection. Call it once. After a timeout it throws `CliError` 69 with the reason, and the client
+   * Waits for the connection. Call it once. After a timeout it throws a `CliError` with the reason, and the client
    * keeps reconnecting in the background.
    */
   ready?(): Promise<void>
@@ -45,7 +45,7 @@ export interface StoreConnection {
    * Creates the two values (registers) that `holdfast demo` writes to. A fence protects one of them. If this method
    * is missing, the demo writes only to an unprotected register in memory.
    */
-  registers?(place: RegisterLocation): Promise<DemoRegisters>
+  registers?(location: RegisterLocation): Promise<DemoRegisters>
   /**
    * Checks the server's configuration. Unless `doctorWhenDown` is true, the caller must first wait for the connection
    * by calling `ready`.
@@ -65,21 +65,24 @@ export interface RegisterLocation {
   readonly folder: string
 }
 
-/** Wraps a store so that `close` also calls `end`, even after an error. `end` closes the database client. */
-export function withCleanupOnClose<Store extends LeaseStore>(store: Store, end: () => Promise<void> | void): Store {
-  let closed: Promise<void> | undefined
+/** Wraps a store so that `close` also closes the database client, even after an error. */
+export function withCleanupOnClose<Store extends LeaseStore>(
+  store: Store,
+  closeClient: () => Promise<void> | void,
+): Store {
+  let closePromise: Promise<void> | undefined
   const close = async () => {
     try {
       await store.close()
     } finally {
-      await end()
+      await closeClient()
     }
   }
   return {
     ...store,
     close: () => {
-      closed ??= close()
-      return closed
+      closePromise ??= close()
+      return closePromise
     },
   }
 }

@@ -19,7 +19,7 @@ export interface SqlTls {
   }
 }
 
-const SPELLINGS: Record<SslMode, readonly string[]> = {
+const MODE_SPELLINGS: Record<SslMode, readonly string[]> = {
   disable: ['disable', 'disabled', 'false', '0'],
   prefer: ['prefer', 'preferred', 'allow'],
   require: ['require', 'required', 'no-verify', 'accept_invalid_certs'],
@@ -29,44 +29,53 @@ const SPELLINGS: Record<SslMode, readonly string[]> = {
 
 /** The parameters that set the mode. If a URL has several, the earliest in this list wins. */
 const MODE_PARAMETERS = ['sslmode', 'ssl-mode', 'ssl_mode', 'sslMode', 'sslaccept', 'ssl']
-const CA = ['sslrootcert', 'ssl-ca', 'ssl_ca', 'sslca']
-const CERT = ['sslcert', 'ssl-cert', 'ssl_cert']
-const KEY = ['sslkey', 'ssl-key', 'ssl_key']
+const CA_PARAMETERS = ['sslrootcert', 'ssl-ca', 'ssl_ca', 'sslca']
+const CERT_PARAMETERS = ['sslcert', 'ssl-cert', 'ssl_cert']
+const KEY_PARAMETERS = ['sslkey', 'ssl-key', 'ssl_key']
 
-export const TLS_PARAMETERS: readonly string[] = [...MODE_PARAMETERS, ...CA, ...CERT, ...KEY, 'sslpassword']
+export const TLS_PARAMETERS: readonly string[] = [
+  ...MODE_PARAMETERS,
+  ...CA_PARAMETERS,
+  ...CERT_PARAMETERS,
+  ...KEY_PARAMETERS,
+  'sslpassword',
+]
 
-/** Returns undefined if the URL says nothing about TLS. Throws `CliError` 64 for an unknown mode or a missing file. */
+/** Returns undefined if the URL says nothing about TLS. Throws a usage error for an unknown mode or a missing file. */
 export function readSqlTls(url: UrlQuery): SqlTls | undefined {
   const { query } = url
-  const fileOf = (names: readonly string[]): Buffer | undefined => {
-    const name = names.find((one) => one in query && query[one] !== 'system')
+  const readFirstFile = (names: readonly string[]): Buffer | undefined => {
+    const name = names.find((candidate) => candidate in query && query[candidate] !== 'system')
     return name === undefined ? undefined : readFileParameter(url, name)
   }
-  const named = modeOf(url)
-  if (named === 'disable') return { mode: named, options: { rejectUnauthorized: false } }
-  const [authority, cert, key] = [fileOf(CA), fileOf(CERT), fileOf(KEY)]
+
+  const urlMode = parseMode(url)
+  if (urlMode === 'disable') return { mode: urlMode, options: { rejectUnauthorized: false } }
+
+  const [ca, cert, key] = [readFirstFile(CA_PARAMETERS), readFirstFile(CERT_PARAMETERS), readFirstFile(KEY_PARAMETERS)]
   // `sslcert` usually names a client certificate, which needs a private key. But Prisma uses `sslcert` for the CA
   // certificate. So if the URL names no private key, `sslcert` is read as the CA certificate.
-  const files = key === undefined ? { ca: authority ?? cert } : { ca: authority, cert, key }
-  if (named === undefined && files.ca === undefined && key === undefined && query.sslrootcert === undefined) return
+  const files = key === undefined ? { ca: ca ?? cert } : { ca, cert, key }
+  if (urlMode === undefined && files.ca === undefined && key === undefined && query.sslrootcert === undefined) return
+
   // As in libpq, `require` checks the server's certificate if a CA certificate is given. (pg always checks it.) A URL
   // with certificate files but no mode gets `verify-full`.
-  const isChecked = query.sslmode === 'require' && authority !== undefined
+  const isRequireWithCa = query.sslmode === 'require' && ca !== undefined
   const isStrict = query.sslaccept === 'strict' || query.sslrootcert === 'system'
-  const mode = isStrict ? 'verify-full' : isChecked ? 'verify-ca' : (named ?? 'verify-full')
+  const mode = isStrict ? 'verify-full' : isRequireWithCa ? 'verify-ca' : (urlMode ?? 'verify-full')
   const rejectUnauthorized = mode.startsWith('verify')
   return { mode, options: { rejectUnauthorized, ...omitUndefined({ ...files, passphrase: query.sslpassword }) } }
 }
 
 /** The mode as the URL spells it, in lower case. */
 export const sslModeAsWritten = (query: ServerUrl['query']): string =>
-  query[MODE_PARAMETERS.find((one) => one in query) ?? '']?.toLowerCase() ?? ''
+  query[MODE_PARAMETERS.find((candidate) => candidate in query) ?? '']?.toLowerCase() ?? ''
 
-function modeOf({ scheme, query }: UrlQuery): SslMode | undefined {
-  const name = MODE_PARAMETERS.find((one) => one in query)
+function parseMode({ scheme, query }: UrlQuery): SslMode | undefined {
+  const name = MODE_PARAMETERS.find((candidate) => candidate in query)
   if (name === undefined) return undefined
-  const modes = Object.keys(SPELLINGS) as SslMode[]
-  const mode = modes.find((one) => SPELLINGS[one].includes(sslModeAsWritten(query)))
+  const modes = Object.keys(MODE_SPELLINGS) as SslMode[]
+  const mode = modes.find((candidate) => MODE_SPELLINGS[candidate].includes(sslModeAsWritten(query)))
   if (mode === undefined) throw parameterError(scheme, name, `must be one of ${modes.join(', ')}`)
   return mode
 }

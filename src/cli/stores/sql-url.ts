@@ -21,30 +21,31 @@ interface SqlUrl extends ServerUrl {
   wrongPath(): Error
 }
 
-/** `rules` has the parameters that only this database accepts. Throws `CliError` 64 for an invalid URL. */
+/** `rules` has the parameters that only this database accepts. Throws a usage error for an invalid URL. */
 export function parseSqlUrl(url: string, rules: ServerUrlRules & { readonly foreign: UnknownParameterRules }): SqlUrl {
-  const own = ['sslmode', 'retentionMs', 'endedRetentionMs']
-  const given = parseServerUrl(url, {
+  const sharedGuarded = ['sslmode', 'retentionMs', 'endedRetentionMs']
+  const parsed = parseServerUrl(url, {
     ...rules,
     hostMayBeMissing: true,
-    parameters: [...new Set([...rules.parameters, ...own, 'user', 'password', ...TLS_PARAMETERS])],
+    parameters: [...new Set([...rules.parameters, ...sharedGuarded, 'user', 'password', ...TLS_PARAMETERS])],
     foreign: {
       ...rules.foreign,
       ignored: [...rules.foreign.ignored, ...PRISMA_POOL],
-      guarded: [...rules.foreign.guarded, ...own],
+      guarded: [...rules.foreign.guarded, ...sharedGuarded],
     },
   })
-  const { scheme, query, path } = given
+
+  const { scheme, query, path } = parsed
   const wrongPath = (): Error => usageError(`a ${scheme}: URL must end with one database name, as in ${rules.example}`)
   if (path.length > 1) throw wrongPath()
   return {
-    ...given,
-    user: query.user ?? given.user,
-    password: query.password ?? given.password,
+    ...parsed,
+    user: query.user ?? parsed.user,
+    password: query.password ?? parsed.password,
     database: path[0] || undefined,
     retention: omitUndefined({
-      retentionMs: readIntegerParameter(given, 'retentionMs'),
-      endedRetentionMs: readIntegerParameter(given, 'endedRetentionMs'),
+      retentionMs: readIntegerParameter(parsed, 'retentionMs'),
+      endedRetentionMs: readIntegerParameter(parsed, 'endedRetentionMs'),
     }),
     wrongPath,
   }

@@ -14,7 +14,7 @@ export const timeoutAdvice = (ms: number): ErrorAdvice => [
   'instead',
 ]
 
-const NETWORK: readonly ErrorAdvice[] = [
+const NETWORK_ADVICE: readonly ErrorAdvice[] = [
   [/ECONNREFUSED|connection refused/i, 'check the host and port, and that the server is running'],
   [/ENOTFOUND|EAI_AGAIN/, 'the host name is unknown: check its spelling and your DNS settings'],
   [/EHOSTUNREACH|ENETUNREACH/, 'this machine has no route to the host: check the address and the network'],
@@ -22,27 +22,27 @@ const NETWORK: readonly ErrorAdvice[] = [
 ]
 
 /** Builds the error for a failed first connection. The first matching entry of `advice` is used. */
-export function unreachableError(shown: string, cause: unknown, advice: readonly ErrorAdvice[] = []): CliError {
-  const reason = reasonOf(cause)
-  const [, help, instead] = [...advice, ...NETWORK].find(([pattern]) => pattern.test(reason)) ?? []
+export function unreachableError(displayUrl: string, cause: unknown, advice: readonly ErrorAdvice[] = []): CliError {
+  const reason = extractReason(cause)
+  const [, help, instead] = [...advice, ...NETWORK_ADVICE].find(([pattern]) => pattern.test(reason)) ?? []
   const why = help === undefined ? reason : instead === undefined ? `${reason}; ${help}` : help
-  return new CliError(EXIT.unavailable, `cannot reach ${shown}: ${why}`, { cause })
+  return new CliError(EXIT.unavailable, `cannot reach ${displayUrl}: ${why}`, { cause })
 }
 
-/** Waits for a first connection. If it fails, throws the error that `unreachable` builds. */
+/** Waits for a first connection. If it fails, throws the error that `unreachableError` builds. */
 export async function awaitFirstConnection(
-  shown: string,
+  displayUrl: string,
   connecting: Promise<unknown>,
   advice: readonly ErrorAdvice[],
 ): Promise<void> {
   await connecting.catch((cause: unknown) => {
-    throw unreachableError(shown, cause, advice)
+    throw unreachableError(displayUrl, cause, advice)
   })
 }
 
 /** Finds the text that explains a failure. `fetch` puts it in `error.cause`, and some drivers only in `error.code`. */
-function reasonOf(error: unknown): string {
+function extractReason(error: unknown): string {
   const { message, code, cause, errors } = Object(error) as Partial<AggregateError & { code: unknown }>
-  if (message === 'fetch failed' && cause !== undefined) return reasonOf(cause)
+  if (message === 'fetch failed' && cause !== undefined) return extractReason(cause)
   return message === '' && errors === undefined && code !== undefined ? String(code) : messageOf(error)
 }

@@ -1,13 +1,13 @@
-// Finds silent hosts: hosts that accept a connection and never answer. If a URL lists several hosts, database clients
-// try them in order. At a silent host, a client uses up its whole timeout, or waits forever.
+// If a URL lists several hosts, database clients try them in order. At an unresponsive host, which accepts a connection
+// and never answers, a client uses up its whole timeout or waits forever. So this file first probes all hosts at once.
 import { connect, type Socket } from 'node:net'
 import { type ConnectionOptions, connect as connectTls } from 'node:tls'
 import type { Host } from './url.js'
 
 /** Once one host has answered, the other hosts have this much time to answer too. */
 const GRACE_MS = 250
-/** If no host answers within this time, none counts as silent. */
-const WITHIN_MS = 2_000
+/** If no host answers within this time, none counts as unresponsive. */
+const PROBE_TIMEOUT_MS = 2_000
 
 /** Bytes to which a server replies before any login. A NATS server speaks first. */
 export const PROBE_GREETINGS = {
@@ -18,8 +18,8 @@ export const PROBE_GREETINGS = {
 }
 
 /**
- * Splits the hosts into the silent hosts and the others, and keeps their order. A host that refuses the connection does
- * not count as silent, because a client moves on from it at once.
+ * Splits the hosts into the unresponsive ones (`silent`) and the others, and keeps their order. A host that refuses the
+ * connection is among the others, because a client moves on from it at once.
  */
 export async function findUnresponsiveHosts(
   hosts: readonly Host[],
@@ -30,28 +30,30 @@ export async function findUnresponsiveHosts(
   const sockets: Socket[] = []
   const timers: NodeJS.Timeout[] = []
   let hasAnswer = false
+
   await new Promise<void>((resolve) => {
     if (pending.size === 0) return resolve()
-    timers.push(setTimeout(resolve, WITHIN_MS))
+    timers.push(setTimeout(resolve, PROBE_TIMEOUT_MS))
     for (const host of pending) {
-      const ended = () => pending.delete(host) && pending.size === 0 && resolve()
+      const finishProbe = () => pending.delete(host) && pending.size === 0 && resolve()
       const socket = tls === undefined ? connect(host) : connectTls({ ...tls, ...host })
-      sockets.push(socket.on('error', ended).on('end', ended))
+      sockets.push(socket.on('error', finishProbe).on('end', finishProbe))
       socket.once('data', () => {
         hasAnswer = true
         timers.push(setTimeout(resolve, GRACE_MS))
-        ended()
+        finishProbe()
       })
       socket.write(greeting)
     }
   })
+
   const silent = hasAnswer ? [...pending] : []
   for (const timer of timers) clearTimeout(timer)
   for (const socket of sockets) socket.destroy()
   return { others: hosts.filter((host) => !silent.includes(host)), silent }
 }
 
-/** Moves the silent hosts to the end. They stay in the list, since they may recover. */
+/** Unresponsive hosts stay in the list, since they may recover. */
 export async function moveUnresponsiveHostsLast(...args: Parameters<typeof findUnresponsiveHosts>): Promise<Host[]> {
   const { others, silent } = await findUnresponsiveHosts(...args)
   return [...others, ...silent]

@@ -19,24 +19,25 @@ export function warnAboutUrl(advice: Omit<Warning, 'code'>): void {
 
 /**
  * Warns about two typos that can select different locks from the application's. The URL is still used as it stands,
- * because correcting it would move the locks of jobs that share the typo. It can contain a password, so it is not quoted.
+ * because correcting it would move the locks of jobs that share the typo. It can contain a password, so it is not
+ * quoted.
  */
 export function warnAboutUrlTypos(url: string): void {
-  const why =
+  const consequence =
     'or the CLI may use different locks from your application. That can move its locks, so first stop the jobs that use this URL'
   // A "?" before an "@" belongs to a password.
   if (/\?.*\?[\w.-]+=[^@]*$/s.test(url.replace(/\/\/[^/]*@/, ''))) {
     warnAboutUrl({
       key: 'second ?',
       summary: 'the store URL has a second "?", so the parameter after it is read as part of the previous value',
-      nextStep: `Replace that "?" with "&", ${why}`,
+      nextStep: `Replace that "?" with "&", ${consequence}`,
     })
   }
   if (/[\r\n]|\s$/.test(url)) {
     warnAboutUrl({
       key: 'white space',
       summary: 'the store URL contains a line break or ends with a space, which can become part of a name',
-      nextStep: `Remove it, ${why}`,
+      nextStep: `Remove it, ${consequence}`,
     })
   }
 }
@@ -69,6 +70,7 @@ export function tolerateUnknownParameter(
 ): boolean {
   if (ignored.includes(name)) return true
   if (findSimilarName(name, guarded) !== undefined) return false
+
   const isAboutTls = tls !== undefined && /^(use|require)?(tls|ssl)$/i.test(name)
   warnAboutUrl({
     key: name,
@@ -80,27 +82,28 @@ export function tolerateUnknownParameter(
   return true
 }
 
-/** Returns both spellings that `placeParameter` reads for each name: `NAME` and `holdfast.NAME`. */
+/** Returns both spellings that `readLocationParameter` reads for each name: `NAME` and `holdfast.NAME`. */
 export const locationParameterNames = (...names: string[]): string[] =>
   names.flatMap((name) => [name, `holdfast.${name}`])
 
 /**
  * Reads a parameter that says where the leases are stored, such as `?prefix=jobs:`. Database drivers ignore such a
- * parameter. An application with the same URL may therefore use the default, `usual`, and not see the command's leases.
- * So this function warns if the value differs from `usual`. To confirm the value and avoid the warning, the user writes
+ * parameter. An application with the same URL may therefore use the default, and not see the command's leases. So this
+ * function warns if the value differs from the default. To confirm the value and avoid the warning, the user writes
  * `?holdfast.prefix=jobs:`.
  */
 export function readLocationParameter(
   query: Readonly<Record<string, string>>,
   name: string,
-  usual: string,
+  defaultValue: string,
 ): string | undefined {
   const confirmed = query[`holdfast.${name}`]
   const value = query[name]
-  if (confirmed !== undefined || value === undefined || value === usual) return confirmed ?? value
+  if (confirmed !== undefined || value === undefined || value === defaultValue) return confirmed ?? value
+
   warnAboutUrl({
     key: name,
-    summary: `the CLI uses the ${name} ${quote(value)} from the URL, but an application with the same URL uses ${quote(usual)} unless its store has the option ${name}`,
+    summary: `the CLI uses the ${name} ${quote(value)} from the URL, but an application with the same URL uses ${quote(defaultValue)} unless its store has the option ${name}`,
     nextStep: `Add holdfast.${name}=… to the URL, with the ${name} that your application uses`,
   })
   return value

@@ -1,5 +1,8 @@
 // `holdfast doctor` for etcd: checks the cluster's members, its leader, its free space and this user's permissions.
 // Clock offsets do not matter here: etcd's leader alone measures ttls, and fencing tokens are etcd revisions.
+//
+// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
+// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
 import { systemClock } from '../../../core/clock.js'
 import type { EtcdConnection } from '../../../stores/etcd/driver/client.js'
 import { Gateway } from '../../../stores/etcd/driver/gateway.js'
@@ -11,10 +14,11 @@ import { permissionsFinding } from '../../doctor/permissions.js'
 import { queryMember, STATUS_PATH } from './member.js'
 
 /** The default of --quota-backend-bytes, for versions that do not report their quota. */
-const QUOTA_BYTES = 2 * 1024 ** 3
+const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3
 
-interface Status {
+interface MemberStatus {
   readonly version?: string
+  /** The leader's member id. Missing or '0' if this member has no leader. */
   readonly leader?: string
   readonly dbSize?: string
   readonly dbSizeQuota?: string
@@ -23,23 +27,26 @@ interface Status {
 
 export async function diagnoseEtcd(connection: EtcdConnection, prefix = 'holdfast/'): Promise<Finding[]> {
   const { endpoints } = connection
-  const asked = await Promise.allSettled(
-    endpoints.map((endpoint) => queryMember<Status>(connection, endpoint, STATUS_PATH)),
+  const results = await Promise.allSettled(
+    endpoints.map((endpoint) => queryMember<MemberStatus>(connection, endpoint, STATUS_PATH)),
   )
-  const answered = asked.flatMap((one) => (one.status === 'fulfilled' ? [one.value] : []))
-  const statuses = answered.filter((status) => status !== undefined)
-  const isDenied = answered.length > 0 && statuses.length === 0
-  const unlessDenied = (found: Finding): Finding => (isDenied ? deniedFinding(found) : found)
-  const first = endpoints.find((_, i) => asked[i]?.status === 'fulfilled') ?? endpoints[0] ?? ''
+  // A member that denies access to its status has still responded, and yields undefined.
+  const responses = results.flatMap((result) => (result.status === 'fulfilled' ? [result.value] : []))
+  const statuses = responses.filter((status) => status !== undefined)
+
+  const isDenied = responses.length > 0 && statuses.length === 0
+  const unlessDenied = (statusFinding: Finding): Finding => (isDenied ? deniedFinding(statusFinding) : statusFinding)
+  const liveEndpoint = endpoints.find((_, i) => results[i]?.status === 'fulfilled') ?? endpoints[0] ?? ''
+
   return [
-    endpointsFinding(endpoints, answered.length),
+    endpointsFinding(endpoints, responses.length),
     unlessDenied(versionFinding(statuses)),
     unlessDenied(clusterFinding(statuses)),
     unlessDenied(leaderFinding(statuses)),
-    await membersFinding(connection, first),
-    await alarmsFinding(connection, first),
+    await membersFinding(connection, liveEndpoint),
+    await alarmsFinding(connection, liveEndpoint),
     unlessDenied(spaceFinding(statuses)),
-    await permissionsFinding('rights of this user', () => tryWrite(connection, prefix)),
+    await permissionsFinding('rights of this user', () => probePermissions(connection, prefix)),
   ]
 }
 
@@ -48,19 +55,14 @@ export async function diagnoseEtcd(connection: EtcdConnection, prefix = 'holdfas
  * keys that the store uses. The transaction's condition is never true, so these operations never run. etcd still checks
  * the permissions for them, before it evaluates the condition.
  */
-async function tryWrite(connection: EtcdConnection, prefix: string): Promise<void> {
+async function probePermissions(connection: EtcdConnection, prefix: string): Promise<void> {
   const gateway = new Gateway(connection, systemClock)
-  const {
-    held,
-    record,
-    lastReleased: last,
-    endedMarker: ended,
-    holderAndQueue: wanted,
-  } = buildNames(prefix, 'holdfast doctor')
-  const success = [get(wanted), ...[held, record, last, ended('')].map((key) => put(key, ''))]
-  const never = isModifiedAt(held, String(Number.MAX_SAFE_INTEGER))
+  const { held, record, lastReleased, endedMarker, holderAndQueue } = buildNames(prefix, 'holdfast doctor')
+  const success = [get(holderAndQueue), ...[held, record, lastReleased, endedMarker('')].map((key) => put(key, ''))]
+  const neverTrue = isModifiedAt(held, String(Number.MAX_SAFE_INTEGER))
+
   try {
-    await runTxn(gateway, 'a write', { compare: [never], success }, gateway.createDeadline(undefined))
+    await runTxn(gateway, 'a write', { compare: [neverTrue], success }, gateway.createDeadline(undefined))
   } finally {
     gateway.close()
   }
@@ -75,18 +77,23 @@ const deniedFinding = ({ what, touches }: Finding): Finding =>
     note('to check it, run doctor as an etcd user with the root role'),
   )
 
-function endpointsFinding({ length }: readonly string[], answered: number): Finding {
+function endpointsFinding({ length }: readonly string[], respondingCount: number): Finding {
   const advice =
     'a request to a member that is down must time out before the next member is tried: restart the member, or remove it from the URL'
-  return finding('endpoints', `${answered} of ${length} responding`, [], answered < length && warning(advice))
+  return finding(
+    'endpoints',
+    `${respondingCount} of ${length} responding`,
+    [],
+    respondingCount < length && warning(advice),
+  )
 }
 
 /** Whether this etcd version can lose acknowledged writes in a crash. etcd advises against such versions. */
 const losesWrites = (version: string): boolean =>
   isVersionOlder(version, version.startsWith('3.5.') ? '3.5.6' : '3.4.22')
 
-export function versionFinding(answered: readonly Status[]): Finding {
-  const versions = [...new Set(answered.flatMap(({ version }) => version ?? []))]
+export function versionFinding(statuses: readonly MemberStatus[]): Finding {
+  const versions = [...new Set(statuses.flatMap(({ version }) => version ?? []))]
   return finding(
     'version',
     `etcd ${versions.join(', ') || 'unknown'}`,
@@ -96,42 +103,44 @@ export function versionFinding(answered: readonly Status[]): Finding {
   )
 }
 
-function clusterFinding(answered: readonly Status[]): Finding {
-  const { size } = new Set(answered.map(({ header }) => header?.cluster_id))
+function clusterFinding(statuses: readonly MemberStatus[]): Finding {
+  const { size } = new Set(statuses.map(({ header }) => header?.cluster_id))
   return finding('clusters', String(size), ['G1'], size > 1 && problem('all endpoints must belong to the same cluster'))
 }
 
-export function leaderFinding(answered: readonly Status[]): Finding {
-  const leaders = new Set(answered.map(({ leader = '0' }) => leader))
+export function leaderFinding(statuses: readonly MemberStatus[]): Finding {
+  const leaders = new Set(statuses.map(({ leader = '0' }) => leader))
   if (leaders.size === 1 && !leaders.has('0')) return finding('leader', 'elected')
-  const read = leaders.has('0') ? 'some members have no leader' : 'members report different leaders'
-  return finding('leader', read, [], problem('leases need a leader: check that a majority is running and connected'))
+  const value = leaders.has('0') ? 'some members have no leader' : 'members report different leaders'
+  return finding('leader', value, [], problem('leases need a leader: check that a majority is running and connected'))
 }
 
 async function membersFinding(connection: EtcdConnection, endpoint: string): Promise<Finding> {
-  const listed = connection.endpoints.length
-  const touches = ['A3', 'holdSurvives']
+  const countInUrl = connection.endpoints.length
+  const guarantees = ['A3', 'holdSurvives']
   type Members = { members?: { isLearner?: boolean }[] }
-  const answer = await queryMember<Members>(connection, endpoint, '/cluster/member/list').catch(() => undefined)
-  if (answer === undefined) return finding('members', 'unknown: permission denied', touches, note())
-  const voting = (answer.members ?? []).filter(({ isLearner }) => isLearner !== true).length
+  const response = await queryMember<Members>(connection, endpoint, '/cluster/member/list').catch(() => undefined)
+  if (response === undefined) return finding('members', 'unknown: permission denied', guarantees, note())
+
+  const voterCount = (response.members ?? []).filter(({ isLearner }) => isLearner !== true).length
   return finding(
     'members',
-    `${voting} voting, ${listed} in the URL`,
-    touches,
-    voting < 3 && note('the cluster stops if one member fails: run three members'),
-    voting % 2 === 0 && note(`${voting} members tolerate no more failures than ${voting - 1}: use an odd number`),
-    listed < voting && note('list all members in the URL, so that the store can fail over to any of them'),
+    `${voterCount} voting, ${countInUrl} in the URL`,
+    guarantees,
+    voterCount < 3 && note('the cluster stops if one member fails: run three members'),
+    voterCount % 2 === 0 &&
+      note(`${voterCount} members tolerate no more failures than ${voterCount - 1}: use an odd number`),
+    countInUrl < voterCount && note('list all members in the URL, so that the store can fail over to any of them'),
   )
 }
 
 async function alarmsFinding(connection: EtcdConnection, endpoint: string): Promise<Finding> {
   type Alarms = { alarms?: { alarm?: string }[] }
-  const answer = await queryMember<Alarms>(connection, endpoint, '/maintenance/alarm', { action: 'GET' }).catch(
+  const response = await queryMember<Alarms>(connection, endpoint, '/maintenance/alarm', { action: 'GET' }).catch(
     () => undefined,
   )
-  if (answer === undefined) return finding('alarms', 'unknown: permission denied', [], note())
-  const alarms = [...new Set((answer.alarms ?? []).map(({ alarm = 'unknown' }) => alarm))]
+  if (response === undefined) return finding('alarms', 'unknown: permission denied', [], note())
+  const alarms = [...new Set((response.alarms ?? []).map(({ alarm = 'unknown' }) => alarm))]
   return finding(
     'alarms',
     alarms.join(', ') || 'none',
@@ -141,11 +150,14 @@ async function alarmsFinding(connection: EtcdConnection, endpoint: string): Prom
   )
 }
 
-function spaceFinding(answered: readonly Status[]): Finding {
-  const used = Math.max(0, ...answered.map(({ dbSize }) => Number(dbSize ?? 0)))
-  const quota = Math.min(...answered.map(({ dbSizeQuota }) => Number(dbSizeQuota ?? QUOTA_BYTES)), QUOTA_BYTES * 64)
-  const assumed = answered.some(({ dbSizeQuota }) => dbSizeQuota === undefined) ? ' (assuming the default quota)' : ''
-  const read = `${Math.ceil(used / 1024 ** 2)} MiB of ${Math.ceil(quota / 1024 ** 2)} MiB${assumed}`
+function spaceFinding(statuses: readonly MemberStatus[]): Finding {
+  const usedBytes = Math.max(0, ...statuses.map(({ dbSize }) => Number(dbSize ?? 0)))
+  const quotaBytes = Math.min(
+    ...statuses.map(({ dbSizeQuota }) => Number(dbSizeQuota ?? DEFAULT_QUOTA_BYTES)),
+    DEFAULT_QUOTA_BYTES * 64,
+  )
+  const assumed = statuses.some(({ dbSizeQuota }) => dbSizeQuota === undefined) ? ' (assuming the default quota)' : ''
+  const value = `${Math.ceil(usedBytes / 1024 ** 2)} MiB of ${Math.ceil(quotaBytes / 1024 ** 2)} MiB${assumed}`
   const advice = 'a full etcd rejects writes: set --auto-compaction-retention, defragment, or raise the quota'
-  return finding('space', read, [], used >= 0.8 * quota && warning(advice))
+  return finding('space', value, [], usedBytes >= 0.8 * quotaBytes && warning(advice))
 }

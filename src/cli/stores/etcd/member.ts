@@ -13,15 +13,15 @@ export const STATUS_PATH = '/maintenance/status'
 const isDenied = (text: string): boolean => /user name is empty|permission denied/.test(text)
 
 /** Resolves with undefined if the member requires a login for this request. */
-export async function queryMemberWithoutLogin<Answer>(
+export async function queryMemberWithoutLogin<Reply>(
   endpoint: string,
   path: string,
   body: object = {},
-): Promise<Answer | undefined> {
+): Promise<Reply | undefined> {
   const init = { method: 'POST', body: JSON.stringify(body), signal: AbortSignal.timeout(CONNECT_TIMEOUT_MS) }
   const response = await fetch(`${endpoint}/v3${path}`, init)
   const text = await response.text()
-  if (response.status === 200) return JSON.parse(text) as Answer
+  if (response.status === 200) return JSON.parse(text) as Reply
   if (isDenied(text)) return undefined
   throw new Error(`HTTP ${response.status}: ${text.slice(0, 200)}`)
 }
@@ -30,17 +30,18 @@ export async function queryMemberWithoutLogin<Answer>(
  * Resolves with undefined if the user may not send this request. Logs in only if the member requires it, because a
  * login needs a leader, and a member without a leader can still report its status.
  */
-export async function queryMember<Answer>(
+export async function queryMember<Reply>(
   connection: EtcdConnection,
   endpoint: string,
   path: string,
   body: object = {},
-): Promise<Answer | undefined> {
-  const answer = await queryMemberWithoutLogin<Answer>(endpoint, path, body)
-  if (answer !== undefined) return answer
+): Promise<Reply | undefined> {
+  const reply = await queryMemberWithoutLogin<Reply>(endpoint, path, body)
+  if (reply !== undefined) return reply
+
   const gateway = new Gateway({ ...connection, endpoints: [endpoint] }, systemClock)
   try {
-    return await gateway.read<Answer>(
+    return await gateway.read<Reply>(
       `a request for ${path}`,
       path,
       body,

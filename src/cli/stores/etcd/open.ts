@@ -1,4 +1,4 @@
-// `etcd:` and `etcds:`: leases in an etcd cluster, through its JSON gateway.
+// Opens the store for an `etcd:` or `etcds:` (TLS) URL. The store talks to etcd's JSON gateway, so it needs no driver.
 import { type EtcdStore, etcdStore } from '../../../stores/etcd/index.js'
 import { usageError } from '../../exit.js'
 import type { StoreOpener } from '../scheme.js'
@@ -7,30 +7,31 @@ import { formatHosts, omitUndefined, parseServerUrl, readIntegerParameter } from
 import { diagnoseEtcd } from './doctor.js'
 import { queryMemberWithoutLogin, STATUS_PATH } from './member.js'
 
-const PORT = 2_379
+const DEFAULT_PORT = 2_379
 
 export const open: StoreOpener = (url) => {
-  const given = parseServerUrl(url, {
-    example: `etcd://user:password@host:${PORT},host:${PORT}`,
-    defaultPort: PORT,
+  const parsed = parseServerUrl(url, {
+    example: `etcd://user:password@host:${DEFAULT_PORT},host:${DEFAULT_PORT}`,
+    defaultPort: DEFAULT_PORT,
     manyHosts: true,
     parameters: ['prefix', 'endedRetentionMs'],
   })
-  const { scheme, user, password, hosts, path, query } = given
+  const { scheme, user, password, hosts, path, query } = parsed
   if (path.length > 0) throw usageError(`an ${scheme}: URL must not have a path: set the key prefix with ?prefix=…`)
   if ((user === undefined) !== (password === undefined)) {
     throw usageError(`an ${scheme}: URL must have both a user and a password, or neither`)
   }
-  const http = scheme === 'etcds' ? 'https' : 'http'
-  const endpoints = hosts.map((host) => `${http}://${formatHosts([host])}`)
+
+  const protocol = scheme === 'etcds' ? 'https' : 'http'
+  const endpoints = hosts.map((host) => `${protocol}://${formatHosts([host])}`)
   const connection = { endpoints, ...omitUndefined({ user, password }) }
-  const endedRetentionMs = readIntegerParameter(given, 'endedRetentionMs')
+  const endedRetentionMs = readIntegerParameter(parsed, 'endedRetentionMs')
   const store = etcdStore({ ...connection, ...omitUndefined({ prefix: query.prefix, endedRetentionMs }) })
-  const shown = `${scheme}://${formatHosts(hosts)}`
+  const displayUrl = `${scheme}://${formatHosts(hosts)}`
   return {
     store,
-    shown,
-    ready: () => reached(endpoints, store, shown),
+    shown: displayUrl,
+    ready: () => checkReachable(endpoints, store, displayUrl),
     doctor: () => diagnoseEtcd(connection, query.prefix),
   }
 }
@@ -55,11 +56,11 @@ const ADVICE: readonly ErrorAdvice[] = [
 ]
 
 /** Succeeds when at least one member responds and accepts the user. */
-async function reached(endpoints: readonly string[], store: EtcdStore, shown: string): Promise<void> {
+async function checkReachable(endpoints: readonly string[], store: EtcdStore, displayUrl: string): Promise<void> {
   try {
     await Promise.any(endpoints.map((endpoint) => queryMemberWithoutLogin(endpoint, STATUS_PATH)))
     await store.serverId()
   } catch (error) {
-    throw unreachableError(shown, error instanceof AggregateError ? error.errors[0] : error, ADVICE)
+    throw unreachableError(displayUrl, error instanceof AggregateError ? error.errors[0] : error, ADVICE)
   }
 }

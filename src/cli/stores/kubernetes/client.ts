@@ -26,13 +26,13 @@ export interface ClusterClient {
   close(): void
 }
 
-const MOUNT = '/var/run/secrets/kubernetes.io/serviceaccount'
+const SERVICE_ACCOUNT_FOLDER = '/var/run/secrets/kubernetes.io/serviceaccount'
 
 /** Whether this process runs in a pod with a service account. */
 export const isInPod = (): boolean =>
   (process.env.KUBERNETES_SERVICE_HOST ?? '') !== '' && existsSync(join(mountFolder(), 'token'))
 
-const mountFolder = (): string => process.env.HOLDFAST_KUBERNETES_MOUNT || MOUNT
+const mountFolder = (): string => process.env.HOLDFAST_KUBERNETES_MOUNT || SERVICE_ACCOUNT_FOLDER
 
 export function createInClusterClient(): ClusterClient {
   warnIfKubeconfigIgnored()
@@ -65,6 +65,7 @@ export async function createKubeconfigClient(
       `the kubeconfig cannot be read: ${messageOf(error).split('\n')[0]}; check ?kubeconfig=FILE or KUBECONFIG`,
     )
   }
+
   if (context !== undefined) {
     const names = config.getContexts().map(({ name }) => name)
     if (!names.includes(context))
@@ -73,22 +74,23 @@ export async function createKubeconfigClient(
       )
     config.setCurrentContext(context)
   }
-  const current = config.getCurrentContext()
+  const currentContext = config.getCurrentContext()
   const server = config.getCurrentCluster()?.server
   if (server === undefined)
     throw usageError(
       'the kubeconfig has no current cluster: add ?kubeconfig=FILE or ?context=NAME to the URL, or set KUBECONFIG',
     )
-  const reviews = config.makeApiClient(client.AuthorizationV1Api)
-  const versions = config.makeApiClient(client.VersionApi)
+
+  const authorizationApi = config.makeApiClient(client.AuthorizationV1Api)
+  const versionApi = config.makeApiClient(client.VersionApi)
   return {
     api: config.makeApiClient(client.CoordinationV1Api),
     watch: new client.Watch(config),
-    namespace: config.getContextObject(current)?.namespace ?? 'default',
+    namespace: config.getContextObject(currentContext)?.namespace ?? 'default',
     server,
-    credentials: `context ${quote(current)} of the kubeconfig`,
-    version: async () => (await versions.getCode()).gitVersion,
-    review: (body) => reviews.createSelfSubjectAccessReview({ body }),
+    credentials: `context ${quote(currentContext)} of the kubeconfig`,
+    version: async () => (await versionApi.getCode()).gitVersion,
+    review: (body) => authorizationApi.createSelfSubjectAccessReview({ body }),
     close() {},
   }
 }

@@ -1,4 +1,7 @@
 // `doctor` on Kubernetes: asks the API server for its version and for the account's permissions. It writes nothing.
+//
+// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
+// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
 
 import { type Finding, finding, isVersionOlder, note, problem, warning } from '../../doctor/finding.js'
 import type { ClusterClient } from './client.js'
@@ -41,16 +44,18 @@ async function permissionFinding(
   namespace: string,
   verb: keyof typeof VERBS,
 ): Promise<Finding> {
-  const what = `right to ${verb} leases`
+  const name = `right to ${verb} leases`
   const { level, advice } = VERBS[verb]
-  const touches = level === 'problem' ? [] : ['G8']
+  const guarantees = level === 'problem' ? [] : ['G8']
+
   const allowed = await isAllowed(cluster, namespace, verb).catch(() => undefined)
-  if (allowed === undefined) return finding(what, 'unknown: this account cannot query its permissions', touches, note())
-  if (allowed) return finding(what, 'yes', touches)
-  const role = `kubectl create role holdfast -n ${namespace} --verb=${VERB_NAMES} --resource=leases.coordination.k8s.io`
-  return finding(what, 'no', touches, {
+  if (allowed === undefined)
+    return finding(name, 'unknown: this account cannot query its permissions', guarantees, note())
+  if (allowed) return finding(name, 'yes', guarantees)
+  const createRoleCommand = `kubectl create role holdfast -n ${namespace} --verb=${VERB_NAMES} --resource=leases.coordination.k8s.io`
+  return finding(name, 'no', guarantees, {
     level,
-    advice: `${advice}; bind a Role to this account. To create one, run: ${role}`,
+    advice: `${advice}; bind a Role to this account. To create one, run: ${createRoleCommand}`,
   })
 }
 
@@ -71,9 +76,9 @@ async function isAllowed(cluster: ClusterClient, namespace: string, verb: string
 async function leasesFinding({ api }: ClusterClient, namespace: string): Promise<Finding> {
   try {
     const { items, metadata } = await api.listNamespacedLease({ namespace, limit: 500 })
-    const ours = items.filter((item) => item.metadata?.annotations?.['holdfast/record'] !== undefined).length
+    const holdfastCount = items.filter((item) => item.metadata?.annotations?.['holdfast/record'] !== undefined).length
     const more = metadata?._continue === undefined ? '' : ' or more'
-    return finding('leases', `${items.length}${more} in the namespace, ${ours} used by Holdfast`)
+    return finding('leases', `${items.length}${more} in the namespace, ${holdfastCount} used by Holdfast`)
   } catch (error) {
     if ((error as { code?: unknown }).code === 401)
       return finding('leases', 'authentication failed', ['all'], problem('renew the token or the certificate'))

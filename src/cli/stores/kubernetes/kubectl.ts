@@ -8,7 +8,7 @@ import type { KubernetesClient } from './client-node.js'
 
 /** In a pod, kubectl prefers a kubeconfig to the service account. */
 export function warnIfKubeconfigIgnored(): void {
-  const [file] = filesOfKubectl()
+  const [file] = listKubectlConfigs()
   if (file === undefined) return
   warnAboutUrl({
     key: 'kubeconfig',
@@ -19,23 +19,23 @@ export function warnIfKubeconfigIgnored(): void {
 }
 
 /** Of the files that set a current context, kubectl follows the first, and @kubernetes/client-node the last. */
-export function warnIfKubectlContextDiffers(client: KubernetesClient, used: string): void {
-  const contexts = filesOfKubectl().map((file) => {
+export function warnIfKubectlContextDiffers(client: KubernetesClient, cliContext: string): void {
+  const contexts = listKubectlConfigs().map((file) => {
     const config = new client.KubeConfig()
     config.loadFromFile(file)
     return config.getCurrentContext()
   })
-  const first = contexts.find(Boolean)
-  if (first === undefined || first === used) return
+  const kubectlContext = contexts.find(Boolean)
+  if (kubectlContext === undefined || kubectlContext === cliContext) return
   warnAboutUrl({
     key: 'context',
-    summary: `the files in KUBECONFIG set different contexts: the CLI uses ${quote(used)}, but kubectl uses ${quote(first)}`,
+    summary: `the files in KUBECONFIG set different contexts: the CLI uses ${quote(cliContext)}, but kubectl uses ${quote(kubectlContext)}`,
     nextStep: 'Add ?context=NAME to the URL, with the context in which your other machines keep their locks',
   })
 }
 
 /** The kubeconfigs that kubectl reads, in order. It skips missing and empty files. */
-function filesOfKubectl(): string[] {
+function listKubectlConfigs(): string[] {
   const { KUBECONFIG, HOME } = process.env
   if (KUBECONFIG) return KUBECONFIG.split(delimiter).filter(hasContent)
   return HOME ? [join(HOME, '.kube', 'config')].filter(hasContent) : []

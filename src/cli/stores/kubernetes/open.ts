@@ -1,4 +1,5 @@
-// `kubernetes:`: leases as Lease objects. A pod uses its service account, other machines use a kubeconfig.
+// Opens the store for a `kubernetes:NAMESPACE` URL, which keeps leases as Lease objects. A pod logs in with its service
+// account, and other machines with a kubeconfig.
 import { systemClock } from '../../../core/clock.js'
 import { withTimeLimit } from '../../../core/time-limit.js'
 import { kubernetesStore } from '../../../stores/kubernetes/index.js'
@@ -9,22 +10,23 @@ import { omitUndefined, parseQuery, percentDecode } from '../url.js'
 import { type ClusterClient, createInClusterClient, createKubeconfigClient, isInPod } from './client.js'
 import { diagnoseKubernetes } from './doctor.js'
 
-const LABEL = /^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$/
+const VALID_NAMESPACE = /^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$/
 
 export const open: StoreOpener = async (url) => {
-  const { namespace: named, kubeconfig, context } = parseKubernetesUrl(url)
+  const { namespace: urlNamespace, kubeconfig, context } = parseKubernetesUrl(url)
   const cluster: ClusterClient =
     isInPod() && kubeconfig === undefined && context === undefined
       ? createInClusterClient()
       : await createKubeconfigClient(kubeconfig, context)
-  const namespace = named ?? cluster.namespace
+
+  const namespace = urlNamespace ?? cluster.namespace
   const { api, watch, server } = cluster
   const store = withCleanupOnClose(kubernetesStore(api, { namespace, ...omitUndefined({ watch }) }), cluster.close)
-  const shown = `kubernetes:${namespace} (${server})`
+  const displayUrl = `kubernetes:${namespace} (${server})`
   return {
     store,
-    shown,
-    ready: () => checkReachable(cluster, shown),
+    shown: displayUrl,
+    ready: () => checkReachable(cluster, displayUrl),
     doctor: () => diagnoseKubernetes(cluster, namespace),
   }
 }
@@ -34,18 +36,18 @@ export const open: StoreOpener = async (url) => {
  * itself. The time limit includes a credential plugin. If that is too slow, logging in with kubectl first makes the
  * plugin cache its token.
  */
-async function checkReachable(cluster: ClusterClient, shown: string): Promise<void> {
+async function checkReachable(cluster: ClusterClient, displayUrl: string): Promise<void> {
   const timedOut = (): Error =>
     new Error(`no response within ${CONNECT_TIMEOUT_MS} ms: check the address of the API server and the firewall`)
   try {
     await withTimeLimit(systemClock, { ms: CONNECT_TIMEOUT_MS, timedOut }, () => cluster.version())
   } catch (cause) {
     if (typeof (cause as { code?: unknown }).code === 'number') return
-    throw unreachableError(shown, cause)
+    throw unreachableError(displayUrl, cause)
   }
 }
 
-/** Throws `CliError` 64 for an invalid URL. */
+/** Throws a usage error for an invalid URL. */
 export function parseKubernetesUrl(url: string): {
   namespace: string | undefined
   kubeconfig: string | undefined
@@ -53,7 +55,7 @@ export function parseKubernetesUrl(url: string): {
 } {
   const [, text = '', search] = /^[^:]*:([^?]*)(?:\?(.*))?$/su.exec(url) ?? []
   const namespace = percentDecode(text, 'the namespace in the kubernetes: URL')
-  if (namespace !== '' && !LABEL.test(namespace))
+  if (namespace !== '' && !VALID_NAMESPACE.test(namespace))
     throw usageError(
       'the namespace in a kubernetes: URL must be at most 63 lower-case letters, digits and hyphens, as in kubernetes:jobs or kubernetes:jobs?context=NAME',
     )

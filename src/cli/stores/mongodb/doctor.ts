@@ -1,5 +1,8 @@
 // `doctor` on MongoDB: checks the version, the replica set, Holdfast's collections and this user's privileges. It sends
 // only commands that the role `read` and the strict Stable API allow.
+//
+// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
+// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
 import type { Db, Document } from 'mongodb'
 import { messageOf } from '../../../core/causes.js'
 import { systemClock } from '../../../core/clock.js'
@@ -15,8 +18,8 @@ import { permissionsFinding } from '../../doctor/permissions.js'
 import { CONNECT_TIMEOUT_MS } from '../unreachable.js'
 
 const PRIMARY = { readPreference: 'primary' } as const
-const UNAUTHORIZED = 13
-const NO_SUCH_DATABASE = 26
+const UNAUTHORIZED_CODE = 13
+const NO_SUCH_DATABASE_CODE = 26
 /** The first wire version of each major release. */
 const RELEASES: readonly (readonly [wire: number, name: string])[] = [
   [25, '8.0 or newer'],
@@ -24,11 +27,15 @@ const RELEASES: readonly (readonly [wire: number, name: string])[] = [
   [17, '6'],
 ]
 
-export async function diagnoseMongodb(db: Db, leases: string, clock: () => Promise<ClockReading>): Promise<Finding[]> {
+export async function diagnoseMongodb(
+  db: Db,
+  leaseCollection: string,
+  measureClock: () => Promise<ClockReading>,
+): Promise<Finding[]> {
   const hello = await db.command({ hello: 1 }, PRIMARY)
-  const reading = await clock()
+  const reading = await measureClock()
   const collections = [
-    collectionFinding(db, 'leases', leases, 'stamp'),
+    collectionFinding(db, 'leases', leaseCollection, 'stamp'),
     collectionFinding(db, 'records', 'holdfast_records', 'keepMs'),
     collectionFinding(db, 'fence', 'holdfast_fence', '_id'),
   ]
@@ -37,7 +44,7 @@ export async function diagnoseMongodb(db: Db, leases: string, clock: () => Promi
     ...(isOldDriver(db) ? [finding('client', 'mongodb before 6', [], warning(UPGRADE_DRIVER_ADVICE))] : []),
     topologyFinding(hello),
     ...(await Promise.all(collections)),
-    await privilegesFinding(db, leases),
+    await privilegesFinding(db, leaseCollection),
     clockFinding(reading),
     roundTripFinding(reading),
   ]
@@ -56,76 +63,83 @@ export function topologyFinding({ msg, setName, hosts, passives, arbiters, isWri
       'fence.transaction, fence.admit and onceInTransaction need a replica set: start mongod with --replSet'
     return finding('topology', 'standalone', [], note(advice))
   }
-  const members = [hosts, passives, arbiters].flatMap((list) => list ?? []).length
+
+  const memberCount = [hosts, passives, arbiters].flatMap((list) => list ?? []).length
   return finding(
     'topology',
-    `replica set ${setName} with ${formatCount(members, 'member')}`,
+    `replica set ${setName} with ${formatCount(memberCount, 'member')}`,
     ['holdSurvives'],
     !isWritablePrimary && problem('this member is not the primary: list all members, without directConnection'),
     arbiters?.length > 0 &&
       warning(
         'an arbiter does not acknowledge writes, so leases can stall while one member is down: replace it with a data-bearing member',
       ),
-    members < 3 && note('no lease can be acquired or renewed while one member is down: use three members'),
+    memberCount < 3 && note('no lease can be acquired or renewed while one member is down: use three members'),
   )
 }
 
-/** `indexed` is the field by which Holdfast prunes the collection. */
-async function collectionFinding(db: Db, role: string, name: string, indexed: string): Promise<Finding> {
-  const what = `collection of the ${role}`
+/** Looks for options and indexes that would break one of Holdfast's collections. */
+async function collectionFinding(db: Db, role: string, name: string, pruneField: string): Promise<Finding> {
+  const checkName = `collection of the ${role}`
   try {
-    const [found] = await db.listCollections({ name }, { ...PRIMARY, nameOnly: false }).toArray()
-    if (found === undefined) return finding(what, `${name} (not created yet)`)
-    const { capped, collation, validator } = found.options ?? {}
+    const [info] = await db.listCollections({ name }, { ...PRIMARY, nameOnly: false }).toArray()
+    if (info === undefined) return finding(checkName, `${name} (not created yet)`)
+
+    const { capped, collation, validator } = info.options ?? {}
     const indexes: Document[] =
-      found.type === 'collection' ? await db.collection(name).listIndexes(PRIMARY).toArray() : []
-    const drop = (index: Document) => `db.getCollection("${name}").dropIndex("${index.name}")`
-    const expiring = indexes.find(({ expireAfterSeconds }) => expireAfterSeconds !== undefined)
-    const unique = indexes.find((index) => index.unique && index.name !== '_id_')
-    const anew = 'stop the processes that use it, then drop it; Holdfast recreates it'
+      info.type === 'collection' ? await db.collection(name).listIndexes(PRIMARY).toArray() : []
+    const dropIndexCommand = (index: Document) => `db.getCollection("${name}").dropIndex("${index.name}")`
+    const ttlIndex = indexes.find(({ expireAfterSeconds }) => expireAfterSeconds !== undefined)
+    const uniqueIndex = indexes.find((index) => index.unique && index.name !== '_id_')
+    const recreateAdvice = 'stop the processes that use it, then drop it; Holdfast recreates it'
+
     return finding(
-      what,
+      checkName,
       name,
       ['G1', 'A3'],
-      (found.type !== 'collection' || capped === true) && problem(`it is not a plain collection: ${anew}`),
-      collation !== undefined && problem(`its collation treats different keys as equal: ${anew}`),
-      expiring !== undefined &&
-        problem(`a TTL index deletes documents that are still needed. To drop it, run: ${drop(expiring)}`),
-      unique !== undefined && problem(`a unique index rejects Holdfast's documents. To drop it, run: ${drop(unique)}`),
+      (info.type !== 'collection' || capped === true) && problem(`it is not a plain collection: ${recreateAdvice}`),
+      collation !== undefined && problem(`its collation treats different keys as equal: ${recreateAdvice}`),
+      ttlIndex !== undefined &&
+        problem(`a TTL index deletes documents that are still needed. To drop it, run: ${dropIndexCommand(ttlIndex)}`),
+      uniqueIndex !== undefined &&
+        problem(`a unique index rejects Holdfast's documents. To drop it, run: ${dropIndexCommand(uniqueIndex)}`),
       validator !== undefined && warning("a validator can reject Holdfast's documents: remove it with collMod"),
-      !indexes.some(({ key }) => Object.keys(key)[0] === indexed) &&
+      !indexes.some(({ key }) => Object.keys(key)[0] === pruneField) &&
         note(
-          `an index is missing, so pruning scans the whole collection. To create it, run: db.getCollection("${name}").createIndex({ ${indexed}: 1 })`,
+          `an index is missing, so pruning scans the whole collection. To create it, run: db.getCollection("${name}").createIndex({ ${pruneField}: 1 })`,
         ),
     )
   } catch (error) {
-    return finding(what, 'unknown', [], note(messageOf(error)))
+    return finding(checkName, 'unknown', [], note(messageOf(error)))
   }
 }
 
-/** The writes match no document, but still wait for a majority of the members. */
+/** Tries each kind of operation. The writes match no document, but still wait for a majority of the members. */
 async function privilegesFinding(db: Db, collection: string): Promise<Finding> {
   const driver = new MongodbDriver(db, collection, systemClock)
   const request = () => ({ ...driver.createRequest('a test write', { timeoutMs: CONNECT_TIMEOUT_MS }), writes: true })
-  const none = { _id: `holdfast doctor ${crypto.randomUUID()}` }
+  const matchNothing = { _id: `holdfast doctor ${crypto.randomUUID()}` }
   const update = { $set: { busy: false } }
-  let mayOnlyRead = false
-  const found = await permissionsFinding('rights of this user', async () => {
-    await driver.send({ ...request(), label: 'a test read' }, (to, limits) => to.findOne(none, limits))
+
+  let isReadOnly = false
+  const result = await permissionsFinding('rights of this user', async () => {
+    await driver.send({ ...request(), label: 'a test read' }, (target, limits) => target.findOne(matchNothing, limits))
     try {
-      await driver.send(request(), (to, limits) => to.updateOne(none, update, limits))
+      await driver.send(request(), (target, limits) => target.updateOne(matchNothing, update, limits))
     } catch (error) {
-      mayOnlyRead = error instanceof StoreError && errorCodeOf(error) === UNAUTHORIZED
+      isReadOnly = error instanceof StoreError && errorCodeOf(error) === UNAUTHORIZED_CODE
       throw error
     }
-    await driver.send(request(), (to, limits) => to.deleteMany(none, limits))
-    const explain = { findAndModify: collection, query: none, update, upsert: true }
+    await driver.send(request(), (target, limits) => target.deleteMany(matchNothing, limits))
+    // A real upsert would insert a document, so it is only explained.
+    const explain = { findAndModify: collection, query: matchNothing, update, upsert: true }
     await driver
-      .send(request(), (_, limits, opened) => opened.command({ explain, verbosity: 'queryPlanner' }, limits))
+      .send(request(), (_, limits, database) => database.command({ explain, verbosity: 'queryPlanner' }, limits))
       .catch((error: unknown) => {
-        if (errorCodeOf(error) !== NO_SUCH_DATABASE) throw error // the server checks the privileges first
+        if (errorCodeOf(error) !== NO_SUCH_DATABASE_CODE) throw error // the server checks the privileges first
       })
   })
+
   const advice = 'this user can list and watch leases; to acquire them, grant the readWrite role on this database'
-  return mayOnlyRead ? finding(found.what, 'read-only', found.touches, warning(advice)) : found
+  return isReadOnly ? finding(result.what, 'read-only', result.touches, warning(advice)) : result
 }

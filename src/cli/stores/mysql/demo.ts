@@ -10,16 +10,18 @@ import { type DemoRegisters, tryRegisterWrite } from '../../demo/registers.js'
 const NAME_LENGTH_MAX = 50
 
 export async function mysqlRegisters(pool: Pool, name: string): Promise<DemoRegisters> {
-  const begin = name.slice(-NAME_LENGTH_MAX)
-  const fenceTable = `${begin} fence`
+  const tablePrefix = name.slice(-NAME_LENGTH_MAX)
+  const fenceTable = `${tablePrefix} fence`
   const fence = mysqlFence({ table: fenceTable })
   await fence.install(pool)
-  const quoted = (text: string) => `\`${text.replaceAll('`', '``')}\``
-  const table = quoted(`${begin} registers`)
+
+  const quoteIdentifier = (text: string) => `\`${text.replaceAll('`', '``')}\``
+  const table = quoteIdentifier(`${tablePrefix} registers`)
   await pool.query(
     `CREATE TABLE IF NOT EXISTS ${table} (name VARCHAR(20) PRIMARY KEY, text MEDIUMTEXT NOT NULL) DEFAULT CHARACTER SET utf8mb4`,
   )
   await pool.query(`INSERT IGNORE INTO ${table} VALUES ('plain', ''), ('fenced', '')`)
+
   return {
     write(register, text, grant) {
       const update = `UPDATE ${table} SET text = ? WHERE name = ?`
@@ -37,10 +39,10 @@ export async function mysqlRegisters(pool: Pool, name: string): Promise<DemoRegi
       return row?.text ?? ''
     },
     async close() {
-      await pool.query(`DROP TABLE IF EXISTS ${table}, ${quoted(fenceTable)}`)
+      await pool.query(`DROP TABLE IF EXISTS ${table}, ${quoteIdentifier(fenceTable)}`)
       // `fence.install` also creates an empty procedure, as a marker that the fence's table has existed. A user without
       // the privilege for procedures can neither create nor drop the marker, so errors are ignored.
-      await pool.query(`DROP PROCEDURE IF EXISTS ${quoted(markerName(fenceTable))}`).catch(() => {})
+      await pool.query(`DROP PROCEDURE IF EXISTS ${quoteIdentifier(markerName(fenceTable))}`).catch(() => {})
     },
   }
 }

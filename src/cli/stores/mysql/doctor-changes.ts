@@ -7,29 +7,31 @@ import { MysqlDriver } from '../../../stores/mysql/driver/mysql2.js'
 import { type Finding, finding, note, problem, warning } from '../../doctor/finding.js'
 import { createCatalogExecutor } from '../sql-doctor.js'
 
-const WHAT = 'triggers of follow'
+const CHECK_NAME = 'triggers of follow'
 
 /** Returns undefined if this user sees no trigger of the change log. */
 export async function changeLogFinding(pool: Pool): Promise<Finding | undefined> {
   const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock), 'a check of the triggers')
   const triggers = await readInstalledTriggers(catalog, 'holdfast_changes')
   if (triggers.length === 0) return undefined
+
   const definers = [...new Set(triggers.map(({ definer }) => definer))]
   const accounts = await readAccounts(catalog)
   const [[user] = []] = await queryAsText(catalog, 'SELECT CURRENT_USER()')
-  const others = definers.filter((definer) => definer !== user && !accounts?.includes(definer))
-  if (others.length > 0 && accounts !== undefined) {
+  const unknownDefiners = definers.filter((definer) => definer !== user && !accounts?.includes(definer))
+  if (unknownDefiners.length > 0 && accounts !== undefined) {
     const advice = 'writes to the followed tables fail: call cache.follow() again, or restore the account'
-    return finding(WHAT, `their definer was dropped: ${others.join(', ')}`, [], problem(advice))
+    return finding(CHECK_NAME, `their definer was dropped: ${unknownDefiners.join(', ')}`, [], problem(advice))
   }
+
   const isOutdated = triggers.some(({ label }) => label === '')
   return finding(
-    WHAT,
+    CHECK_NAME,
     `${isOutdated ? 'outdated, ' : ''}defined by ${definers.join(', ')}`,
     [],
     isOutdated &&
       warning('a changed column type can make writes fail: call cache.follow() as a user with the TRIGGER privilege'),
-    others.length > 0 &&
+    unknownDefiners.length > 0 &&
       note(
         'this user cannot list accounts: check that the definer exists, because writes to the tables fail without it',
       ),

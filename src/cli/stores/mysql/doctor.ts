@@ -1,4 +1,7 @@
 // `doctor` on MySQL and MariaDB: checks the settings that a session of this user gets, and the user's privileges.
+//
+// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
+// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { inspectChangeLog } from '../../../stores/mysql/changes/catalog.js'
@@ -22,24 +25,25 @@ import { proceduresFinding } from './doctor-routines.js'
 type Settings = ReadonlyMap<string, string>
 
 export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlNames): Promise<Finding[]> {
-  const settings = await read(pool, 'SHOW VARIABLES')
-  const status = await read(pool, 'SHOW GLOBAL STATUS')
+  const settings = await readVariables(pool, 'SHOW VARIABLES')
+  const status = await readVariables(pool, 'SHOW GLOBAL STATUS')
   const clock = await measureMysqlClock(pool)
-  const readOnly = settings.get('read_only') === 'ON'
+  const isReadOnly = settings.get('read_only') === 'ON'
   const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock))
   const { tables, isComplete } = await inspectTables(catalog, names)
+
   return [
     versionFinding(settings),
     finding(
       'read_only',
-      readOnly ? 'ON' : 'OFF',
+      isReadOnly ? 'ON' : 'OFF',
       ['G1'],
-      readOnly && problem('only the primary can grant leases: connect to it'),
+      isReadOnly && problem('only the primary can grant leases: connect to it'),
     ),
     tables,
     isComplete ? await proceduresFinding(catalog, names, isMariaDB(settings) ? 'mariadb' : 'mysql') : undefined,
     await changeLogFinding(pool),
-    readOnly ? undefined : await privilegesFinding(pool, store, names, isComplete),
+    isReadOnly ? undefined : await privilegesFinding(pool, store, names, isComplete),
     isolationFinding(settings),
     finding('sql_mode', settings.get('sql_mode') || 'none'),
     finding('time_zone', `${settings.get('time_zone')} (${settings.get('system_time_zone')})`),
@@ -49,10 +53,10 @@ export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlN
     ...timeoutFindings(settings),
     clockFinding(clock),
     roundTripFinding(clock),
-  ].filter((found) => found !== undefined)
+  ].filter((row) => row !== undefined)
 }
 
-async function read(pool: Pool, sql: string): Promise<Settings> {
+async function readVariables(pool: Pool, sql: string): Promise<Settings> {
   const [rows] = await pool.query<RowDataPacket[]>(sql)
   return new Map(rows.map((row) => [String(row.Variable_name), String(row.Value)]))
 }
@@ -92,9 +96,9 @@ async function inspectTables(catalog: Executor, names: MysqlNames): Promise<{ ta
     inspectChangeLog(catalog, { name: 'holdfast_changes', log: 'holdfast_changes_log' }),
   ])
   // This user may lack the rights to inspect the tables of other features, so those failures are ignored.
-  const conditions = others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))
+  const otherStatuses = others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))
   const advice = 'Holdfast recreates them on next use; with migrate: false, run the SQL from `holdfast schema mysql`'
-  return { tables: tablesFinding(leases, conditions, advice), isComplete: leases.missing.length === 0 }
+  return { tables: tablesFinding(leases, otherStatuses, advice), isComplete: leases.missing.length === 0 }
 }
 
 async function privilegesFinding(
@@ -103,18 +107,19 @@ async function privilegesFinding(
   names: MysqlNames,
   hasTables: boolean,
 ): Promise<Finding> {
-  const what = 'rights of this user'
+  const name = 'rights of this user'
   // MySQL cannot roll back CREATE TABLE, so `doctor` does not try it.
   if (!hasTables) {
-    const needed =
+    const neededPrivileges =
       'SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database, plus CREATE, INDEX and CREATE ROUTINE to create the tables on first use'
     // Only a warning, because EXECUTE can still be granted on each procedure. By default, its creator gets it.
-    const advice = `grant ${needed}. Ignore this if the user will get EXECUTE on each procedure, from a migration or by calling install()`
+    const advice = `grant ${neededPrivileges}. Ignore this if the user will get EXECUTE on each procedure, from a migration or by calling install()`
     return (await isExecuteDenied(pool, names))
-      ? finding(what, 'insufficient: EXECUTE is missing', ['G1'], warning(advice))
-      : finding(what, 'unknown: there are no tables yet', ['G1'], note(`this user needs ${needed}`))
+      ? finding(name, 'insufficient: EXECUTE is missing', ['G1'], warning(advice))
+      : finding(name, 'unknown: there are no tables yet', ['G1'], note(`this user needs ${neededPrivileges}`))
   }
-  return permissionsFinding(what, async () => {
+
+  return permissionsFinding(name, async () => {
     const key = Buffer.from(await acquireAndWithdrawTestLease(store))
     const { leases, ended } = buildNames(names)
     for (const table of [ended, leases]) await pool.query(`DELETE FROM ${table} WHERE lease_key = ?`, [key])
@@ -133,37 +138,42 @@ const isExecuteDenied = (pool: Pool, names: MysqlNames): Promise<boolean> =>
  * application's transactions, in which fences run.
  */
 function isolationFinding(settings: Settings): Finding {
-  const read = settings.get('transaction_isolation') ?? settings.get('tx_isolation') ?? 'unknown'
+  const level = settings.get('transaction_isolation') ?? settings.get('tx_isolation') ?? 'unknown'
   const advice = "leases and fences are safe, but the application's own reads can see uncommitted data"
-  return finding('transaction_isolation', read, ['G7'], read === 'READ-UNCOMMITTED' && note(advice))
+  return finding('transaction_isolation', level, ['G7'], level === 'READ-UNCOMMITTED' && note(advice))
 }
 
 function commitFinding(settings: Settings): Finding {
-  const what = 'innodb_flush_log_at_trx_commit'
-  const read = settings.get(what) ?? 'unknown'
-  const advice = `a ${read === '2' ? 'machine' : 'server'} crash can lose the latest leases, though fences still reject stale writes: set it to 1`
-  return finding(what, read, ['A3', 'holdSurvives'], read !== '1' && warning(advice))
+  const name = 'innodb_flush_log_at_trx_commit'
+  const value = settings.get(name) ?? 'unknown'
+  const advice = `a ${value === '2' ? 'machine' : 'server'} crash can lose the latest leases, though fences still reject stale writes: set it to 1`
+  return finding(name, value, ['A3', 'holdSurvives'], value !== '1' && warning(advice))
 }
 
 function binaryLogFindings(settings: Settings): Finding[] {
   if (settings.get('log_bin') !== 'ON') return []
   const [format = 'unknown', sync = 'unknown'] = [settings.get('binlog_format'), settings.get('sync_binlog')]
-  const refused = problem("the server rejects the store's READ COMMITTED transactions: set it to ROW or MIXED")
-  const unsynced = warning('after a machine crash the replicas can be missing the latest leases: set it to 1')
+  const formatProblem = problem("the server rejects the store's READ COMMITTED transactions: set it to ROW or MIXED")
+  const syncWarning = warning('after a machine crash the replicas can be missing the latest leases: set it to 1')
   return [
-    finding('binlog_format', format, ['G1'], format === 'STATEMENT' && refused),
-    finding('sync_binlog', sync, ['A3', 'holdSurvives'], sync !== '1' && unsynced),
+    finding('binlog_format', format, ['G1'], format === 'STATEMENT' && formatProblem),
+    finding('sync_binlog', sync, ['A3', 'holdSurvives'], sync !== '1' && syncWarning),
   ]
 }
 
 function timeoutFindings(settings: Settings): Finding[] {
-  const wait = Number(settings.get('wait_timeout'))
-  const closed = warning("calls can hit connections that the server has closed: keep it above the pool's idleTimeout")
-  const findings = [finding('wait_timeout', `${wait} s`, ['G13'], wait < 30 && closed)]
-  const statement = Number(settings.get('max_statement_time') ?? 0)
-  if (statement > 0) {
+  const waitSeconds = Number(settings.get('wait_timeout'))
+  const shortWaitWarning = warning(
+    "calls can hit connections that the server has closed: keep it above the pool's idleTimeout",
+  )
+  const findings = [finding('wait_timeout', `${waitSeconds} s`, ['G13'], waitSeconds < 30 && shortWaitWarning)]
+
+  const statementSeconds = Number(settings.get('max_statement_time') ?? 0)
+  if (statementSeconds > 0) {
     const advice = 'under load, calls can be cancelled with an unknown outcome: raise it'
-    findings.push(finding('max_statement_time', `${statement} s`, ['G13'], statement < 1 && warning(advice)))
+    findings.push(
+      finding('max_statement_time', `${statementSeconds} s`, ['G13'], statementSeconds < 1 && warning(advice)),
+    )
   }
   if (settings.get('innodb_rollback_on_timeout') === 'ON')
     findings.push(finding('innodb_rollback_on_timeout', 'ON', [], note('one locked row makes the whole batch retry')))

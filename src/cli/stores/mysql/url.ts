@@ -8,7 +8,7 @@ import { parseSqlUrl } from '../sql-url.js'
 import { formatHosts, type Host, omitUndefined, parameterError, type ServerUrl } from '../url.js'
 import { locationParameterNames, readLocationParameter, warnAboutUrl } from '../url-warnings.js'
 
-const PORT = 3_306
+const DEFAULT_PORT = 3_306
 
 const PARAMETERS = [
   ...locationParameterNames('database', 'table'),
@@ -19,7 +19,8 @@ const PARAMETERS = [
   'allowPublicKeyRetrieval',
 ]
 
-const IGNORED = `charset charsetNumber collation encoding timezone serverTimezone serverVersion parseTime reconnect pool
+const IGNORED_PARAMETERS =
+  `charset charsetNumber collation encoding timezone serverTimezone serverVersion parseTime reconnect pool
   connect_timeout connectTimeout connectionLimit maxIdle idleTimeout queueLimit waitForConnections enableKeepAlive
   keepAliveInitialDelay compress multipleStatements namedPlaceholders dateStrings decimalNumbers supportBigNumbers
   bigNumberStrings jsonStrings typeCast rowsAsArray nestTables stringifyObjects maxPreparedStatements disableEval
@@ -32,31 +33,38 @@ interface MysqlUrl {
   /** Whether a login without TLS may fetch the server's public key. */
   readonly allowPublicKeyRetrieval: boolean
   readonly options: MysqlStoreOptions
+  /** The URL without secrets, for messages. */
   readonly shown: string
 }
 
-/** Throws `CliError` 64 for an invalid URL. */
+/** Throws a usage error for an invalid URL. */
 export function parseMysqlUrl(url: string): MysqlUrl {
-  const given = parseSqlUrl(url, {
-    example: `mysql://user:password@host:${PORT}/database`,
-    defaultPort: PORT,
+  const parsed = parseSqlUrl(url, {
+    example: `mysql://user:password@host:${DEFAULT_PORT}/database`,
+    defaultPort: DEFAULT_PORT,
     parameters: PARAMETERS,
-    foreign: { ignored: IGNORED, guarded: locationParameterNames('database', 'table'), tls: 'sslmode=VERIFY_IDENTITY' },
+    foreign: {
+      ignored: IGNORED_PARAMETERS,
+      guarded: locationParameterNames('database', 'table'),
+      tls: 'sslmode=VERIFY_IDENTITY',
+    },
   })
-  const { scheme, query, user, password, database, hosts } = given
-  if (database === undefined) throw given.wrongPath()
+
+  const { scheme, query, user, password, database, hosts } = parsed
+  if (database === undefined) throw parsed.wrongPath()
   const [host] = hosts
   const socketPath = query.socketPath ?? query.socket ?? query.unix_socket
   if (host === undefined && socketPath === undefined)
     throw usageError(`the host is missing; for a socket write ${scheme}:///database?socket=/path`)
-  const { ssl, isTlsOptional, checksAddress } = readSsl(given)
+
+  const { ssl, isTlsOptional, checksAddress } = readSsl(parsed)
   const path = `/${encodeURIComponent(database)}`
   return {
     config: {
       ...host,
       database,
       ...omitUndefined({ user, password, socketPath, ssl }),
-      ...(checksAddress && host && socketPath === undefined && { stream: () => namedSocket(host) }),
+      ...(checksAddress && host && socketPath === undefined && { stream: () => connectForIpCheck(host) }),
       ...(query.enableCleartextPlugin === 'true' && { enableCleartextPlugin: true }),
     },
     isTlsOptional,
@@ -66,12 +74,13 @@ export function parseMysqlUrl(url: string): MysqlUrl {
         database: readLocationParameter(query, 'database', database),
         table: readLocationParameter(query, 'table', 'holdfast_lease'),
       }),
-      ...given.retention,
+      ...parsed.retention,
     },
     shown: `${scheme}://${socketPath === undefined ? formatHosts(hosts) + path : `${path}?socket=${socketPath}`}`,
   }
 }
 
+/** `checksAddress` is true if the host is an IP address that the server's certificate must list. */
 function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: boolean; checksAddress?: boolean } {
   const { scheme, query, hosts } = url
   // For mysql2, `ssl` is either the name of its only built-in profile, or TLS options as JSON.
@@ -83,15 +92,18 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
       throw parameterError(scheme, 'ssl', 'is not valid JSON: correct it, or use sslmode instead')
     }
   }
+
   const tls = readSqlTls(url)
   if (tls === undefined || tls.mode === 'disable') return { ssl: undefined, isTlsOptional: false }
+
   // `readSqlTls` maps several spellings to the mode `verify-full`, such as `ssl=true` and `ssl-mode=VERIFY_IDENTITY`.
   // In that mode, the certificate must name the host. This check is skipped in two cases:
   // - The URL literally says `sslmode=verify-full`. Existing URLs with this spelling rely on the missing check.
   // - The host is an IP address, which few certificates list. The spelling VERIFY_IDENTITY checks even an IP address.
-  const isAddress = isIP(hosts[0]?.host ?? '') !== 0
-  const checksAddress = isAddress && sslModeAsWritten(query) === 'verify_identity'
-  const verifyIdentity = tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isAddress || checksAddress)
+  const isIpAddress = isIP(hosts[0]?.host ?? '') !== 0
+  const checksAddress = isIpAddress && sslModeAsWritten(query) === 'verify_identity'
+  const verifyIdentity =
+    tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isIpAddress || checksAddress)
   if (sslModeAsWritten(query) === 'verify-full' && !verifyIdentity) {
     warnAboutUrl({
       key: 'sslmode',
@@ -106,5 +118,5 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
  * Opens a socket on which TLS can check an IP address. If the host is an IP address, mysql2 does not pass it to TLS.
  * Node then compares the certificate with the socket's `_host`, or with "localhost" if `_host` is unset.
  */
-const namedSocket = (host: Host): Socket =>
+const connectForIpCheck = (host: Host): Socket =>
   Object.assign(connect({ ...host, noDelay: true, keepAlive: true }), { _host: host.host })

@@ -1,4 +1,7 @@
 // `doctor` on NATS: checks the version, the bucket's settings and this user's permissions.
+//
+// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
+// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
 
 import type { KV, Kvm, KvStatus } from '@nats-io/kv'
 import type { NatsConnection } from '@nats-io/transport-node'
@@ -10,7 +13,8 @@ import { DAY_MS } from '../../../stores/shared/common.js'
 import { type Finding, finding, isVersionOlder, note, problem, warning } from '../../doctor/finding.js'
 import { permissionsFinding } from '../../doctor/permissions.js'
 
-type Config = KvStatus['streamInfo']['config']
+/** The settings of the JetStream stream that stores the key-value bucket. */
+type StreamConfig = KvStatus['streamInfo']['config']
 
 export async function diagnoseNats(
   connection: NatsConnection,
@@ -19,7 +23,8 @@ export async function diagnoseNats(
   store: Pick<LeaseStore, 'inspect'>,
 ): Promise<Finding[]> {
   const version = connection.info?.version ?? ''
-  const first = [versionFinding(version), await roundTripFinding(connection)]
+  const serverFindings = [versionFinding(version), await roundTripFinding(connection)]
+
   let kv: KV
   let status: KvStatus
   try {
@@ -27,24 +32,28 @@ export async function diagnoseNats(
     status = await kv.status()
   } catch (error) {
     if (!isBucketMissing(error))
-      return [...first, finding('bucket', 'unknown', [], problem(`cannot read its status: ${messageOf(error)}`))]
+      return [
+        ...serverFindings,
+        finding('bucket', 'unknown', [], problem(`cannot read its status: ${messageOf(error)}`)),
+      ]
     const advice = 'Holdfast creates it on first use, with one replica and file storage'
-    return [...first, finding('bucket', 'not created yet', [], note(advice))]
+    return [...serverFindings, finding('bucket', 'not created yet', [], note(advice))]
   }
+
   const { config, cluster } = status.streamInfo
   return [
-    ...first,
+    ...serverFindings,
     replicasFinding(config),
     storageFinding(config),
-    ageFinding(config),
+    maxAgeFinding(config),
     finding('history', String(config.max_msgs_per_subject)),
     discardFinding(config),
-    valueFinding(config),
+    valueSizeFinding(config),
     keyTtlFinding(config, version),
     mirrorFinding(config),
     leaderFinding(cluster?.name, cluster?.leader),
     syncFinding(),
-    await permissionsFinding('rights of this user', () => tryWrite(kv, store)),
+    await permissionsFinding('rights of this user', () => probePermissions(kv, store)),
   ]
 }
 
@@ -52,7 +61,7 @@ export async function diagnoseNats(
  * Tests the permissions to read and to write, without storing anything. The write expects a revision that no key has.
  * If the write is permitted, the server therefore replies with a conflict.
  */
-async function tryWrite(kv: KV, store: Pick<LeaseStore, 'inspect'>): Promise<void> {
+async function probePermissions(kv: KV, store: Pick<LeaseStore, 'inspect'>): Promise<void> {
   await store.inspect('holdfast doctor')
   await kv.put('holdfast-doctor', new Uint8Array(), { previousSeq: Number.MAX_SAFE_INTEGER }).catch((error) => {
     if (!isConflict(error)) throw toStoreError(error, 'a write')
@@ -77,25 +86,25 @@ async function roundTripFinding(connection: NatsConnection): Promise<Finding> {
   return ms === undefined ? finding('round trip', 'unknown', [], note()) : finding('round trip', `${ms} ms`)
 }
 
-function replicasFinding({ num_replicas: replicas = 1, metadata }: Config): Finding {
+function replicasFinding({ num_replicas: replicas = 1, metadata }: StreamConfig): Finding {
   const isSafe = isReplicationSafe(metadata?.['_nats.ver'])
-  const more = isSafe ? '; in a cluster of three servers a bucket can have three replicas' : ''
+  const replicaHint = isSafe ? '; in a cluster of three servers a bucket can have three replicas' : ''
   return finding(
     'replicas',
     String(replicas),
     ['G1'],
-    replicas <= 1 && note(`no lease can be acquired while the server that hosts the bucket is down${more}`),
+    replicas <= 1 && note(`no lease can be acquired while the server that hosts the bucket is down${replicaHint}`),
     !isSafe &&
       problem('before nats-server 2.11, a replicated bucket can have two holders at once: upgrade, or use one replica'),
   )
 }
 
-function storageFinding({ storage }: Config): Finding {
+function storageFinding({ storage }: StreamConfig): Finding {
   const advice = 'a restart frees all leases and resets the tokens: use file storage'
   return finding('storage', storage, ['G1', 'G2', 'A3'], storage === 'memory' && problem(advice))
 }
 
-function ageFinding({ max_age: nanoseconds = 0 }: Config): Finding {
+function maxAgeFinding({ max_age: nanoseconds = 0 }: StreamConfig): Finding {
   const ms = Number(nanoseconds) / 1e6
   if (ms === 0) return finding('max_age', 'none', ['A3', 'G2'])
   const advice =
@@ -103,10 +112,10 @@ function ageFinding({ max_age: nanoseconds = 0 }: Config): Finding {
   return finding('max_age', `${ms} ms`, ['A3', 'G2'], ms < DAY_MS ? problem(advice) : warning(advice))
 }
 
-function discardFinding(config: Config): Finding {
+function discardFinding(config: StreamConfig): Finding {
   const { name, discard, max_bytes: bytes = -1, max_msgs: messages = -1, max_msgs_per_subject: history } = config
   // `Kvm.create` ignores `max_msgs`, so the limit has to be set on the bucket's stream.
-  const update = `jsm.streams.update('${name}', { max_bytes: -1, max_msgs: COUNT })`
+  const updateCommand = `jsm.streams.update('${name}', { max_bytes: -1, max_msgs: COUNT })`
   const risk = history === 1 ? '' : ', and can fail to renew held leases because its history is above 1'
   const limits = [bytes > 0 && `${bytes} bytes`, messages > 0 && `${messages} messages`].filter(Boolean).join(', ')
   return finding(
@@ -116,40 +125,40 @@ function discardFinding(config: Config): Finding {
     limits !== '' && discard === 'old' && problem('a full stream deletes held leases: set discard to new'),
     bytes > 0 &&
       warning(
-        `a bucket that reaches max_bytes can lose held leases. To limit its message count instead, run: ${update}`,
+        `a bucket that reaches max_bytes can lose held leases. To limit its message count instead, run: ${updateCommand}`,
       ),
     limits !== '' && note(`a full bucket rejects new keys${risk}: call store.prune() regularly`),
   )
 }
 
-function valueFinding({ max_msg_size: bytes = -1 }: Config): Finding {
+function valueSizeFinding({ max_msg_size: bytes = -1 }: StreamConfig): Finding {
   if (bytes <= 0) return finding('maxValueSize', 'no limit')
   const advice = `a record can take up to ${RECORD_BYTES_MAX} bytes: raise the limit`
   return finding('maxValueSize', `${bytes} bytes`, [], bytes < RECORD_BYTES_MAX && problem(advice))
 }
 
-function keyTtlFinding(config: Config, version: string): Finding {
-  const what = 'ttl of single keys'
-  if (isVersionOlder(version, '2.11')) return finding(what, 'not supported by the server')
-  if ((config as { allow_msg_ttl?: boolean }).allow_msg_ttl !== true) return finding(what, 'off')
+function keyTtlFinding(config: StreamConfig, version: string): Finding {
+  const name = 'ttl of single keys'
+  if (isVersionOlder(version, '2.11')) return finding(name, 'not supported by the server')
+  if ((config as { allow_msg_ttl?: boolean }).allow_msg_ttl !== true) return finding(name, 'off')
   return finding(
-    what,
+    name,
     'on',
     [],
     note('Holdfast does not use per-key TTLs: make sure that no other program sets one in this bucket'),
   )
 }
 
-function mirrorFinding({ mirror }: Config): Finding {
+function mirrorFinding({ mirror }: StreamConfig): Finding {
   if (mirror === undefined) return finding('mirror', 'no')
   return finding('mirror', `of ${mirror.name}`, [], problem('a mirror is read-only: use the original bucket'))
 }
 
 function leaderFinding(cluster: string | undefined, leader: string | undefined): Finding {
-  const what = 'server of the stream'
-  if (cluster === undefined) return finding(what, leader ?? 'this server')
-  if (leader) return finding(what, `${leader} in cluster ${cluster}`)
-  return finding(what, 'none', [], problem('leases need a stream leader: check that its servers are running'))
+  const name = 'server of the stream'
+  if (cluster === undefined) return finding(name, leader ?? 'this server')
+  if (leader) return finding(name, `${leader} in cluster ${cluster}`)
+  return finding(name, 'none', [], problem('leases need a stream leader: check that its servers are running'))
 }
 
 function syncFinding(): Finding {

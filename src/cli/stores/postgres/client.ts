@@ -1,4 +1,5 @@
-// Opens a pool of pg or postgres.js, whichever is installed.
+// The CLI works with either Postgres driver, pg or postgres.js. This file opens a pool of whichever is installed, and
+// adapts it to the common interface `PostgresPool`.
 import type { ConnectionOptions } from 'node:tls'
 import { importClient } from '../../clients.js'
 import { LOGIN_TIMEOUT_MS, rejectIfHostUnresponsive } from '../slow-login.js'
@@ -11,58 +12,77 @@ import type { PostgresTarget } from './url.js'
 
 const POOL_SIZE = 5
 
+/** postgres.js cannot close a single unresponsive connection, so its whole pool is made replaceable. */
 export async function openPostgres(target: PostgresTarget): Promise<PostgresPool> {
-  const pool = await openOnce(target)
+  const pool = await openWithLoginTimeout(target)
   const isPostgresJs = typeof pool.client === 'function'
-  return isPostgresJs ? replacingPool(pool, () => openOnce(target)) : pool
+  return isPostgresJs ? replacingPool(pool, () => openWithLoginTimeout(target)) : pool
 }
 
-async function openOnce(target: PostgresTarget): Promise<PostgresPool> {
-  const [host, ...others] = target.hosts
-  if (target.connectMs !== undefined || others.length > 0 || host.host.startsWith('/'))
-    return openPool(target, target.connectMs ?? CONNECT_TIMEOUT_MS)
-  const pool = await openPool(target, LOGIN_TIMEOUT_MS)
+/** Unless the URL sets a timeout, a single TCP host gets more time for the login if it responds to a probe. */
+async function openWithLoginTimeout(target: PostgresTarget): Promise<PostgresPool> {
+  const [host, ...otherHosts] = target.hosts
+  if (target.connectMs !== undefined || otherHosts.length > 0 || host.host.startsWith('/'))
+    return createDriverPool(target, target.connectMs ?? CONNECT_TIMEOUT_MS)
+  const pool = await createDriverPool(target, LOGIN_TIMEOUT_MS)
   return { ...pool, ready: () => rejectIfHostUnresponsive(pool.ready(), host, PROBE_GREETINGS.postgres) }
 }
 
-async function openPool(target: PostgresTarget, connectMs: number): Promise<PostgresPool> {
+async function createDriverPool(target: PostgresTarget, connectTimeoutMs: number): Promise<PostgresPool> {
   const { hosts, login, startup, tls } = target
-  const found = await (hosts.length > 1
+  const driver = await (hosts.length > 1
     ? importClient('a postgres: URL with several hosts', ['postgres'])
     : importClient('a postgres: URL', ['pg', 'postgres']))
-  const options = {
+  const commonOptions = {
     ...login,
     ...hosts[0],
-    ...(tls && { ssl: sslOf(tls, hosts) }),
+    ...(tls && { ssl: toSslOption(tls, hosts) }),
     ...(target.isTlsDirect && { sslnegotiation: 'direct' as const }),
     max: POOL_SIZE,
   }
-  if (found.name === 'pg') {
-    const own = { ...startup, enableChannelBinding: target.bindsChannel, connectionTimeoutMillis: connectMs }
-    return byPg(new found.module.default.Pool({ ...options, ...own }), tls?.mode === 'prefer')
+
+  if (driver.name === 'pg') {
+    const pgOptions = {
+      ...startup,
+      enableChannelBinding: target.bindsChannel,
+      connectionTimeoutMillis: connectTimeoutMs,
+    }
+    return adaptPg(new driver.module.default.Pool({ ...commonOptions, ...pgOptions }), tls?.mode === 'prefer')
   }
-  const inOrder = await moveUnresponsiveHostsLast(hosts, PROBE_GREETINGS.postgres)
+
+  const orderedHosts = await moveUnresponsiveHostsLast(hosts, PROBE_GREETINGS.postgres)
   // postgres.js takes lists here, although its types do not say so.
-  const several = hosts.length > 1 && {
-    host: inOrder.map(({ host }) => host) as never,
-    port: inOrder.map(({ port }) => port) as never,
+  const multiHostOptions = hosts.length > 1 && {
+    host: orderedHosts.map(({ host }) => host) as never,
+    port: orderedHosts.map(({ port }) => port) as never,
     target_session_attrs: 'primary' as const,
   }
   // `fetch_types` is off. Otherwise a new connection first queries the array types, and ending the pool during that
   // query causes an unhandled rejection.
-  const own = { ...several, fetch_types: false, connection: startup, connect_timeout: connectMs / 1_000, onnotice() {} }
-  return byPostgresJs(found.module.default({ ...options, ...own, ...(tls?.mode === 'prefer' && { ssl: 'prefer' }) }))
+  const postgresJsOptions = {
+    ...multiHostOptions,
+    fetch_types: false,
+    connection: startup,
+    connect_timeout: connectTimeoutMs / 1_000,
+    onnotice() {},
+  }
+  return adaptPostgresJs(
+    driver.module.default({ ...commonOptions, ...postgresJsOptions, ...(tls?.mode === 'prefer' && { ssl: 'prefer' }) }),
+  )
 }
 
-function sslOf({ mode, options }: SqlTls, [{ host }, ...others]: PostgresTarget['hosts']): false | ConnectionOptions {
+function toSslOption(
+  { mode, options }: SqlTls,
+  [{ host }, ...otherHosts]: PostgresTarget['hosts'],
+): false | ConnectionOptions {
   if (mode === 'disable') return false
   if (mode === 'verify-ca') return { ...options, checkServerIdentity: () => undefined }
   // If the host is an IP address, the drivers do not tell Node's TLS module which host they connect to. Node would then
   // compare the certificate with "localhost". Setting `host` here makes Node compare it with the IP address.
-  return others.length === 0 ? { ...options, host } : { ...options }
+  return otherHosts.length === 0 ? { ...options, host } : { ...options }
 }
 
-function byPg(pool: import('pg').Pool, isTlsOptional: boolean): PostgresPool {
+function adaptPg(pool: import('pg').Pool, isTlsOptional: boolean): PostgresPool {
   pool.on('error', () => {}) // an idle connection that broke: the pool has dropped it
   return {
     client: pool,
@@ -97,7 +117,7 @@ function byPg(pool: import('pg').Pool, isTlsOptional: boolean): PostgresPool {
   }
 }
 
-function byPostgresJs(sql: import('postgres').Sql): PostgresPool {
+function adaptPostgresJs(sql: import('postgres').Sql): PostgresPool {
   return {
     client: sql,
     ready: () => sql.unsafe('select 1'),

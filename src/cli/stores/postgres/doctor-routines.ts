@@ -17,14 +17,15 @@ const remedy = (install: string, command: string): string =>
 export async function routineFindings(catalog: Executor, names: StoreNames, leases: TablesStatus): Promise<Finding[]> {
   const findings: Finding[] = []
   if (leases.wasInstalled) {
-    const ofLeases = await compareFunctions(catalog, names.schema, parseFunctions(installationSql(names)))
-    findings.push(routinesFinding('routines', ofLeases, remedy('store.install()', schemaCommand(names.given))))
+    const leaseDiff = await compareFunctions(catalog, names.schema, parseFunctions(installationSql(names)))
+    findings.push(routinesFinding('routines', leaseDiff, remedy('store.install()', schemaCommand(names.given))))
   }
+
   const fenceNames = omitUndefined({ schema: names.given.schema })
-  const ofFence = await compareFunctions(catalog, names.schema, parseFunctions(postgresFence(fenceNames).schema))
-  if (ofFence.missing.length === 0) {
+  const fenceDiff = await compareFunctions(catalog, names.schema, parseFunctions(postgresFence(fenceNames).schema))
+  if (fenceDiff.missing.length === 0) {
     const command = schemaCommand(fenceNames, '--fence')
-    findings.push(routinesFinding('routines of the fence', ofFence, remedy('fence.install(pool)', command)))
+    findings.push(routinesFinding('routines of the fence', fenceDiff, remedy('fence.install(pool)', command)))
   }
   return findings
 }

@@ -1,4 +1,4 @@
-// `postgres:` and `postgresql:`: leases as rows of a database.
+// Opens the store for a `postgres:` or `postgresql:` URL, and adds advice to common connection errors.
 import { postgresStore } from '../../../stores/postgres/index.js'
 import { type StoreOpener, withCleanupOnClose } from '../scheme.js'
 import { awaitFirstConnection, CONNECT_TIMEOUT_MS, type ErrorAdvice, timeoutAdvice } from '../unreachable.js'
@@ -13,6 +13,7 @@ export const open: StoreOpener = async (url) => {
   const names = omitUndefined({ schema: options.schema, table: options.table })
   const pool = await openPostgres(target)
   const store = withCleanupOnClose(postgresStore(pool.client, options), pool.end)
+
   const isWithoutPassword = target.login.password === undefined && !process.env.PGPASSWORD
   const advice = [
     ...(isWithoutPassword ? [WITHOUT_PASSWORD] : []),

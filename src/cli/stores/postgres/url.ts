@@ -19,13 +19,15 @@ export interface PostgresTarget {
   /** Sent to the server at the login. Some hosting providers read `options` to choose the server. */
   readonly startup: { readonly options?: string; readonly application_name?: string }
   readonly tls: SqlTls | undefined
+  /** `sslnegotiation=direct`: the connection starts with the TLS handshake. */
   readonly isTlsDirect: boolean
+  /** Whether the URL turns on `channel_binding`. */
   readonly bindsChannel: boolean
   /** The timeout of a login. Undefined unless the URL has `connect_timeout`. */
   readonly connectMs: number | undefined
 }
 
-const PORT = 5_432
+const DEFAULT_PORT = 5_432
 
 const PARAMETERS = [
   ...locationParameterNames('schema', 'table'),
@@ -37,7 +39,8 @@ const PARAMETERS = [
  * URL parameters that are accepted and ignored. `search_path` and `currentSchema` are safe to ignore, because the
  * store's SQL always puts the schema before a table's name.
  */
-const IGNORED = `supa workaround uselibpqcompat sslsni gssencmode target_session_attrs client_encoding charset timezone
+const IGNORED_PARAMETERS =
+  `supa workaround uselibpqcompat sslsni gssencmode target_session_attrs client_encoding charset timezone
   fallback_application_name search_path currentSchema serverVersion keepalives keepalives_idle keepalives_interval
   keepalives_count tcp_user_timeout statement_timeout lock_timeout query_timeout idle_in_transaction_session_timeout
   pool max idle_timeout max_lifetime max_pipeline keep_alive prepare fetch_types`.split(/\s+/)
@@ -59,35 +62,38 @@ const withoutEmptyParts = (url: string): string =>
     return start + hosts.replaceAll(/:(?=,|$)/g, '').replace(/^(?=:\d+$)/, defaultHost)
   })
 
-/** Throws `CliError` 64 for an invalid URL. */
+/** Throws a usage error for an invalid URL. `shown` is the URL without secrets. */
 export function parsePostgresUrl(url: string): {
   target: PostgresTarget
   options: PostgresStoreOptions
   shown: string
 } {
-  const given = parseSqlUrl(withoutEmptyParts(fromSocketUrl(url)), {
-    example: `postgres://user:password@host:${PORT}/database`,
-    defaultPort: PORT,
+  const parsed = parseSqlUrl(withoutEmptyParts(fromSocketUrl(url)), {
+    example: `postgres://user:password@host:${DEFAULT_PORT}/database`,
+    defaultPort: DEFAULT_PORT,
     manyHosts: true,
     isLenient: true,
     parameters: PARAMETERS,
     foreign: {
-      ignored: IGNORED,
+      ignored: IGNORED_PARAMETERS,
       guarded: [...locationParameterNames('schema', 'table'), 'listen'],
       tls: 'sslmode=verify-full',
     },
   })
-  const { scheme, query, user, password, database } = given
-  const isPooled = query.pgbouncer === 'true'
-  const { listen = String(!isPooled), options, application_name, channel_binding = 'disable' } = query
+
+  const { scheme, query, user, password, database } = parsed
+  const usesPgBouncer = query.pgbouncer === 'true'
+  const { listen = String(!usesPgBouncer), options, application_name, channel_binding = 'disable' } = query
   if (!['true', 'false'].includes(listen)) throw parameterError(scheme, 'listen', 'must be true or false')
-  const [named, ...others] = given.hosts
-  const host = query.host || named?.host || process.env.PGHOST || 'localhost'
-  const port = readPortParameter(given) ?? named?.port ?? (Number(process.env.PGPORT) || PORT)
-  const hosts = [{ host, port }, ...others] as const
+
+  const [firstHost, ...otherHosts] = parsed.hosts
+  const host = query.host || firstHost?.host || process.env.PGHOST || 'localhost'
+  const port = readPortParameter(parsed) ?? firstHost?.port ?? (Number(process.env.PGPORT) || DEFAULT_PORT)
+  const hosts = [{ host, port }, ...otherHosts] as const
   const isSocket = host.startsWith('/')
+
   const isTlsDirect = query.sslnegotiation === 'direct'
-  const tls = readSqlTls(isTlsDirect ? { scheme, query: { ssl: 'true', ...query } } : given)
+  const tls = readSqlTls(isTlsDirect ? { scheme, query: { ssl: 'true', ...query } } : parsed)
   const path = `/${encodeURIComponent(database ?? '')}`
   return {
     target: {
@@ -98,16 +104,16 @@ export function parsePostgresUrl(url: string): {
       tls: isSocket ? undefined : tls,
       isTlsDirect,
       bindsChannel: channel_binding !== 'disable',
-      connectMs: Math.min(readIntegerParameter(given, 'connect_timeout') ?? 0, 3_600) * 1_000 || undefined,
+      connectMs: Math.min(readIntegerParameter(parsed, 'connect_timeout') ?? 0, 3_600) * 1_000 || undefined,
     },
     options: {
       ...omitUndefined({
         schema: readLocationParameter(query, 'schema', 'public'),
         table: readLocationParameter(query, 'table', 'holdfast_lease'),
       }),
-      ...given.retention,
+      ...parsed.retention,
       ...(listen === 'false' && { listen: false }),
-      ...(isPooled && { prepare: false }),
+      ...(usesPgBouncer && { prepare: false }),
     },
     shown: isSocket ? `${scheme}://${path}?host=${host}&port=${port}` : `${scheme}://${formatHosts(hosts)}${path}`,
   }

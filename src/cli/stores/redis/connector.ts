@@ -50,7 +50,6 @@ export interface Connector {
   close(): void
 }
 
-/** The timeout of a command. */
 export const COMMAND_TIMEOUT_MS = 5_000
 
 /** `retries` counts from 0. The jitter keeps the clients of a restarted server from reconnecting all at once. */

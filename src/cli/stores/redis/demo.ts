@@ -16,26 +16,27 @@ export async function redisRegisters(connection: CliRedisConnection, name: strin
   // a demo, so the option is turned off on a Cluster.
   const fence = redisFence(connection.client, { prefix, birthMark: !isCluster })
   if (!isCluster) await fence.install()
-  const keyOf = (register: string) => `{${name}}:${register}`
+
+  const toKey = (register: string) => `{${name}}:${register}`
   return {
     write: (register, text, grant) =>
       tryRegisterWrite(() =>
         register === 'fenced'
-          ? fence.set(grant, keyOf(register), text, { ttlMs: REGISTER_TTL_MS })
-          : connection.send(keyOf(register), 'set', keyOf(register), text, 'PX', String(REGISTER_TTL_MS)),
+          ? fence.set(grant, toKey(register), text, { ttlMs: REGISTER_TTL_MS })
+          : connection.send(toKey(register), 'set', toKey(register), text, 'PX', String(REGISTER_TTL_MS)),
       ),
-    read: async (register) => String((await connection.send(keyOf(register), 'get', keyOf(register))) ?? ''),
+    read: async (register) => String((await connection.send(toKey(register), 'get', toKey(register))) ?? ''),
     async close() {
-      const keys = [keyOf('plain'), keyOf('fenced')]
+      const keys = [toKey('plain'), toKey('fenced')]
       // The fence's keys are found by their prefix.
       for (const { send } of servers) {
         let cursor = '0'
         do {
-          const [next, found] = (await send('scan', cursor, 'MATCH', `${prefix}*`, 'COUNT', '1000')) as [
+          const [next, fenceKeys] = (await send('scan', cursor, 'MATCH', `${prefix}*`, 'COUNT', '1000')) as [
             unknown,
             string[],
           ]
-          keys.push(...found)
+          keys.push(...fenceKeys)
           cursor = String(next)
         } while (cursor !== '0')
       }

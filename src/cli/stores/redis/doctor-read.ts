@@ -32,7 +32,7 @@ const SETTINGS = [
 
 export async function readServerSnapshot(send: SendCommand): Promise<ServerSnapshot> {
   const [info, ...values] = await Promise.all([readInfo(send), ...SETTINGS.map((name) => readSetting(send, name))])
-  const settings = new Map(SETTINGS.map((name, place) => [name as string, values[place]]))
+  const settings = new Map(SETTINGS.map((name, i) => [name as string, values[i]]))
   const identity = await readHistoryId((section) => send('info', section))
   return { info, identity, setting: (name) => settings.get(name) }
 }
@@ -66,6 +66,6 @@ export function parseMapReply(reply: unknown): Map<string, string> {
   if (reply instanceof Map) return new Map([...reply].map(([name, value]) => [String(name), String(value)]))
   if (!Array.isArray(reply)) return parseMapReply(new Map(Object.entries((reply ?? {}) as object)))
   const fields = new Map<string, string>()
-  for (let place = 0; place + 1 < reply.length; place += 2) fields.set(String(reply[place]), String(reply[place + 1]))
+  for (let i = 0; i + 1 < reply.length; i += 2) fields.set(String(reply[i]), String(reply[i + 1]))
   return fields
 }

@@ -17,7 +17,7 @@ import { clusterFindings, type Sentinel, sentinelFindings } from './doctor-topol
 /** How long the keys of the permission check live if they are not deleted. */
 const PROBE_RETENTION_MS = 1_000
 /** The permission check appends 16 bytes to the key prefix, and the result may have at most 128 bytes. */
-const PREFIX_BYTES_WITH_ROOM = 112
+const EXTENDABLE_PREFIX_BYTES_MAX = 112
 
 export async function diagnoseRedis(
   connection: CliRedisConnection,
@@ -27,39 +27,43 @@ export async function diagnoseRedis(
   const { replicas = 0, prefix = 'holdfast:' } = options
   const context = { replicas, failsOver: target.at.is === 'sentinel' || target.at.is === 'cluster' }
   const servers = await connection.servers()
+
   const findings: Finding[] = []
-  const readings: ServerSnapshot[] = []
+  const snapshots: ServerSnapshot[] = []
   for (const { where, send } of servers) {
-    const reading = await readServerSnapshot(send)
-    readings.push(reading)
-    const found = [...serverFindings(reading, context), ...timesOf(await clockIfAllowed(send))]
-    findings.push(...(where === undefined ? found : found.map((one) => ({ where: formatHosts([where]), ...one }))))
+    const snapshot = await readServerSnapshot(send)
+    snapshots.push(snapshot)
+    const rows = [...serverFindings(snapshot, context), ...clockFindings(await measureClockIfAllowed(send))]
+    findings.push(...(where === undefined ? rows : rows.map((row) => ({ where: formatHosts([where]), ...row }))))
   }
-  const [any] = servers
-  const [reading] = readings
-  if (any === undefined || reading === undefined) return findings
-  if (target.at.is === 'cluster') findings.push(...(await clusterFindings(any.send, reading)))
-  if (target.at.is === 'sentinel') findings.push(...(await askSentinels(target.at, target.tls)))
-  if (readings.some(({ info }) => info?.get('role') === 'slave')) return findings // a replica refuses all writes
+
+  const [firstServer] = servers
+  const [snapshot] = snapshots
+  if (firstServer === undefined || snapshot === undefined) return findings
+  if (target.at.is === 'cluster') findings.push(...(await clusterFindings(firstServer.send, snapshot)))
+  if (target.at.is === 'sentinel') findings.push(...(await diagnoseSentinels(target.at, target.tls)))
+  if (snapshots.some(({ info }) => info?.get('role') === 'slave')) return findings // a replica refuses all writes
 
   // The permission check acquires real leases. Every grant raises the lower bound for new tokens (the floor), which
   // Redis stores for each key prefix. To leave the application's floor unchanged, the check uses a prefix of its own:
   // the application's prefix plus a random suffix. If the suffix does not fit, the check uses the application's prefix.
-  const hasRoom = Buffer.byteLength(prefix) <= PREFIX_BYTES_WITH_ROOM
-  const ownPrefix = hasRoom ? `${prefix}doctor-${randomBytes(4).toString('hex')}:` : prefix
+  const suffixFits = Buffer.byteLength(prefix) <= EXTENDABLE_PREFIX_BYTES_MAX
+  const probePrefix = suffixFits ? `${prefix}doctor-${randomBytes(4).toString('hex')}:` : prefix
   const store = connection.store({
-    prefix: ownPrefix,
+    prefix: probePrefix,
     retentionMs: PROBE_RETENTION_MS,
     endedRetentionMs: PROBE_RETENTION_MS,
   })
   try {
-    const floorsOf = (name: string) =>
-      hasRoom ? [false, true].map((inCluster) => tokenFloorKey(ownPrefix, name, inCluster)) : []
+    const tokenFloorKeys = (name: string) =>
+      suffixFits ? [false, true].map((inCluster) => tokenFloorKey(probePrefix, name, inCluster)) : []
     const remove = (names: readonly string[]) =>
       Promise.all(
-        [...names, ...names.flatMap(floorsOf)].filter(Boolean).map((name) => connection.send(name, 'del', name)),
+        [...names, ...names.flatMap(tokenFloorKeys)].filter(Boolean).map((name) => connection.send(name, 'del', name)),
       )
-    findings.push(await redisPermissionsFinding({ store, prefix: ownPrefix, send: any.send, replicas, remove }))
+    findings.push(
+      await redisPermissionsFinding({ store, prefix: probePrefix, send: firstServer.send, replicas, remove }),
+    )
   } finally {
     await store.close()
   }
@@ -70,27 +74,30 @@ export async function diagnoseRedis(
 export async function measureRedisClock(connection: CliRedisConnection): Promise<ClockReading | undefined> {
   const [first] = await connection.servers()
   if (first === undefined) throw new Error('the client has found no primary: check the addresses in the URL')
-  return clockIfAllowed(first.send)
+  return measureClockIfAllowed(first.send)
 }
 
-const clockOf = (send: SendCommand) =>
+const measureClock = (send: SendCommand) =>
   measureServerClock(async () => {
     const [seconds, microseconds] = (await send('time')) as [unknown, unknown]
     return Number(seconds) * 1_000 + Number(microseconds) / 1_000
   })
 
 /** Returns undefined if TIME is forbidden. The permission check reports the missing permission. */
-const clockIfAllowed = (send: SendCommand) => readIfAllowed(() => clockOf(send))
+const measureClockIfAllowed = (send: SendCommand) => readIfAllowed(() => measureClock(send))
 
-const timesOf = (clock: ClockReading | undefined): Finding[] =>
+const clockFindings = (clock: ClockReading | undefined): Finding[] =>
   clock === undefined ? [] : [clockFinding(clock), roundTripFinding(clock)]
 
 /** Queries each sentinel separately, since they may disagree. */
-async function askSentinels(at: RedisTarget['at'] & { is: 'sentinel' }, tls: RedisTarget['tls']): Promise<Finding[]> {
+async function diagnoseSentinels(
+  topology: RedisTarget['at'] & { is: 'sentinel' },
+  tls: RedisTarget['tls'],
+): Promise<Finding[]> {
   const connections: CliRedisConnection[] = []
-  const asked = at.hosts.map(async (host): Promise<Sentinel> => {
+  const sentinels = topology.hosts.map(async (host): Promise<Sentinel> => {
     const where = formatHosts([host])
-    const { user, password } = at
+    const { user, password } = topology
     const connection = await openRedis({ user, password, db: 0, tls, at: { is: 'server', host } })
     connections.push(connection)
     try {
@@ -100,8 +107,9 @@ async function askSentinels(at: RedisTarget['at'] & { is: 'sentinel' }, tls: Red
       return { where, send: error as Error }
     }
   })
+
   try {
-    return await sentinelFindings(await Promise.all(asked), at.name)
+    return await sentinelFindings(await Promise.all(sentinels), topology.name)
   } finally {
     for (const connection of connections) connection.close()
   }

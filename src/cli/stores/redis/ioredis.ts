@@ -5,10 +5,10 @@ import { omitUndefined } from '../url.js'
 import { COMMAND_TIMEOUT_MS, type Connector, type RedisTarget, reconnectDelayMs } from './connector.js'
 
 /** How long a hung connection may delay the exit of this process. */
-const CLOSE_MS = 100
+const DISCONNECT_TIMEOUT_MS = 100
 
 export function ioredisConnector(module: typeof import('ioredis'), target: RedisTarget): Connector {
-  const client = clientOf(module, target)
+  const client = createClient(module, target)
   return {
     client,
     connect({ onReady, onError, onDetail }) {
@@ -28,9 +28,9 @@ export function ioredisConnector(module: typeof import('ioredis'), target: Redis
   }
 }
 
-function clientOf(
+function createClient(
   module: typeof import('ioredis'),
-  { user, password, db, tls, family, at }: RedisTarget,
+  { user, password, db, tls, family, at: topology }: RedisTarget,
 ): Redis | Cluster {
   // Early releases of ioredis 5 have `Redis` only as their default export.
   const Redis = module.default as unknown as typeof module.Redis
@@ -41,28 +41,29 @@ function clientOf(
     enableReadyCheck: false,
     connectTimeout: CONNECT_TIMEOUT_MS,
     commandTimeout: COMMAND_TIMEOUT_MS,
-    disconnectTimeout: CLOSE_MS,
+    disconnectTimeout: DISCONNECT_TIMEOUT_MS,
     maxRetriesPerRequest: null,
     retryStrategy: reconnectDelayMs,
     ...omitUndefined({ username: user, password, tls, family }),
   } satisfies RedisOptions
-  switch (at.is) {
+
+  switch (topology.is) {
     case 'server':
-      return new Redis({ ...options, ...at.host, db })
+      return new Redis({ ...options, ...topology.host, db })
     case 'socket':
-      return new Redis({ ...options, path: at.path, db })
+      return new Redis({ ...options, path: topology.path, db })
     case 'sentinel':
       return new Redis({
         ...options,
         db,
-        sentinels: [...at.hosts],
-        name: at.name,
+        sentinels: [...topology.hosts],
+        name: topology.name,
         sentinelRetryStrategy: reconnectDelayMs,
-        ...omitUndefined({ sentinelUsername: at.user, sentinelPassword: at.password }),
+        ...omitUndefined({ sentinelUsername: topology.user, sentinelPassword: topology.password }),
         ...(tls === undefined ? {} : { enableTLSForSentinelMode: true, sentinelTLS: { ...tls } }),
       })
     case 'cluster':
-      return new Redis.Cluster([...at.hosts], {
+      return new Redis.Cluster([...topology.hosts], {
         lazyConnect: true,
         clusterRetryStrategy: reconnectDelayMs,
         redisOptions: options,

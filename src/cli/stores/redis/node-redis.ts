@@ -8,7 +8,7 @@ import { COMMAND_TIMEOUT_MS, type Connector, type RedisTarget, reconnectDelayMs 
 
 export function nodeRedisConnector(module: typeof import('redis'), target: RedisTarget): Connector {
   checkVersion(module, target)
-  const client = clientOf(module, target)
+  const client = createClientForTarget(module, target)
   let isClosed = false
   return {
     client: client as Connector['client'],
@@ -34,23 +34,29 @@ export function nodeRedisConnector(module: typeof import('redis'), target: Redis
 }
 
 /** Recognizes a release by its functions, because the package does not export its version. */
-function checkVersion({ createCluster, createSentinel }: Partial<typeof import('redis')>, { at }: RedisTarget): void {
-  const needs = (purpose: string, version: string): CliError =>
+function checkVersion(
+  { createCluster, createSentinel }: Partial<typeof import('redis')>,
+  { at: topology }: RedisTarget,
+): void {
+  const tooOldError = (purpose: string, version: string): CliError =>
     new CliError(
       EXIT.unavailable,
       `${purpose} needs node-redis ${version} or newer: upgrade the package redis, or run npm install ioredis`,
     )
+
+  // `createSentinel` exists from version 5, which supports every topology.
   if (createSentinel !== undefined) return
-  if (at.is === 'sentinel') throw needs('Sentinel', '5')
-  if (createCluster === undefined) throw needs('a redis: URL', '4')
-  if (at.is === 'cluster' && !('nodeClient' in createCluster({ rootNodes: [] }))) throw needs('a Cluster', '4.6')
+  if (topology.is === 'sentinel') throw tooOldError('Sentinel', '5')
+  if (createCluster === undefined) throw tooOldError('a redis: URL', '4')
+  if (topology.is === 'cluster' && !('nodeClient' in createCluster({ rootNodes: [] })))
+    throw tooOldError('a Cluster', '4.6')
 }
 
-function clientOf(
+function createClientForTarget(
   { createClient, createCluster, createSentinel }: typeof import('redis'),
-  { user, password, db, tls, family, at }: RedisTarget,
+  { user, password, db, tls, family, at: topology }: RedisTarget,
 ) {
-  const secure = tls === undefined ? {} : { tls: true as const, ...tls }
+  const tlsOptions = tls === undefined ? {} : { tls: true as const, ...tls }
   const common = {
     disableOfflineQueue: true,
     commandOptions: { timeout: COMMAND_TIMEOUT_MS },
@@ -59,28 +65,33 @@ function clientOf(
   const socket = {
     connectTimeout: CONNECT_TIMEOUT_MS,
     reconnectStrategy: reconnectDelayMs,
-    ...secure,
+    ...tlsOptions,
     ...omitUndefined({ family }),
   }
-  switch (at.is) {
+
+  switch (topology.is) {
     case 'server':
-      return createClient({ ...common, database: db, socket: { ...socket, ...at.host } })
+      return createClient({ ...common, database: db, socket: { ...socket, ...topology.host } })
     case 'socket':
-      return createClient({ ...common, database: db, socket: { reconnectStrategy: reconnectDelayMs, path: at.path } })
+      return createClient({
+        ...common,
+        database: db,
+        socket: { reconnectStrategy: reconnectDelayMs, path: topology.path },
+      })
     case 'sentinel': {
       const { commandOptions, ...options } = common
-      const sentinel = omitUndefined({ username: at.user, password: at.password })
+      const sentinelLogin = omitUndefined({ username: topology.user, password: topology.password })
       return createSentinel({
-        name: at.name,
-        sentinelRootNodes: [...at.hosts],
+        name: topology.name,
+        sentinelRootNodes: [...topology.hosts],
         commandOptions,
         nodeClientOptions: { ...options, database: db, socket },
-        sentinelClientOptions: { ...sentinel, socket },
+        sentinelClientOptions: { ...sentinelLogin, socket },
       })
     }
     case 'cluster':
       return createCluster({
-        rootNodes: at.hosts.map((host) => ({ socket: { ...host } })),
+        rootNodes: topology.hosts.map((host) => ({ socket: { ...host } })),
         defaults: { ...common, socket },
       })
   }
