@@ -75,7 +75,7 @@ it('show prints both a schedule and the problem of a set with its name, even if 
   expect(await holdfast(world, 'show sync', { faults })).toMatch(/^schedule +10 \* .*^List broken +sync /ms)
 })
 
-it('show and ls say that a scheduled or a requested run waits for a permit, until no permit is in use', async () => {
+it('show and ls say that a scheduled or a manual run waits for a permit, until no permit is in use', async () => {
   const world = new Tenants()
   world.add('9 * * * *', 'long')
   world.add(AT_10, 'due')

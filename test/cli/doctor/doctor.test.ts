@@ -168,7 +168,7 @@ describe('doctor on one server', () => {
   })
 })
 
-describe('doctor as a user with few rights', () => {
+describe('doctor as a user with few permissions', () => {
   const rules =
     '~holdfast:* &holdfast:* +evalsha +eval +get +getrange +set +setrange +del +type +pttl +time +publish +subscribe +unsubscribe +scan +info +wait'
   const user = async (name: string, ...more: string[]) => {

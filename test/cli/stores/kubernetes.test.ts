@@ -100,7 +100,7 @@ describe.each([
     expect(stepsOn('fenced')).toMatchObject([{ who: 'demo', did: 'skipped' }])
   })
 
-  it('doctor says which rights the account has', async () => {
+  it('doctor says which permissions the account has', async () => {
     const { gitVersion } = await server.ask<{ gitVersion: string }>('GET', '/version')
     const { code, stdout } = await inProcess(here(), 'doctor')
     expect(code).toBe(0)
@@ -143,7 +143,7 @@ describe('kubernetes:', () => {
     expect(stdout).toMatch(/right to create leases +no/)
     expect(stdout).toMatch(/right to watch leases +no/)
     expect(stdout).toMatch(/problem: right to create leases: .*kubectl create role holdfast -n jobs --verb=get,create,/)
-    // Without a token the client is anonymous, and may not ask for its rights.
+    // Without a token the client is anonymous, and may not ask for its permissions.
     const unknown = await inProcess(byKubeconfig(''), 'doctor')
     expect(unknown.stdout).toMatch(/right to get leases +unknown: this account cannot query its permissions/)
   })

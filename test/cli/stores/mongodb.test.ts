@@ -150,7 +150,7 @@ describe('on a server', () => {
     })
 })
 
-it('the client replaces silent connections as the first example of the page does, unless the URL says otherwise', () => {
+it('the client replaces unresponsive connections as the first example of the page does, unless the URL says otherwise', () => {
   expect(buildClientOptions('mongodb://host/app')).toMatchObject(optionsOnPage('mongodb', 'connect'))
   expect(buildClientOptions('mongodb://host/app?connecttimeoutms=20000')).not.toHaveProperty('connectTimeoutMS')
 })

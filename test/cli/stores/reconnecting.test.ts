@@ -1,4 +1,4 @@
-// The command replaces its connections after a failover behind one address, and when they go silent.
+// The command replaces its connections after a failover behind one address, and when they stop responding.
 import { once } from 'node:events'
 import { mkdirSync, symlinkSync } from 'node:fs'
 import { Redis } from 'ioredis'
@@ -64,7 +64,7 @@ async function startAddress({ onTestFinished }: TestContext, starting = RedisAdd
 describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
   const redisClients: Client[] = [{ name: 'ioredis' }, { name: 'redis' }, ...oldest('ioredis', 'iovalkey', 'redis')]
 
-  it.for(redisClients)('with %o, runs again after a failover and after a silent connection', async (client, test) => {
+  it.for(redisClients)('with %o, runs again after a failover and an unresponsive connection', async (client, test) => {
     const address = await startAddress(test)
     const { runsAgain, stderr } = await scheduleWith(client, address.url, test)
     await address.failOver()
@@ -155,7 +155,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
     },
   )
 
-  it('a pool of postgres.js whose connections have all gone silent is replaced', async (test) => {
+  it('a pool of postgres.js whose connections have all stopped responding is replaced', async (test) => {
     const server = await PostgresServer.start()
     const proxy = await tcpProxy({ port: server.port })
     const host = `${proxy.host}:${proxy.port}`
@@ -203,7 +203,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
     test.expect(await driver.send('key', ['set', 'key', '1'])).toBe('OK')
   })
 
-  it('a silent pool of postgres.js stays in use until a new one has responded', async (test) => {
+  it('an unresponsive pool of postgres.js stays in use until a new one has responded', async (test) => {
     const server = await PostgresServer.start()
     const proxy = await tcpProxy({ port: server.port })
     let pools = 0
@@ -236,7 +236,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
     await waitUntil('the switch', () => !usesFirst())
   })
 
-  it('a waiter whose connections have gone silent is woken through new ones', async (test) => {
+  it('a waiter whose connections have stopped responding is woken through new ones', async (test) => {
     const address = await startAddress(test)
     const connection = await openRedis(parseRedisUrl(address.url).target)
     const direct = await clientKind('ioredis 6').standalone(address.primary.port)

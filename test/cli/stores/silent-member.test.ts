@@ -21,7 +21,7 @@ async function silentPort(server: { port: number }): Promise<number> {
   return proxy.port
 }
 
-/** Runs a command with two silent hosts before the server. With `client`, no other client is installed. */
+/** Runs a command with two unresponsive hosts before the server. With `client`, no other client is installed. */
 async function runBehindSilent(url: string, server: { port: number }, client?: string): Promise<void> {
   const at = place()
   if (client !== undefined) {
@@ -39,7 +39,7 @@ it.each([
   ['etcd://HOSTS', () => EtcdServer.start()],
   ['nats://HOSTS/leases', () => NatsServer.start()],
   ['postgres://postgres@HOSTS/postgres', () => PostgresServer.start()],
-])('%s runs a command although two hosts are silent', async (url, start) => {
+])('%s runs a command although two hosts are unresponsive', async (url, start) => {
   const server = await start()
   onTestFinished(() => server.stop())
   await runBehindSilent(url, server)
@@ -55,15 +55,15 @@ describe('Redis', () => {
   })
   afterAll(() => Promise.all([primary, sentinel, seed].map((server) => server?.stop())))
 
-  it.each(['ioredis', 'redis'])('%s runs a command although two sentinels are silent', (client) =>
+  it.each(['ioredis', 'redis'])('%s runs a command although two sentinels are unresponsive', (client) =>
     runBehindSilent('redis+sentinel://HOSTS/main', sentinel, client),
   )
 
-  it.each(['ioredis', 'redis'])('%s runs a command although two seeds of a Cluster are silent', (client) =>
+  it.each(['ioredis', 'redis'])('%s runs a command although two seeds of a Cluster are unresponsive', (client) =>
     runBehindSilent('redis+cluster://HOSTS', seed, client),
   )
 
-  it('a host counts as silent only beside one that answers, and never if it refuses the connection', async () => {
+  it('a host counts as unresponsive only beside one that answers, and never if it refuses the connection', async () => {
     const ports = [await silentPort(primary), await freePort(), primary.port]
     const hosts = ports.map((port) => ({ host: HOST, port }))
     expect(await findUnresponsiveHosts(hosts, PROBE_GREETINGS.redis)).toEqual({

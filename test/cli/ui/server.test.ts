@@ -55,7 +55,7 @@ it('a wrong port, and a store for the demo, are refused', async () => {
   expect(await at.holdfast('ui', '--demo', '--store', 'sqlite:a.db')).toMatchObject({ code: 64 })
 })
 
-it('actions reach a SQLite file that was created after the page had started', async () => {
+it('actions reach a SQLite file that was created after the web UI had started', async () => {
   const at = place()
   const ui = at.start('ui', '--actions', '--port', '0')
   const port = await waitUntil('it listens', () => /localhost:(\d+)/.exec(ui.stdout())?.[1])
