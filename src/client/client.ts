@@ -1,8 +1,5 @@
-// Implements the lock methods that api.ts documents. A call such as `hold` takes three steps:
-//
-// 1. Check the arguments, and merge the call's options with the client's defaults.
-// 2. Wait in this client's queue for the key (local-queue.ts), which requests the lease from the store.
-// 3. Run the caller's function (the work), and release the lease.
+// Implements the lock methods that api.ts documents. Each call checks its arguments, and gets its lease through this
+// client's queue for the key (local-queue.ts). "The work" is the caller's function, which runs under the lease.
 
 import { checkBoolean, checkDuration, checkFunction, splitOptionsAndWork } from '../core/checks.js'
 import { ClosedError, InvalidArgumentError, type Outcome } from '../core/errors.js'
@@ -211,7 +208,7 @@ export class Client implements Omit<LockClient, 'inspect' | 'list'> {
 /** A failed release never hides the work's outcome. If the lease was lost, the outcome is attached to that error. */
 async function runAndRelease<T>(lease: LeaseHandle | LeaseSetHandle, work: Work<T, never>): Promise<T> {
   try {
-    // The store grants leases in batches, so another caller's work may have blocked the event loop past the deadline.
+    // Grants can arrive in a batch, so another caller's work may have blocked the event loop past the deadline.
     lease.assertHeld()
   } catch (lostError) {
     await lease.releaseUnused()

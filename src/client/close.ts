@@ -40,14 +40,13 @@ export async function closeClient(
   const { held, withdrawals, recordWrites, store, timeline } = context
   const drainEndsAtMs = timeline.now() + drainMs
 
-  // 1. Start no new scheduled work, but let the `finishOnShutdown` runs finish. `lease.close()` only aborts the signal.
+  // `lease.close()` only aborts the lease's signal, which asks its work to stop.
   context.stopping = true
   if (finishingRuns !== undefined) {
     for (const lease of held.all()) if (lease.receivedMs < finishingRuns.sinceMs) lease.close()
     await awaitStep(context, timeline.now() + FINISH_FRACTION_OF_DRAIN * drainMs, () => finishingRuns.ended)
   }
 
-  // 2. Reject the waiting callers, ask all work to stop, and wait for it to release its leases.
   context.closing = true
   queues.close()
   for (const lease of held.all()) lease.close()
@@ -55,14 +54,13 @@ export async function closeClient(
   const overdueLeases = held.all().filter((lease) => lease.endError === undefined)
   for (const lease of overdueLeases) lease.lose('closing')
 
-  // 3. Wait for background writes, including withdrawals, which cancel abandoned requests in the store.
+  // Wait for background writes, including withdrawals, which cancel abandoned requests in the store.
   if (recordWrites.size > 0)
     await awaitStep(context, Math.min(drainEndsAtMs, timeline.now() + RECORD_WRITES_WAIT_MS), () =>
       Promise.all(recordWrites),
     )
   await awaitStep(context, drainEndsAtMs, () => withdrawals.settled())
 
-  // 4. Stop retrying, and close the store.
   context.closed = true
   if (shouldCloseStore) await awaitStep(context, drainEndsAtMs + STORE_CLOSE_GRACE_MS, () => store.close())
 

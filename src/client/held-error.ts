@@ -1,6 +1,5 @@
 // A caller that gives up waiting for a lock gets a `LeaseHeldError`, whose message should explain what was in the way.
-// The store's refusal names one holder and little else, so this file reads (inspects) the key's record for details:
-// how long the key has been held, whether it is a full semaphore, and whether one of Holdfast's own tasks uses it.
+// The store's refusal names one holder and little else, so this file inspects the key's record for details.
 import { LeaseHeldError } from '../core/errors.js'
 import type { LeaseRecord } from '../protocol/contract.js'
 import type { ClientContext } from './context.js'

@@ -30,7 +30,6 @@ export interface Situation {
 /** Returns the delay in ms before the next attempt, or null to stop retrying. */
 export type RetryPolicy = (situation: Situation) => number | null
 
-/** Calls a user's policy, and validates its result. */
 export function callRetryPolicy(optionName: string, policy: RetryPolicy, situation: Situation): number | null {
   const delayMs: unknown = policy(situation)
   if (delayMs === null || (typeof delayMs === 'number' && delayMs >= 0)) return delayMs
@@ -93,9 +92,6 @@ export function exponential(
   return ({ attempt, random }) => (attempt >= maxAttempts ? null : backoffMs(attempt, { minMs, maxMs, jitter }, random))
 }
 
-/**
- * The default policy starts with short delays, which grow to about 1 s. While the store fails, the delays are doubled.
- */
 export const defaultRetry: RetryPolicy = ({ attempt, error, random }) =>
   backoffMs(attempt, error === undefined ? { minMs: 25, maxMs: 1_000 } : { minMs: 50, maxMs: 2_000 }, random)
 

@@ -1,5 +1,4 @@
-// An interruptible sleep between two attempts to acquire a key. Polling alone would notice a release late, so the
-// sleeper also subscribes to the store's notifications (a watch). When the key may be free, the store sends a wake-up,
+// An interruptible sleep between two attempts to acquire a key. When the key may be free, the store sends a wake-up,
 // which ends the sleep early. If the wake-up is lost, a timer still ends the sleep, so the caller is only delayed.
 
 import { runUntraced } from '../core/telemetry.js'
@@ -57,7 +56,6 @@ export class Sleeper {
     void runUntraced(() => this.#listenForWakeUps(claim, signal))
   }
 
-  /** Ends the subscription and the current sleep. */
   stop(): void {
     this.#watchController?.abort(WAIT_ENDED)
     this.#watchController = undefined

@@ -30,7 +30,6 @@ export class TaskKinds {
   /** Lets the metrics reader notice a new task. */
   onAdd: (() => void) | undefined
 
-  /** Registers a task until `ended` resolves. */
   add(name: string, kind: LeaseKind, ended: Promise<void>): void {
     const registration = this.#tasksByName.get(name) ?? { kind, count: 0 }
     this.#tasksByName.set(name, registration)
@@ -49,7 +48,6 @@ export class TaskKinds {
     }
   }
 
-  /** The schedule set that this schedule belongs to, if any. */
   setOf(scheduleName: string): string | undefined {
     return this.#scheduleSetNames.find((setName) => scheduleName.startsWith(`${setName}:`))
   }

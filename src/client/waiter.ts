@@ -1,6 +1,5 @@
 // A `Waiter` is one call, such as `acquire`, that is waiting for a lease. It may first queue behind other callers of
-// this client (wait-list.ts), and then asks the store (acquire-loop.ts). This object carries its deadline, abort signal
-// and retry count through both stages, until `grant` or `refuse` delivers the result.
+// this client (wait-list.ts), and then asks the store (acquire-loop.ts).
 
 import type { Alarm } from '../core/alarms.js'
 import { StoreError } from '../core/errors.js'
@@ -30,7 +29,7 @@ export interface KeyHeldResult {
 
 export const isKeyHeldResult = (result: object): result is KeyHeldResult => 'waitedMs' in result
 
-/** How a waiter gets its result. Either `resolve` or `reject` is called, once. */
+/** Either `resolve` or `reject` is called once, unless the wait is cancelled without a result. */
 export interface WaiterCallbacks {
   resolve(result: LeaseHandle | KeyHeldResult): void
   reject(error: unknown): void
@@ -47,7 +46,6 @@ export class Waiter {
   readonly settings: LeaseSettings
   readonly callbacks: WaiterCallbacks
   readonly startedAtMs: number
-  /** When `waitMs` ends. */
   readonly deadlineMs: number
   /** Set while the waiter is in the wait list. */
   queueNode: FifoNode<Waiter> | undefined
@@ -110,7 +108,6 @@ export class Waiter {
     return delayMs
   }
 
-  /** Emits the event `waiting` the first time that the store reports the key as taken. */
   emitWaitingOnce(refusal: Refusal): void {
     if (this.#hasEmittedWaiting || refusal.is !== 'held') return
     this.#hasEmittedWaiting = true
@@ -126,7 +123,6 @@ export class Waiter {
     this.callbacks.resolve(lease)
   }
 
-  /** Ends the wait without a lease. A held key is an ordinary result, whereas a failure rejects. */
   refuse(refusal: Refusal): void {
     if (refusal.is === 'held') {
       const waitedMs = this.#context.timeline.now() - this.startedAtMs

@@ -44,7 +44,7 @@ export class Alarms {
   readonly #heap: Alarm[] = []
   #timer: Timer | undefined
   #timerAtMs = Number.POSITIVE_INFINITY
-  /** `timeline.skippedMs` grows when the machine sleeps. This was its value when the timer was set. */
+  /** `timeline.skippedMs` grows when the machine sleeps or the wall clock jumps forward. */
   #skippedMsWhenTimerSet = 0
   #keepAliveAlarmCount = 0
   #clockCheckUserCount = 0
@@ -136,9 +136,8 @@ export class Alarms {
   }
 
   /**
-   * Ensures that the real timer fires at `atMs` or earlier. Firing early is harmless, so a timer that is already set
-   * for an earlier time is normally kept. The exception is a timer that was set before the machine slept. Such a timer
-   * would fire late by the length of the sleep, so it is replaced.
+   * Firing early is harmless, so a timer that is already set for an earlier time is normally kept. The exception is a
+   * timer that was set before the machine slept, which would fire late by the length of the sleep.
    */
   #ensureTimerFiresBy(atMs: number): void {
     const { skippedMs } = this.#timeline

@@ -1,5 +1,4 @@
-// Runtime validation of single options and arguments. Each `check…` function takes the option's name and value, and
-// throws an InvalidArgumentError that states the broken rule.
+// Runtime validation of single options and arguments.
 import { InvalidArgumentError } from './errors.js'
 
 /** The allowed values, including both ends. */
@@ -14,7 +13,6 @@ export interface NumberRange {
   readonly allowsInfinity?: boolean | undefined
 }
 
-/** Returns `value` if it is a number of ms in the range. */
 export function checkDuration(option: string, value: unknown, range?: NumberRange): number {
   if (typeof value === 'number' && isInRange(value, Number.isFinite(value), range)) return value
   const finitePrefix = range?.allowsInfinity === true || range?.max !== undefined ? '' : 'finite '
@@ -25,7 +23,6 @@ export function checkDuration(option: string, value: unknown, range?: NumberRang
   )
 }
 
-/** Returns `value` if it is a whole number in the range. */
 export function checkInteger(option: string, value: unknown, range?: NumberRange): number {
   const isWhole = range?.allowsInfinity === true ? Number.isInteger : Number.isSafeInteger
   if (typeof value === 'number' && isInRange(value, isWhole(value), range)) return value
@@ -37,7 +34,6 @@ export function checkInteger(option: string, value: unknown, range?: NumberRange
   )
 }
 
-/** Returns `value` if it is a boolean. */
 export function checkBoolean(option: string, value: unknown): boolean {
   if (typeof value === 'boolean') return value
   throw new InvalidArgumentError(option, value, 'must be true or false')
@@ -53,14 +49,12 @@ export function checkWorkIsLast(options: unknown, work: unknown): void {
   throw new InvalidArgumentError('work', work, 'must be a function and the last argument: put the options before it')
 }
 
-/** Splits the last arguments of a call, which are a function with optional options before it. */
 export function splitOptionsAndWork<Options, Work>(rest: [Work] | [Options, Work]): [Options | undefined, Work] {
   if (rest.length === 1) return [undefined, rest[0]]
   checkWorkIsLast(rest[0], rest[1])
   return rest
 }
 
-/** Throws unless `value` is an object with all these methods. `expected` is the rule for the message. */
 export function checkMethods(option: string, value: unknown, methods: readonly string[], expected: string): void {
   if (typeof value === 'object' && value !== null && hasMethods(value, ...methods)) return
   throw new InvalidArgumentError(option, value, expected)

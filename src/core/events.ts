@@ -1,6 +1,5 @@
-// Much of a client's work happens in the background, where no caller can receive a result or an error. It is reported
-// as events, which go to the `onEvent` option and to the `node:diagnostics_channel` channel `holdfast:<type>`. The
-// events' types and fields are public API. An error in a listener never affects a lease.
+// The events of a client, which go to the `onEvent` option and to the `node:diagnostics_channel` channel
+// `holdfast:<type>`. Their types and fields are public API. An error in a listener never affects a lease.
 import { checkBoolean } from './checks.js'
 import { type Clock, systemClock } from './clock.js'
 import type { LostReason } from './errors.js'
@@ -119,7 +118,6 @@ function getChannel(type: string): DiagnosticsChannel | undefined {
   return channelsByType.get(type)
 }
 
-/** Delivers events to a listener and to the diagnostics channels. */
 export class EventDispatcher<Event extends { readonly type: string } = LeaseEvent> {
   readonly #onEvent: ((event: Event) => void) | undefined
   readonly #clock: Clock

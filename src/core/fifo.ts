@@ -1,6 +1,5 @@
 // A queue from which any entry can be removed in constant time, for waiters that give up. It is a doubly linked list.
 
-/** The handle that `push` returns and `remove` takes. */
 export interface FifoNode<T> {
   readonly value: T
   previous: FifoNode<T> | undefined

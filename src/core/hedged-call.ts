@@ -1,10 +1,6 @@
 // A request that has timed out may only be slow, so its answer can still arrive after the caller has sent it again.
 // `HedgedCall` tracks all requests of one operation, such as an acquire, and uses whichever answer arrives first
-// (request hedging). `sendWithOneRetry`, at the end of this file, shows the whole sequence:
-//
-// 1. Call `send` once for each attempt.
-// 2. If the last attempt fails too, call `waitForLateAnswer`.
-// 3. Call `end`.
+// (request hedging). `sendWithOneRetry`, at the end of this file, shows how to use it.
 
 import type { HoldfastError } from './errors.js'
 import type { CallContext, CallOptions, StoreCaller, StoreCallerOptions } from './store-call.js'
@@ -62,7 +58,6 @@ export class HedgedCall<T> {
   /** Set while `waitForLateAnswer` is waiting. */
   #rejectLateWait: ((error?: HoldfastError) => void) | undefined
 
-  /** `requestName` appears in error messages. */
   constructor(context: CallContext, requestName: string, timeouts: CallTimeouts) {
     this.#context = context
     this.#requestName = requestName

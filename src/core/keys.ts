@@ -1,5 +1,5 @@
-// Validates lock keys and holder names, and measures and compares strings as UTF-8. The rules are the same for every
-// store, so that a name that works on a laptop also works in production.
+// The rules for keys and holder names. They are the same for every store, so that a name that works on a laptop also
+// works in production.
 import { InvalidArgumentError } from './errors.js'
 
 /** The longest key, prefix included, in bytes of UTF-8. */
@@ -15,10 +15,8 @@ export const maxKeyBytes = (store: { readonly capabilities: { readonly keyBytesM
  */
 export const PERMITS_SUFFIX = '#permits'
 
-/** The longest holder label, in characters. */
 const HOLDER_LENGTH_MAX = 256
 
-/** Throws unless `key` is a non-empty, well-formed string without NUL, of at most `bytesMax` bytes in UTF-8. */
 export function checkKey(option: string, key: unknown, bytesMax = KEY_BYTES_MAX): asserts key is string {
   if (typeof key !== 'string') throw new InvalidArgumentError(option, key, 'must be a string')
   if (key === '') throw new InvalidArgumentError(option, key, 'must not be empty')
@@ -34,7 +32,6 @@ export function checkKey(option: string, key: unknown, bytesMax = KEY_BYTES_MAX)
   }
 }
 
-/** Throws unless `holder` is a valid name for a process. */
 export function checkHolder(holder: unknown): asserts holder is string {
   if (typeof holder !== 'string' || holder === '')
     throw new InvalidArgumentError('holder', holder, 'must be a non-empty string')

@@ -5,7 +5,6 @@ interface AnyMap<Key, Value> {
   set(key: Key, value: Value): unknown
 }
 
-/** Returns the value of `key`. If the map has none, stores and returns the result of `make`. */
 export function getOrInsert<Key, Value extends object | string>(
   map: AnyMap<Key, Value>,
   key: Key,

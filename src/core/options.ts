@@ -48,7 +48,7 @@ export function findSimilarName(name: string, knownNames: readonly string[]): st
   return closest !== undefined && closest.distance <= Math.max(1, stem.length / 3) ? closest.other : undefined
 }
 
-/** The Levenshtein distance: how many letters must be inserted, removed or replaced to turn `from` into `to`. */
+/** The Levenshtein distance. */
 function editDistance(from: string, to: string): number {
   let previousRow = Array.from({ length: to.length + 1 }, (_, i) => i)
   for (const [i, letter] of [...from].entries()) {

@@ -21,7 +21,6 @@ const BATCHING_LIMIT_MAX = 512
 const PERIODS_PER_TIMEOUT = 20
 const PERIOD_MS_MAX = 100
 
-/** A request that may have to wait before it is sent. */
 export interface LimitedRequest {
   /** The timeout starts when `send` is called. Time in the queue is not included. */
   readonly timeoutMs: number

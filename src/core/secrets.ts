@@ -49,7 +49,6 @@ export function hideSecrets(text: string): string {
   )
 }
 
-/** `meta` as JSON for a person to read, without secrets. */
 export function formatRedactedMeta(meta: unknown, indent?: number): string {
   const redactField = (name: string, value: unknown): unknown => {
     if (isSecret(name, typeof value === 'number')) return '***'

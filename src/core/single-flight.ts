@@ -1,9 +1,6 @@
 // Lets concurrent callers share one run of a function.
 
-/**
- * Wraps `run`. While `run` is in progress, further calls get the same promise. Once that promise has settled, the next
- * call starts `run` again.
- */
+/** While `run` is in progress, further calls get the same promise. */
 export function singleFlight<T>(run: () => Promise<T>): () => Promise<T> {
   let running: Promise<T> | undefined
   return () => {

@@ -3,8 +3,7 @@
 // - Push: library code calls `telemetry.observer`. Without an observer, a hook costs only one property read.
 // - Pull: each client and cache registers as a `MetricSource`, which is read whenever metrics are collected.
 //
-// Telemetry cannot simply listen to events, because a failure is printed as a warning only if its event has no
-// listener.
+// Telemetry cannot listen to events instead, because an event listener switches off the printed warnings.
 
 /** What a key is used for. */
 export type LeaseKind = 'lease' | 'leader' | 'schedule' | 'partition'
@@ -126,11 +125,9 @@ export const telemetry: Telemetry = globals[TELEMETRY_SYMBOL]
 export const runUntraced = <T>(fn: () => T): T =>
   telemetry.observer?.untraced === undefined ? fn() : telemetry.observer.untraced(fn)
 
-/** Calls the application's function for a lease, inside the span of that lease. */
 export const inLeaseSpan = <Lease, T>(grant: object | undefined, work: (lease: Lease) => T, lease: Lease): T =>
   telemetry.observer?.runWork === undefined ? work(lease) : telemetry.observer.runWork(grant, () => work(lease))
 
-/** Calls the application's function for an idempotency key, inside a span. */
 export const inOnceSpan = <Run extends ObservedRun, T>(work: (run: Run) => T, run: Run): T =>
   telemetry.observer?.runOnce === undefined ? work(run) : telemetry.observer.runOnce(run, () => work(run))
 

@@ -1,7 +1,6 @@
-// A holder must stop working before its lease expires, so it must never underestimate the elapsed time. Either clock
-// alone can do that: the monotonic clock stops while the machine sleeps, and the wall clock can be set back. `Timeline`
-// is therefore the monotonic clock plus all forward jumps of the wall clock. The price is that setting the wall clock
-// forward ends leases early.
+// A holder must stop working before its lease expires, but either clock alone can underestimate the elapsed time: the
+// monotonic clock stops while the machine sleeps, and the wall clock can be set back. `Timeline` is therefore the
+// monotonic clock plus all forward jumps of the wall clock. The price is that such a jump can end leases early.
 import type { Clock } from './clock.js'
 
 /**
@@ -10,7 +9,6 @@ import type { Clock } from './clock.js'
  */
 const TOLERANCE_MS = 2
 
-/** The time of one client. It advances with whichever clock has advanced more, and never goes back. */
 export class Timeline {
   readonly #clock: Clock
   #wallMs: number

@@ -1,4 +1,4 @@
-// A claim is the unique id of a request for a lease. Leader elections and `scheduleEach` append a suffix to their
+// A claim is the unique id of one acquisition. Leader elections and `scheduleEach` append a suffix to their
 // claims, so that their leases can be told apart from ordinary locks.
 
 /**

@@ -4,7 +4,7 @@
 //
 // - A claim is the unique id of one acquisition. Retries reuse it, which makes the operations idempotent.
 // - A refused claim can join the key's queue. A key that becomes free is briefly reserved for the first waiter.
-// - A claim has ended once it is released, withdrawn (cancelled by its caller) or revoked with `force`.
+// - A claim has ended once it is released, replaced, withdrawn (cancelled by its caller) or revoked with `force`.
 //
 // The memory, SQLite, MongoDB, NATS and Kubernetes stores call these functions. Redis, Postgres and MySQL repeat them
 // in Lua and SQL, often under the same names, and tests check that the answers match. etcd uses its own leases instead.
@@ -303,10 +303,7 @@ function refusal(state: KeyState, because: Refused['because'], nowMs: number): R
   return { is: 'held', because, holder: blocker?.holder ?? '', token: state.token, remainingMs }
 }
 
-/**
- * Appends a claim to the queue. A claim that is already queued keeps its place. In both cases the entry expires two
- * poll intervals from now.
- */
+/** A claim that is already queued keeps its position. */
 function joinQueue(state: KeyState, request: AcquireRequest, { pollMs }: QueueRequest, nowMs: number): KeyState {
   const { claim, holder, limit = 1 } = request
   const existingEntry = state.queue.find((waiter) => waiter.claim === claim)

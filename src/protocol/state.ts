@@ -105,7 +105,6 @@ export const emptyKeyState = (token = 0): KeyState => ({
   shared: [],
 })
 
-/** `StoreRules.nextToken` for stores whose tokens are counters. */
 export const counterToken = (previous: number, floor: number): number => Math.max(previous + 1, floor)
 
 /**
