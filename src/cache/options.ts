@@ -1,5 +1,4 @@
-// Validates the options of `createCache` and `cache.namespace`. An unknown option, an invalid value or an incompatible
-// combination throws an `InvalidArgumentError` that says what to change.
+// Validates the options of `createCache` and `cache.namespace`.
 import {
   checkBoolean,
   checkDuration,
@@ -180,7 +179,6 @@ function checkWriteBehindAndOwners<Key, Value>(options: NamespaceOptions<Key, Va
   }
 }
 
-/** Warns if a codec or type has an unusable `version`. `optionName` is its path, such as `types.Money.version`. */
 export function warnIfVersionIgnored(clock: Clock, optionName: string, converter: Converter | undefined): void {
   if (converter?.version === undefined || converterVersion(converter) !== undefined) return
   warn(clock, buildMistakeWarning(optionName, `${optionName} is ignored`, 'Use a number or a non-empty string'))

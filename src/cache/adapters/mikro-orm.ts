@@ -1,5 +1,4 @@
-// The cache defers invalidations until the caller's transaction ends, so it must know when that is. This adapter finds
-// out from MikroORM's events. Savepoints fire the same events, so each one is mapped to its outermost transaction.
+// Tells the cache when a MikroORM transaction ends, so that it can defer invalidations until then.
 import { checkMethods } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'

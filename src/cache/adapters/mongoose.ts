@@ -1,5 +1,4 @@
-// The cache defers invalidations until the caller's transaction ends, so it must know when that is. This adapter finds
-// the caller's session in Mongoose's AsyncLocalStorage, and wraps that session's commit.
+// Tells the cache when a Mongoose transaction ends, so that it can defer invalidations until then.
 import { checkMethods } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import type { AmbientTransactions } from '../types.js'

@@ -1,5 +1,5 @@
-// The cache defers invalidations until the caller's transaction ends, so it must know when that is. This adapter finds
-// the transaction in Sequelize 6's continuation-local storage (CLS), and hooks into its commit and rollback.
+// Tells the cache when a Sequelize 6 transaction ends, so that it can defer invalidations until then. Sequelize keeps
+// the transaction in continuation-local storage (CLS).
 import { checkMethods } from '../../core/checks.js'
 import type { AmbientTransactions } from '../types.js'
 

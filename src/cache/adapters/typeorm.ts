@@ -1,5 +1,5 @@
-// The cache defers invalidations until the caller's transaction ends, so it must know when that is. This adapter
-// identifies a TypeORM transaction by its query runner, and patches the runner to find out how the transaction ends.
+// Tells the cache when a TypeORM transaction ends, so that it can defer invalidations until then. A transaction is
+// identified by its query runner.
 import { hasMethods } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'

@@ -73,7 +73,6 @@ export function parseEntry(text: string | undefined): CacheEntry | undefined {
   }
 }
 
-/** Returns the entry with this shape from a stored text, which can be a bundle. */
 export function parseEntryForShape(text: string | undefined, shape: string): CacheEntry | undefined {
   if (text?.[0] === '3')
     return parseBundle(text)

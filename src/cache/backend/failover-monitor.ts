@@ -50,7 +50,7 @@ export class FailoverMonitor {
     return status
   }
 
-  /** Starts or extends the period of status checks. Call this method before sending an invalidation. */
+  /** Call this before sending an invalidation. */
   startOrExtendChecks(): void {
     this.#checksLeft = CHECKS_AFTER_INVALIDATION
     if (this.#loop !== undefined || this.#isClosed) return

@@ -189,7 +189,6 @@ export class MemoryCacheStore implements CacheBackend {
     return names
   }
 
-  /** Keeps a newer entry, overwrites an older one with the same tags, and otherwise leaves a miss. */
   #replaceEntry({ name, shape, version, tags, ttlMs, payload }: Replacement): void {
     const stored = this.#getLiveText(name)
     const storedEntry = parseEntry(stored?.text)

@@ -9,7 +9,6 @@ import { CLEAR_PROPAGATION_MS } from '../time.js'
 import { clearsNamespace, isAppliedAtomically, NAMES_PER_CALL_MAX, toPlainInvalidation } from './batches.js'
 import { CACHE_EPOCH, type CacheBackend, type Invalidation } from './contract.js'
 
-/** If the queue reaches this size, its contents are replaced by one invalidation that clears the whole cache. */
 const QUEUED_MAX = 100_000
 
 /** The id is the invalidated name. An 'end-write' releases one write's lock, so its id includes that write's token. */
@@ -39,7 +38,7 @@ export class OutageQueue {
 
   add(invalidation: Invalidation): void {
     const { kind, name } = invalidation
-    this.#collapseIfFull()
+    this.#replaceWithClearIfFull()
     if (kind === 'end-write') this.#undelivered.set(`${name} ${invalidation.token}`, invalidation)
     else {
       this.#undelivered.set(name, this.#mergeWithQueued(invalidation))
@@ -50,7 +49,7 @@ export class OutageQueue {
   /** Call this before sending invalidations directly, ahead of those in the queue. */
   repeatIfOvertaking(invalidations: readonly Invalidation[]): void {
     if (this.#undelivered.size === 0) return
-    this.#collapseIfFull()
+    this.#replaceWithClearIfFull()
     this.#queueRepeats(invalidations)
   }
 
@@ -88,7 +87,7 @@ export class OutageQueue {
     )
   }
 
-  #collapseIfFull(): void {
+  #replaceWithClearIfFull(): void {
     if (this.size < QUEUED_MAX) return
     this.#repeats.clear()
     this.#undelivered.clear()

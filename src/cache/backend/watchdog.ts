@@ -30,7 +30,6 @@ export class TimeoutWatchdog {
   /** The tick at which `#oldestCall` was first seen at the front of the queue. */
   #oldestSinceTick = 0
 
-  /** `advice` and `timeoutName` appear in the error message. */
   constructor(clock: Clock, timeoutMs: number, advice: string | undefined, timeoutName = 'storeTimeoutMs') {
     this.#timeoutMessage = `the cache's store did not respond within ${timeoutMs} ms (${timeoutName})${advice ? `: ${advice}` : ''}`
     this.#clock = clock

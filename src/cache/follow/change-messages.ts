@@ -1,5 +1,5 @@
-// Extracts the changed rows from a change data capture message, so that the application's handlers can invalidate them.
-// It accepts `{ table, row }`, Canal's flat JSON, and Debezium's JSON with or without a schema.
+// Extracts the changed rows from a change data capture message: `{ table, row }`, Canal's flat JSON, or Debezium's JSON
+// with or without a schema.
 //
 // An update yields both the old and the new row, because a cache key may depend on a changed column. A null row means
 // that any row of the table may have changed.

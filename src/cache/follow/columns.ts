@@ -23,7 +23,6 @@ export function checkColumns(columns: ColumnsOption): void {
   )
 }
 
-/** Returns the sorted column names for each table that `columns` lists. */
 export function columnsByTable(
   columns: ColumnsOption,
   handledTables: readonly string[],

@@ -1,5 +1,5 @@
-// A cache without a shared store learns of other processes' writes only from its followers (readers of database
-// changes). While one of them lags too far behind, entries may be stale, so this guard makes reads bypass the cache.
+// A cache without a shared store learns of other processes' writes only by following the database's changes. While a
+// `LogFollower` lags too far behind, entries may be stale, so this guard makes reads bypass the cache.
 //
 // Each read checks the lag against the clock. A timer would not be enough: when a frozen process resumes, reads could
 // run before the timer fires.

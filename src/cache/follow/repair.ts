@@ -11,10 +11,7 @@ const RETRY_TIMEOUT_MS = 10_000
  */
 const RETRY_DELAY_MS = 500
 
-/**
- * Retries `change` while it fails because the table is locked. `change` must wait only briefly for the lock, because
- * the application's writes are blocked during that wait.
- */
+/** `change` must wait only briefly for the lock, because the application's writes are blocked during that wait. */
 export async function retryWhileLocked<T>(
   clock: Clock,
   isLockError: (error: unknown) => boolean,

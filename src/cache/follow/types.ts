@@ -1,5 +1,4 @@
-// `cache.follow` starts a follower, which reads a database's row changes and invalidates their cache entries. This file
-// has its public types, and then the internal contract that a database's change log implements.
+// The public types of `cache.follow`, and the internal contract that a database's change log implements.
 
 /** The changes of a database, from `postgresChanges` or `mysqlChanges`. Its operations are not public. */
 export interface ChangeSource {
@@ -50,7 +49,7 @@ export interface RowChange {
   readonly row: ChangedRow | null
   /** Why the changed rows are unknown. Set only if the cause is a problem that should be reported. */
   readonly lost?: unknown
-  /** Set if the message lacks the old row, to advice on getting it. `row` is then the new row, or null for a delete. */
+  /** If the message lacks the old row, this says how to get it. `row` is then the new row, or null for a delete. */
   readonly withoutOldRow?: string
   /** Set for an old row from Debezium on Postgres. In a delete, only the primary key may have real values. */
   readonly oldRowOf?: 'update' | 'delete'
@@ -70,10 +69,7 @@ export interface ChangeLog {
   end(): Promise<string>
   /** The next committed changes. Undefined if the log does not contain the position. */
   read(position: string): Promise<ChangeBatch | undefined>
-  /**
-   * Goes back in the log by `byMs` from `position`, and returns the position there. If the log does not reach back that
-   * far, returns the oldest position in the log.
-   */
+  /** If the log does not reach back by `byMs`, returns its oldest position. */
   rewind(position: string, byMs: number): Promise<string>
   /** Deletes old batches, and repairs the tables and triggers of the log. */
   maintain(): Promise<void>

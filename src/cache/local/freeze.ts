@@ -1,5 +1,4 @@
-// All callers that read a value from process memory get the same object, so a change by one would corrupt it for the
-// others. `deepFreeze` makes such a value read-only.
+// With `consistency: 'eventual'`, callers share one cached object, so it has to be read-only.
 import { isPlainObject } from '../../core/options.js'
 
 function throwOnMutation(): never {

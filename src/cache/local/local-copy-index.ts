@@ -25,7 +25,7 @@ export class LocalCopyIndex {
 
   /**
    * Registers a copy under the names of its entry and its tags. Returns undefined if the copy is too large, or if one
-   * of the names was invalidated after `sinceGeneration`. Pass 0 `bytes` for an item that is exempt from the budget.
+   * of the names was invalidated after `sinceGeneration`. With 0 `bytes`, the names are not counted either.
    */
   add(names: readonly string[], sinceGeneration: number, bytes: number, onRemoved: () => void): BudgetItem | undefined {
     if (this.wasInvalidated(names, sinceGeneration)) return undefined

@@ -36,7 +36,7 @@ export class MemoryBudget {
     this.#maxBytes = maxBytes
   }
 
-  /** Adds an item, and evicts others until it fits. Returns false if it is larger than the whole budget. */
+  /** Returns false if the item is larger than the whole budget. */
   add(item: BudgetItem): boolean {
     if (item.bytes > this.#maxBytes) return false
 

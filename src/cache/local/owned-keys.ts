@@ -32,7 +32,7 @@ const SUSPEND_AFTER_FAILED_WRITE_MS = 30_000
 interface OwnedCopy {
   readonly item: BudgetItem
   readonly lease: PartitionLease
-  /** The namespace's version before the load. `clear` changes it. */
+  /** The namespace's epoch before the load. `clear` changes it. */
   readonly epoch: string
   readonly loadedMs: number
   readonly expiresAtMs: number
@@ -51,7 +51,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
   readonly #owners: PartitionsForCache
   readonly #epochTracker: EpochTracker
   readonly #copiesByName = new Map<string, OwnedCopy>()
-  /** The running loads that have not been invalidated, by entry name. Each resolves to the encoded value. */
+  /** The running loads that have not been invalidated, by entry name. */
   readonly #runningLoads = new Map<string, Promise<Payload>>()
   readonly #runningWriteCounts = new Map<string, number>()
 
@@ -154,7 +154,6 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return copy.payload
   }
 
-  /** Returns the values of the missed keys, and shares loads with concurrent reads (single-flight). */
   async #joinOrStartLoads(
     misses: readonly Target<Key>[],
     loader: Loader<Key, Value>,
@@ -194,7 +193,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return sharedLoad
   }
 
-  /** Runs the loader, and keeps copies of the keys that this process owns. Without an `epoch`, it keeps none. */
+  /** Keeps copies only of the keys that this process owns, and none without an `epoch`. */
   async #loadAndKeepCopies(
     targets: readonly Target<Key>[],
     loader: Loader<Key, Value>,

@@ -23,7 +23,6 @@ export function createDeferredFillWrapper<Key extends CacheKey, Value>(
 ): (loader: Loader<Key, Value>) => Loader<Key, Value> {
   let differingFills = 0
 
-  // Runs after the transaction: loads its misses again, and discards the values that cannot be confirmed.
   const fillMisses: DeferredFill = async (missesByName) => {
     const transactionLoads = new Map(
       await Promise.all([...missesByName].map(async ([name, { loaded }]) => [name, await loaded] as const)),
@@ -59,7 +58,6 @@ export function createDeferredFillWrapper<Key extends CacheKey, Value>(
     await reload(keys, undefined, { takesMany: namespaceLoader.takesMany, origin: loadAndCompare, run: loadAndCompare })
   }
 
-  // Runs inside the transaction: records what each load returned, and schedules the fill.
   return (transactionLoader) => ({
     ...transactionLoader,
     run(targets, signal) {

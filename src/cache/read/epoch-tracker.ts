@@ -1,8 +1,8 @@
-// `clear` does not delete a namespace's entries. It changes the namespace's epoch, a version that each entry records
+// `clear` does not delete a namespace's entries. It changes the namespace's epoch, a generation that each entry records
 // when its load begins, and entries of another epoch count as misses.
 //
 // To spare most reads a command, a process caches the epoch for `STATUS_TRUST_MS`. `clear` waits longer than that, so
-// no process uses the old epoch once it returns. Only reads trigger a refresh: an idle cache sends nothing.
+// no process uses the old epoch once it returns. Only reads trigger a refresh.
 
 import type { CacheConnection } from '../backend/connection.js'
 import type { InvalidationSubscriber } from '../local/invalidation-subscriber.js'
@@ -43,7 +43,7 @@ export class EpochTracker {
     this.#epochName = epochName
   }
 
-  /** Returns the last status if it is still trusted. Refreshes an aging status in the background. */
+  /** Also refreshes an aging status in the background. */
   statusIfTrusted(nowMs: number): EpochStatus | undefined {
     const status = this.#lastStatus
     if (status === undefined || nowMs - status.requestedAtMs >= STATUS_TRUST_MS) return undefined
@@ -55,7 +55,7 @@ export class EpochTracker {
     return status
   }
 
-  /** Fetches the status from the store. Shares a running request if that request is recent enough to be trusted. */
+  /** Shares a running request if that request is recent enough to be trusted. */
   fetchStatus(): Promise<EpochStatus> {
     const requestedAtMs = this.#context.time.now()
     const { breaks } = this.#context.connection.link

@@ -33,7 +33,7 @@ export interface LoadedValue extends PreparedValue<Payload> {
 }
 
 export interface StateBeforeLoad {
-  /** The namespace's version, which `clear` changes. */
+  /** The generation of the namespace's entries, which `clear` changes. */
   readonly epoch: string
   readonly tagCounter: number
 }

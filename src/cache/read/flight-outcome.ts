@@ -38,7 +38,6 @@ export type FlightOutcome = FlightSuccess | FlightFailure
 export interface JoinableFlight {
   /** Never rejects. */
   readonly outcome: Promise<FlightOutcome>
-  /** The shape of the namespace that has started the flight. */
   readonly shape: string
   /** Whether a reload has started the flight. */
   readonly isBackground: boolean

@@ -46,7 +46,7 @@ export class LoadFailureTracker {
     this.#retentionMs = FAILURE_MEMORY_MS + loadTimeoutMs
   }
 
-  /** Records a failure for one entry. `batch` lists all entries of the failed load. */
+  /** `batch` lists all entries of the failed load. */
   recordFailure({ name, unusable }: ExpiredEntry, batch: readonly ExpiredEntry[], durationMs: number): void {
     const atMs = this.#time.now()
     if (!this.#isRecent(this.#lastFailure)) this.#failedLoadsSinceSuccess.clear()

@@ -48,7 +48,7 @@ export class LoadRunner<Key extends CacheKey, Value> {
     return loadLimit.isWarmingUp || loadLimit.isThrottled || time.now() < this.#overloadedUntilMs
   }
 
-  /** Runs a load whose value may be cached, or shared with other reads. */
+  /** The value may be cached, or shared with other reads. */
   run(targets: readonly Target<Key>[], loader: Loader<Key, Value>, options: LimitOptions = {}): Promise<Value[]> {
     const { connection, loadLimit } = this.#context
     const source = this.#source

@@ -1,7 +1,7 @@
 // Reads entries from the store, and decides which of them are hits. Groups of entries are invalidated without being
 // deleted, so a stored entry is valid only if:
 //
-// 1. It has the current epoch, a version of the namespace that `clear` changes.
+// 1. It has the current epoch, a generation of the namespace that `clear` changes.
 // 2. It has the current version of each of its tags. Invalidating a tag changes that version.
 // 3. Its shape (encoding), tags and TTL agree with this process's options. Another release may have written it.
 
@@ -12,9 +12,7 @@ import type { CacheKey } from '../types.js'
 import type { EpochStatus, EpochTracker } from './epoch-tracker.js'
 import type { NamespaceSource, Target } from './source.js'
 
-/** `#knownTags` and `#ttlReductions` are each cleared when they reach this size. */
 const KNOWN_ENTRIES_MAX = 10_000
-/** `#knownTags` is also cleared when it holds this many tag names in total. */
 const KNOWN_TAGS_MAX = 50_000
 /** Allows for different clocks when two processes compute a TTL from the current time. */
 const CLOCK_SKEW_MS = 1_000
@@ -77,8 +75,8 @@ export class EntryLookup<Key extends CacheKey, Value> {
   }
 
   /**
-   * Checks the entries against the epoch and the tag versions, and decodes them. Fetches the epoch first if the cached
-   * one is too old, or if the connection broke during the read: the store may have restarted with a new epoch.
+   * Fetches the epoch first if the cached one is too old, or if the connection broke during the read: the store may
+   * have restarted with a new epoch.
    */
   #checkVersionsAndDecode(
     targets: readonly Target<Key>[],
@@ -124,7 +122,7 @@ export class EntryLookup<Key extends CacheKey, Value> {
 
   /**
    * Returns how much earlier the entry expires under this process's options. Returns NaN if it counts as a miss,
-   * because it lacks a tag that the `tags` option returns, or because its TTL is longer than a fixed `ttlMs`.
+   * because it lacks a tag that the `tags` option returns, or its TTL is unknown or longer than a fixed `ttlMs`.
    */
   #computeTtlReduction({ key }: Target<Key>, entry: CacheEntry, value: Value, storeNowMs: number): number {
     const source = this.#source
@@ -145,7 +143,7 @@ export class EntryLookup<Key extends CacheKey, Value> {
     return ttlMs > 0 && remainingExcessMs <= CLOCK_SKEW_MS ? Math.max(0, remainingExcessMs) : excessMs
   }
 
-  /** Memoizes `#computeTtlReduction`, so that most hits do not call the application's functions. */
+  /** Spares most hits a call of the application's functions. */
   #memoizedTtlReduction(target: Target<Key>, entry: CacheEntry, value: Value, storeNowMs: number): number {
     const { freshUntilMs, tags } = entry
     const memo = this.#ttlReductions.get(target.name)

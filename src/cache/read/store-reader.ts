@@ -125,7 +125,7 @@ export class StoreReader<Key extends CacheKey, Value> {
     return answers as ReadResult<Value>[]
   }
 
-  /** Sorts the keys into fresh hits, stale hits and misses. `lookupResult` is undefined if the store is not used. */
+  /** `lookupResult` is undefined if the store is not used. */
   #serveStaleOrLoad(
     targets: readonly Target<Key>[],
     loader: Loader<Key, Value>,
@@ -179,8 +179,8 @@ export class StoreReader<Key extends CacheKey, Value> {
   }
 
   /**
-   * Completes the read's answers with the outcomes of flights. Thousands of reads can wait here for one cold key, and
-   * their promises are most of the cost, so this path has as few async functions as possible.
+   * Thousands of reads can wait here for one cold key, and their promises are most of the cost, so this path has as few
+   * async functions as possible.
    */
   async #loadMisses(misses: readonly PendingMiss<Key>[], read: PendingRead<Key, Value>): Promise<ReadResult<Value>[]> {
     const { answers, loader } = read
@@ -251,18 +251,12 @@ export class StoreReader<Key extends CacheKey, Value> {
     return nowMs - miss.firstAbortMs < this.#source.loadTimeoutMs
   }
 
-  /**
-   * Whether the flight ends within `loadTimeoutMs`. A flight can take several times as long, because it may wait for
-   * other processes before it loads.
-   */
+  /** A flight can take several times `loadTimeoutMs`, because it may wait for other processes before it loads. */
   async #endsWithinLoadTimeout(flight: Promise<FlightOutcome>): Promise<boolean> {
     return (await waitAtMost(this.#context.time.clock, this.#source.loadTimeoutMs, flight)) !== undefined
   }
 
-  /**
-   * Turns a flight's value into the read's answer. Returns undefined if the value may be outdated: a write may have
-   * ended after the value was loaded and before this read began.
-   */
+  /** Returns undefined if a write may have ended after the value was loaded and before this read began. */
   #acceptIfCurrent(
     { payload, loadedAfter, stored }: FlightSuccess,
     read: PendingRead<Key, Value>,
@@ -288,10 +282,7 @@ export class StoreReader<Key extends CacheKey, Value> {
     return { value: this.#source.decode(payload), entry, isLoaderObject: typeof payload !== 'string' }
   }
 
-  /**
-   * Returns the stored value if `staleIfErrorMs` allows it. Reads the entry again, because it may have been invalidated
-   * during the load.
-   */
+  /** Reads the entry again, because it may have been invalidated during the load. */
   async #fallBackToStale(
     error: unknown,
     miss: CacheMiss<Key>,
@@ -320,7 +311,7 @@ export class StoreReader<Key extends CacheKey, Value> {
     const notYetLoading = staleHits.filter(({ name }) => !flights.has(name))
     const dueBatches = this.#failureTracker.takeDueLoads(notYetLoading, takesMany)
 
-    // Loads of single keys are started together, so that one request to the store gets the permission for all of them.
+    // Loads of single keys are started together, so that their flights share one request to the store.
     for (const misses of takesMany ? dueBatches : [dueBatches.flat()]) {
       const outcomes = this.#flights.joinOrStart(misses, read)
       for (const [i, miss] of misses.entries()) {

@@ -16,7 +16,6 @@ const RECHECK_DELAY_MS = 10_000
  * because its invalidation could arrive after the second check, and the entry would be reported wrongly.
  */
 const FOLLOWER_LAG_MS_MAX = RECHECK_DELAY_MS / 2
-/** Hits are not sampled while this many keys wait for a check. */
 const PENDING_MAX = 1_000
 const KEYS_PER_LOAD_MAX = 100
 /** After a check that took this long, its keys cool down: they are not sampled for `RECHECK_DELAY_MS`. */
@@ -30,7 +29,6 @@ export interface PeekedEntry {
   readonly ageMs: number
 }
 
-/** What the verifier needs from its namespace. */
 export interface VerifierDeps<Key, Value> {
   readonly loader: Loader<Key, Value>
   /** Reads entries without loading or counting them. */

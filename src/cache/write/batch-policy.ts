@@ -5,7 +5,6 @@
 export interface BatchPolicy {
   /** The size of the next batch, once `singleSavesLeft` is 0. */
   readonly limit: number
-  /** The number of entries that still have to be saved one at a time. */
   readonly singleSavesLeft: number
   /**
    * Whether the next batch may retry failed entries. A batch takes the oldest entries first, and failed entries are the

@@ -63,7 +63,6 @@ interface SaverContext {
   readonly transactions: TransactionScopes
 }
 
-/** Reads the text of journal entries. */
 export interface JournalEntryDecoder<Key, Value> {
   decodeKey(entry: JournalEntry): Key
   decodeValue(entry: JournalEntry): Value
@@ -84,7 +83,6 @@ export class JournalSaver<Key extends CacheKey, Value> {
   readonly #scope: JournalScope
   readonly #decoder: JournalEntryDecoder<Key, Value>
   readonly #loop: BackgroundLoop
-  /** Aborts when `close` runs out of time for saving the remaining entries. */
   readonly #closeDeadline = new AbortController()
   readonly #failedKeys = new Map<string, FailedKey<Key>>()
   #policy: BatchPolicy
@@ -137,7 +135,7 @@ export class JournalSaver<Key extends CacheKey, Value> {
     this.#oldestUnsavedAtMs = undefined
   }
 
-  /** One iteration of the background loop. Returns the delay before the next. */
+  /** Returns the delay before the next call. */
   async #saveOrCheckBacklog(): Promise<number> {
     const { time } = this.#context
     const { everyMs } = this.#journal

@@ -91,7 +91,6 @@ export class TransactionScopes {
     return this.#collectBuffer.get()?.isOpen === true
   }
 
-  /** Whether the caller's transaction has invalidated one of these names. */
   hasInvalidated(names: readonly string[]): boolean {
     const invalidated = this.#resolveScope()?.tree.invalidated
     return names.some((name) => invalidated?.has(name))
