@@ -87,7 +87,8 @@ export class HedgedCall<T> {
         this.#requestsInFlight++
         return sendRequest(call, nowMs)
       }
-      const onAnswer = (answer: T) => {
+      // If this answer is late, the waiting caller may be a later `send` or `waitForLateAnswer`.
+      const deliverOrKeep = (answer: T) => {
         const resolveCaller = this.#resolveCaller
         this.#requestsInFlight--
         this.#resolveCaller = undefined
@@ -107,10 +108,11 @@ export class HedgedCall<T> {
           onSettled: options.onSettled,
           lateMs: this.#timeouts.lateMs,
           isWanted: () => !this.#isEnded,
-          onLate: onAnswer,
+          onLate: deliverOrKeep,
+          // Once the store has failed the last request in flight, no late answer can arrive.
           onFailure: (error) => --this.#requestsInFlight === 0 && this.#rejectLateWait?.(error),
         })
-        .then(onAnswer, onAttemptFailed)
+        .then(deliverOrKeep, onAttemptFailed)
     })
   }
 
