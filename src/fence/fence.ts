@@ -2,8 +2,6 @@
 // data. Fencing tokens prevent this. Each write presents its lease's grant, which has a token that rises with each new
 // holder, and a claim (the unique id of the acquisition). For each resource, the fence stores the newest token and
 // claim, and rejects lower tokens. It lives in the same database as the data, so the check and the write are atomic.
-//
-// This file has the rule and the argument validation that the fences of all databases share.
 import { leaseAsGrantHint, notAStringHint } from '../core/checks.js'
 import { InvalidArgumentError } from '../core/errors.js'
 import { checkKey } from '../core/keys.js'
@@ -74,10 +72,7 @@ export function resolveResource(grant: Grant, options: AdmitOptions = {}): strin
   return resource
 }
 
-/**
- * Checks one grant or several, and returns them sorted by key. Transactions that lock their rows in the same order
- * cannot deadlock.
- */
+/** Transactions that lock their rows in the same order cannot deadlock. */
 export function checkAndSortGrants(grants: Grant | readonly Grant[], options?: AdmitOptions): readonly Grant[] {
   const grantList = ensureArray(grants)
   if (grantList.length === 0)

@@ -1,6 +1,6 @@
 // A fence stores the highest fencing token of every resource that was ever written, so its table keeps growing.
 // `prune` deletes the resources whose token was issued more than `olderThanMs` ago. Most tokens are timestamps, so
-// their age needs no extra column. This file has the parts that all databases share.
+// their age needs no extra column.
 //
 // A pruned resource accepts any token again. But all earlier holders had lost their leases when the deleted token was
 // issued, so a stale write would have to be at least `olderThanMs` late. If the deleted token is still in use, its
@@ -32,7 +32,6 @@ export const TIMESTAMP_TOKEN_MIN = 1e14
 /** The most entries that one statement deletes. A fenced transaction can have to wait for that statement. */
 export const PRUNE_BATCH_SIZE = 500
 
-/** The checked options of `prune`. */
 export interface PruneRequest {
   /** A safe integer, in the unit of the tokens. */
   readonly olderThanUs: number
@@ -53,7 +52,6 @@ export interface PrunedBatch {
   readonly last: string | undefined
 }
 
-/** Pages through the resources by name (keyset pagination). Returns how many were deleted. */
 export async function pruneInBatches(pruneBatch: (afterName: string) => Promise<PrunedBatch>): Promise<number> {
   let totalDeleted = 0
   let cursor: string | undefined = ''

@@ -1,6 +1,6 @@
 // If the database's host dies, its connections stay half-open and never respond. A leader would then keep its lease
 // while it waits forever. So the statements that `fence.transaction` sends itself, such as the check of the fencing
-// token, have a client-side timeout. Statements that must not be abandoned, such as `commit`, get a warning instead.
+// token, have a client-side timeout.
 import { type Clock, systemClock } from '../core/clock.js'
 import { StoreError } from '../core/errors.js'
 import { type Warning, warn } from '../core/warnings.js'
@@ -24,7 +24,6 @@ export class NoResponseError extends StoreError {
 
 interface Countdown {
   leftMs: number
-  /** While this returns true, the time does not count. */
   readonly isPaused?: (() => boolean) | undefined
   expire(): void
 }
@@ -96,7 +95,6 @@ export const NO_RESPONSE_TIMEOUTS: ResponseTimeouts = {
 }
 
 export class FenceResponseTimeouts implements ResponseTimeouts {
-  /** Set once a statement has timed out. */
   timeoutError: NoResponseError | undefined
   #extraMs = 0
   readonly #timer: ResponseTimer

@@ -1,10 +1,8 @@
 // A fenced transaction locks the row that stores the resource's fencing token. If its process freezes, that row stays
 // locked and blocks the next lease holder. `LockWaitMonitor` reports such waits, and terminates the frozen transaction.
 //
-// A waiter has only its own connection, which can run nothing else while it waits. So it repeats these steps:
-// 1. Wait for the lock for a limited time (a slice).
-// 2. Look up the blocking transactions, and terminate those that have a lower token and have been idle for too long.
-// 3. Work out why it is still blocked, for the reports.
+// A waiter has only its own connection. So it waits for a limited time (a slice), inspects the blocking transactions,
+// and waits again.
 import { checkFunction } from '../core/checks.js'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { EventDispatcher } from '../core/events.js'
@@ -42,7 +40,6 @@ export interface FenceEventOptions {
   readonly keepWarnings?: boolean
 }
 
-/** A transaction that blocks a waiter. */
 export interface Blocker {
   readonly connection: number
   /** Its token, compared with the waiter's. `unknown` if it has not marked itself as one that may be terminated. */
@@ -82,7 +79,7 @@ const ADVICE_BY_REASON: Readonly<Record<BlockReason, string>> = {
 const LOCKED_TABLE_ADVICE =
   "The fence's whole table is locked, as by a migration or a backup. The call waits until that lock is released"
 
-/** What a waiter last learned about its blockers. Updated after each slice, and read by each report. */
+/** What a waiter last learned about its blockers. */
 interface WaitDiagnosis {
   because: BlockReason
   connections: readonly number[]
@@ -187,7 +184,7 @@ export class LockWaitMonitor {
         report()
       }
 
-      // If no blocker is visible, it may still be an earlier holder, so use a long slice.
+      // A blocker that the waiter cannot see may be an earlier holder.
       const sliceMs =
         blamedBlockers.length > 0
           ? nextSliceMs(remainingBlockers, this.idleLimitMs)

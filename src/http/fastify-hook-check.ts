@@ -38,7 +38,7 @@ export function warnIfPreHandlerMissing(clock: Clock, request: RoutedRequest, st
   )
 }
 
-/** Called from `preHandler`. Errors do not count, because Fastify skips the remaining `onSend` hooks if one throws. */
+/** An error response does not count, because Fastify skips the remaining `onSend` hooks if one throws. */
 export function watchForMissingOnSend(
   clock: Clock,
   request: RoutedRequest,

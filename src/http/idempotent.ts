@@ -143,7 +143,6 @@ export function adaptWebRequest(
   }
 }
 
-/** Reads a handler's response up to the size limit. */
 export async function captureResponse(response: Response, bytesMax: number): Promise<CapturedResponse> {
   const { bytes, rest } = await readBounded(response.body, bytesMax)
   // The server adds `content-length` when it sends a buffered body. Clients refuse a response that has both

@@ -1,21 +1,18 @@
 // Builds the middlewares' error responses as problem documents (RFC 9457), in a form that every framework can send.
 import { prependBytes } from './byte-streams.js'
 
-/** A response in a form that is independent of the framework. */
 export interface PlainResponse {
   readonly status: number
   readonly headers: readonly (readonly [string, string])[]
   readonly body: Uint8Array
 }
 
-/** The content of a problem document. */
 export interface ProblemDetails {
   readonly status: number
   /** The machine-readable name of the problem, such as `KEY_MISSING`. The document's `type` is derived from it. */
   readonly code: string
   readonly title: string
   readonly detail: string
-  /** The value of the Retry-After header. */
   readonly retryAfterSeconds?: number
 }
 

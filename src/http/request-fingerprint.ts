@@ -140,9 +140,7 @@ export interface UploadedFile {
   readonly tempFilePath?: string
 }
 
-/**
- * Lists the files that an upload middleware has stored in `value`: one file, a list of files, or lists by field name.
- */
+/** `value` is one file, a list of files, or lists by field name. */
 export function listUploadedFiles(value: unknown, field = ''): UploadedFile[] {
   if (typeof value !== 'object' || value === null) return []
   if (Array.isArray(value)) return value.flatMap((file) => listUploadedFiles(file, field))
@@ -175,7 +173,6 @@ interface FastifyFormPart {
   toBuffer?(): Promise<Uint8Array>
 }
 
-/** Returns the fields of a parsed form, with each file replaced by its description. */
 async function replaceFilesWithDigests(body: unknown): Promise<unknown> {
   if (typeof body !== 'object' || body === null || body instanceof Uint8Array) return body
   const fields: Record<string, unknown> = {}

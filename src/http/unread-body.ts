@@ -1,11 +1,10 @@
-// Rejecting a request while its body is still arriving is tricky. The unread rest would block the next request on the
-// connection, but if the server just closes it, the client can get a TCP reset instead of the response. So the response
-// is sent first, and the connection closes after the upload has been drained (a "lingering close").
+// Rejects a request whose body is still arriving. The unread rest would block the next request on the connection, but
+// if the server just closes it, the client can get a TCP reset instead of the response. So the connection closes only
+// after the upload has been drained (a "lingering close").
 import type { Clock } from '../core/clock.js'
 import { waitAtMost } from '../core/time-limit.js'
 import { type PlainResponse, toWebResponse } from './problem.js'
 
-/** Draining stops after this many bytes, and the connection is closed. */
 export const DISCARD_BYTES_MAX = 64 * 2 ** 20
 const DISCARD_MS_MAX = 10_000
 /** Node buffers a body of this size even if it is never read. */

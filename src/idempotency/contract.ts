@@ -3,8 +3,7 @@
 // has an unknown outcome.
 //
 // `once` calls `begin`, then `extend` periodically while the work runs, and then `finish` with the outcome (the run's
-// `End`). All three carry the run's random id, its claim, by which the store also recognizes a retry. The store gives
-// each run a `token` that is higher than those of the key's earlier runs.
+// `End`). All three carry the run's random id, its claim, by which the store also recognizes a retry.
 //
 // Each store call is atomic, and the store's clock decides when a run expires. `once` handles waiting and failures.
 import type { CallOptions } from '../protocol/contract.js'
@@ -146,5 +145,4 @@ export interface SyncTransactionRecords<Transaction> {
   }
 }
 
-/** The longest fingerprint, in characters. */
 export const FINGERPRINT_LENGTH_MAX = 512

@@ -149,7 +149,6 @@ const toTransactionRun = (key: string, { token, attempt, afterUnknown }: Begun &
   afterUnknown,
 })
 
-/** Handles each response to `begin` that does not allow the work to run. */
 function replayOrThrow<T>(response: Exclude<Begun, { is: 'run' }>, settings: RecordSettings<T>): T {
   const { key, codec } = settings
   if (response.is === 'done') return replayOutcome(response.end, { codec, failureCodec })

@@ -1,6 +1,5 @@
 // The options of `once`, which runs a function (the work) once per idempotency key and records its outcome. One
-// execution of the work is a run. `resolveOnceSettings` validates the options and fills in the defaults before any
-// store call.
+// execution of the work is a run.
 
 import { resolveHolderName } from '../client/options.js'
 import { checkDuration, checkFunction, checkInteger, checkMethods } from '../core/checks.js'
@@ -240,7 +239,6 @@ export function resolveOnceSettings<T>(options: OnceOptions<T>): OnceSettings<T>
   }
 }
 
-/** Throws unless the argument is a store of records. For example, it throws if it is given a lease store. */
 export function checkRecords(records: unknown): asserts records is Records {
   checkMethods(
     'records',

@@ -1,15 +1,15 @@
-// The state machine of an idempotency key, as pure functions over (record, request, now). The memory and SQLite stores
-// run them directly. The other stores implement them in SQL or Lua, and the same test cases run on all.
+// The state machine of an idempotency key, as pure functions over (record, request, now). Each store calls them or
+// implements them in its database's language, and the same test cases run on all.
 //
 // A run is one execution of the key's work. Its random id is its claim, and its fingerprint is a hash of its payload.
 //
 //   free     → running   `begin`
 //   running  → done      `finish` with a result or an error, which is replayed until the record expires
-//   running  → free      `finish` with `forgotten` (the run had no effect), or `withdraw`
+//   running  → free      `finish` with `forgotten` (the run had no effect), or `withdraw`, except after a takeover
 //   running  → unknown   the run expires, or `finish` with `unknown`: its effect may or may not have happened
 //   unknown  → running   `begin` with `takeOver`
 //
-// `unknown` is not stored as a state. It is a `running` record whose `runEndsMs` has passed.
+// `unknown` is stored as a `running` record whose `runEndsMs` has passed, so a late `finish` still applies.
 import type { BeginRequest, Begun, End, RecordView, StoredEnd } from './contract.js'
 
 /** The record of one key. Times are ms of the store's clock. */

@@ -73,7 +73,6 @@ const rotateRight = (word: number, bits: number) => (word >>> bits) | (word << (
 
 /** Mixes one 64-byte block into `state`. The one-letter names follow section 6.2.2 of the standard. */
 function compressBlock(state: Uint32Array, w: Uint32Array, view: DataView, offset: number): void {
-  // Expand the block's 16 words into the message schedule `w`.
   for (let i = 0; i < 16; i++) w[i] = view.getUint32(offset + 4 * i)
   for (let i = 16; i < 64; i++) {
     const [a, b] = [w[i - 15] as number, w[i - 2] as number]

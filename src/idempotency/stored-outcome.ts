@@ -1,5 +1,5 @@
-// `once` stores the result or error of its work as text, and replays it when a request is repeated. The text is checked
-// before it is stored, so that a bad result fails the call that produced it, rather than a later replay.
+// `once` stores the result or error of its work as text, and replays it when a request is repeated. A result is checked
+// before it is stored, so that a bad one fails the call that produced it, rather than a later replay.
 
 import { messageOf } from '../core/causes.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../core/errors.js'
@@ -7,7 +7,6 @@ import { exceedsBytes } from '../core/keys.js'
 import type { Codec } from './codec.js'
 import type { StoredEnd } from './contract.js'
 
-/** Throws if the codec rejects the result, or the text cannot be stored. */
 export function encodeResult<T>(
   value: T,
   { codec, resultBytesMax }: { codec: Codec<T>; resultBytesMax: number },

@@ -67,7 +67,7 @@ function checkWorkers(workers: unknown): void {
   if (typeof workers !== 'object' || workers === null || !(Symbol.iterator in workers))
     throw new InvalidArgumentError('workers', workers, expected)
 
-  // Only check the items of collections. Reading a generator, for example, would use it up before the signal.
+  // Reading any other iterable, such as a generator, could use it up before the signal.
   if (Array.isArray(workers) || workers instanceof Set || workers instanceof Map)
     for (const worker of workers) checkMethods('workers', worker, ['close'], expected)
 }

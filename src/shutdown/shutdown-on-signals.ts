@@ -5,7 +5,7 @@
 // 2. Call `leases.close()`, which aborts the work under leases and waits up to `drainMs` for it (10 s).
 // 3. Wait for step 1 again, and then cut the HTTP/1 connections (2 s).
 // 4. Call the application's `close()` (the remaining time).
-// 5. Exit.
+// 5. Exit. If the signal has another listener, first give it time to finish (5 s).
 //
 // The "reserve" is the last part of `timeoutMs` (5 s), which steps 1 and 2 leave for the others.
 //
@@ -21,7 +21,6 @@ import { WatchedServer } from './server.js'
 import { handleSignals, type NodeProcess, type SignalHandler } from './signals.js'
 import { surviveUncaughtErrors } from './uncaught-errors.js'
 
-/** The reserve is this fraction of `timeoutMs`, up to `RESERVE_MS_MAX`. */
 const RESERVE_FRACTION = 0.2
 const RESERVE_MS_MAX = 5_000
 
@@ -32,7 +31,6 @@ const STOP_WORK_FRACTION_MIN = 0.4
 /** In step 2, `leases.close()` also closes the store after `drainMs`, and gets this extra time for that. */
 const STORE_CLOSE_FRACTION_OF_RESERVE = 0.5
 
-/** Step 3 gets the lesser of these two. */
 const ABORTED_WORK_FRACTION_OF_RESERVE = 0.4
 const ABORTED_WORK_FRACTION_OF_REMAINING = 0.5
 
@@ -141,7 +139,6 @@ class Shutdown implements SignalHandler {
     timer.cancel()
   }
 
-  /** If the application has its own listener for the signal, that listener gets some time to finish first. */
   #exit(hasOtherListener: boolean): void {
     const exit = (): void => this.#process.exit()
     if (hasOtherListener) this.#clock.setTimer(Math.min(this.#reserveMs, this.#remainingMs()), exit).keepAlive(false)
@@ -158,14 +155,12 @@ class Shutdown implements SignalHandler {
     for (const name of this.#pendingCloses.keys()) log(`${describeOverdue(name, limitMs)}; ${consequence}`)
   }
 
-  /** Returns whether `call` has succeeded in time. */
   async #tryCallWithin(limitMs: number, name: string, call: () => unknown): Promise<boolean> {
     const hasSucceeded = await waitAtMost(this.#clock, limitMs, this.#tryCall(name, call))
     if (hasSucceeded === undefined) this.#recordFailure(describeOverdue(name, limitMs))
     return hasSucceeded === true
   }
 
-  /** Returns whether `call` has succeeded. */
   async #tryCall(name: string, call: () => unknown): Promise<boolean> {
     try {
       await call()

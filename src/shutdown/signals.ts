@@ -1,5 +1,4 @@
-// Starts the graceful shutdown at the first SIGINT or SIGTERM. A process has only one shutdown handler, so registering
-// another replaces it with a warning, unless the shutdown has already started.
+// Keeps one shutdown handler for each process, and starts it at the first SIGINT or SIGTERM.
 import type { Clock } from '../core/clock.js'
 import { warn } from '../core/warnings.js'
 
@@ -24,7 +23,6 @@ export interface NodeProcess {
 }
 
 export interface SignalHandler {
-  /** `hasOtherListener` says whether other code also listens to the signal. */
   start(hasOtherListener: boolean): unknown
   /** Called when a later handler replaces this one. */
   discard(): void
