@@ -14,10 +14,8 @@ import { PROGRESS_SUFFIX } from './schedule/progress.js'
 
 const toOptionalDate = (ms: number | undefined): Date | undefined => (ms === undefined ? undefined : new Date(ms))
 
-/** The fields that a `LeaseInfo` has for a schedule. */
 export type ScheduleInfoFields = Required<Pick<LeaseInfo, 'schedule' | 'scheduleDetails'>>
 
-/** Describes the scheduled job `name`. Returns undefined if there is none. */
 export function buildScheduleInfo(name: string, getRecord: RecordLookup): ScheduleInfoFields | undefined {
   const status = buildScheduleStatus(name, getRecord)
   if (status === undefined) return undefined
@@ -75,10 +73,7 @@ export interface ListedKey {
   readonly key: string
   readonly record: LeaseRecord | null
   readonly schedule?: ScheduleInfoFields
-  /**
-   * True for the key of a partition (`name#3`), and for the key that lists the participating processes
-   * (`name#members`).
-   */
+  /** True for the key of a partition (`name#3`), and for that of its group's member list (`name#members`). */
   readonly isOfPartitions?: boolean
 }
 
@@ -107,13 +102,6 @@ export async function* withoutRegisters(
   yield* toListedKeys(sameStemRecords, prefix)
 }
 
-/**
- * Converts the records of one stem to listing entries:
- * - `name#last` becomes the schedule `name`.
- * - The other registers, including `name#plan`, are dropped.
- * - `name#3` and `name#members` are flagged if they belong to partitions.
- * - Any other record is an ordinary lock, even if its key has such a suffix.
- */
 function toListedKeys(records: ReadonlyMap<string, LeaseRecord>, prefix: string): ListedKey[] {
   const entries = new Map<string, ListedKey>()
   for (const [key, record] of records) {

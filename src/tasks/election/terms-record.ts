@@ -1,6 +1,5 @@
 // The history of an election's terms (periods with one leader), stored under the key `<name>#terms`. The lease alone
-// cannot tell monitoring whether an election works, because leaders in a crash loop hold it too. These pure functions
-// update the history, and derive the election's status from it.
+// cannot tell monitoring whether an election works, because leaders in a crash loop hold it too.
 import type { Json, LeaseRecord } from '../../protocol/contract.js'
 import type { ElectionStatus, TermEnding, TermStatus } from '../health/status.js'
 import {
@@ -31,7 +30,7 @@ export type TermsRecord = {
   readonly of: 'election'
   /** Newest first. */
   readonly terms: readonly StoredTerm[]
-  /** When the last working leader's term ended. Until then, it is the time at which the record was created. */
+  /** When the last working leader's term ended, or else when the record was created. */
   readonly servedUntil: number
 }
 

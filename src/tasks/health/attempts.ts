@@ -1,7 +1,7 @@
 // A scheduled time can run several times, and only its latest attempt says whether it has succeeded.
 import type { RunStatus } from './status.js'
 
-/** The latest attempt of each scheduled time. `runs` and the result are newest first. */
+/** `runs` and the result are newest first. */
 export const latestAttemptPerTime = (runs: readonly RunStatus[]): RunStatus[] =>
   runs.filter((run) => runs.find(({ scheduledMs }) => scheduledMs === run.scheduledMs) === run)
 

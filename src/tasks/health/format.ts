@@ -11,7 +11,6 @@ export function formatRoughDuration(ms: number): string {
 export const formatCount = (count: number, noun: string, plural = `${noun}s`): string =>
   `${count} ${count === 1 ? noun : plural}`
 
-/** The detail text of the problem "Key stuck". */
 export const describeStuckKey = (holder: string, heldMs: number, waiters: number): string =>
   `${holder} has held it for ${formatRoughDuration(heldMs)}, with ${formatCount(waiters, 'caller')} waiting.`
 

@@ -1,8 +1,5 @@
 // Builds the `HealthSnapshot` in which the web UI and the CLI look for problems. It lists the store's records, and
 // groups them into tasks (schedules, elections and partitions) and contended locks.
-//
-// Two things complicate that. A slow listing can mean a large store or a dead one, so a probe runs beside it. And a
-// lock counts as stuck only while callers wait for it, which one listing can miss, so waiters are tracked over time.
 import type { ClientContext } from '../../client/context.js'
 import { describeCauses } from '../../core/causes.js'
 import { hidePasswords } from '../../core/passwords.js'
@@ -24,10 +21,10 @@ import {
 import { HEALTH_SUFFIX } from './set-record.js'
 import type { HealthSnapshot, LockStatus, ScheduleSetStatus, TaskStatus } from './status.js'
 
-/** A caller that was seen waiting counts for this long, because callers give up and come back. */
+/** A caller that was seen waiting counts for this long, because callers give up and come back between listings. */
 export const WAITER_WINDOW_MS = 30_000
 const WAITER_POLL_MS = 1_000
-/** How many keys one poll for waiters reads. Further keys are polled round-robin. */
+/** Further keys are polled round-robin. */
 const KEYS_PER_POLL_MAX = 100
 /** If a listing yields nothing for this long, a single read shows whether the store is down or only large. */
 const LISTING_STALL_MS = 2_000

@@ -1,6 +1,5 @@
-// Supplies the health metrics of a client's own tasks (schedules, elections and partitions) to `holdfast/otel`. Their
-// state is in the store, but a metrics collection must never wait for the store. So it works as stale-while-revalidate:
-// each collection reports the cached readings, and starts a refresh if one is due.
+// Supplies the health metrics of a client's own tasks to `holdfast/otel`. A metrics collection must never wait for the
+// store, so it reports the cached readings, and starts a refresh if one is due.
 import { inspectRecordWithRetry } from '../../client/inspect.js'
 import { PERMITS_SUFFIX } from '../../core/keys.js'
 import { getOrInsert } from '../../core/maps.js'

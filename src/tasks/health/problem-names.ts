@@ -23,6 +23,6 @@ export interface Problem {
   readonly key: string
   /** A few sentences of plain text. They can quote an application's error. */
   readonly detail: string
-  /** For a failed or skipped run, the shell command that repeats it. */
+  /** For a failed or skipped run, the shell command that starts it manually. */
   readonly command?: string
 }

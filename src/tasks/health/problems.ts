@@ -1,5 +1,5 @@
 // The alerting rules, as a pure function from a snapshot of the store to problems such as "Run missed". The web UI, the
-// CLI and the metrics all call it, so they agree. Each `detect…` rule returns its problem's detail, or undefined.
+// CLI and the metrics all call it, so they agree.
 //
 // In a status, `nextMs`, `pausedMs`, `resumedMs` and the like are timestamps, and `runs` and `terms` are newest first.
 
@@ -53,11 +53,11 @@ type Findings = Partial<Record<ProblemName, string | RunFinding | undefined>>
 
 /** Returns the problems, most urgent first. `prefix` is the client's key prefix, which the rerun commands need. */
 export function detectProblems(
-  status: HealthSnapshot,
+  snapshot: HealthSnapshot,
   thresholds: ProblemThresholds = DEFAULT_THRESHOLDS,
   prefix = '',
 ): Problem[] {
-  const { storeError, nowMs, tasks, locks, sets = [] } = status
+  const { storeError, nowMs, tasks, locks, sets = [] } = snapshot
   if (storeError !== undefined) return [{ name: 'Store down', key: '', detail: storeError }]
 
   const findingsPerKey = [...tasks, ...locks, ...sets].map((status) => ({

@@ -1,5 +1,4 @@
-// A store knows only lease records, so the state of one task is spread over several keys. These pure functions
-// recognize those keys, and assemble the task's status from them:
+// A store knows only lease records, so the status of one task has to be assembled from several keys:
 //
 //   Task          Leases                       Registers (records whose `meta` holds shared state)
 //   schedule      name                         name#last (progress), name#ctrl (operator requests)
@@ -29,7 +28,6 @@ export const LATE_RENEWAL_TTL_FRACTION = 0.25
 
 export const CRASHED_RUN_ERROR = 'its process died, or could not record the end'
 
-/** The record, if its key has a live holder. */
 export const recordIfHeld = (record: LeaseRecord | null | undefined): LeaseRecord | undefined =>
   record?.state === 'held' && record.looksAbandoned !== true ? record : undefined
 

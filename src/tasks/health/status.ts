@@ -3,7 +3,6 @@
 //
 // `heldMs`, `durationMs`, `unrenewedMs` and `ttlMs` are durations. Every other `…Ms` field is in ms since 1970.
 
-/** The input of `detectProblems`. */
 export interface HealthSnapshot {
   /** When the store was read, by the skew-corrected clock that schedules use. */
   readonly nowMs: number
@@ -18,7 +17,6 @@ export interface HealthSnapshot {
 
 export type TaskStatus = ScheduleStatus | ElectionStatus | PartitionGroupStatus
 
-/** A holder whose renewal is overdue. */
 export interface LateRenewal {
   readonly holder: string
   readonly unrenewedMs: number
@@ -62,7 +60,7 @@ export interface RunStatus {
   readonly isRetry: boolean
   /** A shutdown interrupted this run. Such a run does not count as a failure. */
   readonly isShutdown: boolean
-  /** The number of the attempt, if this is an automatic retry (the `retryFailed` option). */
+  /** With `retryFailed`, the number of the attempt, if an earlier start of this run has failed or crashed. */
   readonly attempt?: number | undefined
 }
 

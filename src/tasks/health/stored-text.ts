@@ -1,6 +1,5 @@
 // Tasks store their history, including the application's errors, in the `meta` field of a lease record. That field
-// holds only 4 KiB of JSON, and some stores reject certain characters. These helpers truncate and sanitize what is
-// written there, and validate what is read back.
+// holds only 4 KiB of JSON, and some stores reject certain characters, so text is truncated and sanitized first.
 import { describeCauses, messageOf, NO_MESSAGE } from '../../core/causes.js'
 import { utf8ByteLength } from '../../core/keys.js'
 import { formatRedactedMeta, hideSecrets } from '../../core/secrets.js'
@@ -92,7 +91,6 @@ export function withAsciiErrors(record: Json): Json | undefined {
   return text === JSON.stringify(record) ? undefined : JSON.parse(text)
 }
 
-/** Builds a record from the first `HISTORY_ENTRIES_MAX` entries, or from fewer if it would not fit in a `meta`. */
 export function buildRecordThatFits<Entry, Value>(
   entries: readonly Entry[],
   build: (kept: readonly Entry[]) => Value,
@@ -108,6 +106,5 @@ export const timestampOrUndefined = (value: unknown): number | undefined =>
   typeof value === 'number' && Math.abs(value) <= 8.64e15 ? value : undefined
 export const stringOrUndefined = (value: unknown): string | undefined => (typeof value === 'string' ? value : undefined)
 
-/** The elements of `list` in which `field` is a valid timestamp. */
 export const entriesWithTimestamp = <Entry>(list: unknown, field: keyof Entry): Entry[] =>
   Array.isArray(list) ? list.filter((entry) => timestampOrUndefined(Object(entry)[field]) !== undefined) : []

@@ -1,6 +1,6 @@
 // A partition without an owner may just be moving to another process, or its owners may keep failing. The store does
 // not say how long a key has been free, so monitoring could not tell the two apart. Each owner therefore records how
-// its term (its period of ownership) ended, under the key `<name>#terms`. These pure functions update and read that.
+// its term (its period of ownership) ended, under the key `<name>#terms`.
 import type { Json, LeaseRecord } from '../../protocol/contract.js'
 import { BACKOFF_MS_MAX } from '../backoff.js'
 import { STABLE_TERM_MS, type StoredTerm } from '../election/terms-record.js'

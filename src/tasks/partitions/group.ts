@@ -1,6 +1,5 @@
-// `leases.partition` divides work into `count` partitions, each of which one process owns at a time. This file
-// validates the options of one such call, and builds the `PartitionGroup`: the context that this folder's classes
-// share. `PartitionOptions` documents the fields that come from the options.
+// `leases.partition` divides work into `count` partitions, each of which one process owns at a time. A `PartitionGroup`
+// holds the validated options of one such call, and the objects that this folder's classes share.
 
 import { type LeaseOptions, TASK_OPTION_NAMES } from '../../client/options.js'
 import { checkBoolean, checkDuration, checkFunction, checkInteger, checkWorkIsLast } from '../../core/checks.js'
@@ -26,9 +25,7 @@ export interface PartitionGroup {
   readonly pollIntervalMs: number
   /** Every live process holds a shared lease on this key, so its holders are the list of live processes. */
   readonly membersKey: string
-  /** Stores the plan. */
   readonly planRegister: CasRegister
-  /** Records the failures of owners, for monitoring. */
   readonly termLog: TermLog
   readonly leaseOptions: LeaseOptions
   readonly prepare: PartitionOptions['prepare']

@@ -29,7 +29,7 @@ export class KeyedMutex {
     return this.#queues.has(id)
   }
 
-  /** Waits for the lock on `id`, and returns an idempotent function that unlocks it. */
+  /** Returns an idempotent function that unlocks `id`. */
   async lock(id: string): Promise<() => void> {
     const existingQueue = this.#queues.get(id)
     const queue = existingQueue ?? { waiting: new Fifo<() => void>(), alarm: undefined }

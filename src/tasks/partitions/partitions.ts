@@ -1,6 +1,6 @@
 // The object that `leases.partition` returns. It serializes the calls for an id across all processes, in two steps: the
 // id hashes to a partition, whose lease only one process holds, and within that process, a mutex for each id queues the
-// calls. `GroupMember` acquires and releases the leases in the background. types.ts documents the methods.
+// calls.
 import { checkFunction } from '../../core/checks.js'
 import { describeDuration } from '../../core/durations.js'
 import { InvalidArgumentError, LeaseLostError, type Outcome } from '../../core/errors.js'
@@ -105,9 +105,8 @@ function reportBlockedCall({ host, partitionKey }: PartitionGroup, partition: nu
 }
 
 /**
- * Runs `work`. If the lease is lost meanwhile, the outcome is an error even if `work` succeeded, as in `leases.hold`.
- * The reason is that the next owner may already have changed the data, so a value that `work` read from memory may be
- * stale.
+ * If the lease is lost during `work`, the outcome is an error even if `work` succeeded, as in `leases.hold`. The next
+ * owner may already have changed the data, so a value that `work` read from memory may be stale.
  */
 async function runAndVerifyLease(lease: PartitionLease, work: PartitionWork<unknown>): Promise<Outcome> {
   let outcome: Outcome

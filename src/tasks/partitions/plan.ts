@@ -1,5 +1,5 @@
 // The plan says which process should own each partition. It is advice: only the partition's lease decides who owns it,
-// so a late or wrong plan costs time and never gives a partition two owners. Everything here is a pure function.
+// so a late or wrong plan costs time and never gives a partition two owners.
 import { mixedHash } from '../../core/hash.js'
 import type { Json } from '../../protocol/contract.js'
 

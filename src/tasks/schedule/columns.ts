@@ -1,5 +1,5 @@
-// `scheduleEach` creates a schedule for each row of a list, typically a query result. This file parses the columns that
-// say when a row runs: `cron` and `timezone`, or else the interval `everyMs` and `startsAt`. `nextTimes` uses it too.
+// Parses the columns that say when a row of `scheduleEach` runs: `cron` and `timezone`, or else the interval `everyMs`
+// and `startsAt`. `nextTimes` accepts them too.
 import { checkInteger } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { describeInterval } from './description.js'
@@ -17,7 +17,6 @@ const DATE_MS_MAX = 8.64e15
 /** Limits the time spent parsing a pattern. Listing every value of every field takes under 1,000 characters. */
 const CRON_LENGTH_MAX = 10_000
 
-/** Returns the row's pattern and zone, or undefined if it has no pattern. */
 export function cronFromColumns({ cron, timezone }: TimingColumns): CronSchedule | undefined {
   return cron === null || cron === undefined ? undefined : { cron, timezone: timezone ?? undefined }
 }
@@ -28,7 +27,6 @@ export function validDateToMs(value: unknown): number | undefined {
   return Number.isFinite(time) ? Number(time) : undefined
 }
 
-/** Throws `InvalidArgumentError` for the first invalid column that the row uses. */
 export function parseTimingColumns(columns: TimingColumns): ScheduleTiming {
   const schedule = cronFromColumns(columns)
   if (typeof schedule?.cron === 'string' && schedule.cron.length > CRON_LENGTH_MAX)

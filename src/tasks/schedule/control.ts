@@ -2,7 +2,7 @@
 // the job's processes through its control record, which they poll under the key `<name>#ctrl`.
 //
 // It is separate from the progress record (`<name>#last`), where an operator's write would make a running job's
-// compare-and-swap fail when it saves its outcome. Older versions would also overwrite the instructions there.
+// compare-and-set fail when it saves its outcome. Older versions would also overwrite the instructions there.
 import { isPermanent } from '../../core/errors.js'
 import type { Json } from '../../protocol/contract.js'
 import { timestampOrUndefined } from '../health/stored-text.js'

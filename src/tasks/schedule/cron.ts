@@ -1,6 +1,6 @@
 // Validates a cron pattern and its time zone, and compiles them into a function that returns the next run time.
 // Both validating and searching are slow, and the tenants of an application tend to choose the same patterns. So equal
-// patterns share one compiled result, which also memoizes its latest searches.
+// patterns share one compiled result.
 import { BoundedMap } from '../../core/bounded-map.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'
@@ -29,10 +29,8 @@ export interface ParsedCron {
 export const isCron = (when: Schedule): when is string | CronSchedule =>
   typeof when === 'string' || ('cron' in Object(when) && !('nextRun' in Object(when)))
 
-/** What all schedules with one pattern and zone have in common. */
 export interface CompiledCron extends ParsedCron {
   readonly next: NextTimeFn
-  /** The reasons why the pattern may not mean what its author expects. */
   readonly likelyMistakes: readonly string[]
 }
 
@@ -108,7 +106,6 @@ export function createCronTimetable({ pattern, timezone }: ParsedCron): Timetabl
   return { pattern, timezone, nextRun }
 }
 
-/** The parts of croner's `Cron` object that expose its pattern and options. */
 export interface CronerInstance extends Partial<Timetable> {
   getPattern?(): string | undefined
   readonly options?: Readonly<Record<string, unknown>>

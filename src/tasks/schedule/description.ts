@@ -1,5 +1,4 @@
-// Describes a schedule as text, such as `0 3 * * *` or `every 5 min`. The text is stored with the job's progress, so
-// that the web UI and the CLI can show it.
+// Describes a schedule as text, such as `0 3 * * *` or `every 5 min`, which is stored for the web UI and the CLI.
 import { truncateForStorage } from '../health/stored-text.js'
 import { type CronerInstance, isCron, type ParsedCron, splitCron } from './cron.js'
 import type { ProgressRecord } from './progress.js'

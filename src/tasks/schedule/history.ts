@@ -1,5 +1,4 @@
-// Pure functions for the run history of a scheduled job: adding a run, trimming the history to fit the job's stored
-// progress record, and converting it for status reports.
+// The run history of a scheduled job, which is stored in its progress record.
 //
 // Lists of runs are newest first. A run's `time` is its scheduled time, so retries and restarts appear as several
 // entries with the same `time`. `requested` marks a manual run, which may backfill an earlier time.

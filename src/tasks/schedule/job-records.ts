@@ -1,6 +1,6 @@
 // The processes that run a scheduled job coordinate through two records in the store: `progress` (past and current
-// runs) and `control` (an operator's pause, manual run or deletion). `JobRecords` reads, writes and polls them for one
-// process. Every write is a compare-and-swap, in which the record's `claim`, a random id, serves as its version.
+// runs) and `control` (an operator's pause, manual run or deletion). Every write is a compare-and-set, in which the
+// record's `claim`, a random id, serves as its version.
 import type { Lease } from '../../client/lease.js'
 import { sleep } from '../../core/sleep.js'
 import type { LeaseRecord } from '../../protocol/contract.js'
@@ -29,11 +29,11 @@ import {
 } from './progress.js'
 import type { SchedulingRules } from './rules.js'
 
-/** Both records at one moment. `version` is what the next compare-and-swap of `progress` expects. */
+/** The two records, which are not read atomically. `version` is what the next write of `progress` replaces. */
 export interface JobSnapshot {
   readonly progress: ProgressRecord
   readonly version: RegisterVersion
-  /** False if `progress` has yet to be written: the record is missing, or a pause has ended since its last write. */
+  /** False if `read` has repaired `progress`, which has yet to be written. */
   readonly isProgressStored: boolean
   readonly control: ControlRecord
 }
@@ -207,7 +207,6 @@ export class JobRecords {
     }, this.#createRetryCondition(undefined))
   }
 
-  /** Allows retries of a failed write for one TTL, unless the lease's signal aborts or the task is stopped first. */
   #createRetryCondition(lease: Lease | undefined): () => boolean {
     const { timeline } = this.#host.context
     const deadlineMs = timeline.now() + this.#job.ttlMs

@@ -1,6 +1,5 @@
-// A scheduled job runs in the background, so it has no caller to throw to when a run is skipped, interrupted or
-// abandoned. `JobReporter` builds two forms of each such problem: an event for the application's listener, and a
-// warning with advice, which is printed if there is no listener. `time` is always a run's scheduled time.
+// Reports the problems of a scheduled job, each as an event for the application's listener, and as a warning that is
+// printed if there is no listener. `time` is always a run's scheduled time.
 import type { ClientContext } from '../../client/context.js'
 import { describeDuration } from '../../core/durations.js'
 import type { EventDispatcher, InterruptReason, SkipReason } from '../../core/events.js'
@@ -166,7 +165,6 @@ export class JobReporter {
     )
   }
 
-  /** A row in the list of `scheduleEach` is invalid, so it gets no schedule. */
   reportInvalidEntry(problem: string): void {
     this.#emitMisconfigured(problem, `the entry ${this.#quotedName} does not run`, 'Correct it in the list')
   }

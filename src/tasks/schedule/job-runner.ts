@@ -1,8 +1,6 @@
 // Executes the runs of one scheduled job in this process. The caller has chosen the run and holds the job's lease.
-//
-// 1. Write the start to the job's progress record. This compare-and-swap keeps two processes from starting one run.
-// 2. Call the job's function. Scheduled times that pass meanwhile are normally skipped.
-// 3. Write the outcome and any planned retry. If that fails, the outcome is kept for `flushUnrecordedRun`.
+// Each run writes its start to the job's progress record, calls the job's function, and writes the outcome. The first
+// write is a compare-and-set, which keeps two processes from starting one run.
 //
 // `run.time` is the scheduled time, and `run.requested` marks a manual run, which an operator has asked for.
 import type { LeaseHandle } from '../../client/lease-handle.js'
@@ -162,7 +160,6 @@ export class JobRunner {
     )
   }
 
-  /** Calls the job's function, then records and reports the outcome. `markDone()` records a success in advance. */
   async #runToEnd(
     { lease, permit }: RunLeases,
     start: RunStart,

@@ -1,6 +1,5 @@
 // `runNow` lets an operator start a scheduled job by hand: for the present time, to retry the latest failure, or to
-// backfill a past time. It only stores a request in the job's control record, and a worker then starts the run. This
-// file validates the options and builds that request.
+// backfill a past time. It only stores a request in the job's control record, and a worker then starts the run.
 import { checkBoolean } from '../../core/checks.js'
 import type { Clock } from '../../core/clock.js'
 import { InvalidArgumentError } from '../../core/errors.js'
@@ -79,7 +78,7 @@ export function buildRequestUpdate(
 
   if (target > nowMs)
     throw invalidTimeError(target, `must not be in the future (it is ${new Date(nowMs).toISOString()})`)
-  // Repeating a successful run needs its own field. Workers would drop it as a retry, and might drop a plain request in
+  // Repeating a successful run needs its own field. Workers drop a retry of such a run, and may drop a plain request in
   // favour of a missed run.
   const hasSucceeded = runs.find(({ scheduledMs }) => scheduledMs === target)?.outcome === 'ok'
   return hasSucceeded ? { requestedAt: target, repeatedAt: nowMs } : { requestedAt: target, retriedAt: nowMs }

@@ -1,5 +1,4 @@
-// When a scheduled run throws, the job's `retryFailed` policy decides whether and when it is attempted again. This file
-// calls that policy, and checks that the attempt fits in before the next scheduled run.
+// When a scheduled run throws, the job's `retryFailed` policy decides whether and when it is attempted again.
 import { callRetryPolicy } from '../../client/retry.js'
 import type { TaskHost } from '../task.js'
 import type { Job } from './job.js'
@@ -10,7 +9,6 @@ export interface PlannedAttempt {
   readonly delayMs: number
 }
 
-/** Returns undefined if the policy gives up or throws, or if the attempt would not start before `nextRunAtMs`. */
 export function planNextAttempt(
   { context }: TaskHost,
   { retryFailed, minHoldMs, scheduleClock, reporter, entry }: Job,

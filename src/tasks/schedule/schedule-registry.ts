@@ -124,7 +124,6 @@ export class ScheduleRegistry {
     })
   }
 
-  /** Throws if a set owns `keyPrefix`. */
   #checkNotOwnedBySet(name: string, keyPrefix: string): void {
     const owningSet = [...this.#activeSetNames].find((setName) => keyPrefix.startsWith(`${setName}:`))
     if (owningSet === undefined) return

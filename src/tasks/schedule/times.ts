@@ -1,5 +1,4 @@
-// The scheduler reduces every kind of schedule to one function, a `NextTimeFn`. This file builds it for intervals and
-// objects with `nextRun` (cron.ts handles patterns), and searches ranges with it. Times are milliseconds since 1970.
+// The scheduler reduces every kind of schedule to one function, a `NextTimeFn`. Times are milliseconds since 1970.
 import { InvalidArgumentError } from '../../core/errors.js'
 
 /** A cron pattern and its time zone. */

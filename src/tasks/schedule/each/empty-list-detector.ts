@@ -1,5 +1,5 @@
-// `scheduleEach` keeps a set of schedules, one for each row of the application's list, and deletes the stored records
-// of rows that disappear. A list that is empty by mistake would delete them all, so this class warns when it empties.
+// `scheduleEach` deletes the stored records of rows that disappear from the application's list. A list that is empty by
+// mistake would lose the records of every unpaused row, so this class warns about it.
 import { listRecords } from '../../../client/inspect.js'
 import { describeDuration } from '../../../core/durations.js'
 import type { CallTimeouts } from '../../../core/hedged-call.js'

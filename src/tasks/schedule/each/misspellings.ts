@@ -40,7 +40,6 @@ export function findMisspelledColumns(list: readonly unknown[]): Misspelling[] {
 export const describeMisspelling = ({ wrong, right }: Misspelling): string =>
   `its list has the column ${wrong}, which is ignored because the name must be ${right}`
 
-/** A row with a cron pattern uses `timezone`. A row without one uses `everyMs` and `startsAt`. */
 function usesColumn(row: Row, column: Column): boolean {
   if (column === 'id' || column === 'cron') return true
   return hasValue(row, 'cron') === (column === 'timezone')

@@ -1,6 +1,6 @@
 // `scheduleEach` reads its rows periodically, and counts a row's interval from its `startsAt`. With a query such
 // as `coalesce(starts_at, now())`, that start moves at each read, so the row is never due, or is due at different times
-// in different processes. This class detects such rows by comparing successive reads.
+// in different processes.
 import { validDateToMs } from '../columns.js'
 import type { ParsedRow } from './rows.js'
 
@@ -24,7 +24,7 @@ interface StartHistory {
 export class MovingStartDetector {
   #historyByName = new Map<string, StartHistory>()
 
-  /** Call it with the rows of each read. Replaces each row whose start keeps moving with a problem. */
+  /** Call it with the rows of each read. */
   markMovingRowsInvalid(rows: Map<string, ParsedRow>, nowMs: number): void {
     const historyByName = new Map<string, StartHistory>()
     for (const [name, row] of rows) {

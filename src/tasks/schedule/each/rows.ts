@@ -1,6 +1,5 @@
-// `scheduleEach` keeps a set of schedules, one for each row that the application's `list` function returns. This file
-// checks the rows' ids, and detects changes between reads. A bad row becomes a `problem` rather than an exception, so
-// that the other rows still run. The timing columns are validated later, and only for rows that have changed.
+// Parses the rows that the `list` function of `scheduleEach` returns. A bad row becomes a `problem` rather than an
+// exception, so that the other rows still run. The timing columns are validated later, and only if they have changed.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { cronFromColumns, TIMING_COLUMNS, type TimingColumns, validDateToMs } from '../columns.js'
 import { describeMisspelling, findMisspelledColumns } from './misspellings.js'
@@ -44,7 +43,6 @@ function copyTimingColumns(rawRow: TimingColumns): TimingColumns {
   return { cron, everyMs, startsAt: startMs === undefined ? startsAt : new Date(startMs) }
 }
 
-/** Whether a row is unchanged since the previous read. */
 export function isSameRow(previous: ParsedRow | undefined, row: ParsedRow): boolean {
   if (previous === undefined) return false
   if ('problem' in previous || 'problem' in row) return 'problem' in previous && 'problem' in row

@@ -1,10 +1,6 @@
 // Implements `scheduleEach`, which keeps a *set* of schedules: one *entry* for each row that the application's `list`
-// function returns, such as one per tenant. The rows can change at any time, so every process runs this loop:
-//
-// 1. Call `list` and parse its rows. If that fails, the current entries keep running.
-// 2. Start, edit and stop entries to match the rows (`EntryReconciler`).
-// 3. Report problems with the list, and delete the stored records of removed entries (`RecordSweeper`).
-// 4. Sleep until the next read is due, or `refresh` is called.
+// function returns, such as one per tenant. The rows can change at any time, so every process polls the list and makes
+// its entries match. If a read fails, the current entries keep running.
 import { checkLimit } from '../../../client/options.js'
 import { defaultRetry } from '../../../client/retry.js'
 import { checkFunction, checkWorkIsLast } from '../../../core/checks.js'
