@@ -57,7 +57,7 @@ export function parseEntry(text: string | undefined): CacheEntry | undefined {
 
   const tags = header[6] ? header[6].split(',') : EMPTY_LIST
   const tagVersions = header[6] ? (header[4] as string).split(',') : undefined
-  // The item after the tag versions is missing if an older version wrote the entry.
+  // Without tags, the TTL is all of `<numbers>`. Otherwise it is the last item, unless an older version left it out.
   const ttlAndFingerprint =
     tagVersions === undefined ? header[4] : tagVersions.length > tags.length ? tagVersions.pop() : ''
 
