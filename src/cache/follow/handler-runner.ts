@@ -25,6 +25,12 @@ export const CLEAR_WHOLE_CACHE: InvalidationRequest = {
 /** The name under which a follower keeps its progress in the store. */
 export const checkpointName = (parts: readonly string[]): string => `{meta}:follow:${parts.map(encodeCacheKey).join()}`
 
+interface HandlerProgress {
+  calls: number
+  table: string
+  isGivenUp: boolean
+}
+
 export class HandlerRunner {
   readonly tables: readonly string[]
   /**
@@ -83,43 +89,7 @@ export class HandlerRunner {
     onProgress?: () => void,
   ): Promise<InvalidationRequest[]> {
     const { transactions, events, time } = this.#context
-    const progress = { calls: 0, table: '', isGivenUp: false }
-
-    const callAllHandlers = async (): Promise<void> => {
-      const adviceByTableToClear = new Map<string, string>()
-      for (const {
-        table,
-        row,
-        lost: lossCause,
-        withoutOldRow: missingOldRowAdvice,
-        oldRowOf,
-        omitted,
-      } of getRowChanges()) {
-        if (!this.#handlersByTable.has(table) || progress.isGivenUp) continue
-        if (lossCause !== undefined) throw lossCause
-        progress.calls++
-        progress.table = table
-        onProgress?.()
-
-        const onPlaceholderRead = (column: string) =>
-          adviceByTableToClear.set(
-            table,
-            `${column} is empty in a delete, so check that the table has REPLICA IDENTITY FULL`,
-          )
-        // A null row is a delete without its old row, or else a change to the whole table, such as TRUNCATE.
-        if (row !== null)
-          await this.#callHandler(table, this.#trapPlaceholderReads(table, row, oldRowOf, onPlaceholderRead), omitted)
-        else if (missingOldRowAdvice === undefined) await transactions.sendOrDefer([CLEAR_WHOLE_CACHE])
-
-        if (missingOldRowAdvice === undefined) continue
-        if (row === null) adviceByTableToClear.set(table, missingOldRowAdvice)
-        else if (!this.#newRowOnlyTables.includes(table)) {
-          adviceByTableToClear.set(table, `${missingOldRowAdvice}, or list the table in newRowOnly`)
-        }
-      }
-
-      for (const [table, advice] of adviceByTableToClear) await this.#clearTouchedNamespaces(table, advice)
-    }
+    const progress: HandlerProgress = { calls: 0, table: '', isGivenUp: false }
 
     let hangTimer: Timer | undefined
     const callUnlessHung = (): Promise<void> =>
@@ -135,7 +105,7 @@ export class HandlerRunner {
             )
           })
         }
-        callAllHandlers().then(resolve, reject)
+        this.#callAllHandlers(getRowChanges, progress, onProgress).then(resolve, reject)
         if (progress.calls > 0) scheduleHangCheck(progress.calls)
       })
 
@@ -147,6 +117,41 @@ export class HandlerRunner {
     } finally {
       hangTimer?.cancel()
     }
+  }
+
+  async #callAllHandlers(
+    getRowChanges: () => readonly RowChange[],
+    progress: HandlerProgress,
+    onProgress?: () => void,
+  ): Promise<void> {
+    const { transactions } = this.#context
+    const adviceByTableToClear = new Map<string, string>()
+    for (const change of getRowChanges()) {
+      const { table, row, lost: lossCause, withoutOldRow: missingOldRowAdvice, oldRowOf, omitted } = change
+      if (!this.#handlersByTable.has(table) || progress.isGivenUp) continue
+      if (lossCause !== undefined) throw lossCause
+      progress.calls++
+      progress.table = table
+      onProgress?.()
+
+      const onPlaceholderRead = (column: string) =>
+        adviceByTableToClear.set(
+          table,
+          `${column} is empty in a delete, so check that the table has REPLICA IDENTITY FULL`,
+        )
+      // A null row is a delete without its old row, or else a change to the whole table, such as TRUNCATE.
+      if (row !== null)
+        await this.#callHandler(table, this.#trapPlaceholderReads(table, row, oldRowOf, onPlaceholderRead), omitted)
+      else if (missingOldRowAdvice === undefined) await transactions.sendOrDefer([CLEAR_WHOLE_CACHE])
+
+      if (missingOldRowAdvice === undefined) continue
+      if (row === null) adviceByTableToClear.set(table, missingOldRowAdvice)
+      else if (!this.#newRowOnlyTables.includes(table)) {
+        adviceByTableToClear.set(table, `${missingOldRowAdvice}, or list the table in newRowOnly`)
+      }
+    }
+
+    for (const [table, advice] of adviceByTableToClear) await this.#clearTouchedNamespaces(table, advice)
   }
 
   /**

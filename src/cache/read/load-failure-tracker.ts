@@ -88,20 +88,19 @@ export class LoadFailureTracker {
       const failure = this.#findRecentFailure(entry)
       return failure === undefined || failure.batchSize > 1 || nowMs >= failure.atMs + RETRY_INTERVAL_MS
     })
-    for (const [failedBatchSize, entries] of groupBy(
-      dueEntries,
-      (entry) => this.#findRecentFailure(entry)?.batchSize,
-    )) {
-      // Untried keys have no failed batch. Doubling their count cancels the halving, so that they load together.
-      const batches = splitIntoChunks(entries, takesMany ? Math.ceil((failedBatchSize ?? 2 * entries.length) / 2) : 1)
-      ;(failedBatchSize === undefined ? untriedBatches : retryBatches).push(...batches)
+    const entriesByFailedBatchSize = groupBy(dueEntries, (entry) => this.#findRecentFailure(entry)?.batchSize)
+    for (const [failedBatchSize, entries] of entriesByFailedBatchSize) {
+      if (failedBatchSize === undefined)
+        untriedBatches.push(...splitIntoChunks(entries, takesMany ? entries.length : 1))
+      else retryBatches.push(...splitIntoChunks(entries, takesMany ? Math.ceil(failedBatchSize / 2) : 1))
     }
 
     if (!this.#isFailureWidespread) return [...untriedBatches, ...retryBatches].slice(0, LOADS_PER_READ_MAX)
-    return [
-      ...untriedBatches.slice(0, 1).filter(() => this.#tryTakeProbe('untried')),
-      ...retryBatches.slice(0, 1).filter(() => this.#tryTakeProbe('failed')),
-    ]
+
+    const probes: (readonly Item[])[] = []
+    if (untriedBatches[0] !== undefined && this.#tryTakeProbe('untried')) probes.push(untriedBatches[0])
+    if (retryBatches[0] !== undefined && this.#tryTakeProbe('failed')) probes.push(retryBatches[0])
+    return probes
   }
 
   get #isFailureWidespread(): boolean {

@@ -30,13 +30,7 @@ export function warnIfEntriesStranded(
     })
   }
 
-  // A cache's owner name defaults to one based on its key prefix. If the prefix changes with each release (`mayBeOwn`),
-  // reads would miss the previous release's unsaved values, so that case is reported as soon as the process starts.
-  if (
-    other === undefined ||
-    other.ageMs < (other.mayBeOwn ? (isFirstCheck ? 0 : OTHER_RELEASE_GRACE_MS) : OTHER_CACHE_GRACE_MS)
-  )
-    return
+  if (other === undefined || other.ageMs < graceMsForOtherOwner(other.mayBeOwn, isFirstCheck)) return
   const owner = JSON.stringify(other.owner)
   warn(clock, {
     code: 'HOLDFAST_JOURNAL_STRANDED',
@@ -44,6 +38,15 @@ export function warnIfEntriesStranded(
     summary: `the journal has unsaved values of ${namespace} from the cache ${owner}, which this cache neither reads nor saves`,
     nextStep: `If this cache replaces that one, pass owner: ${owner} to postgresJournal. Otherwise keep that cache running, and set owner explicitly in both caches`,
   })
+}
+
+/**
+ * A cache's owner name defaults to one based on its key prefix. If the prefix changes with each release (`mayBeOwn`),
+ * reads would miss the previous release's unsaved values, so that case is reported as soon as the process starts.
+ */
+function graceMsForOtherOwner(mayBeOwn: boolean, isFirstCheck: boolean): number {
+  if (!mayBeOwn) return OTHER_CACHE_GRACE_MS
+  return isFirstCheck ? 0 : OTHER_RELEASE_GRACE_MS
 }
 
 /** Warns that this release's entries still wait behind foreign ones. The next release may be unable to save them. */
