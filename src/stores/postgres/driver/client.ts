@@ -19,7 +19,6 @@ export function createAdapter(client: unknown, clock: Clock, option?: string): C
   return typeof client === 'function' ? postgresJsAdapter(client, clock) : pgAdapter(client, clock)
 }
 
-/** Throws InvalidArgumentError, which names `option`, for anything that is not a supported client. */
 function checkClient(client: unknown, option = 'client'): asserts client is PostgresClient {
   checkPoolIsNotOrm(option, client, 'postgres')
   if (typeof client === 'function' && hasMethods(client, 'unsafe', 'begin', 'listen')) return

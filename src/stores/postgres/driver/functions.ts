@@ -1,6 +1,5 @@
 // After an upgrade of Holdfast, the database may still have the stored functions of the previous release. This file
-// parses the functions out of the installation script that this release ships, and compares them with those in
-// `pg_proc`.
+// compares them with those in the installation script that this release ships.
 import type { Executor } from '../../shared/sql/driver.js'
 import { type RoutineDifferences, tokenizeSql } from '../../shared/sql/routines.js'
 import { quoteLiteral } from './names.js'
@@ -17,7 +16,6 @@ export interface ShippedFunction extends FunctionDefinition {
 }
 
 const IDENTIFIER_PATTERN = String.raw`(?:"(?:[^"]|"")+"|\w+)`
-/** The groups are the function's name, its header, the dollar quote, and its body. */
 const CREATE_FUNCTION_PATTERN = new RegExp(
   String.raw`create or replace function\s+${IDENTIFIER_PATTERN}\.(${IDENTIFIER_PATTERN})(.*?)\sas\s+(\$\w*\$)(.*?)\3`,
   'gs',
@@ -38,7 +36,7 @@ function parseSettings(header: string): string[] {
   return tokens.flatMap((token, i) => (token === 'set' ? [`${tokens[i + 1]}=${tokens[i + 3]}`] : []))
 }
 
-/** Reports which shipped functions are missing from `schema`, which must be quoted, or differ there. */
+/** `schema` must be quoted. */
 export async function compareFunctions(
   executor: Executor,
   schema: string,
@@ -69,10 +67,7 @@ export async function compareFunctions(
   return { missing, changed: changed.map(({ name }) => name) }
 }
 
-/**
- * Returns a string that is equal for equivalent definitions. It ignores `search_path`, which administrators may pin,
- * because the functions name the schema of each object.
- */
+/** Ignores `search_path`, which administrators may pin, because the functions name the schema of each object. */
 function toCanonicalForm({ name, body, settings }: FunctionDefinition): string {
   const relevantSettings = settings.filter((setting) => !setting.startsWith('search_path='))
   return JSON.stringify([name, relevantSettings.sort(), tokenizeSql(body)])

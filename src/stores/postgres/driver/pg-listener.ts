@@ -1,6 +1,5 @@
 // Clients that wait for a lease are woken through LISTEN/NOTIFY, which needs a connection that stays open. With pg, all
-// stores on a pool share one such connection, and each has its own channel. The connection opens for the first
-// subscriber, and closes when the last one leaves.
+// stores on a pool share one such connection, and each has its own channel.
 import type { Clock } from '../../../core/clock.js'
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { ListenEvents, Subscription } from './adapter.js'
@@ -27,7 +26,6 @@ interface Subscriber {
 const getConnectionSlot = (pool: PgPool) =>
   memoizeOnClient<{ current?: SharedConnection | undefined }>(pool, 'postgres.listener.1', () => ({}))
 
-/** Subscribes to a channel. Resolves when the server has confirmed it. */
 export async function listenOnSharedConnection(
   pool: PgPool,
   clock: Clock,
@@ -61,7 +59,6 @@ class SharedConnection {
   readonly #subscribers = new Set<Subscriber>()
   readonly #connection: Promise<PgConnection>
   #lastQuery: Promise<unknown> = Promise.resolve()
-  /** Ends the connection, or returns it to the pool. `#close` calls it once and then clears it. */
   #endConnection: ((abruptly: boolean) => void) | undefined
   #isClosed = false
 

@@ -1,5 +1,4 @@
-// Structural types for the parts of pg (node-postgres) that Holdfast uses, so that it does not have to import pg. The
-// helpers check a connection out of the pool without letting its `error` events crash the process.
+// Structural types for the parts of pg (node-postgres) that Holdfast uses, and helpers that check out a connection.
 import type { Row } from './adapter.js'
 
 /** A statement as pg takes it. With a name, each connection parses it once. */
@@ -43,7 +42,6 @@ export function hasIdleConnection(pool: PgPool): boolean {
 
 type ErrorEmitter = Pick<PgConnection, 'on'> & { off?(event: 'error', listener: () => void): unknown }
 
-/** Connections that have an error listener already. All stores on a pool share this set. */
 const connectionsWithListener = new WeakSet<object>()
 const ignoreError = (): void => {}
 

@@ -10,7 +10,7 @@ import { waitAtMost } from '../../../core/time-limit.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { detectOrm, unwrapOrmError } from '../../shared/sql/orms.js'
 
-/** Longer than any single statement with which the fence waits for a lock. */
+/** The fence splits its wait for a lock into several statements. This is longer than the longest of them. */
 const RECOVERY_TIMEOUT_MS = 25_000
 
 /** The error has no code. Some ORMs wrap it, and others put text before its message. */
@@ -18,9 +18,6 @@ const isQueryTimeout = (error: unknown): boolean =>
   error instanceof Error &&
   [error, unwrapOrmError(error) as Error].some(({ message }) => /Query read timeout\W*$/.test(message))
 
-/**
- * Wraps the executor of `tx`. After pg's timeout, a statement rejects only once the connection can take a `rollback`.
- */
 export const withQueryTimeoutRecovery = (clock: Clock, tx: unknown, executor: Executor): Executor => ({
   query: (text, values) =>
     executor.query(text, values).catch(async (cause: unknown) => {

@@ -17,8 +17,7 @@ export function requirePrimaryKeySql(table: string, key: string): string {
 /**
  * Looks for sessions of `pg_restore` and `psql`. A `psql` session can also be a person's, so it counts as a restore
  * only while it changes tables or sends the statements of a dump. Every role sees the names and locks of other
- * sessions, but a session is `hidden` if this role may not see its statements. `stamp` changes while these sessions are
- * working.
+ * sessions, but a session is `hidden` if this role may not see its statements. `stamp` changes while they are working.
  */
 const RESTORE_ACTIVITY_SQL = `with tools as (
   select application_name = 'pg_restore'

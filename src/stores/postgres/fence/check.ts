@@ -33,7 +33,7 @@ export interface CheckRequest extends Pick<FastPathOptions, 'isConcurrent' | 'is
 }
 
 export interface CheckResult {
-  /** The rows for `verify`. Undefined if the fast path has admitted the grant, and empty outside a transaction. */
+  /** The rows for `fence.verify`. Undefined if the fast path has admitted the grant, and empty outside a transaction. */
   readonly rows: readonly RowValues[] | undefined
   readonly lock: FenceLockMode
   /** Whether the transaction took its snapshot, and then had to wait for the previous holder. */
@@ -125,7 +125,6 @@ export class FenceChecker {
     })
   }
 
-  /** Call this once the grant is admitted. */
   rememberAdmission({ grant, resource, isConcurrent }: CheckRequest, lock: FenceLockMode): void {
     // A new token can still be rolled back. Above READ COMMITTED, the retry would then take its snapshot in a statement
     // that does not notice the previous holder's open transactions.

@@ -4,8 +4,8 @@
 //
 // - The resource lock makes the queue fair. Postgres keeps granting shared row locks while an exclusive request waits,
 //   but grants advisory locks in order. This lock is shared only if the fence already has the grant's token.
-// - A token's gate must be free for a transaction with that token to proceed. The new holder waits in short slices, and
-//   locks the old token's gate so that the old holder's transactions cannot overtake it between two slices.
+// - A token's gate must be free before a transaction can share the resource lock. The new holder waits in short slices,
+//   and locks the old token's gate so that the old holder's transactions cannot overtake it between two slices.
 // - Two marks show the halves of a transaction's token in `pg_locks`, so that a later holder knows it may terminate it.
 //
 // The expressions read the resource in $1, the token in $2, and the result of `resourceIdSql` under the name `id`.
@@ -17,7 +17,7 @@ import { quoteLiteral } from '../driver/names.js'
 /** The key of the resource's advisory lock. */
 export const resourceIdSql = (table: string): string => `hashtextextended(${quoteLiteral(table)} || $1::text, 0)`
 
-/** The key of a token's gate. `#` is XOR. */
+/** `#` is XOR. */
 export const gateKeySql = (token: string): string => `id # ${token}`
 
 /** Tests a gate by taking and releasing a session-level lock. A transaction-level lock could not be released early. */

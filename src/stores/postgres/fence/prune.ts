@@ -1,5 +1,5 @@
-// The fence keeps a row for every resource that it has seen. `fence.prune` deletes the rows whose token, a timestamp in
-// µs, is older than a cutoff. Each batch is one statement, so a process that freezes while it prunes keeps no lock.
+// Deletes the fence's old rows. Most stores issue timestamps in µs as tokens, which gives a row its age. Each batch is
+// one statement, so a process that freezes while it prunes keeps no lock.
 import { PRUNE_BATCH_SIZE, type PruneRequest, pruneInBatches } from '../../../fence/prune.js'
 import type { Executor } from '../../shared/sql/driver.js'
 import { isOldTokenSql, pruneDeniedError, retryOnConflict } from '../../shared/sql/fence.js'

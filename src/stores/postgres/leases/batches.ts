@@ -28,10 +28,7 @@ export interface LeaseOperation {
   readonly label: string
 }
 
-/**
- * Batches the calls of one PL/pgSQL function. `encode` builds that function's JSON argument, which has an array for
- * each field of the operations.
- */
+/** Batches the calls of one PL/pgSQL function. `encode` builds that function's JSON argument. */
 export function createLeaseBatcher<Op extends { readonly key: string; readonly claim: string }>(
   { database, clock, fn, label }: LeaseOperation,
   encode: (ops: readonly Op[]) => EncodedBatch,

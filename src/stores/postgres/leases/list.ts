@@ -1,5 +1,4 @@
-// Lists a store's keys in sorted order, with keyset pagination. Unless `free` is set, it lists only the keys that are
-// held or have waiters. The column `more` is true for a key that may have waiters.
+// Lists a store's keys in sorted order, with keyset pagination. The column `more` is true if a key may have waiters.
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
 import { NOW_US_SQL } from '../driver/names.js'
 import type { LeaseDatabase } from './database.js'

@@ -1,10 +1,6 @@
-// Acquires a batch of keys. Two fast paths grant the common case, a request without options, with one statement each:
-//
-// 1. `acquire_plain` updates the keys that are free, and have no waiters, ended claims or watchers (`more` is false).
-// 2. `acquire_new` inserts the keys that have no row.
-//
-// acquire-one.ts decides all other requests. The result column `plain` has the tokens from the fast paths, and `rest`
-// the other replies (see batch.ts). schema.ts fills in the names in braces.
+// Acquires a batch of keys. The fast paths in this file grant only the common case: a request without options, for a
+// key that is new, or is free and has no waiters, ended claims or watchers (`more` is false). acquire-one.ts decides
+// all other requests. batch.ts explains the result columns `plain` and `rest`.
 //
 // A fast path locks the row FOR UPDATE, so it skips a key on which a transaction has called `fence.whileHeld`.
 import { RESULT_CODE } from '../../../shared/result-codes.js'

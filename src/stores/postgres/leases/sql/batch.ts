@@ -40,9 +40,7 @@ export const LAST_FLAGS = "batch->'l'"
  */
 export const SAME_KEY = 'lease.key = any(array[request.key])'
 
-/**
- * Follows `renew_plain` or `release_plain`. Sets `codes`, which has null for each undecided request, and `may_wait`.
- */
+/** Follows `renew_plain` or `release_plain`. Sets `may_wait`, and `codes` with null for each undecided request. */
 export const RETURN_IF_ALL_DECIDED = sql`
 if cardinality(decided_ordinals) = batch_size then
   plain := array_to_json(array_fill(${OK}, array[batch_size]));

@@ -1,8 +1,6 @@
 // A claim is the random id of a request for a lease. Requests can be delayed or retried, so the store has to remember
 // claims that have ended: the latest in the key's `last_ended`, and withdrawn or force-revoked ones in the table
-// `ended`. These functions end a claim, and tell its later requests how it ended.
-//
-// `key_row.more` is true if the key may have waiters, ended claims or watchers. schema.ts fills in the names in braces.
+// `ended`. `key_row.more` is true if the key may have waiters, ended claims or watchers.
 import { LOST, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { IS_SHARED } from './row.js'

@@ -2,8 +2,7 @@
 // holder has a row in the table of holders, under its claim (the id of its request). The key's own row has the
 // placeholder `SHARED_CLAIM`, and the latest expiry of those holders (see `shared/sql/shared-holders.ts`).
 //
-// A waiter's `place` is its queue position, and `fresh_us` the expiry of its entry. schema.ts fills in the names in
-// braces.
+// A waiter's `place` is its queue position, and `fresh_us` the expiry of its entry.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { wakeWaiter } from './queue.js'

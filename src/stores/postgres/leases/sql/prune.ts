@@ -1,5 +1,4 @@
-// A key's row remains after its lease has ended. This function deletes the rows of long-unused keys, one page of keys
-// in each call. tables.ts explains the columns, and schema.ts fills in the names in braces.
+// A key's row remains after its lease has ended. This function deletes the rows of long-unused keys, page by page.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { FORCE_INDEX_JOINS, REQUIRE_READ_COMMITTED } from './settings.js'

@@ -3,16 +3,14 @@
 // is not in the queue. `shared/watches/pushed-watches.ts` receives the wake-ups.
 //
 // A waiter's `place` is its queue position, and `fresh_us` the expiry of its entry. `key_row.more` is true if the key
-// may have waiters, ended claims or watchers. schema.ts fills in the names in braces.
+// may have waiters, ended claims or watchers.
 import { RESULT_CODE } from '../../../shared/result-codes.js'
 import { sql } from '../../../shared/sql/routine-text.js'
 import { IS_HELD, IS_HELD_EXCLUSIVELY } from './row.js'
 import { FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
-/** Wakes one waiter. `claim` is an SQL expression for the id of its request. */
 export const wakeWaiter = (claim: string): string => `pg_notify({literal:channel}, '!' || ${claim})`
 
-/** Wakes every client that watches the key. */
 const WAKE_WATCHERS = "pg_notify({literal:channel}, '*' || key_row.key)"
 
 export const QUEUE_FUNCTIONS = sql`

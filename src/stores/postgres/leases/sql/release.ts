@@ -1,9 +1,6 @@
-// Releases a batch of leases. The entry point `release` first tries the fast path, `release_plain`: one UPDATE for all
-// exclusive leases whose keys have no waiters, ended claims or watchers (`more` is false). It passes each remaining
-// request to `release_one`, which also wakes the next waiters.
-//
-// A lease is identified by its claim, the id of the request that acquired it. The result column `plain` has a code for
-// each request (see batch.ts). schema.ts fills in the names in braces.
+// Releases a batch of leases, in the format of batch.ts. Start with `release`. Its fast path is one UPDATE for the
+// exclusive leases whose keys have no waiters, ended claims or watchers (`more` is false). Each remaining request goes
+// to `release_one`, which also wakes the next waiters.
 import { RESULT_CODE } from '../../../shared/result-codes.js'
 import { OK, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'

@@ -1,9 +1,6 @@
-// Renews a batch of leases. The entry point `renew` first tries the fast path, `renew_plain`: one UPDATE for all valid
-// exclusive leases. It passes each remaining request to `renew_one`, which also handles keys with several holders.
-// A renewal locks the row FOR NO KEY UPDATE, so it does not wait for `fence.whileHeld`.
-//
-// A lease is identified by its claim, the id of the request that acquired it. The result column `plain` has a code for
-// each request (see batch.ts). schema.ts fills in the names in braces.
+// Renews a batch of leases, in the format of batch.ts. Start with `renew`. For several leases it tries the fast path
+// `renew_plain`, and passes the remaining requests to `renew_one`. A renewal locks the row FOR NO KEY UPDATE, so it
+// does not wait for `fence.whileHeld`.
 import { LOST, OK, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { CLAIMS, KEYS, LAST_FLAGS, RETURN_IF_ALL_DECIDED, SAME_KEY, TTLS } from './batch.js'

@@ -1,8 +1,5 @@
-// A lease operation locks its key's row, copies it into the variable `key_row`, reads the clock into `now_us`, and
-// writes the changed copy back. This file has those steps, and the conditions on the two variables.
-//
-// `claim` is the id of the request that got the key, and empty after a release. tables.ts explains all columns, and
-// schema.ts fills in the names in braces.
+// The slow path of a lease operation locks its key's row, copies it into the variable `key_row`, reads the clock into
+// `now_us`, and writes the changed copy back. This file has those steps. tables.ts explains the columns.
 import { LOCKED, LOST, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'
