@@ -1,10 +1,8 @@
 // Sending each operation as its own statement costs a round trip and a commit each time. `Batcher` lets concurrent
-// operations of one kind, such as acquires, share a statement:
+// operations of one kind, such as acquires, share a statement.
 //
-// 1. `run` queues the operation.
-// 2. Each running statement occupies a slot, of which there is one by default. If a slot is free, the queue is flushed
-//    in a microtask. Otherwise operations collect until a statement finishes.
-// 3. A slow statement gives up its slot early, so that it does not hold up the queue.
+// Each running statement occupies a slot. If a slot is free, queued operations are sent in a microtask. Otherwise they
+// collect until a statement finishes or becomes slow.
 import { type Clock, systemClock } from '../../core/clock.js'
 import { StoreError } from '../../core/errors.js'
 import type { CallOptions } from '../../protocol/contract.js'
@@ -173,7 +171,6 @@ export class Batcher<Op, Answer> {
     const onFailure = (error: unknown) => {
       const mayBePerKey = error instanceof StoreError && error.outcome === 'none' && this.#options.isPerKeyError(error)
       if (batch.length > 1 && mayBePerKey) {
-        // Bisect the batch to isolate the bad operation.
         const half = Math.ceil(batch.length / 2)
         this.#sendAndSettle(batch.slice(0, half), this.#clock.monoMs(), () =>
           this.#sendAndSettle(batch.slice(half), this.#clock.monoMs(), onSettled),

@@ -3,7 +3,7 @@
 //
 //    2 s  the caller may retry
 //    7 s  the statement times out (`statementTimeoutMs`)
-//   11 s  a wait for a connection times out (plus `extraConnectMs`)
+//   11 s  a wait for a connection times out (`statementTimeoutMs` + `extraConnectMs`)
 //   12 s  the caller stops accepting replies
 import { checkOptions } from '../../core/options.js'
 import type { CallOptions, LeaseStore } from '../../protocol/contract.js'

@@ -4,14 +4,12 @@ import type { RenewOutcome, RenewRequest } from '../../protocol/contract.js'
 
 export const DAY_MS = 86_400_000
 
-/** The error of every call after `close()`. */
 export const closedError = (storeName: string): StoreError =>
   new StoreError(`the ${storeName} store is closed: create a new one, or close it after its last use`, {
     outcome: 'none',
     cause: new ClosedError(),
   })
 
-/** The error of every call to idempotency records after `close()`. */
 export const recordsClosedError = (): StoreError =>
   new StoreError('these records are closed: create new ones, or close them after their last use', {
     outcome: 'none',

@@ -1,5 +1,4 @@
-// The Redis scripts and SQL routines report the result of a lease operation as a number. This file names those numbers,
-// and converts them to the outcomes that a `LeaseStore` returns.
+// Names the numeric result codes of the Redis scripts and SQL routines, and converts them to a `LeaseStore`'s outcomes.
 import { StoreError } from '../../core/errors.js'
 import type { Granted, Refused, ReleaseOutcome, RenewOutcome, StoreLostReason } from '../../protocol/contract.js'
 
@@ -69,7 +68,7 @@ export const toRenewOutcome = (code: number, ttlMs: number): RenewOutcome =>
 export const toReleaseOutcome = (code: number): ReleaseOutcome =>
   code === RESULT_CODE.ok ? { is: 'released' } : { is: 'lost', reason: LOST_REASON_BY_CODE.get(code) ?? 'expired' }
 
-/** Returns the token, or throws if it is too large for a JavaScript number to represent exactly. */
+/** Throws for a token that a JavaScript number would round. */
 export function checkSafeToken(token: unknown, key: string): number {
   if (Number.isSafeInteger(token)) return token as number
   throw new StoreError(

@@ -13,24 +13,20 @@ const TRACKED_REQUESTS_MAX = 10_000
 
 export class AuthFailureTracker {
   readonly #clock: Clock
-  /**
-   * For each verb and Lease name, the time since which every response has been a 401 or 403. Any other outcome removes
-   * the entry.
-   */
+  /** For each verb and Lease name, the time since which every response has been a 401 or 403. */
   readonly #failingSinceMonoMs = new BoundedMap<number>(TRACKED_REQUESTS_MAX)
 
   constructor(clock: Clock) {
     this.#clock = clock
   }
 
-  /** Records a response. `error` is undefined for a success. */
+  /** `error` is undefined for a success. */
   recordResponse(request: ApiRequest, error?: unknown): void {
     const key = toRequestKey(request)
     if (!isAuthFailure(error)) this.#failingSinceMonoMs.delete(key)
     else if (!this.#failingSinceMonoMs.has(key)) this.#failingSinceMonoMs.set(key, this.#clock.monoMs())
   }
 
-  /** Builds the StoreError, which is temporary while the server may still be starting. */
   toStoreError(error: unknown, request: ApiRequest): StoreError {
     const nowMs = this.#clock.monoMs()
     const failingForMs = nowMs - (this.#failingSinceMonoMs.get(toRequestKey(request)) ?? nowMs)

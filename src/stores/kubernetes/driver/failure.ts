@@ -1,5 +1,4 @@
-// Classifies the errors of Kubernetes API requests, and converts them to StoreErrors with advice for the operator. The
-// `outcome` of a StoreError is `unknown` if a write may have been applied, and `none` if nothing was changed.
+// Turns a failed API request into a StoreError that says whether it may have been applied, and what to do.
 import { messageOf } from '../../../core/causes.js'
 import { StoreError } from '../../../core/errors.js'
 import { wasNeverSent } from '../../../core/socket-errors.js'
@@ -94,7 +93,6 @@ export function isAuthFailure(error: unknown): boolean {
   )
 }
 
-/** Whether the Lease is missing. */
 export const isNotFound = (error: unknown): boolean => parseErrorResponse(error)?.code === 404
 
 /** Returns the delay that a 429 asks for, or undefined for other errors. A 429 means that nothing was applied. */

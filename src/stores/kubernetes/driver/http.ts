@@ -1,6 +1,5 @@
 // Reads the HTTP responses of an API server: text, or an error with a Status body.
 
-/** A streamed response body. */
 export type ResponseBody = AsyncIterable<Uint8Array>
 
 /** An unsuccessful response, with the fields that errors of Kubernetes clients have. */

@@ -1,8 +1,8 @@
 // Reads and writes the state of each key (its record) as a Lease object. A write is a compare-and-set: the PUT carries
 // the resourceVersion and the uid from the last read. Without the uid, a PUT would recreate a deleted Lease.
 //
-// The first grant of a key takes two writes. The first write creates the Lease without a holder. A second later,
-// another write sets the holder. The delay keeps fencing tokens unique: see `FIRST_GRANT_DELAY_MS`.
+// The first grant of a key takes two writes. One creates the Lease without a holder, and after `FIRST_GRANT_DELAY_MS`,
+// another sets the holder.
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Clock } from '../../../core/clock.js'
@@ -64,11 +64,7 @@ export function createKubernetesBackend(
     }
   }
 
-  /**
-   * Sends a request about the Lease of a key. If the request fails with an error for which `isExpected` is true,
-   * returns undefined. For a read, the expected error is a missing Lease. For a write, it is a conflict: another client
-   * has created, written or deleted the Lease in the meantime.
-   */
+  /** Returns undefined if the request fails with an error for which `isExpected` is true. */
   async function requestLease(
     verb: ApiRequest['verb'],
     key: string,
@@ -129,7 +125,6 @@ export function createKubernetesBackend(
     async write(key, record, expected, kind, call) {
       const deadlineMonoMs = clock.monoMs() + (call?.timeoutMs ?? Number.POSITIVE_INFINITY)
 
-      // Create the Lease if it is missing. For a grant, it starts without a holder.
       let current = expected
       if (current === null) {
         const isGrant = kind === 'grant'

@@ -13,7 +13,6 @@ import type { KubernetesLease, KubernetesLeaseSpec } from '../driver/client.js'
 import { fromMicroTime, toMicroTime } from './micro-time.js'
 import { fromLeaseName, isHashedName, toLeaseName } from './names.js'
 
-/** A Lease as it was read. */
 export interface LeaseSnapshot extends RecordSnapshot {
   readonly lease: KubernetesLease
   /** The number of grants since the Lease was created, by any elector. */
@@ -70,7 +69,7 @@ interface RecordAnnotation {
   readonly kept?: { readonly of: string; readonly untilMs: number }
 }
 
-/** Builds `holderIdentity`. `_` separates holder and claim, so a `_` in the claim is escaped. */
+/** `_` separates holder and claim, so a `_` in the claim is escaped. */
 const encodeIdentity = (holder: string, claim: string) =>
   claim === '' ? '' : `${holder}_${claim.replaceAll(/[%_]/g, (character) => (character === '%' ? '%25' : '%5F'))}`
 
@@ -83,7 +82,7 @@ function parseIdentity(identity: string): { holder: string; claim: string } {
     : { holder: identity.slice(0, separator), claim }
 }
 
-/** Parses a Lease. Throws StoreError if it is malformed or belongs to another key. */
+/** Throws StoreError if the Lease is malformed or belongs to another key. */
 export function parseLease(key: string, lease: KubernetesLease): LeaseSnapshot {
   const { name = '', uid = '', resourceVersion = '', creationTimestamp, annotations } = lease.metadata ?? {}
   const spec = lease.spec ?? {}

@@ -22,7 +22,6 @@ export function checkNamespace(namespace: unknown): asserts namespace is string 
 
 const encoder = new TextEncoder()
 
-/** Returns the name of a key's Lease. */
 export function toLeaseName(key: string): string {
   if (key.length <= NAME_LENGTH_MAX && DNS_SUBDOMAIN.test(key) && !key.startsWith(RESERVED_PREFIX)) return key
 
@@ -34,7 +33,7 @@ export function toLeaseName(key: string): string {
   return name.length <= NAME_LENGTH_MAX ? name : `${HASHED_PREFIX}${sha256(key)}`
 }
 
-/** Whether the name is a hash. The key is then stored in an annotation. */
+/** The key of a hashed name is stored in an annotation. */
 export const isHashedName = (name: string): boolean => name.startsWith(HASHED_PREFIX)
 
 /** The inverse of `toLeaseName`. Returns undefined for a hash, and for a name that no key maps to. */

@@ -1,5 +1,4 @@
-// Reports changes of Lease objects to the callers that are waiting for them. All waiters of a store share one watch of
-// the namespace, which opens with the first waiter and closes with the last.
+// Shares one watch of the namespace among all callers of a store that are waiting for a Lease.
 //
 // A half-open connection delivers neither events nor an error, so each watch is ended after a fixed time and then
 // reopened. Changes can be missed between two watches, so every waiter reads its Lease again when a watch opens.

@@ -1,6 +1,5 @@
-// Keeps idempotency records in a Map. A record says whether the operation with a given key is running or has finished,
-// and stores its result. The rules are pure functions in idempotency/protocol.ts, so this file only stores their
-// results. It serves tests and single processes, and is the reference for the other stores.
+// Keeps idempotency records in a Map, under the rules of idempotency/protocol.ts. It serves tests and single processes,
+// and is the reference for the other stores.
 
 import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
@@ -51,7 +50,7 @@ export function memoryRecords(options: MemoryRecordsOptions = {}): Records {
     return lastToken
   }
 
-  /** Applies one rule to a key's record, and stores the result. It is atomic because it is synchronous. */
+  /** A step is atomic because it is synchronous. */
   function runStep<Answer>(
     key: string,
     decide: (record: protocol.RecordState | undefined, nowMs: number) => protocol.RecordTransition<Answer>,

@@ -1,9 +1,8 @@
 // The lease store for one process. It is used in unit tests and in the simulation, and is the reference for the other
 // stores, because it applies the pure functions of protocol.ts directly.
 //
-// Each key's state is an entry in a Map, and an operation is atomic because it runs synchronously. Fencing tokens
-// follow the time in µs, so that they keep increasing after a restart (token-floor.ts). An operation that frees a key
-// directly wakes its waiters, each of which is identified by its claim: the id of its request for the lease.
+// Each key's state is an entry in a Map, and an operation is atomic because it runs synchronously. With the system
+// clock, fencing tokens follow the time in µs (token-floor.ts). An operation that frees a key wakes its waiters.
 
 import { checkDuration } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
@@ -109,7 +108,6 @@ export function memoryStore(options: MemoryStoreOptions = {}): MemoryStore {
     if (isClosed) throw closedError('memory')
   }
 
-  /** Applies one rule of the protocol to a key, stores the new state, and wakes the waiters that the rule names. */
   function runStep<Answer>(
     key: string,
     decide: (state: protocol.KeyState, nowMs: number) => protocol.KeyTransition<Answer>,

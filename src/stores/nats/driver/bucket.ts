@@ -20,7 +20,6 @@ export function isReplicationSafe(version = ''): boolean {
   return major > 2 || (major === 2 && minor >= 11)
 }
 
-/** Returns why the bucket is unsafe for leases, or undefined if it is safe. */
 export function whyUnsafe({ bucket, streamInfo: { config } }: NatsStatus): string | undefined {
   const { max_age = 0, max_msg_size = -1, num_replicas = 1, storage, mirror, discard } = config
   const hasSizeLimit = (config.max_bytes ?? -1) > 0 || (config.max_msgs ?? -1) > 0
@@ -41,7 +40,6 @@ export function whyUnsafe({ bucket, streamInfo: { config } }: NatsStatus): strin
   return undefined
 }
 
-/** Checks the bucket once, before the first command. */
 export class BucketChecker {
   readonly #readStatus: () => Promise<NatsStatus>
   #hasPassed = false
@@ -66,7 +64,7 @@ export class BucketChecker {
 
   /**
    * A bucket with `max_age` drops each entry at that age. A key's entry must last until the lease expires, and must
-   * also remember cancelled requests for some time. So this method throws if the TTL is more than half of `max_age`.
+   * also remember withdrawn claims for some time. So this method throws if the TTL is more than half of `max_age`.
    */
   checkTtl(ttlMs: number): void {
     if (this.#maxAgeMs === 0 || 2 * ttlMs <= this.#maxAgeMs) return

@@ -1,5 +1,4 @@
-// The storage behind the NATS lease store. It keeps each key's record as JSON in a key-value bucket, and writes it with
-// compare-and-set on the entry's revision. A write returns undefined if another client has written first.
+// Stores each key's record as JSON in a key-value bucket, with compare-and-set on the entry's revision.
 //
 // The fencing token is the revision of the write that granted the lease. The client learns that revision only from the
 // server's answer, so the granting write stores 0 as the token. A read replaces the 0 with the entry's revision. Later
@@ -122,7 +121,6 @@ function parseEntry(entry: NatsEntry, key: string): RecordSnapshot {
 }
 
 function toSnapshot({ holdfast: _, ...record }: BucketValue, revision: number): RecordSnapshot {
-  // A record that has a holder (a non-empty `claim`) but no token was written by a grant.
   const token = record.token === 0 && record.claim !== '' ? revision : record.token
   if (!Number.isSafeInteger(token))
     throw new StoreError(`the token ${token} exceeds 2^53 - 1: use a new bucket and new keys`, { outcome: 'none' })

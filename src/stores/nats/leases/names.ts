@@ -7,7 +7,6 @@ import { unescapeKey } from '../../shared/escaped-keys.js'
 const SAFE_CHARACTER = /^[A-Za-z0-9_/-]$/
 const encoder = new TextEncoder()
 
-/** The key in the bucket. */
 export function toBucketKey(key: string): string {
   let name = ''
   for (const character of key) {

@@ -77,7 +77,6 @@ export class LeaseBatcher<Op, Reply> {
   }
 }
 
-/** Sends an operation outside of any batch, and again while its row is locked. */
 export async function runUnbatched<Reply>(
   lockPolicy: RowLockPolicy<Reply>,
   label: string,

@@ -8,7 +8,6 @@ const CALLS_PER_PREFIX = 64
 let randomPrefix = ''
 let remainingCalls = 0
 
-/** Appends a parameter that is unique to this call. */
 export function withCacheBuster<Value>(values: readonly Value[]): (Value | string)[] {
   if (remainingCalls === 0) {
     randomPrefix = systemRandom.claim()

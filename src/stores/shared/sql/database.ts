@@ -1,7 +1,7 @@
 // Runs the statements of one feature, such as leases, and recovers from two kinds of failure:
 //
 // - A conflict: the server rolled the statement back because of another transaction. It is retried with backoff.
-// - A missing table or routine, at first use or after a drop. It is created (a repair), and the statement is resent.
+// - A missing table or routine. If `migrate` allows it, the object is created (a repair), and the statement is resent.
 //
 // Tables are also missing while a backup is being restored, so a repair first waits for any restore (see installer.ts).
 import { backoffMs } from '../../../core/backoff.js'
@@ -36,7 +36,6 @@ export interface ManagedDatabaseOptions {
 /** Whether a call may still repair the tables. Each call repairs them at most once. */
 type RepairState = 'forbidden' | 'allowed' | 'done'
 
-/** Decides how a call continues after its statement has failed. */
 function chooseRecovery(
   failure: FailureKind,
   repairState: RepairState,
@@ -73,7 +72,6 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
     return this.withRetryAndRepair(call, (timeoutMs) => this.#driver.run(statement, { ...call, timeoutMs }))
   }
 
-  /** Returns an executor that runs each statement with `run`. */
   executor(call: SqlCall): Executor<Answer> {
     return createExecutor(this, call)
   }
@@ -201,7 +199,6 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
     return this.#installing
   }
 
-  /** Repairs the tables, and makes new calls wait for that. */
   #repairAndBlockCalls(): Promise<void> {
     const repairing = this.#runSingleFlight('repair')
     this.#repairEnded ??= repairing.catch(() => {})

@@ -1,6 +1,5 @@
-// A fence stops a previous lock holder from writing: the database remembers the highest fencing token of each resource,
-// and admits a grant (a lease's key and token) only if its token is not lower. This file has the helpers that all SQL
-// engines share, for reading the result of that check, for `fence.predicate` and for `fence.prune`.
+// The helpers that the fences of all SQL engines share. A fence stops a previous lock holder from writing: the database
+// remembers the highest fencing token of each resource, and rejects a grant with a lower one.
 
 import { backoffMs } from '../../../core/backoff.js'
 import { hasMethods } from '../../../core/checks.js'

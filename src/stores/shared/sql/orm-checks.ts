@@ -30,7 +30,6 @@ const NEW_CLIENT_EXAMPLE: Readonly<Record<SqlEngine, string>> = {
   sqlite: "{ path: 'leases.db' }",
 }
 
-/** Throws InvalidArgumentError if a store was given an ORM. */
 export function checkPoolIsNotOrm(option: string, value: unknown, engine: SqlEngine): void {
   const orm = detectOrm(value)
   if (orm === undefined) return
@@ -42,7 +41,6 @@ export function checkPoolIsNotOrm(option: string, value: unknown, engine: SqlEng
   throw new InvalidArgumentError(option, value, `${expected}, not ${orm.name}: pass ${suggestion}`)
 }
 
-/** Throws InvalidArgumentError if `fence.transaction` was given an ORM. */
 export function checkFenceClientIsNotOrm(option: string, value: unknown): void {
   const orm = detectOrm(value)
   if (orm === undefined) return

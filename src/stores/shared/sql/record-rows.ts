@@ -6,7 +6,7 @@ import type { RecordState } from '../../../idempotency/protocol.js'
 export const RECORD_COLUMNS =
   'state, fingerprint, claim, holder, token, attempt, after_unknown, term_us, keep_us, end_text'
 
-/** The values of the `state` column. A finished operation has either returned (2) or thrown (3). */
+/** The values of the `state` column. */
 export const STATE_CODE = { free: 0, running: 1, done: 2, returned: 2, threw: 3 } as const
 const STATE_BY_CODE = ['free', 'running', 'done', 'done'] as const
 
@@ -44,7 +44,6 @@ export function parseRecordRow(
   return { record, nowMs: usToMs(row.us) }
 }
 
-/** Rounds the remaining time up to whole ms. */
 export const roundUpRemainingMs = (begun: Begun): Begun =>
   begun.is === 'running' ? { ...begun, remainingMs: Math.ceil(begun.remainingMs) } : begun
 

@@ -4,7 +4,7 @@
 //
 // 1. It assumes version 2. If a routine is missing and the database has version 1, it falls back to that.
 // 2. It returns to version 2 when it notices that another process has upgraded the database.
-// 3. When a request has a `limit` above 1, it upgrades the database itself, and pins version 2 for good.
+// 3. When a request has a `limit` above 1, it upgrades the database if `migrate` allows that, and pins version 2.
 import { StoreError } from '../../../core/errors.js'
 import type { CallOptions } from '../../../protocol/contract.js'
 import { extraConnectMs, statementTimeoutMs } from '../call-options.js'
@@ -51,7 +51,6 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
   #isPinned = false
 
   constructor(driver: SqlDriver<Answer>, schema: VersionedSchema, options: ManagedDatabaseOptions) {
-    // Wrap the schema, so that a successful installation pins the latest version.
     super(
       driver,
       {

@@ -31,7 +31,6 @@ export class StatementTimer {
     this.#timer = clock.setTimer(timeoutMs, checkDeadline)
   }
 
-  /** The statement has got its connection. */
   markConnected(): void {
     if (!this.#hasSeparatePhases) return
     this.#phaseStartMonoMs = this.#clock.monoMs()

@@ -2,7 +2,6 @@
 // server does not expire records, so store.ts builds leases and their expiry on top of this interface.
 import type { CallOptions, Json } from '../../../protocol/contract.js'
 
-/** The stored record of one key. */
 export interface StoredRecord {
   /** The id of the request that was granted the lease. It stays after the lease expires, and is '' after a release. */
   readonly claim: string
@@ -45,7 +44,6 @@ export const EMPTY_RECORD: StoredRecord = {
   ended: [],
 }
 
-/** A record as it was read. */
 export interface RecordSnapshot {
   readonly record: StoredRecord
   /** Changes with every write. */

@@ -29,13 +29,11 @@ export class KeyObserver<Snapshot extends RecordSnapshot> {
     return this.#cache.get(key)
   }
 
-  /** Caches a record, and returns it. */
   remember(key: string, snapshot: Snapshot | null): Snapshot | null {
     this.#cache.set(key, snapshot)
     return snapshot
   }
 
-  /** Makes the key's next operation read from the backend. */
   invalidate(key: string): void {
     this.#cache.delete(key)
   }

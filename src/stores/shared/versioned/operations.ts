@@ -1,8 +1,7 @@
 // The lease operations of a compare-and-set store. Each wraps the pure function of the same name in protocol.ts as a
 // `KeyOperation`, which update.ts runs in a loop of read, decide and write.
 //
-// The kind of write matters because waiters measure expiry themselves. A grant or renewal is a heartbeat, which
-// restarts their countdown of the TTL. Any `other` write does not.
+// A grant or renewal is a heartbeat, which restarts the waiters' countdown of the TTL. An `other` write is not.
 import type {
   AcquireRequest,
   Granted,
@@ -51,7 +50,6 @@ export function release(claim: string): KeyOperation<ReleaseOutcome> {
   return { decide: (state, nowMs) => protocol.release(state, claim, nowMs) }
 }
 
-/** Cancels the request for a lease that has the id `claim`, so that it cannot be granted later. */
 export function withdraw(claim: string): KeyOperation<unknown> {
   return { decide: (state, nowMs) => protocol.withdraw(state, claim, nowMs, RULES) }
 }

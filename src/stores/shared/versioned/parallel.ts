@@ -1,9 +1,6 @@
 // Runs requests with bounded concurrency, so that a large batch does not flood the server.
 
-/**
- * Maps `items` through `work`, at most `concurrency` at a time, and keeps their order.
- * If `work` rejects, the call rejects at once, and the other requests go on.
- */
+/** Keeps the order of `items`. If `work` rejects, the call rejects at once, and the other requests go on. */
 export async function mapConcurrently<Item, Outcome>(
   items: readonly Item[],
   concurrency: number,

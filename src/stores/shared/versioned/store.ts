@@ -35,7 +35,6 @@ export interface VersionedStoreOptions<Snapshot extends RecordSnapshot> {
   readonly random?: Random | undefined
 }
 
-/** The most renewals in flight per call. */
 const RENEW_CONCURRENCY = 32
 
 export interface VersionedStore<Snapshot extends RecordSnapshot> extends LeaseStore {
@@ -46,7 +45,6 @@ export interface VersionedStore<Snapshot extends RecordSnapshot> extends LeaseSt
   isForgettable(key: string, snapshot: Snapshot): boolean
 }
 
-/** Creates a lease store on versioned records, with the capability `clock: 'observed'`. */
 export function createVersionedStore<Snapshot extends RecordSnapshot>(
   options: VersionedStoreOptions<Snapshot>,
 ): VersionedStore<Snapshot> {
@@ -70,7 +68,6 @@ export function createVersionedStore<Snapshot extends RecordSnapshot>(
     return new OptimisticUpdate(context, key, call, operation).run()
   }
 
-  /** Falls back to the local wall clock if the server's time is unavailable. */
   async function readServerTimeMs(): Promise<number> {
     return (await backend.serverTimeMs?.().catch(() => undefined)) ?? clock.wallMs()
   }
@@ -135,7 +132,6 @@ export function createVersionedStore<Snapshot extends RecordSnapshot>(
     async *list({ prefix = '', free = false } = {}) {
       checkOpen()
       const leases: LeaseRecord[] = []
-      // Read the server's time at most once for the whole list.
       let listedAtMs: Promise<number> | undefined
       const readTimeMs = () => (listedAtMs ??= readServerTimeMs())
 

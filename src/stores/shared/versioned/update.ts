@@ -1,8 +1,5 @@
-// Runs one lease operation on one key with optimistic concurrency control. Each attempt has three steps:
-//
-// 1. Read the key's record. The first attempt may use a cached snapshot instead.
-// 2. Let the operation decide on the new state and on its answer to the caller.
-// 3. Write the new state with compare-and-set. If another client has written since the read, start again.
+// Runs one lease operation on one key with optimistic concurrency control: it reads the record, decides on the new
+// state, and writes it with compare-and-set. If another client has written since the read, it starts again.
 //
 // A write with an unknown outcome also leads to another attempt. That write may still be on its way to the server, but
 // it cannot overwrite a newer record, because its version check would fail.
@@ -24,7 +21,6 @@ const BACKOFF: Backoff = { minMs: 20, maxMs: 50, jitter: 1 }
 /** A timer may fire early, so a call with this little time left counts as timed out. */
 const TIMER_SLACK_MS = 5
 
-/** The dependencies that all updates of a store share. */
 export interface UpdateContext<Snapshot extends RecordSnapshot> {
   readonly records: VersionedBackend<Snapshot>
   readonly observer: KeyObserver<Snapshot>
@@ -156,7 +152,6 @@ export class OptimisticUpdate<Snapshot extends RecordSnapshot, Answer> {
     return { is: 'done', answer: this.#operation.onGrantDelay(remainingMs, state), token: state.token }
   }
 
-  /** The options for the next request to the backend. The request gets only the time that the call has left. */
   #remainingCallOptions(): CallOptions | undefined {
     if (this.#call?.timeoutMs === undefined) return this.#call
     const nowMs = this.#context.clock.monoMs()

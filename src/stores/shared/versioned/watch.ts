@@ -3,7 +3,6 @@
 import type { Clock, Timer } from '../../../core/clock.js'
 import { Watcher } from '../watches/watcher.js'
 
-/** The state of a key for one waiter. */
 export interface KeyAvailability {
   readonly mayBeFree: boolean
   /** The holder's remaining time in ms, as observed by this process. */
@@ -14,7 +13,6 @@ export interface KeyWatchOptions<Snapshot> {
   readonly clock: Clock
   /** The id of the waiter's request for the lease. */
   readonly claim: string
-  /** Ends the watch. */
   readonly signal: AbortSignal
   /**
    * Yields the record when the watch starts and after each write. The value undefined means that the record may have

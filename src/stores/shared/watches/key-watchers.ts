@@ -1,5 +1,5 @@
-// The registry of a store's watchers, each of which wakes one caller that is waiting for a lease. A wake-up addresses
-// either all waiters of a key or one claim (the id of a waiter's request), so the watchers are indexed by both.
+// The open watches of a store. A wake-up addresses either all waiters of a key or one claim (the id of a waiter's
+// request), so the watchers are indexed by both.
 import { SetMap } from '../set-map.js'
 import { Watcher } from './watcher.js'
 

@@ -111,7 +111,7 @@ export class PushedWatches {
     return this.#latestGeneration
   }
 
-  /** Records whether an acquire has queued its claim. A claim that is granted or withdrawn (`ended`) is not queued. */
+  /** Records whether an acquire has left its claim in the key's queue. */
   recordAcquire({ key, claim, queue }: AcquireRequest, outcome: Granted | Refused, generation: number): void {
     if (queue === undefined) return
     if (outcome.is === 'granted') this.markDequeued(claim)
@@ -123,7 +123,6 @@ export class PushedWatches {
     for (const watcher of this.#watchers.findByClaim(claim)) if (watcher.key === key) this.#joinChannel(watcher)
   }
 
-  /** The claim has left the queue. */
   markDequeued(claim: string): void {
     if (this.#queuedClaims.size > 0) this.#queuedClaims.delete(claim)
   }
@@ -172,7 +171,6 @@ export class PushedWatches {
     const connection = this.#connection ?? this.#connect()
     try {
       await (await connection).subscribe?.(name)
-      // The connection was lost or replaced in the meantime.
       if (connection !== this.#connection) return this.#subscribeLater(name, channel)
 
       channel.failures = 0
@@ -275,8 +273,9 @@ export class PushedWatches {
     const probe = `?${this.#options.random.claim()}`
     this.#pendingProbe = probe
     this.#lastProbeMonoMs = this.#options.clock.monoMs()
+    // If sending fails, stop waiting for this probe.
     this.#options.probe(probe, name).catch(() => {
-      if (this.#pendingProbe === probe) this.#pendingProbe = undefined // Sending failed, so stop waiting for this probe.
+      if (this.#pendingProbe === probe) this.#pendingProbe = undefined
     })
   }
 

@@ -15,10 +15,7 @@ export class WatchScope {
     this.#abortCallbacks.clear()
   }
 
-  /**
-   * Runs one watch, and yields its values. The signal that `startWatch` receives aborts when the store closes or when
-   * the caller's `signal` aborts.
-   */
+  /** The signal that `startWatch` receives aborts when the store closes or when the caller's `signal` aborts. */
   async *runUntilClosed<Value>(
     signal: AbortSignal,
     startWatch: (signal: AbortSignal) => AsyncIterable<Value>,

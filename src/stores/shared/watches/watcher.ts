@@ -1,5 +1,5 @@
-// Delivers wake-ups to one caller that is waiting for a lease. The store calls `wake` when the key may be free, and the
-// waiter consumes the wake-ups as an async iterator. Those that arrive while the waiter is busy are merged into one.
+// Delivers wake-ups to one caller that is waiting for a lease, as an async iterator. Wake-ups that arrive while the
+// waiter is busy are merged into one.
 
 type WakeUpResult = IteratorResult<undefined, undefined>
 
@@ -11,7 +11,6 @@ export class Watcher implements AsyncIterableIterator<undefined> {
   #hasUndeliveredWakeUp = false
   #isEnded: boolean
   #undeliveredError: unknown
-  /** Settles the call of `next` that the waiter is awaiting, if there is one. */
   #pendingNext: { resolve(result: WakeUpResult): void; reject(error: unknown): void } | undefined
 
   constructor(claim: string, signal: AbortSignal, onEnd: () => void) {

@@ -1,5 +1,5 @@
-// Fence checks and idempotency records must commit together with the application's writes, so they run on its own
-// connection. These helpers check that a transaction is open there, take the write lock, and create missing tables.
+// Helpers for fences and `onceInTransaction`. Their writes must commit together with the application's, so they run in
+// the application's transaction.
 
 import type { Clock } from '../../../core/clock.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
@@ -12,7 +12,6 @@ import { warnIfCanLoseWrites } from './version.js'
 /** The application's connection, of any supported driver. */
 export type SqliteTransactionDatabase = Omit<SqliteDatabase, 'close'>
 
-/** Validates and quotes an SQL identifier. `optionName` is for the error message. */
 export function quoteIdentifier(optionName: string, name: unknown): string {
   if (typeof name !== 'string' || name === '' || name.includes('\0') || /^sqlite_/i.test(name)) {
     throw new InvalidArgumentError(
@@ -40,7 +39,7 @@ function isInTransaction(db: SqliteTransactionDatabase): boolean {
   return false
 }
 
-/** Throws InvalidArgumentError outside a transaction. `label` names the operation in the error message. */
+/** `label` names the operation in the error message. */
 export function checkInTransaction(db: SqliteTransactionDatabase, label: string): void {
   if (!isInTransaction(db)) {
     const expected = `must be inside a transaction, so that ${label} and your writes commit together (a synchronous driver ends its transaction at the first await)`

@@ -1,5 +1,4 @@
-// Each SQLite driver reports result codes in its own way. This file normalizes them, decides which errors can be
-// retried, and wraps errors in a StoreError that names the file and says what to do.
+// Turns the errors of the SQLite drivers into a StoreError that names the file and says what to do.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 
@@ -46,7 +45,6 @@ export function isBusy(error: unknown): boolean {
   return code === 'BUSY' || code === 'LOCKED'
 }
 
-/** The error message for when the table `holdfast_file` has lost its only row. */
 export const NO_FILE_ROW_MESSAGE = 'the table holdfast_file is empty'
 
 export const isMissingTable = (error: unknown): boolean => messageOf(error).includes('no such table')
@@ -83,7 +81,6 @@ const ADVICE_BY_CODE: Record<ResultCode, (path: string) => string> = {
   OTHER: (path) => `SQLite rejected a command on ${path}: check the file with \`holdfast doctor\``,
 }
 
-/** Wraps an error of the driver. A HoldfastError is returned unchanged. */
 export function toStoreError(error: unknown, path: string, outcome: 'none' | 'unknown'): HoldfastError {
   if (error instanceof HoldfastError) return error
   const outcomeNote = outcome === 'unknown' ? '; whether the last command was applied is unknown' : ''

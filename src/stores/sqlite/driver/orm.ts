@@ -19,7 +19,6 @@ export const isAsynchronousOrm = (db: unknown): boolean =>
   // Private API of drizzle-orm: resultKind, to recognize a synchronous driver.
   detectOrm(db) !== undefined && (db as { resultKind?: string }).resultKind !== 'sync'
 
-/** Whether an ORM's error says that a table is missing. */
 export const isMissingTableInOrm = (error: unknown): boolean => describeCauses(error).includes('no such table')
 
 /** Runs the steps through `db`, which belongs to an ORM. Returns a promise unless the ORM is synchronous. */

@@ -29,7 +29,6 @@ export function sqliteCanLoseWrites(version: string): boolean {
   return !FIXED_VERSION_RANGES.some(([first, last]) => versionNumber >= first && versionNumber <= last)
 }
 
-/** The version of SQLite that a connection runs on. */
 export const readSqliteVersion = (db: Pick<SqliteDatabase, 'prepare'>): string =>
   String(prepareReader(db, 'SELECT sqlite_version()').first()?.[0])
 

@@ -27,7 +27,6 @@ const BURST_MS_MAX = 5
 /** The pause in which another process can take the lock. A waiting process retries at least once per pause. */
 const FAIRNESS_PAUSE_MS = 2
 
-/** The range of the delay before a retry, when another process has the lock. */
 const RETRY_MS_MIN = 1
 const RETRY_MS_MAX = 2
 

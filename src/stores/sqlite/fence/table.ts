@@ -1,6 +1,5 @@
-// Creates and prunes the fence's table, which stores the highest fencing token of each resource. Each operation is a
-// generator that yields `[sql, ...values]` and receives the rows, so that the same code runs on a synchronous driver
-// and through an asynchronous ORM.
+// Creates and prunes the fence's table. Each operation is a generator that yields `[sql, ...values]` and receives the
+// rows, so that the same code runs on a synchronous driver and through an asynchronous ORM.
 import { type FencePruneOptions, PRUNE_BATCH_SIZE, parsePruneOptions } from '../../../fence/prune.js'
 import { isOldTokenSql } from '../../shared/sql/fence.js'
 import { detectOrm } from '../../shared/sql/orms.js'
@@ -56,7 +55,7 @@ export function* pruneFence(table: string, options: FencePruneOptions): SqlSteps
 
   const isOldSql = isOldTokenSql('CAST(? AS INTEGER)')
   // Takes (batchStart, prefix, cutoffUs), and returns one extra row, which starts the next batch. The upper bound
-  // matches the prefix, because the bytes FF FF sort after every character, in UTF-8 and in UTF-16.
+  // covers every resource with the prefix, because the bytes FF FF sort after every character, in UTF-8 and in UTF-16.
   const findSql = `SELECT resource FROM ${quotedTable} WHERE resource >= ? AND resource < (? || x'ffff') AND ${isOldSql}
 ORDER BY resource LIMIT ${PRUNE_BATCH_SIZE + 1}`
   const deleteSql = `DELETE FROM ${quotedTable} WHERE resource IN (SELECT value FROM json_each(?)) AND ${isOldSql} RETURNING resource`

@@ -22,7 +22,6 @@ interface RecordsTable {
 
 type OrmStepRunner = <Answer>(tx: unknown, key: string, decide: DecideRecord<Answer>) => Answer | Promise<Answer>
 
-/** Returns a function that runs one step: it reads a record, applies `decide` and writes the result. */
 export function createOrmStepRunner({ name, sql, loss, clock, prunedMax }: RecordsTable): OrmStepRunner {
   /**
    * The value that SQLite's `schema_version` had when the table was known to exist. If the table is missing later, the

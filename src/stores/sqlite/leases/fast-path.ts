@@ -11,7 +11,7 @@ import type { SqliteDatabase, SqliteStatement } from '../driver/client.js'
 /**
  * Takes (key, token, claim, holder, ttl, now, expiry, now, offset, token). The claim is the request's random id.
  * The SELECT follows the column order in schema.ts. Grants the key if:
- * - it is free, with no waiters (`queue`) and no cancelled or revoked claims (`ended`),
+ * - it is free, with no waiters (`queue`) and no withdrawn or revoked claims (`ended`),
  * - this claim has not just released it (`last_ended`), and
  * - the fencing token is above the key's last token, and above those of all deleted rows (`pruned_token`).
  */

@@ -22,7 +22,7 @@ export const WAL_CHECKPOINT_BYTES = CHECKPOINT_PAGES * PAGE_BYTES
 
 /**
  * `holdfast_lease` has one row for each key, with the key's state as protocol/protocol.ts defines it. `meta`, `ended`
- * (cancelled or revoked requests) and `queue` (waiters) are JSON, or NULL if empty. `at_ms` is when the row was last
+ * (withdrawn or revoked claims) and `queue` (waiters) are JSON, or NULL if empty. `at_ms` is when the row was last
  * written. shared-holders.ts describes the row of a key with several holders.
  *
  * `holdfast_file` has one row. All stored times are the machine's clock in ms plus `offset_ms`. When the machine's
@@ -69,7 +69,6 @@ export const CREATE_META_TABLE_SQL =
 export const MARK_HAS_RECORDS_SQL = `${CREATE_META_TABLE_SQL}; INSERT OR IGNORE INTO holdfast_meta VALUES ('has_records', '')`
 const FROM_RECORDS_MARKER_SQL = "FROM holdfast_meta WHERE name = 'has_records'"
 
-/** For the warning that is printed when a dropped table is recreated. */
 const CONSEQUENCE_BY_LOST_TABLE: Readonly<Record<string, string>> = {
   holdfast_lease: 'Holders lose their leases at their next renewal',
   holdfast_file: 'Tokens of deleted keys keep increasing unless the system clock steps back',

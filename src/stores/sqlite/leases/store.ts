@@ -1,8 +1,8 @@
-// Stores leases (locks that expire) in an SQLite file that the processes of one machine share.
+// Stores leases in an SQLite file that the processes of one machine share.
 //
 // - Storage: each key has one row with its holders and its queue of waiters (schema.ts).
 // - Atomicity: an operation reads the row, applies a pure function of protocol/protocol.ts and writes the row back, all
-//   under SQLite's write lock (`runStep`). Uncontended keys need only one statement (fast-path.ts).
+//   under SQLite's write lock (`runStep`). Most uncontended operations need only one statement (fast-path.ts).
 // - Fencing tokens: the machine's time in microseconds, and always above the key's previous token.
 // - Waiting: waiters in this process are woken directly, and other processes poll the file (watch.ts).
 
@@ -132,7 +132,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
   const watches = createWatches(connections, clock)
   const pruner = new Pruner(prunableLeases(writeQueue, retentionMs), { clock, name: 'the leases in SQLite' })
 
-  /** Tries `fastPath`, or else applies `decide`, and wakes local waiters. Concurrent steps may share a transaction. */
+  /** Concurrent steps may share a transaction. */
   async function runStep<Answer>(
     key: string,
     decide: DecideStep<Answer>,
