@@ -114,9 +114,15 @@ function toListedKeys(records: ReadonlyMap<string, LeaseRecord>, prefix: string)
     const partitionCount = suffix === undefined ? undefined : readTaskStateNumber(records.get(`${name}#plan`), 'count')
     if (schedule !== undefined) {
       if (name.startsWith(prefix)) entries.set(name, { key: name, record: lease, schedule })
-    } else if (partitionCount === undefined) entries.set(key, { key, record })
-    else if (suffix !== 'plan')
-      entries.set(key, { key, record, isOfPartitions: suffix === 'members' || Number(suffix) < partitionCount })
+      continue
+    }
+
+    // Without a plan for `name`, a key such as `name#3` is an ordinary lock.
+    if (partitionCount === undefined) entries.set(key, { key, record })
+    else if (suffix !== 'plan') {
+      const isOfPartitions = suffix === 'members' || Number(suffix) < partitionCount
+      entries.set(key, { key, record, isOfPartitions })
+    }
   }
   return [...entries.values()].sort((a, b) => compareUtf8(a.key, b.key))
 }

@@ -70,19 +70,7 @@ export function buildElectionStatus(
   const record = parseTermsRecord(register?.meta ?? null)
   const storedTerms = record?.terms ?? []
   const isJustWritten = register !== undefined && register.heldMs < JUST_WRITTEN_MS
-
-  // A term without a recorded end is either still in progress, or its leader has died.
-  const terms = storedTerms.map((term, index): TermStatus => {
-    const isInProgress = index === 0 && (term.token === lease?.token || isJustWritten)
-    return {
-      holder: String(term.holder),
-      token: term.token,
-      startMs: term.startedAt,
-      endMs: timestampOrUndefined(term.endedAt) ?? storedTerms[index - 1]?.startedAt,
-      ending: (stringOrUndefined(term.ending) as TermEnding | undefined) ?? (isInProgress ? undefined : 'died'),
-      error: stringOrUndefined(term.error),
-    }
-  })
+  const terms = toTermStatuses(storedTerms, lease, isJustWritten)
 
   // If the previous leader failed at its start, the next one counts as working only after `STABLE_TERM_MS`.
   const lastEndedTerm = storedTerms[terms.findIndex(({ ending }) => ending !== undefined)]
@@ -102,4 +90,23 @@ export function buildElectionStatus(
     terms,
     vacancy: hasWorkingLeader ? undefined : { sinceMs: vacantSinceMs },
   }
+}
+
+function toTermStatuses(
+  storedTerms: readonly StoredTerm[],
+  lease: LeaseRecord | undefined,
+  isJustWritten: boolean,
+): TermStatus[] {
+  // A term without a recorded end is either still in progress, or its leader has died.
+  return storedTerms.map((term, index): TermStatus => {
+    const isInProgress = index === 0 && (term.token === lease?.token || isJustWritten)
+    return {
+      holder: String(term.holder),
+      token: term.token,
+      startMs: term.startedAt,
+      endMs: timestampOrUndefined(term.endedAt) ?? storedTerms[index - 1]?.startedAt,
+      ending: (stringOrUndefined(term.ending) as TermEnding | undefined) ?? (isInProgress ? undefined : 'died'),
+      error: stringOrUndefined(term.error),
+    }
+  })
 }

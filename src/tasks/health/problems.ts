@@ -98,24 +98,32 @@ function applyRules(
       if (vacancy !== undefined) return { 'No leader': vacancy }
       return { ...renewalFindings, 'Leader keeps changing': detectLeaderFlapping(status, nowMs) }
     }
-    case 'schedule': {
-      if (status.isRemoved) return { 'Run missed': detectHungRemovedRun(status, nowMs) }
+    case 'schedule':
+      return applyScheduleRules(status, nowMs, thresholds, renewalFindings)
+  }
+}
 
-      const missedMs = Math.max(thresholds.missedMs, status.mayWaitForPermit ? PERMIT_WAIT_MS : 0)
-      const failure = isBeingRetried(status, nowMs, missedMs) ? undefined : detectFailedRun(status)
-      const failureFindings = { ...renewalFindings, 'Run failed': failure ?? detectInterruptedRuns(status, nowMs) }
-      const overdueManualRun = detectOverdueManualRun(status, nowMs)
-      if (status.pausedMs === undefined)
-        return { ...failureFindings, 'Run missed': overdueManualRun ?? detectMissedRun(status, nowMs, missedMs) }
+function applyScheduleRules(
+  status: ScheduleStatus,
+  nowMs: number,
+  thresholds: ProblemThresholds,
+  renewalFindings: Findings,
+): Findings {
+  if (status.isRemoved) return { 'Run missed': detectHungRemovedRun(status, nowMs) }
 
-      // A paused schedule reports its failures only if a process keeps running it despite the pause.
-      const ignoredPause = detectIgnoredPause(status, status.pausedMs)
-      return {
-        ...(ignoredPause !== undefined && failureFindings),
-        'Run missed': overdueManualRun,
-        'Pause ignored': ignoredPause,
-      }
-    }
+  const missedMs = Math.max(thresholds.missedMs, status.mayWaitForPermit ? PERMIT_WAIT_MS : 0)
+  const failure = isBeingRetried(status, nowMs, missedMs) ? undefined : detectFailedRun(status)
+  const failureFindings = { ...renewalFindings, 'Run failed': failure ?? detectInterruptedRuns(status, nowMs) }
+  const overdueManualRun = detectOverdueManualRun(status, nowMs)
+  if (status.pausedMs === undefined)
+    return { ...failureFindings, 'Run missed': overdueManualRun ?? detectMissedRun(status, nowMs, missedMs) }
+
+  // A paused schedule reports its failures only if a process keeps running it despite the pause.
+  const ignoredPause = detectIgnoredPause(status, status.pausedMs)
+  return {
+    ...(ignoredPause !== undefined && failureFindings),
+    'Run missed': overdueManualRun,
+    'Pause ignored': ignoredPause,
   }
 }
 

@@ -92,12 +92,7 @@ export class JobRecords {
     const nowMs = scheduleClock.now()
     const parsed = parseProgress(version.value)
     const storedProgress = parsed && withoutStaleLocalTime(parsed, description)
-    const aheadMs = (storedProgress?.last ?? nowMs) - nowMs
-    if (aheadMs > FUTURE_PROGRESS_WARNING_MS) reporter.reportFutureProgress(aheadMs)
-    const isUsable = storedProgress !== undefined && aheadMs <= FUTURE_PROGRESS_MS_MAX
-    const baseProgress = isUsable
-      ? storedProgress
-      : { last: Math.min(this.lastSeen?.progress.last ?? rules.upSinceMs, nowMs) }
+    const baseProgress = this.#replaceIfUnusable(storedProgress, nowMs, rules)
 
     const isPauseLost = wasPauseLost(this.lastSeen?.control ?? {}, control)
     if (isPauseLost) reporter.reportMisconfigured('the store has lost its pause, so it runs again', 'Pause it again')
@@ -181,6 +176,14 @@ export class JobRecords {
 
     if (!entry.isRemoved) await entry.list.refresh()
     return entry.isRemoved
+  }
+
+  #replaceIfUnusable(stored: ProgressRecord | undefined, nowMs: number, rules: SchedulingRules): ProgressRecord {
+    const aheadMs = (stored?.last ?? nowMs) - nowMs
+    if (aheadMs > FUTURE_PROGRESS_WARNING_MS) this.#job.reporter.reportFutureProgress(aheadMs)
+
+    if (stored !== undefined && aheadMs <= FUTURE_PROGRESS_MS_MAX) return stored
+    return { last: Math.min(this.lastSeen?.progress.last ?? rules.upSinceMs, nowMs) }
   }
 
   #updateLastSeen(snapshot: JobSnapshot): JobSnapshot {

@@ -248,38 +248,19 @@ export class JobRunner {
     if (written !== undefined) this.#unrecordedProgress = undefined
   }
 
-  /** While the function runs, reports each scheduled time that passes as skipped, unless the run defers those times. */
   async #callJobFunction(
     lease: LeaseHandle,
     run: PendingRun,
     afterMs: number,
     recordMarkDone: (durationMs: number) => void,
   ): Promise<WorkResult> {
-    const { next, reporter, restartInterrupted, scheduleClock, work, entry } = this.#job
+    const { restartInterrupted, scheduleClock, work } = this.#job
     const { timeline } = this.#host.context
     const fromMs = Math.max(afterMs, scheduleClock.now())
     const startedAtMs = timeline.now()
 
-    let lastSkippedTime: number | undefined
-    // Once a `scheduleEach` entry has been edited or removed, the times of `next` are no longer scheduled.
-    const shouldSkipTimes = (): boolean =>
-      lease.held && !defersScheduledRuns(run) && !entry?.pendingEdit && !entry?.isRemoved
-    const skipPassedTimes = (): void => {
-      if (!shouldSkipTimes()) return
-      lastSkippedTime = latestTimeBetween(next, lastSkippedTime ?? fromMs, scheduleClock.now()) ?? lastSkippedTime
-      if (lastSkippedTime !== undefined) reporter.reportSkippedBetween(next, afterMs, lastSkippedTime, 'still-running')
-    }
-
     const workEnded = new AbortController()
-    const skipTimesUntilWorkEnds = async (): Promise<void> => {
-      while (!workEnded.signal.aborted && shouldSkipTimes()) {
-        await sleepUntil(this.#host.context, this.#job, next(lastSkippedTime ?? fromMs), workEnded.signal)
-        if (!workEnded.signal.aborted) skipPassedTimes()
-      }
-    }
-    // If the schedule's `nextRun` throws here, the error can be ignored: `nextRun` is called again after the run, and
-    // its error is reported then.
-    skipTimesUntilWorkEnds().catch(() => {})
+    const finishSkipping = this.#startSkippingTimes(lease, run, { afterMs, fromMs }, workEnded.signal)
 
     this.startedCount++
     let isDone = false
@@ -290,11 +271,7 @@ export class JobRunner {
     const currentRun = Object.assign(lease, { scheduledFor: new Date(run.time), attempt: run.attempt ?? 1, markDone })
     const failure = await this.#task.runWork(lease, () => work(currentRun))
     workEnded.abort()
-    try {
-      skipPassedTimes()
-    } catch {
-      // `nextRun` has thrown, as above.
-    }
+    const lastSkippedTime = finishSkipping()
 
     const { aborted, reason } = lease.signal
     const hasReleased = reason instanceof LeaseLostError && reason.reason === 'released'
@@ -311,6 +288,47 @@ export class JobRunner {
       mayBeRetried,
       durationMs: Math.round(this.lastEndedAtMs - startedAtMs),
       passed: lastSkippedTime,
+    }
+  }
+
+  /**
+   * Reports the scheduled times that pass during `run` as skipped. Call the returned function after the work has ended,
+   * to report the remaining ones and get the latest.
+   */
+  #startSkippingTimes(
+    lease: LeaseHandle,
+    run: PendingRun,
+    { afterMs, fromMs }: { readonly afterMs: number; readonly fromMs: number },
+    workEnded: AbortSignal,
+  ): () => number | undefined {
+    const { next, reporter, scheduleClock, entry } = this.#job
+    let lastSkippedTime: number | undefined
+    // Once a `scheduleEach` entry has been edited or removed, the times of `next` are no longer scheduled.
+    const shouldSkipTimes = (): boolean =>
+      lease.held && !defersScheduledRuns(run) && !entry?.pendingEdit && !entry?.isRemoved
+    const skipPassedTimes = (): void => {
+      if (!shouldSkipTimes()) return
+      lastSkippedTime = latestTimeBetween(next, lastSkippedTime ?? fromMs, scheduleClock.now()) ?? lastSkippedTime
+      if (lastSkippedTime !== undefined) reporter.reportSkippedBetween(next, afterMs, lastSkippedTime, 'still-running')
+    }
+
+    const skipTimesUntilWorkEnds = async (): Promise<void> => {
+      while (!workEnded.aborted && shouldSkipTimes()) {
+        await sleepUntil(this.#host.context, this.#job, next(lastSkippedTime ?? fromMs), workEnded)
+        if (!workEnded.aborted) skipPassedTimes()
+      }
+    }
+    // If the schedule's `nextRun` throws here, the error can be ignored: `nextRun` is called again after the run, and
+    // its error is reported then.
+    skipTimesUntilWorkEnds().catch(() => {})
+
+    return () => {
+      try {
+        skipPassedTimes()
+      } catch {
+        // `nextRun` has thrown, as above.
+      }
+      return lastSkippedTime
     }
   }
 
