@@ -33,7 +33,6 @@ export function buildScheduleInfo(name: string, getRecord: RecordLookup): Schedu
       ...(attempt > 1 && { attempt }),
     }),
   )
-  // `lastRun` is the newest run, without the fields that only `scheduleDetails` has.
   const [lastRun] = runs.map(({ error: _, requested: __, retry: ___, attempt: ____, ...run }) => run)
 
   const scheduleDetails = {

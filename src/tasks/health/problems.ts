@@ -25,7 +25,6 @@ export interface ProblemThresholds {
   readonly stuckMs: number
   /** How long an election or a partition may be without a working holder. */
   readonly noLeaderMs: number
-  /** How late a scheduled run must be to count as missed. */
   readonly missedMs: number
 }
 

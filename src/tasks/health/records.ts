@@ -53,7 +53,6 @@ export function resolveTaskName(key: string, getRecord: RecordLookup): string {
   return (suffix === 'members' && count > 0) || (/^(0|[1-9]\d*)$/.test(suffix) && Number(suffix) < count) ? name : key
 }
 
-/** Returns 0 unless `name` is a group of partitions. */
 export function partitionCount(name: string, getRecord: RecordLookup): number {
   const count = readTaskStateNumber(recordIfHeld(getRecord(`${name}#plan`)), 'count') ?? 0
   return Number.isInteger(count) ? Math.min(count, PARTITIONS_MAX) : 0
@@ -81,7 +80,6 @@ export function buildTaskStatus(
   return { ...buildElectionStatus(name, lease, termsRegister), late: detectLateRenewal(lease) }
 }
 
-/** Returns undefined unless `name` is a schedule. */
 export function buildScheduleStatus(name: string, getRecord: RecordLookup): ScheduleStatus | undefined {
   const record = getRecord(name + PROGRESS_SUFFIX)
   const progress = isTaskRegister(name + PROGRESS_SUFFIX, record) ? parseProgress(record?.meta ?? null) : undefined
@@ -123,7 +121,6 @@ export function buildScheduleStatus(name: string, getRecord: RecordLookup): Sche
   }
 }
 
-/** Returns undefined unless `name` is a set of schedules whose list has a problem. */
 export function buildScheduleSetStatus(name: string, getRecord: RecordLookup): ScheduleSetStatus | undefined {
   const key = name + HEALTH_SUFFIX
   const problem = parseListProblem(key, recordIfHeld(getRecord(key)))

@@ -38,10 +38,8 @@ export interface LockStatus extends BaseStatus {
   readonly waiters: number
 }
 
-/** A schedule set creates schedules from a list, such as one for each tenant. */
 export interface ScheduleSetStatus extends BaseStatus {
   readonly kind: 'set'
-  /** What a process has found wrong with the list. */
   readonly problem: string
 }
 
@@ -90,7 +88,6 @@ export interface ScheduleStatus extends BaseStatus {
   /** The scheduled time that a new manual retry would repeat. Undefined if there is nothing to retry. */
   readonly retryableMs: number | undefined
 
-  /** When the next automatic retry is due. */
   readonly nextAttemptMs?: number | undefined
   /** The latest run was interrupted, and is to be restarted. */
   readonly willRestart?: boolean

@@ -45,7 +45,6 @@ export function parseFailuresRecord(storedValue: Json): FailuresRecord | undefin
   }
 }
 
-/** A term that failed within its first minute starts or extends the partition's streak. Any other term clears it. */
 export function withEndedTerm(storedValue: Json, partition: number, term: StoredTerm): FailuresRecord {
   const record = parseFailuresRecord(storedValue) ?? { of: 'partitions', failing: [], servedUntil: 0 }
   const { holder, error, startedAt, endedAt = startedAt } = term

@@ -50,7 +50,6 @@ export function createPartitionGroup(
   if (prepare !== undefined) checkFunction('prepare', prepare)
   if (work !== undefined) checkFunction('work', work)
 
-  // The shared lease on `membersKey` needs a store that allows several holders per key.
   const { store } = host.context
   if (store.capabilities.limit !== true) {
     const expected =

@@ -5,12 +5,10 @@ import type { Alarm } from '../../core/alarms.js'
 import { Fifo } from '../../core/fifo.js'
 import type { TaskHost } from '../task.js'
 
-/** `onBlocked` is called when one running call has kept the next one waiting for this long. */
 export const BLOCKED_WARNING_MS = 60_000
 
 interface WaitQueue {
   readonly waiting: Fifo<() => void>
-  /** The timer for `onBlocked`. It is set only while a call is waiting. */
   alarm: Alarm | undefined
 }
 

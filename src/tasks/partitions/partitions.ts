@@ -44,7 +44,6 @@ export class LocalPartitions implements PartitionsForCache {
 
   leaseForWrite(id: string, writeEnded: Promise<void>): PartitionLease | undefined {
     const { lease: leaseForNewCalls, ownership } = this.#partitions[this.partitionOf(id)] as Partition
-    // A call of `run` that is in progress for this id may still write while the partition is being drained for a move.
     const lease = this.#idMutex.isLocked(id) ? ownership?.leaseForRunningCalls : leaseForNewCalls
     if (lease !== undefined) ownership?.trackCall(writeEnded)
     return lease
@@ -83,7 +82,6 @@ async function callAsOwner(
 
   const { lease, ownership } = partition
   const call = lease && runAndVerifyLease(lease, work)
-  // The partition waits for tracked calls before it moves, and can use `unlock` to abandon one that hangs.
   if (call !== undefined) ownership?.trackCall(call, unlock)
   const outcome = await call
   unlock()

@@ -67,7 +67,6 @@ export function encodePlan(plan: PartitionPlan): Json {
   }
 }
 
-/** Returns an empty plan if none is stored. */
 export function decodePlan(value: Json): PartitionPlan {
   const { members, owners } = Object(value) as Record<string, unknown>
   if (typeof members !== 'string' || typeof owners !== 'string') return []

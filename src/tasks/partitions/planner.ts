@@ -57,7 +57,6 @@ export class Planner {
     return winningPlan.length === count ? winningPlan : []
   }
 
-  /** Assigns unowned partitions at once. Rebalancing waits until the member list is stable (`settleMs`). */
   #choosePlan(storedPlan: PartitionPlan): PartitionPlan {
     const { host, count, settleMs } = this.#group
     const nowMs = host.context.timeline.now()

@@ -133,7 +133,6 @@ function findSpaceInStep(pattern: string): string | undefined {
   return `the space in "* ${step}" makes six fields, of which the first is seconds. Remove the space, or write "* *${step}" if you mean six fields`
 }
 
-/** Detects a valid pattern that would run at different times in AWS, Quartz or crontab. */
 export function findDialectAmbiguity(pattern: string): string | undefined {
   if (isFromAws(pattern)) return AWS_ADVICE
 

@@ -36,7 +36,6 @@ export interface CompiledCron extends ParsedCron {
 
 const compiledCronCache = new BoundedMap<CompiledCron>(CACHED_PATTERNS_MAX)
 
-/** Throws as `parseCron` does. */
 export function compileCron(when: string | CronSchedule): CompiledCron {
   const { pattern, timezone } = splitCron(when)
   // Checked before the lookup: a valid zone has no space, which makes the cache key unambiguous.
@@ -57,7 +56,6 @@ export function parseCron(when: string | CronSchedule): ParsedCron {
   return parsed
 }
 
-/** Like `parseCron`, but accepts a pattern that other dialects read differently. */
 export function parseCronSyntax(when: string | CronSchedule): ParsedCron {
   const parsed = splitCron(when)
   checkTimezone(parsed.timezone)

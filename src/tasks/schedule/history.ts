@@ -40,11 +40,9 @@ export function historyWithLatestRun({
 
 const isShutdown = ({ outcome, shutdown }: PastRun): boolean => outcome === 'interrupted' && shutdown === true
 
-/** Counts the runs scheduled after `time` that failed and have not succeeded since. */
 const countFailuresAfter = (time: number, runs: readonly PastRun[]): number =>
   findUnresolvedRuns(runs.map(toRunStatus)).filter(({ scheduledMs }) => scheduledMs > time).length
 
-/** The value to store: `progress` with this process's description, and with as many past runs as fit. */
 export function encodeProgress(progress: ProgressRecord, description: ScheduleDescription): ProgressRecord {
   const { past, pattern: _, timezone: __, ...rest } = progress
   if (past === undefined) return { ...rest, ...description }

@@ -60,7 +60,6 @@ export class JobRecords {
   readonly started = new Promise<void>((resolve) => {
     this.markStarted = resolve
   })
-  /** The records as this process has last read or written them. */
   lastSeen: LastSeenRecords | undefined
   readonly #host: TaskHost
   readonly #task: BackgroundTask

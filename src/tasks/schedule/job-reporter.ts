@@ -55,7 +55,6 @@ export class JobReporter {
     this.#quotedName = JSON.stringify(key)
   }
 
-  /** The CLI command that starts the run for `time`, in backquotes, or a hint on where to find that command. */
   #rerunCommand(time: number): string {
     return loggedRerunCommand(this.#prefix + this.#key, time, '`')
   }
@@ -149,7 +148,6 @@ export class JobReporter {
     )
   }
 
-  /** This machine is ahead of the store by `skewMs`. */
   reportClockSkew(skewMs: number): void {
     const skewText = `${describeDuration(Math.abs(skewMs))} ${skewMs > 0 ? 'ahead of' : 'behind'}`
     this.#emitClockSkew(

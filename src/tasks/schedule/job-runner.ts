@@ -38,7 +38,6 @@ export interface RunLeases {
 }
 
 export class JobRunner {
-  /** How often this process has called the job's function. */
   startedCount = 0
   /** The failures of this process's own runs. A series of attempts counts once. */
   failuresInARow = 0
@@ -129,7 +128,6 @@ export class JobRunner {
       withNextTimeFallback(rules, startSnapshot.progress),
     )
     const needsRestart = restartInterrupted && outcome === 'interrupted'
-    // Another run may be due after a restart or a further attempt, and if an operator has requested a run.
     const mayHaveMoreWork = needsRestart || !isFirstStart || snapshot.control.requestedAt !== undefined
     return mayHaveMoreWork || this.hasUnrecordedRun || lease.signal.aborted ? 'check-again' : 'settled'
   }
@@ -332,7 +330,6 @@ export class JobRunner {
     }
   }
 
-  /** The stored reason why a run did not succeed. */
   #describeFailure(lease: LeaseHandle, { outcome, failure }: WorkResult, isShutdown: boolean): string | undefined {
     if (outcome === 'ok') return undefined
     if (isShutdown) return INTERRUPT_REASONS.shutdown[0]

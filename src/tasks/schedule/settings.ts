@@ -19,7 +19,6 @@ export const SCHEDULE_OPTIONS = [
   ...TASK_OPTION_NAMES,
 ] as const
 
-/** The fields of a `Job` that come from its options. All schedules of one `scheduleEach` call share them. */
 export type ScheduleSettings = Omit<
   Job,
   keyof JobTiming | 'name' | 'scheduleClock' | 'wakeUpThrottle' | 'reporter' | 'entry' | 'work'

@@ -43,7 +43,6 @@ export class LocalScheduleSet implements ScheduleSet {
   readonly #reportedMisspellings = new Set<string>()
   /** The calls of `refresh` that wait for the next read. A read in progress may have missed their edits. */
   readonly #pendingRefreshes: PendingRefresh[] = []
-  /** Aborting it ends the sleep between reads. */
   #wakeUp = new AbortController()
   #isShownInMetrics = false
 
