@@ -182,11 +182,9 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
       try {
         return await install()
       } catch (error) {
-        if (
-          this.#driver.classify(error) !== 'conflict' ||
-          !(await this.#backOffAndCheckDeadline(deadlineMonoMs, attempt))
-        )
-          throw error
+        if (this.#driver.classify(error) !== 'conflict') throw error
+        const hasTimeLeft = await this.#backOffAndCheckDeadline(deadlineMonoMs, attempt)
+        if (!hasTimeLeft) throw error
       }
     }
   }

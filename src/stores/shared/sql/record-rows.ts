@@ -28,6 +28,7 @@ export function parseRecordRow(
   toText: (cell: unknown) => string,
 ): RecordRowSnapshot {
   const stateCode = Number(row.state)
+  const endKind = stateCode === STATE_CODE.threw ? 'threw' : 'returned'
   const usToMs = (us: unknown): number => Number(toText(us)) / 1000
   const record: RecordState = {
     state: STATE_BY_CODE[stateCode] ?? 'free',
@@ -39,7 +40,7 @@ export function parseRecordRow(
     afterUnknown: Number(row.after_unknown) === 1,
     runEndsMs: usToMs(row.term_us),
     keepMs: usToMs(row.keep_us),
-    end: stateCode < 2 ? null : { is: stateCode === 3 ? 'threw' : 'returned', text: toText(row.end_text) },
+    end: stateCode < STATE_CODE.done ? null : { is: endKind, text: toText(row.end_text) },
   }
   return { record, nowMs: usToMs(row.us) }
 }

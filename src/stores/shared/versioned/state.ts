@@ -62,8 +62,10 @@ export function toStoredRecord(
   const isHeartbeat = kind !== 'other'
   // Round to µs first, so that a floating-point error is not rounded up to a whole ms.
   const remainingMs = Math.ceil(Math.round((state.expiresMs - now.monoMs) * 1e3) / 1e3)
-  const keptUntilMs =
-    kind === 'last renewal' ? now.wallMs + remainingMs : isHeartbeat ? undefined : previous?.keptUntilMs
+
+  let keptUntilMs: number | undefined
+  if (kind === 'last renewal') keptUntilMs = now.wallMs + remainingMs
+  else if (!isHeartbeat) keptUntilMs = previous?.keptUntilMs
 
   return {
     claim: state.claim,
