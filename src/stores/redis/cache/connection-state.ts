@@ -47,10 +47,7 @@ export const getClientState = (client: object): TrackedConnectionState =>
     return state
   })
 
-/**
- * The state of a `redisConnection`, which replaces its client when needed. A new client may reach another server, so
- * each replacement counts as a disconnect.
- */
+/** The state of a `redisConnection`. A new client may reach another server, so a replacement counts as a disconnect. */
 export const getConnectionState = (driver: ConnectionDriver): TrackedConnectionState =>
   memoizeOnClient(driver, 'redis.cache-link', () => {
     let earlierDisconnects = 0

@@ -1,5 +1,4 @@
-// The advice in driver/failure.ts is written for leases. This file replaces it where the cache differs: for a full
-// server (OOM) and for missing privileges (NOPERM).
+// The advice in driver/failure.ts is written for leases. This file replaces it where the cache differs.
 import { StoreFullError } from '../../../cache/backend/contract.js'
 import { messageOf } from '../../../core/causes.js'
 import { type HoldfastError, StoreError } from '../../../core/errors.js'

@@ -21,10 +21,7 @@ export type RedisClient = IoredisClient | IoredisCluster | NodeRedisClient | Nod
 export const EXPECTED_CLIENT =
   'must be a client of ioredis 5 or 6 or iovalkey (new Redis, new Cluster), or of node-redis 4 to 6 (createClient, createCluster, createSentinel)'
 
-/**
- * Returns the driver for a client. Throws InvalidArgumentError for an unsupported client. `storeName` is the public
- * function that received the client, and appears in error messages.
- */
+/** `storeName` is the public function that received the client, and appears in error messages. */
 export function createDriver(client: unknown, storeName = 'redisStore'): RedisDriver {
   if (typeof client !== 'object' || client === null) throw new InvalidArgumentError('client', client, EXPECTED_CLIENT)
 
@@ -51,7 +48,6 @@ export function createDriver(client: unknown, storeName = 'redisStore'): RedisDr
     }
   }
 
-  // The client is unsupported. Recognize an old node-redis Cluster and an ioredis pipeline, to give specific advice.
   if (hasMethods(client, 'sendCommand', 'getSlotMaster')) {
     throw new InvalidArgumentError('client', client, 'must be of node-redis 4.6 or newer for a Cluster: upgrade redis')
   }

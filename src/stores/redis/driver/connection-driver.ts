@@ -26,7 +26,7 @@ export class ConnectionDriver extends ReplacingDriver<ManagedClient> {
   #connectWait: ConnectWait | undefined
 
   constructor(create: () => unknown) {
-    // Using `this` before `super` is safe here, because clients emit their events in later turns of the event loop.
+    // The callbacks may use `this`, because clients emit their events only after the constructor has returned.
     const openClient = (): ManagedClient =>
       manageClient(callHidingPasswords(create), {
         onError: (error) => this.#onError(error),

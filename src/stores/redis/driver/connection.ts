@@ -54,7 +54,7 @@ export function redisConnection(create: () => RedisClient): RedisConnection {
 /** The driver of a result of `redisConnection`. Undefined for any other value. */
 export const getConnectionDriver = (value: unknown): ConnectionDriver | undefined => Object(value)[DRIVER_PROPERTY]
 
-/** Returns the driver for a connection or a plain client. `storeName` is the public function to name in errors. */
+/** `storeName` is the public function to name in errors. */
 export function resolveStoreDriver(client: unknown, storeName?: string): RedisDriver {
   if (typeof client === 'function' || typeof client === 'string') {
     throw new InvalidArgumentError('client', client, `${EXPECTED_CLIENT}, or redisConnection(() => new Redis(url))`)

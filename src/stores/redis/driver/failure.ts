@@ -1,6 +1,6 @@
 // Turns errors of Redis and of its clients into StoreErrors, which say whether the command may have been applied, and
 // what to do. The outcome is 'none' if the command was never sent or the server rejected it, and 'unknown' if the
-// connection broke or a script failed halfway. Errors are recognized by their text, such as "NOPERM this user has...".
+// connection broke or a script may have failed halfway.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 import type { ErrorOrigin } from '../../shared/connection-replacer.js'
@@ -174,7 +174,6 @@ export function toStoreError(
     })
   }
 
-  // What remains is a server error without specific advice, or no response at all.
   const hasResponded = code !== undefined
   const wasRejected = hasResponded && !mayApplyPartly
   const noResponseAdvice = /timed out/.test(message) ? reconnectAdvice.afterSilence : reconnectAdvice.lastError

@@ -1,6 +1,5 @@
 // Stores wake their waiters by Pub/Sub, which needs an extra connection. This file multiplexes one such connection
-// among all stores on a client. Each store subscribes as if the connection were its own, and receives only the messages
-// of its own channels. The connection opens when the first store joins, and closes when the last one leaves.
+// among all stores on a client. Each store receives only the messages of its own channels.
 import { memoizeOnClient } from '../../shared/memoize-on-client.js'
 import type { Subscriber, SubscriberEvents } from './driver.js'
 

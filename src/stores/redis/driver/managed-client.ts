@@ -31,7 +31,6 @@ type NodeRedis = Emitter & ClosableConnection & { readonly isOpen: boolean; conn
 
 type Lifecycle = Pick<ManagedClient, 'connect' | 'close'>
 
-/** Detects a `create` that returns the same client twice. */
 const managedClients = new WeakSet<object>()
 
 /** Takes over a new client. `events` are called until it is closed. */

@@ -19,10 +19,7 @@ async function close(connection: ClosableConnection): Promise<unknown> {
 
 const CONNECT_TIMEOUT_MS = 2_000
 
-/**
- * node-redis does not destroy a socket that is still connecting, and that socket then keeps the process alive. So this
- * function first waits for `pendingConnects` to settle, but no longer than `CONNECT_TIMEOUT_MS`.
- */
+/** node-redis does not destroy a socket that is still connecting, and that socket then keeps the process alive. */
 export function destroyAfterConnecting(
   pendingConnects: Iterable<Promise<unknown>>,
   connection: ClosableConnection,

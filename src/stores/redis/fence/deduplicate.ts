@@ -6,9 +6,7 @@
 import { systemClock } from '../../../core/clock.js'
 import { systemRandom } from '../../../core/random.js'
 
-/** A call in flight. */
 export interface DeduplicatedCall {
-  /** The call key. */
   readonly key: string
   /** 16 digits, greater than the number of each earlier call. */
   readonly number: string

@@ -39,11 +39,7 @@ export const FENCE_RESULT_CODE = {
 /** The Lua expression for a new birth mark, from `time`. All versions can parse both of its forms as a number. */
 const NEW_BIRTH_MARK = "string.format('%.1f', time[1] * 1000000 + time[2])"
 
-/**
- * 1. If the resource has a stored token, rejects a lower one, or the same one from another claim (lease request).
- * 2. Otherwise Redis may have lost its data, so a token from before the birth mark is rejected.
- * 3. Stores the token, and runs the application's script with only its own KEYS and ARGV.
- */
+/** If a resource has no stored token, Redis may have lost its data, so the birth mark serves as the lower bound. */
 const CHECK_TOKEN = withConstantsInlined(`
 -- Calls write, the application's script, only if the token is admitted.
 --

@@ -9,7 +9,6 @@
 // `extend` postpones the run's expiry. If it expires anyway, as after a crash, its outcome is unknown. A run that is
 // withdrawn (cancelled) or forgotten (it had no effect) normally leaves the record FREE.
 //
-// Shared fragments come first, then the five operations, and last the frame that runs one for a batch of keys.
 // test/stores/redis/rendered/records has each script as the server receives it.
 import { ENDED_RETENTION_MS } from '../../../idempotency/protocol.js'
 import { RESULT_CODE } from '../../shared/result-codes.js'

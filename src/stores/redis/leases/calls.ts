@@ -1,8 +1,8 @@
-// Builds the arguments of the lease scripts in lua/. Every argument makes a call slower, so as few as possible are
-// sent. One script call carries a batch of operations (batches.ts), and its ARGV has three parts:
-// 1. The values that all operations share, sent once. `LeaseScriptCalls` builds these.
+// Builds the arguments of the batched lease scripts. Every argument makes a call slower, so as few as possible are
+// sent. ARGV has up to three parts:
+// 1. The values that all operations of the batch share.
 // 2. The claim of each operation, which is the id of its request for a lease.
-// 3. The rarely used options of each operation, only if one of them sets any. The `encode` functions build these.
+// 3. The rarely used options of each operation, only if one of them sets any.
 //
 // The store's settings are not sent at all, because they are part of the scripts' text.
 import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'

@@ -16,7 +16,6 @@ import type {
 import { RESULT_CODE, toAcquireOutcome, toReleaseOutcome, toRenewOutcome } from '../../shared/result-codes.js'
 import { ACQUIRE_FIELDS, FOREIGN_FIELDS, HOLDER_FIELDS, RECORD_FIELDS, WAITER_FIELDS } from './lua/replies.js'
 
-/** Turns a positional reply into an object: `['code', 'type']` and `[1, 'hash']` give `{ code: 1, type: 'hash' }`. */
 function nameFields<Field extends string>(fields: readonly Field[], list: unknown): Partial<Record<Field, unknown>> {
   const values: Partial<Record<Field, unknown>> = {}
   for (const [index, field] of fields.entries()) values[field] = (list as readonly unknown[])[index]

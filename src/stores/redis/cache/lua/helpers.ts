@@ -1,6 +1,5 @@
-// Lua functions that several scripts of the cache share. Each script includes the fragments that it needs as text.
+// Lua functions that several scripts of the cache share.
 
-/** `digits` formats a whole number without an exponent, and `clockMs` reads the server's clock. */
 export const HELPERS = `
 local call = redis.call
 
@@ -37,10 +36,7 @@ local function startCounter(key)
 end
 `
 
-/**
- * A marker shows that a write with the consistency 'strong' is running. It is a field `<write id> = <expiry in ms>` in
- * the hash at `writesKey`. Needs `HELPERS` and `WRITES_LAYOUT` (layout.ts).
- */
+/** A marker shows that a strongly consistent write is running. Needs `HELPERS` and `WRITES_LAYOUT` (layout.ts). */
 export const PRUNE_MARKERS = `
 -- Removes expired markers, and sets the hash to expire with its latest marker. Returns whether any marker is left.
 local function pruneMarkers(writesKey, nowMs)

@@ -7,10 +7,7 @@ import { indentLua } from '../../leases/lua/render.js'
 import { COUNTERS, HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { ENTRY_LAYOUT, TAGS_LAYOUT, WRITES_LAYOUT } from './layout.js'
 
-/**
- * Overwrites a cached value with a newer version of its row. If that might be unsafe, deletes the entry instead.
- * The pattern parses the rest of the header: `<epoch> <freshUntil> <tagVersions,ttl&fingerprint> <version> <tags>`.
- */
+/** The pattern parses the header after its format: `<epoch> <freshUntil> <tagVersions...> <version> <tags>`. */
 const REPLACE = String.raw`
 -- Offers a newer value for an entry. The rules are those of Replacement in cache/backend/contract.ts.
 local function replace(entryKey, offer)
@@ -41,16 +38,7 @@ local function replace(entryKey, offer)
 end
 `
 
-/**
- * Applies a list of steps atomically. ../store.ts encodes them:
- * - `entry` deletes an entry, and `replace` offers it a newer value.
- * - `end-write` deletes an entry, and removes the lock and the "write in progress" marker that writes.ts has set.
- * - `tag` gives a tag a new version, and `epoch` deletes a cache generation. Their entries then count as misses.
- * - `checkpoint` moves a follower's position in a change log, by compare-and-set.
- * - `publish` broadcasts the invalidated names in a numbered message.
- *
- * A "full server" is one that has reached `maxmemory`.
- */
+/** ../store.ts encodes the steps. A "full server" is one that has reached `maxmemory`. */
 export const INVALIDATE: string = `
 -- Runs a list of steps. Each step takes the next keys and arguments, and its first argument is its kind:
 --

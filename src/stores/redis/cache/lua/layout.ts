@@ -1,5 +1,4 @@
-// What the cache stores in Redis, as Lua constants and diagrams that the scripts include. Processes of other versions
-// share these keys, so their layouts must not change.
+// What the cache stores in Redis. Processes of other versions share these keys, so their layouts must not change.
 //
 // An entry has up to three keys, all in one Cluster slot:
 //   <name>         its text: a header and the cached value

@@ -1,14 +1,11 @@
 // After a cache miss, the application loads the value from its database. If the entry is invalidated meanwhile, that
-// value may be stale and must not be stored. So a load needs a ticket, a Redis key that invalidating the entry deletes:
-// 1. `CLAIM` grants the ticket, to one load at a time.
-// 2. `FILL` stores the entry's text (its header and value), but only if the ticket is still there.
-// 3. Or `ABANDON` gives up the ticket, so that another process can load immediately.
+// value may be stale and must not be stored. So a load needs a ticket, a Redis key that invalidating the entry deletes.
+// `CLAIM` grants the ticket, and `FILL` or `ABANDON` ends it.
 //
 // In these scripts, `token` is the id of a load. layout.ts draws the stored keys.
 import { HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { ENTRY_LAYOUT, TICKET_LAYOUT, WRITES_LAYOUT } from './layout.js'
 
-/** Grants no ticket if a usable value is cached, a strongly consistent write is running, or another load has it. */
 export const CLAIM: string = `
 -- Requests a ticket for each entry.
 --
@@ -47,8 +44,7 @@ return answers
 
 /**
  * Processes may encode the same entry in different ways, called shapes. So that they do not overwrite each other, one
- * key can hold a bundle of several shapes: `3 <expiresAt> <length> <entry><expiresAt> <length> <entry>...`.
- * Keep this equivalent to `withOtherShapes` in cache/backend/entry.ts.
+ * key can hold a bundle of several shapes. Keep this equivalent to `withOtherShapes` in cache/backend/entry.ts.
  */
 const WITH_OTHER_SHAPES = `
 -- Returns the format and the fingerprint of an entry. The fingerprint is nil if the text is not an entry.
@@ -97,7 +93,6 @@ local function withOtherShapes(entryKey, added, addedExpiresAt, nowMs)
 end
 `
 
-/** The reply of `fill` for one entry. */
 export const FILL_RESULT_CODE = { stored: 1, notStored: 0 } as const
 
 export const FILL: string = `

@@ -1,12 +1,6 @@
 // A restart or a failover of Redis can lose invalidations, which would leave stale entries in the cache. This script
 // detects that, and then clears the cache by replacing its epoch. An epoch is a generation id: entries that were
 // stored under an earlier one count as misses. The whole cache has an epoch, and so does each namespace.
-//
-// The script assumes a loss in four cases:
-// - `callerHasMoved`: the caller last saw different servers.
-// - `dataHasMoved`: the data was written on different servers.
-// - `hasLostMessages`: the counter of invalidation messages has gone backwards.
-// - `mayHaveRestarted`: the servers hide their identity, and the caller's connection has broken.
 import { SAME_COUNTER_MAX } from '../../../../cache/backend/contract.js'
 import { COUNTERS, HELPERS } from './helpers.js'
 

@@ -2,12 +2,10 @@
 // begins such a write. It sets a marker that keeps the entry from being cached, and deletes the cached value (the text)
 // and any running load's permission to store one (the ticket). The step `end-write` in invalidate.ts ends the write.
 //
-// `token` is the id of the write. A write may also lock the entry against other writes. If the lock is taken, it is
-// briefly reserved for the first waiter, so that a busy process cannot starve that waiter.
+// `token` is the id of the write. A contended lock is reserved for its first waiter, which could otherwise starve.
 import { HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { WRITES_LAYOUT } from './layout.js'
 
-/** The reply of `beginWrite`. */
 export const BEGIN_WRITE_RESULT_CODE = { begun: 1, locked: 0 } as const
 
 export const BEGIN_WRITE: string = `

@@ -2,7 +2,7 @@
 // templates that wrap an operation, such as acquire.ts, in the shared constants and functions.
 //
 // A record is the Redis string that stores one key's leases (layout.ts), and a state is that record decoded into a Lua
-// table. See test/stores/redis/rendered/leases/acquire.lua for a complete script.
+// table.
 import { ALLOW_WRITES } from '../lua-maxmemory.js'
 import { LAYOUT, PEEK } from './layout.js'
 import { RECORD } from './record.js'
@@ -32,7 +32,6 @@ interface Operation {
   readonly body: string
 }
 
-/** Renders a script that runs `body` once, after all shared definitions. */
 export function renderSimpleScript({ name, header, body }: Operation): string {
   return header + PREAMBLE + SHARED_FUNCTIONS + sectionHeading(`The operation: ${name}`, `${name}.ts`) + body
 }
@@ -54,10 +53,7 @@ interface BatchedOperation extends Operation {
   readonly body: string
 }
 
-/**
- * Renders a script that handles one request per element of KEYS. Each request tries `fastPath`, and falls back to
- * `body`. The records that `body` has changed are written once, after the loop.
- */
+/** Renders a script that handles one request per element of KEYS. */
 export function renderBatchedScript({
   name,
   header,

@@ -1,6 +1,6 @@
 // A record, the Redis string that stores one key's leases, has three lists: ended claims (request ids), the queue of
 // waiters, and shared holders. Decoding long lists in every call is slow, so a large record gets indexes, and a
-// directory of their offsets. This file defines those bytes for index-read.ts and index-write.ts.
+// directory of their offsets.
 //
 // Older versions must be able to read such a record, so it still has the form of layout.ts: a fixed part, and a
 // MessagePack array called the tail. The indexes hide in places that those versions ignore, and drop when they write.

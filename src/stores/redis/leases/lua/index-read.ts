@@ -1,11 +1,9 @@
-// Decoding a whole lease record is slow if its lists, such as the queue of waiters, are long. This Lua uses the
-// record's indexes to fetch single entries with GETRANGE. index-layout.ts draws these parts:
-// - The directory has the offsets of all other parts. `readDirectory` loads it, and must run first.
-// - A cell has one MessagePack entry of a list, or a gap where one was removed. `cellAt` decodes it.
-// - The buckets are a hash table with linear probing. `lookUp` uses it to find a cell by its claim (request id).
-// - The log lists the cells in order of expiry. `firstToExpire` reads it.
+// Lua that fetches single entries from the lists of a large lease record, such as its queue of waiters. index-layout.ts
+// draws these parts:
+// - The directory has the offsets of all other parts, so `readDirectory` must run first.
+// - A cell has one entry of a list, or a gap where one was removed.
+// - The buckets are a hash table of the cells by claim (request id), and the log lists them by expiry.
 //
-// Offsets count from 0 as in Redis, and positions from 1 as in Lua.
 // Functions without `local` are declared in indexes.ts.
 import { LIST_VARIABLES, STATE_VARIABLES } from './index-layout.js'
 import { indentLua, sectionHeading } from './render.js'

@@ -1,17 +1,13 @@
-// Rewriting a whole lease record is slow if its lists, such as the queue of waiters, are long. So a large record has
-// indexes and spare space, which let this Lua change it in place. index-layout.ts draws its three parts:
+// Lua that writes a large lease record, in place where possible. index-layout.ts draws its parts:
 // - The front has the lease's fixed fields, and a directory with the offsets of everything else.
-// - Each list is a row of cells. A cell has one MessagePack entry, or a gap (filler) where one was removed.
-// - Each list has two indexes: buckets (a hash table by claim, or request id) and a log (sorted by expiry).
+// - Each list, such as the queue of waiters, is a row of cells. A cell has one entry, or a gap where one was removed.
+// - The buckets are a hash table of the cells by claim (request id), and the log lists them by expiry.
 //
 // Functions without `local` are declared in indexes.ts.
 import { LIST_VARIABLES, STATE_VARIABLES } from './index-layout.js'
 import { indentLua, sectionHeading } from './render.js'
 
-/**
- * Defines `patch(state, fixed)`, where `state` is the decoded record and `fixed` its encoded fixed fields. It checks
- * that all changes fit, overwrites `list.changedCells`, appends the new `list.entries`, and updates the front.
- */
+/** Defines `patch(state, fixed)`, where `state` is the decoded record and `fixed` its encoded fixed fields. */
 export const PATCH_INDEXED = `${sectionHeading('Changing an indexed record in place', 'index-write.ts')}
 local function writeRange(key, offset, bytes)
   redis.call('SETRANGE', key, offset, bytes)
@@ -147,10 +143,7 @@ function patch(state, fixed)
 end
 `
 
-/**
- * Defines `writeIndexed`, which builds the record from scratch: when it first gets indexes, or cannot be patched.
- * It computes all offsets first, and leaves each list room for `entryCount` further changes.
- */
+/** Defines `writeIndexed`, for a record that first gets indexes or cannot be patched. */
 export const WRITE_INDEXED = `${sectionHeading('Replacing an indexed record', 'index-write.ts')}
 -- Places the entries from list.cellsStart on, and sets the list's directory fields. Returns the bytes of the cells, and
 -- those of the two indexes.

@@ -1,8 +1,5 @@
-// The read-only script behind `inspect` and `list`, which reports the holders and waiters of keys. It returns each
-// `LeaseRecord` as a list in the field order of replies.ts, and ../reply.ts parses it.
-//
-// `state` is a key's decoded record (record.ts). `state.main` is its exclusive lease, `state.shared` has the holders of
-// a semaphore, and `state.changes` counts grants. A waiter in `state.queue` counts only until its `FRESH_UNTIL`.
+// The read-only script behind `inspect` and `list`, which reports the holders and waiters of keys. `state` is a key's
+// decoded record (record.ts), with the exclusive lease in `main` and those of a semaphore in `shared`.
 import { renderSimpleScript } from './frame.js'
 import { HOLDER_FIELDS, luaList, RECORD_FIELDS, WAITER_FIELDS } from './replies.js'
 
@@ -14,7 +11,6 @@ const header = `
 -- Answer  for each key its description, false if it is unknown or not selected, or { FOREIGN, type }
 `
 
-// These map each field of a reply to the Lua expression for its value. The number is the depth of indentation.
 const waiterReply = luaList(3, WAITER_FIELDS, { holder: 'waiter[HOLDER]', waitedMs: 'msSince(waiter[SINCE])' })
 
 const holderReply = luaList(2, HOLDER_FIELDS, {
@@ -42,7 +38,7 @@ const recordReply = luaList(1, RECORD_FIELDS, {
   holders: 'sharedHolders',
 })
 
-/** Also used by revoke.ts. With several holders, the top-level holder, claim and meta are those of the oldest. */
+/** With several holders, the top-level holder, claim and meta are those of the oldest. */
 export const DESCRIBE = `
 local function msSince(instantUs)
   return math.max(0, math.floor((nowUs - instantUs) / 1000))
@@ -71,7 +67,6 @@ local function describe(state)
 end
 `
 
-/** Also used by scan.ts. */
 export const IS_IN_USE = `
 -- Whether the key has a holder or a waiter. By default, a listing shows only such keys.
 local function isInUse(state)

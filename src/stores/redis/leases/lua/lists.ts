@@ -1,13 +1,9 @@
-// The record of a key has three lists: ended claims, waiters and shared holders. Each entry has a claim (the id of a
-// request for a lease) and an expiry. A small record is decoded whole, whereas a large one is read lazily through
-// indexes (index-read.ts). This Lua gives both the same list operations. They change only Lua tables, so a script that
-// fails before `write` leaves the record unchanged.
+// The record of a key has three lists: ended claims (request ids), waiters and shared holders. A small record is
+// decoded whole, whereas a large one is read lazily through indexes. This Lua gives both the same list operations. They
+// change only Lua tables, so a script that fails before `write` leaves the record unchanged.
 //
-// In an indexed list:
-// - A cell is the byte range of one entry. Removing the entry leaves a gap.
-// - The log is the index by expiry, and a patch writes the changed cells in place.
-// - `countByLimit` counts the entries by their limit, the most holders that each allows on the key.
-// - The `wokenCount` waiters before the offset `wokenEnd` have already been woken.
+// In an indexed list, a cell is the byte range of one entry, and the log is the index by expiry. index-layout.ts
+// explains the fields of such a list.
 import { sectionHeading } from './render.js'
 
 export const LISTS = `${sectionHeading('Lists', 'lists.ts')}

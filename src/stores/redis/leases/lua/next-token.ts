@@ -2,10 +2,7 @@
 // tokens of the key (G2 in docs/guarantees.md). The server's time in µs normally does, but clocks can step back.
 // So a separate Redis key, the floor (../token-floor.ts), stores a lower bound that outlives the key's record.
 //
-// 1. Once per batch, read the floor and set it to the current time.
-// 2. Choose the current time, unless the key's last token or the floor requires more. A quorum (a store on several
-//    servers) proposes `askedToken` instead, and sets `restores` when it copies an existing lease to this server.
-// 3. Write the floor again if step 1 has left it too low.
+// A quorum (a store on several servers) proposes `askedToken`, and sets `restores` when it copies an existing lease.
 import { sectionHeading } from './render.js'
 
 /** Needs `floorKey`, `nowUs` and `retentionMs`. */

@@ -1,6 +1,4 @@
-// The script behind `store.prune()`, which deletes the records of unused keys before their TTL does. A record stays
-// while it has a holder, a waiter or an ended claim (a cancelled request that may still arrive). It also stays while
-// its fencing token, a time in µs, is ahead of the clock. record.ts defines `read` and `keptTtlMs`.
+// The script behind `store.prune()`, which deletes the records of unused keys before their TTL does.
 import { renderSimpleScript } from './frame.js'
 
 const header = `

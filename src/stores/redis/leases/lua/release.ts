@@ -31,7 +31,7 @@ if isSimple then
 end
 `
 
-/** The slow (general) path. `freed` (rules.ts) wakes the next waiters, and `allowWrites` copes with `maxmemory`. */
+/** The slow (general) path. */
 const body = `${WHY_LOST}
 local function release(key, claim, _place, bytes, rangeRefused)
   local state, foreignType = stateOf(key, bytes, rangeRefused)

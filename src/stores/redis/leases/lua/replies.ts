@@ -27,10 +27,7 @@ export const RECORD_FIELDS = [
 export const WAITER_FIELDS = ['holder', 'waitedMs'] as const
 export const HOLDER_FIELDS = ['holder', 'claim', 'token', 'limit', 'heldMs', 'remainingMs', 'meta'] as const
 
-/**
- * Renders a Lua list in the order of `fields`, with lines such as `lease[HOLDER], -- holder`. `depth` is the
- * indentation of the surrounding statement.
- */
+/** Renders a Lua list with lines such as `lease[HOLDER], -- holder`, for a statement at this depth of indentation. */
 export function luaList<Field extends string>(
   depth: number,
   fields: readonly Field[],
@@ -40,7 +37,7 @@ export function luaList<Field extends string>(
   return indentLua(depth, ['{', ...lines, '}'].join('\n'))
 }
 
-/** The result codes as Lua constants. A key is "reserved" while it is free but kept for its first waiter. */
+/** A key is "reserved" while it is free but kept for its first waiter. */
 export const RESULT_CODES_LUA = `${sectionHeading('Result codes', 'replies.ts')}
 local OK = ${RESULT_CODE.ok}
 local NOT_HELD = ${RESULT_CODE.notHeld} -- a revocation found no holder

@@ -1,8 +1,5 @@
-// The script that takes a key away from its holders: `revoke` of protocol/protocol.ts, in Lua.
-//
-// `state` is the key's decoded record (record.ts), with the exclusive lease in `main` and those of a semaphore in
-// `shared`. Two helpers come from rules.ts. `forget` ends a claim (the id of a request for a lease) and, despite its
-// name, remembers it in `state.ended`. `freed` wakes the next waiters.
+// The script that takes a key away from its holders. Two helpers come from rules.ts: `freed` wakes the next waiters,
+// and `forget` ends a claim (a request for a lease) and, despite its name, remembers it in `state.ended`.
 import { renderSimpleScript } from './frame.js'
 import { DESCRIBE } from './inspect.js'
 import { FORGET } from './rules.js'

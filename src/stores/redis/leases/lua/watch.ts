@@ -1,5 +1,5 @@
 // A release normally wakes only the waiters in the key's queue. With this script, a client outside the queue asks for
-// a wake-up too. Its claim is the id of its request for the lease.
+// a wake-up too.
 import { renderSimpleScript } from './frame.js'
 
 const header = `

@@ -1,5 +1,4 @@
-// When a caller stops waiting, its acquire may be queued, granted or still on its way. This script cancels that request
-// (its claim) in all three cases. `forget` ends the claim and blocks it, and `freed` wakes the next waiters (rules.ts).
+// The script that cancels a claim (a request for a lease). `forget` blocks it, and `freed` wakes the next waiters.
 import { renderSimpleScript } from './frame.js'
 import { FORGET } from './rules.js'
 
