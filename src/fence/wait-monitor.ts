@@ -148,7 +148,6 @@ export class LockWaitMonitor {
   ): Promise<void> {
     const startedAtMs = this.#clock.monoMs()
     const waitedMs = () => this.#clock.monoMs() - startedAtMs
-    const isIdleTooLong = ({ idleMs = 0 }: Blocker): boolean => idleMs >= this.idleLimitMs
     let reportedReason: BlockReason | undefined
     let previousBlockers: readonly Blocker[] = []
 
@@ -160,26 +159,21 @@ export class LockWaitMonitor {
       const remainingBlockers: Blocker[] = []
       const foundBlockers = await lock.findBlockers()
       for (const blocker of foundBlockers) {
-        const outcome =
-          blocker.token === 'lower' && isIdleTooLong(blocker) ? await lock.terminateBlocker(blocker) : undefined
+        const isFrozenHolder = blocker.token === 'lower' && this.#isIdleTooLong(blocker)
+        const outcome = isFrozenHolder ? await lock.terminateBlocker(blocker) : undefined
         if (outcome === 'ended') this.#reportTermination(key, token, blocker)
         else remainingBlockers.push(outcome === 'denied' ? { ...blocker, idleMs: undefined } : blocker)
       }
 
       // If the last blockers have just ended, they remain the cause of the wait until the next inspection.
-      const blamedBlockers =
-        remainingBlockers.length > 0 ? remainingBlockers : foundBlockers.length > 0 ? foundBlockers : previousBlockers
+      const latestBlockers = foundBlockers.length > 0 ? foundBlockers : previousBlockers
+      const blamedBlockers = remainingBlockers.length > 0 ? remainingBlockers : latestBlockers
       previousBlockers = foundBlockers
       diagnosis.because = classifyBlockers(blamedBlockers)
       diagnosis.connections = blamedBlockers.map(({ connection }) => connection)
 
       // Report immediately if the wait will not resolve by itself, since the lock timeout may precede the first report.
-      const isStuck =
-        diagnosis.because === 'own-transaction'
-          ? waitedMs() >= SHORT_SLICE_MS
-          : diagnosis.because === 'not-permitted' ||
-            remainingBlockers.some((blocker) => blocker.token === 'unknown' && isIdleTooLong(blocker))
-      if (isStuck && reportedReason !== diagnosis.because) {
+      if (this.#isStuck(diagnosis.because, remainingBlockers, waitedMs) && reportedReason !== diagnosis.because) {
         reportedReason = diagnosis.because
         report()
       }
@@ -190,8 +184,19 @@ export class LockWaitMonitor {
           ? nextSliceMs(remainingBlockers, this.idleLimitMs)
           : Math.min(LONG_SLICE_MS, this.idleLimitMs)
       const remainingMs = Math.max(1, lock.limitMs - waitedMs())
-      if (await lock.tryLock(Math.min(sliceMs, remainingMs), remainingMs <= sliceMs)) return
+      const isLastSlice = remainingMs <= sliceMs
+      if (await lock.tryLock(Math.min(sliceMs, remainingMs), isLastSlice)) return
     }
+  }
+
+  #isIdleTooLong({ idleMs = 0 }: Blocker): boolean {
+    return idleMs >= this.idleLimitMs
+  }
+
+  #isStuck(reason: BlockReason, blockers: readonly Blocker[], waitedMs: () => number): boolean {
+    if (reason === 'own-transaction') return waitedMs() >= SHORT_SLICE_MS
+    if (reason === 'not-permitted') return true
+    return blockers.some((blocker) => blocker.token === 'unknown' && this.#isIdleTooLong(blocker))
   }
 
   #reportWait(
