@@ -33,7 +33,7 @@ export interface CheckRequest extends Pick<FastPathOptions, 'isConcurrent' | 'is
 }
 
 export interface CheckResult {
-  /** The rows for `fence.verify`. Undefined if the fast path has admitted the grant, and empty outside a transaction. */
+  /** The rows for `fence.verify`. Undefined if the fast path admitted the grant, and empty outside a transaction. */
   readonly rows: readonly RowValues[] | undefined
   readonly lock: FenceLockMode
   /** Whether the transaction took its snapshot, and then had to wait for the previous holder. */
@@ -101,23 +101,12 @@ export class FenceChecker {
 
       if (mustWaitInSlices(firstAttempt)) {
         const wait = () => waitForLock(grant.token, this.#createContendedLock(tx, request, firstAttempt, retryLocks))
-        const queuedWait = this.#lastWaitByTransaction.get(transaction)?.then(wait, wait) ?? wait()
-        this.#lastWaitByTransaction.set(transaction, queuedWait)
-        await queuedWait.finally(
-          () =>
-            this.#lastWaitByTransaction.get(transaction) === queuedWait &&
-            this.#lastWaitByTransaction.delete(transaction),
-        )
+        await this.#enqueueWait(transaction, wait)
       }
 
-      const values = [resource, grant.token, grant.claim, transaction]
-      const rows = await request.responses.withExtraTime(
-        lastAttempt.state === 'unsliced' ? lastAttempt.limits.lockMs : 0,
-        async () => {
-          const comparedRows =
-            lastAttempt.lock === 'shared' ? (await tx.query(compareTokenSql(this.#table), values)).rows : []
-          return comparedRows.length > 0 ? comparedRows : (await tx.query(raiseTokenSql(this.#table), values)).rows
-        },
+      const rowLockWaitMs = lastAttempt.state === 'unsliced' ? lastAttempt.limits.lockMs : 0
+      const rows = await request.responses.withExtraTime(rowLockWaitMs, () =>
+        this.#compareAndRaiseToken(tx, request, transaction, lastAttempt.lock),
       )
 
       if (rows.length > 0) warnIfUnguarded(firstAttempt.isSafe)
@@ -166,6 +155,28 @@ export class FenceChecker {
     const wasBlocked = (fastPathFailed === 'true' && !tx.isPool) || mustWaitInSlices({ state } as LockAttempt)
     const limits = { lockMs: Number(lockMs) || Infinity, statementMs: Number(statementMs) || Infinity }
     return { transaction, state, lock, isSafe, isHandover, wasBlocked, limits } as LockAttempt
+  }
+
+  #enqueueWait(transaction: string, wait: () => Promise<void>): Promise<void> {
+    const queuedWait = this.#lastWaitByTransaction.get(transaction)?.then(wait, wait) ?? wait()
+    this.#lastWaitByTransaction.set(transaction, queuedWait)
+    return queuedWait.finally(() => {
+      if (this.#lastWaitByTransaction.get(transaction) === queuedWait) this.#lastWaitByTransaction.delete(transaction)
+    })
+  }
+
+  async #compareAndRaiseToken(
+    tx: GuardedExecutor,
+    { grant, resource }: CheckRequest,
+    transaction: string,
+    lock: FenceLockMode,
+  ): Promise<readonly RowValues[]> {
+    const values = [resource, grant.token, grant.claim, transaction]
+    if (lock === 'shared') {
+      const { rows } = await tx.query(compareTokenSql(this.#table), values)
+      if (rows.length > 0) return rows
+    }
+    return (await tx.query(raiseTokenSql(this.#table), values)).rows
   }
 
   #createContendedLock(
