@@ -80,7 +80,8 @@ export class RecordBatcher<Op, Outcome> {
       }),
     )
 
-    const rowsByOrdinal = new Map(rows.map((row) => [Number(row[0]), row]))
+    const parseOrdinal = ([ordinal]: RowValues): number => Number(ordinal)
+    const rowsByOrdinal = new Map(rows.map((row) => [parseOrdinal(row), row]))
     return ops.map((_, i) => rowsByOrdinal.get(i + 1))
   }
 }
