@@ -175,15 +175,24 @@ export function toStoreError(
   }
 
   const hasResponded = code !== undefined
-  const wasRejected = hasResponded && !mayApplyPartly
-  const noResponseAdvice = /timed out/.test(message) ? reconnectAdvice.afterSilence : reconnectAdvice.lastError
-  const unknownOutcomeMessage = hasResponded
-    ? `Redis aborted ${label}; whether part of it was applied is unknown (${message}). Check the server log`
-    : `Redis did not respond to ${label}; whether it was applied is unknown (${message})${noResponseAdvice ? `: ${noResponseAdvice}` : '. Check the server and the network'}`
-  return new StoreError(wasRejected ? `Redis rejected ${label}: ${message}` : unknownOutcomeMessage, {
-    outcome: wasRejected ? 'none' : 'unknown',
-    cause: error,
-  })
+  if (!hasResponded) return noResponseError(error, label, reconnectAdvice)
+
+  if (mayApplyPartly) {
+    return new StoreError(
+      `Redis aborted ${label}; whether part of it was applied is unknown (${message}). Check the server log`,
+      { outcome: 'unknown', cause: error },
+    )
+  }
+  return new StoreError(`Redis rejected ${label}: ${message}`, { outcome: 'none', cause: error })
+}
+
+function noResponseError(cause: unknown, label: string, reconnectAdvice: ReconnectAdvice): StoreError {
+  const message = messageOf(cause)
+  const advice = /timed out/.test(message) ? reconnectAdvice.afterSilence : reconnectAdvice.lastError
+  return new StoreError(
+    `Redis did not respond to ${label}; whether it was applied is unknown (${message})${advice ? `: ${advice}` : '. Check the server and the network'}`,
+    { outcome: 'unknown', cause },
+  )
 }
 
 /** Whether the server forbids the command. Some managed services use an ACL, and others call the command unknown. */
