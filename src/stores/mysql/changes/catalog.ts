@@ -32,7 +32,6 @@ export async function queryAsText(executor: Executor, sql: string): Promise<stri
   return (await executor.query(sql)).rows.map((row) => row.map(toText))
 }
 
-/** Returns the triggers of the change log `logName`, on all tables. */
 export async function readInstalledTriggers(executor: Executor, logName: string): Promise<InstalledTrigger[]> {
   const rows = await queryAsText(
     executor,

@@ -1,8 +1,7 @@
 // Installs and repairs a change log, from which caches learn of changed rows. Triggers write each change to a table
 // called the inbox. Caches copy the changes to a second table, the log, and read them there.
 //
-// Migrations and restores drop these objects, or leave the triggers outdated. So `repair` compares the installed
-// triggers with the desired ones, and runs the DDL that makes up the difference. It is called when a cache starts to
+// Migrations and restores drop these objects, or leave the triggers outdated. `repair` runs when a cache starts to
 // follow the log (`start`), and again while the cache is following (`later`).
 import { checkColumnsExist } from '../../../cache/follow/columns.js'
 import { digest } from '../../../cache/follow/digest.js'
@@ -180,8 +179,8 @@ export class ChangeLogInstallation {
   }
 
   /**
-   * Plans without breaking a restore from a backup. A restore locks a table while it loads the rows, then creates its
-   * triggers, and fails if they exist. So a trigger must still be missing a moment after the table was seen unlocked.
+   * A restore from a backup locks a table while it loads the rows, then creates its triggers, and fails if they exist.
+   * So a later repair creates lost triggers only if they are still missing a moment after the table was seen unlocked.
    */
   async #planAfterRestore(when: 'start' | 'later'): Promise<TriggerPlan[]> {
     const plans = await this.#planTriggers(when)
@@ -212,8 +211,8 @@ export class ChangeLogInstallation {
       ? await readAccounts(catalog)
       : undefined
     const isDefinerDropped = (definer: string): boolean => accounts?.includes(definer) === false
-    // A trigger fails if its definer, the account that created it, has been dropped. Without the privilege to list
-    // accounts, this process cannot tell, so the repair at the start recreates the trigger as a precaution.
+    // A trigger runs as its definer, the account that created it, and fails if that has been dropped. A process that
+    // may not list accounts cannot tell, so its repair at the start recreates the trigger as a precaution.
     const mayDefinerBeDropped = (definer: string): boolean =>
       when === 'start' && accounts === undefined && definer !== currentUser && !definer.startsWith('root@')
 

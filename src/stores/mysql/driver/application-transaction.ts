@@ -1,6 +1,5 @@
-// A fence check or an idempotency record must commit together with the application's writes. This file verifies that
-// the application's `tx` really has an open transaction, and runs Holdfast's statements in it. Errors of mysql2 are
-// thrown unchanged, because the application needs them to decide whether to retry its transaction.
+// Runs Holdfast's statements in a transaction that the application has opened, so that they commit with its writes.
+// Errors of mysql2 are thrown unchanged, because the application needs them to decide whether to retry.
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { withCacheBuster } from '../../shared/sql/cache-buster.js'
@@ -57,8 +56,7 @@ export async function joinTransaction(tx: unknown): Promise<Executor<MysqlResult
 /**
  * Like `joinTransaction`, but returns `tx` as a connection. `toStatement` converts SQL to the form that `tx` accepts.
  *
- * A deadlock or a DDL statement ends a transaction without an ORM noticing. So this function asks the server, in the
- * first way that works: by its status flags, by setting and releasing a savepoint, or by counting commits.
+ * A deadlock or a DDL statement ends a transaction without an ORM noticing, so this function asks the server.
  */
 export async function joinAsConnection(
   tx: unknown,

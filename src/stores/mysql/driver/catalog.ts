@@ -1,6 +1,6 @@
-// A missing table means either a first installation or lost data, which deserves a warning. These queries on
-// information_schema tell the two apart with a marker: an empty procedure that is created after the table. Tools that
-// drop all tables leave procedures in place, so a marker without its table shows that the table was lost.
+// A missing table means either a first installation or lost data. Fences and idempotency records tell the two apart
+// with a marker: an empty procedure that is created after the table. Tools that drop all tables leave procedures in
+// place, so a marker without its table shows that the table was lost.
 import type { Executor } from '../../shared/sql/driver.js'
 import type { RestoreActivity } from '../../shared/sql/restore.js'
 import { buildSchemaCommand, type TablesStatus } from '../../shared/sql/schema.js'
@@ -34,7 +34,6 @@ export async function listObjectNames(
   return names.filter((objectName) => objectName.startsWith(prefix.toLowerCase()))
 }
 
-/** Returns those of `tables` that do not exist. */
 export async function findMissingTables(
   executor: Executor,
   database: string | undefined,
@@ -77,14 +76,13 @@ export const markerName = (table: string): string => `${table.slice(-MARKER_PREF
 export const addIfNotExists = (sql: string): string =>
   sql.replace(/^CREATE (PROCEDURE|TRIGGER) /, '$&/*!80029 IF NOT EXISTS */ ')
 
-/** Creates the marker. Callers ignore a failure, since a table works without its marker. */
+/** Callers ignore a failure, since a table works without its marker. */
 export const createMarkerSql = (database: string | undefined, table: string): string =>
   `CREATE PROCEDURE ${qualifiedName(database, markerName(table))}() SQL SECURITY INVOKER BEGIN END`
 
 /**
- * Finds out whether a table is missing, and whether its marker exists. Another process may be creating the table and
- * then the marker at this moment. So the marker is read first. In the other order, this function could see no table,
- * then see the new marker, and report a loss.
+ * Another process may be creating the table and then the marker at this moment. So the marker is read first. In the
+ * other order, this function could see no table, then see the new marker, and report a loss.
  */
 export async function inspectTableAndMarker(
   executor: Executor,

@@ -52,7 +52,6 @@ export const toPromiseApi = <Promised>(client: Promised | MysqlCallbackPool<Prom
 
 const POOL_REQUIREMENT = "must be a pool of mysql2: createPool of 'mysql2/promise' or of 'mysql2'"
 
-/** Throws InvalidArgumentError for anything that is not a promise pool of mysql2. */
 export function checkPool(pool: unknown): asserts pool is MysqlPool {
   checkPoolIsNotOrm('pool', pool, 'mysql')
   if (typeof pool !== 'object' || pool === null) throw new InvalidArgumentError('pool', pool, POOL_REQUIREMENT)
@@ -80,7 +79,6 @@ let openedCount = 0
 const connectionNumbers = new WeakMap<object, number>()
 const trackedPools = new WeakSet<object>()
 
-/** Starts to number the pool's new connections. */
 export function trackNewConnections({ pool }: MysqlPool): void {
   if (trackedPools.has(pool)) return
   trackedPools.add(pool)

@@ -8,6 +8,5 @@ import type { Values } from './client.js'
 /** A condition that is always true, and only adds the extra parameter. Its `?` must be the last in the statement. */
 export const CACHE_BUSTER_SQL = '? IS NOT NULL'
 
-/** Returns the values of a statement, with the value for `CACHE_BUSTER_SQL` if the text has that condition. */
 export const valuesWithCacheBuster = ({ text, values }: Statement): Values =>
   (text.includes(CACHE_BUSTER_SQL) ? withCacheBuster(values) : values) as Values

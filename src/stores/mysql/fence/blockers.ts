@@ -1,6 +1,5 @@
-// Finds the transactions that keep a fence check waiting for the row of its resource. MySQL does not show an ordinary
-// user who holds a lock. So this file takes connection ids from the process list, and probes each for marks: locked
-// keys by which a transaction announces its resource and fencing token (see marks.ts).
+// Finds the transactions that block a fence check. MySQL does not show an ordinary user who holds a lock. So each
+// connection id is probed for marks: locked keys that announce a transaction's resource and token (see marks.ts).
 import type { Blocker } from '../../../fence/wait-monitor.js'
 import type { ResourceMarks } from './marks.js'
 import { type FenceSession, fallbackUnlessRolledBack, type ServerThread } from './session.js'

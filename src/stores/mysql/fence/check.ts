@@ -1,9 +1,9 @@
 // The fence check of `admit` and `fence.transaction`: lock the resource's row, then compare fencing tokens.
 //
 // A frozen transaction of an earlier lease holder could keep that row locked. So the check waits in short slices, and
-// between them `LockWaitMonitor` looks for the blocker, and may terminate it. To be identifiable as a blocker, each
-// transaction of `admit` first sets marks: locked keys that encode its connection id and token. See marks.ts, and
-// docs/internals/mysql-fence.md for an example.
+// between them `LockWaitMonitor` looks for the blocker, and may terminate it. To be identifiable as a blocker, a
+// transaction of `admit` first tries to set marks: locked keys that encode its connection id and token (see
+// docs/internals/mysql-fence.md).
 import { systemClock } from '../../../core/clock.js'
 import { sleep } from '../../../core/sleep.js'
 import type { ResponseTimeouts } from '../../../fence/response-timeouts.js'
@@ -82,8 +82,8 @@ export class FenceChecker {
  * | phase      | the check                                   | next phase                                            |
  * | ---------- | ------------------------------------------- | ----------------------------------------------------- |
  * | `marking`  | sets its marks                              | `locking`, or `yielding` if the marks were blocked    |
- * |            |                                             | and an inspection finds a higher token                |
- * | `yielding` | sleeps, so that the later holder goes first | `locking`, once an inspection finds no higher token   |
+ * |            |                                             | and `findBlockers` sees a higher token                |
+ * | `yielding` | sleeps, so that the later holder goes first | `locking`, once `findBlockers` sees no higher token   |
  * | `locking`  | waits for the row, and compares the tokens  |                                                       |
  */
 type Phase = 'marking' | 'yielding' | 'locking'
@@ -137,7 +137,7 @@ class ResourceRowLock implements ContendedLock<MysqlBlocker> {
     return this.#tryLockWithin(waitMs, isLastSlice)
   }
 
-  /** Returns false if a `concurrent` check spent all of `waitMs` queued behind other checks of this process. */
+  /** Returns false if a `concurrent` check spent a slice, other than the last, queued behind this process's checks. */
   async compare(tx: Queryable, waitMs: number, isLastSlice: boolean): Promise<boolean> {
     const check = this.#check
     const connection = this.#session.connectionId

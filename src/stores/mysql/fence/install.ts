@@ -1,6 +1,5 @@
 // Creates the fence's table if it is missing. If the table existed before, its fencing tokens are lost, so this warns.
-// The evidence is the table's marker, an empty procedure that outlives a dropped table, or that this process has seen
-// the table.
+// The table's marker is an empty procedure that outlives a dropped table.
 import { systemClock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import { awaitRestore } from '../../shared/sql/restore.js'

@@ -1,7 +1,7 @@
-// A transaction that is blocked at the fence (a waiter) may terminate its blocker only if that has a lower fencing
-// token. MySQL shows neither the blocker's connection nor its token, so each transaction announces both with marks. A
-// mark is a row that it inserts into the fence's table and deletes again. No other session sees the row, but its key
-// stays locked until the transaction ends. MySQL has no other sign that ends with a transaction and needs no privilege.
+// A transaction that is blocked at the fence (a waiter) may terminate only a blocker with a lower fencing token. So a
+// transaction of `admit` announces its connection and token with marks. A mark is a row that it inserts into the
+// fence's table and deletes again. No other session sees the row, but its key stays locked until the transaction ends.
+// MySQL has no other sign that ends with a transaction and needs no privilege.
 //
 // A waiter can only test whether a key is locked. So a transaction marks each prefix of its token's digits, and the
 // waiter tests the prefixes that a lower token can have. In decimal, token 418 would mark 4, 41 and 418. A waiter with

@@ -1,6 +1,5 @@
-// The fence's table keeps a row for each resource that was ever written. `fence.prune` deletes the old rows, judging
-// their age by the fencing token, which is normally a timestamp in µs. A plain read finds a page of them, and a single
-// statement locks and deletes them, so a process that freezes while it prunes keeps no lock.
+// Deletes the fence's old rows, judging their age by the fencing token, which is normally a timestamp in µs. A plain
+// read finds them, and one statement per page locks and deletes them, so a process that freezes keeps no lock.
 //
 // Resources are sent as hex digits, which no character set changes. All values are parameters, because some ORMs
 // prepare each distinct SQL text.

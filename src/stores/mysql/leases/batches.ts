@@ -9,7 +9,6 @@ import type { LeaseReply } from './reply.js'
 /** While one batch commits, the server can execute further batches, whose commits then share a disk flush. */
 export const BATCHES_IN_FLIGHT = 3
 
-/** Identifies a lease: the lock's name, and the id of the request for it. */
 export interface KeyClaim {
   readonly key: string
   readonly claim: string

@@ -19,7 +19,6 @@ export class LeaseDatabase extends VersionedDatabase<MysqlResult> {
     this.names = names
   }
 
-  /** Calls a procedure and returns its result sets. */
   call(name: string, values: readonly SqlValue[], call: SqlCall): Promise<MysqlResult> {
     return this.runVersioned((version) => this.buildCallStatement(name, values, version), call)
   }

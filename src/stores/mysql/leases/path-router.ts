@@ -1,6 +1,5 @@
-// An acquire or release can take two paths. The fast path is a plain UPDATE, which works only for an uncontended key.
-// The slow path is a stored procedure, which handles every case. The router tries the fast path where it is likely to
-// work, falls back to the slow path, and then wakes this process's waiters for the key.
+// Chooses a path for each acquire and release. The fast path is a plain UPDATE, which works only for an uncontended key
+// on MariaDB. The slow path is a stored procedure, which handles every case.
 import type { Clock } from '../../../core/clock.js'
 import { StoreError } from '../../../core/errors.js'
 import type { AcquireRequest, CallOptions, LeaseStore } from '../../../protocol/contract.js'

@@ -5,8 +5,8 @@
 //   renew          key   claim   ttlMs  [isLast]
 //   release, poll  key   claim
 //
-// protocol/contract.ts explains the fields, and those in brackets are optional. Strings are sent as hex digits, so that
-// neither the connection's character set nor its sql_mode can change them.
+// Fields in brackets are optional. Strings are sent as hex digits, so that neither the connection's character set nor
+// its sql_mode can change them.
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { AcquireRequest, RenewRequest } from '../../../protocol/contract.js'
 

@@ -1,15 +1,9 @@
 // The stored procedure that decides one acquire, in every case that the bulk statements of acquire.ts do not cover.
-// Start at `ACQUIRE_ONE` at the end, which declares the variables and runs these steps:
+// Start at `ACQUIRE_ONE` at the end, which lists the steps.
 //
-// 1. Lock the key's row, and copy its columns into `v_` variables (row.ts).
-// 2. Refuse a claim (the id of a request) that has already ended.
-// 3. Compute the next fencing token.
-// 4. End the claim that the request replaces. If the key is free, reserve it for the head of its queue (`pass_turn`).
-// 5. For a semaphore (a limit above 1, which makes the key shared), check that there is room.
-// 6. Grant the key, or refuse and queue the request.
-//
-// `p_` is an input and `o_` an output. `v_more` means that the key may have waiters or ended claims. `{leases}` is a
-// table of tables.ts. A name that opens an SQL comment, such as `hasEnded:`, is the matching function in protocol/.
+// A claim is the id of a request, and a shared key is a semaphore. `p_` is an input and `o_` an output. row.ts copies
+// the key's row into `v_` variables: `v_more` means that the key may have waiters or ended claims. A name that opens an
+// SQL comment, such as `hasEnded:`, is the matching function in protocol/.
 import {
   LOCKED,
   NO_TOKEN_LEFT,

@@ -1,11 +1,6 @@
-// The stored procedure that acquires a batch of keys in one transaction. ../request.ts encodes its input, and
-// ../reply.ts decodes its result. `ACQUIRE`, at the end, runs three steps:
-//
-// 1. One bulk statement grants the existing keys that are free and have no waiters or ended claims (`more = 0`).
-// 2. Another inserts the new keys. Both serve only requests without options from the batch's first holder.
-// 3. A cursor passes each remaining request to the procedure of acquire-one.ts.
-//
-// A claim is the id of a request. `{leases}` and `{meta}` are tables of tables.ts, which explains their columns.
+// The stored procedure that acquires a batch of keys (see ../request.ts). Two bulk statements grant the common case: a
+// request without options from the batch's first holder, for a key that is new, or free and without waiters.
+// acquire-one.ts decides all other requests. A claim is the id of a request, and tables.ts explains the columns.
 import { REPLACES_NOTHING, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { FIELD_INDEX } from '../request.js'
@@ -87,7 +82,6 @@ END IF;
 const optionalFieldSql = (fieldIndex: number): string =>
   `JSON_EXTRACT(p_requests, CONCAT('$[', v_ordinal - 1, '][${fieldIndex}]'))`
 
-/** Calls `acquire_one` for the cursor's current request, and appends the result to `v_answers`. */
 const DECIDE_REQUEST = sql`
 SET v_holder = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_holders, CONCAT('$[', v_holder_index, ']'))));
 SET v_replaces = NULL, v_token_floor = 0, v_meta = NULL, v_limit = 1, v_wake = NULL;

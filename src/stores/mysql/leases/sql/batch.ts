@@ -1,6 +1,5 @@
-// SQL fragments for the stored procedures that acquire, renew and release a batch of leases. Each gets `p_batch_size`
-// requests as JSON in `p_requests` (see ../request.ts). One bulk statement handles the common case for all keys, and a
-// loop then decides the remaining requests one by one, collecting their results in `v_answers`.
+// SQL fragments for the stored procedures that acquire, renew and release a batch of leases (see ../request.ts). Bulk
+// statements handle the common case for all keys, and a loop then decides the remaining requests one by one.
 //
 // A bulk statement changes existing rows with INSERT ... SELECT ... ON DUPLICATE KEY UPDATE, because a plain UPDATE
 // cannot skip locked rows. It reports only how many rows it changed. So if any request remains, a cursor selects those
@@ -88,7 +87,6 @@ IF p_batch_size > 1 THEN
 END IF;
 `
 
-/** Fetches each row of the cursor `v_remaining` into `variables`, and runs `body`. */
 export const forEachRemainingRequest = (variables: string, body: string): string => sql`
 IF ${HAS_REMAINING_REQUESTS} THEN
   OPEN v_remaining;

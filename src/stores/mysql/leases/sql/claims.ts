@@ -1,6 +1,6 @@
 // A claim is the id of one request for a lease. Retries and delayed requests can arrive after it has ended, so this SQL
 // ends a claim, and later tells how it ended. The key's row remembers its last ended claim (`v_last_ended`), and the
-// table `{ended}` lists withdrawn and revoked ones, if `v_more` is set. row.ts declares the variables.
+// table `{ended}` lists those that were withdrawn or revoked by force. row.ts declares the variables.
 import { LOST, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 

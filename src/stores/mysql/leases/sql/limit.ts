@@ -2,8 +2,7 @@
 // Each holder has a row in `{holders}`, under its claim (the id of its request). The key's own row in `{leases}` has
 // the placeholder `SHARED_CLAIM`, and the latest expiry of those holders (see shared/sql/shared-holders.ts).
 //
-// The fragments run inside stored procedures. `p_` variables are the request, and `v_` variables are mostly a copy of
-// the key's row (see row.ts). A waiter's `place` is its queue position, and `fresh_us` is when its queue entry expires.
+// row.ts declares the variables. A waiter's `place` is its queue position, and `fresh_us` is when its entry expires.
 import { LIMIT_MAX } from '../../../../protocol/contract.js'
 import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'

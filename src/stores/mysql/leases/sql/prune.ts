@@ -1,10 +1,5 @@
-// A released key keeps its row, so the tables would grow forever. This stored procedure cleans up one page of keys:
-//
-// 1. Find the keys that have been free for long enough, without locking them.
-// 2. Lock each, and delete it unless it still has a live waiter, or an ended request that must be remembered.
-// 3. Save the highest deleted fencing token, above which new keys start.
-//
-// Names in braces are tables of tables.ts, which explains their columns.
+// A released key keeps its row, so the tables would grow forever. This stored procedure deletes the rows of unused
+// keys, one page of keys in each call. Names in braces are tables of tables.ts.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'

@@ -1,15 +1,12 @@
 // The SQL for the FIFO queue of a key. Each waiter has a row in `{waiters}` with its claim (the id of its request) and
-// its position, `place`. The row expires at `fresh_us` unless the waiter keeps polling. When the key becomes free, it
-// is reserved for the first waiter (the head) until `reserved_us`, so that no other client can jump the queue.
-//
-// The fragments run while the key's row is locked, and use the `v_` variables of row.ts.
+// its position, `place`. The row expires at `fresh_us` unless the waiter repeats its acquire. A key that becomes free
+// is reserved for the first waiter (the head), so that no other client can jump the queue. row.ts has the variables.
 import { commentedNumber, sql } from '../../../shared/sql/routine-text.js'
 import { IGNORE_NOT_FOUND } from './transaction.js'
 
 /** Two poll intervals from now. The factor also converts ms to µs. */
 const ENTRY_EXPIRY = `v_now_us + ${commentedNumber(2_000, 'two polls')} * p_poll_ms`
 
-/** Appends `p_claim` to the queue, or extends its entry. A semaphore's waiter also stores its limit. */
 export const JOIN_QUEUE = sql`
 -- joinQueue: a claim that is already queued keeps its place.
 IF p_limit > 1 THEN

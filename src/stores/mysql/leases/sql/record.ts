@@ -64,7 +64,6 @@ BEGIN
 END
 `
 
-/** Without `p_includes_free`, selects only keys that are held or may have waiters (`more`). */
 const PAGE_OF_KEYS = sql`
 (
   SELECT * FROM {leases}

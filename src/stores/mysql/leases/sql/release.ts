@@ -1,10 +1,8 @@
-// The stored procedures that release leases. `RELEASE` takes a batch (see ../request.ts), and frees the keys without
-// waiters in one bulk statement. It passes each remaining request to `RELEASE_ONE`, which handles every case. That also
-// reserves the freed key for the head of its queue (`pass_turn`), and returns the waiter to wake in `o_wake`: a claim,
-// '' for any waiter, or NULL for none.
+// The stored procedures that release leases. `RELEASE` takes a batch, and frees most keys in one bulk statement.
+// `RELEASE_ONE` handles the rest, and returns the waiter to wake in `o_wake`: a claim, '' for any, or NULL for none.
 //
 // A claim is the id of a request for a lease. A shared key is a semaphore. `more` means that the key may have waiters
-// or ended claims. row.ts copies the key's row into `v_` variables, and tables.ts explains the columns.
+// or ended claims. row.ts copies the key's row into `v_` variables.
 import { LOCKED, LOST, OK, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { NO_WAKE } from '../reply.js'

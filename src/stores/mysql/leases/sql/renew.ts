@@ -1,9 +1,7 @@
 // The stored procedures that renew leases. `RENEW` takes a batch (see ../request.ts), and extends the exclusive leases
 // in one bulk statement. It passes the rest to `RENEW_ONE`: leases that are shared (semaphores), about to expire, lost,
-// or in a locked row. The result lists only the failures, as `ordinal,code;`.
-//
-// A claim is the id of the request that got the lease. `is_last` marks a holder's final renewal, which may shorten the
-// lease. row.ts copies the key's row into `v_` variables, and tables.ts explains the columns.
+// or in a locked row. A claim is the id of the request that got the lease, and `is_last` marks its final renewal.
+// row.ts copies the key's row into `v_` variables.
 import { LOCKED, LOST, OK, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import {

@@ -1,8 +1,5 @@
-// The stored procedure that revokes the leases of all holders of a key. It locks the key's row, and selects the key's
-// current state for the caller. A normal revocation then only sets a flag that makes renewals fail. A forced one ends
-// each holder's claim (the id of its request) immediately. A semaphore's row has `SHARED_CLAIM` in place of a claim.
-//
-// The reply is `code,wake`: ok, locked or not held, and the waiter to wake (see ../reply.ts).
+// The stored procedure that revokes the leases of all holders of a key. A claim is the id of a holder's request, and a
+// semaphore's row has `SHARED_CLAIM` in its place. ../reply.ts decodes the result.
 import { LOCKED, NOT_HELD, OK, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'

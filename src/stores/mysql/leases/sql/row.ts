@@ -1,4 +1,4 @@
-// Each stored procedure for one key begins with these SQL fragments. They lock the row of `p_key`, and copy it into
+// The `_one` procedures, such as `acquire_one`, share these fragments. They lock the row of `p_key`, and copy it into
 // variables: `v_token` for the column `token`, and so on (tables.ts explains the columns). A row that is already locked
 // is skipped: the procedure then returns the code `LOCKED`, and the store retries. `LEAVE step` exits the procedure.
 import { LOCKED, sql } from '../../../shared/sql/routine-text.js'

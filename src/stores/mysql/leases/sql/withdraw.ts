@@ -1,10 +1,6 @@
 // A client that stops waiting, or does not know whether its acquire was applied, withdraws its claim (the id of its
 // request). Otherwise the key could be held for a client that no longer wants it. `WITHDRAW` is the stored procedure
-// that the store calls, and `FORGET_ONE` does the work, also for a forced revocation:
-//
-// 1. Lock the key's row, and copy it into `v_` variables (row.ts).
-// 2. List the claim in `{ended}`, and remove it as a waiter or holder.
-// 3. If the key is now free, reserve it for the head of the queue, and return that waiter in `o_wake` ('' for any).
+// that the store calls, and `FORGET_ONE` does the work, also for a forced revocation. row.ts declares the variables.
 import { OK, sql } from '../../../shared/sql/routine-text.js'
 import { NO_WAKE } from '../reply.js'
 import { removeSharedHolder } from './limit.js'
