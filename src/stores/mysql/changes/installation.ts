@@ -54,6 +54,14 @@ interface TriggerPlan {
   readonly isRecorded: boolean
 }
 
+interface PlanContext {
+  readonly when: 'start' | 'later'
+  /** The change log's triggers on all tables. */
+  readonly allTriggers: readonly InstalledTrigger[]
+  isDefinerDropped(definer: string): boolean
+  mayDefinerBeDropped(definer: string): boolean
+}
+
 export class ChangeLogInstallation {
   readonly database: ManagedDatabase<MysqlResult>
   /** Maps the application's name for a table (`shop.users`) to the name that its triggers record (`users`). */
@@ -215,6 +223,7 @@ export class ChangeLogInstallation {
     // may not list accounts cannot tell, so its repair at the start recreates the trigger as a precaution.
     const mayDefinerBeDropped = (definer: string): boolean =>
       when === 'start' && accounts === undefined && definer !== currentUser && !definer.startsWith('root@')
+    const context: PlanContext = { when, allTriggers, isDefinerDropped, mayDefinerBeDropped }
 
     const plans: TriggerPlan[] = []
     for (const name of this.#followedTables) {
@@ -224,50 +233,52 @@ export class ChangeLogInstallation {
         (isQualified ? await this.#readTable(name.slice(`${database}.`.length)) : undefined)
       if (table === undefined) continue
 
-      const triggers = allTriggers.filter((trigger) => foldCase(trigger.table) === foldCase(table.name))
-      const desiredTriggers = buildTriggers(this.#logTables, table, this.#chosenColumns.get(name))
-      const wholeRowTriggers = buildTriggers(this.#logTables, table, undefined)
-      const dropTriggerSql = (trigger: string): string =>
-        `DROP TRIGGER IF EXISTS ${quoteIdentifier('trigger', trigger)}`
-
-      const statements = desiredTriggers.flatMap((trigger, i) => {
-        // A trigger with this name may be on a different table, because a renamed table keeps its triggers.
-        const existingTrigger = allTriggers.find((other) => other.name === trigger.name)
-        if (existingTrigger === undefined) return [trigger.sql]
-        // Two versions of the application may run at once, with different `columns` options. If each repair installed
-        // its own columns, the two would keep replacing each other's triggers. So only the repair at the start installs
-        // the chosen columns. If a later repair finds other columns, it installs triggers that record whole rows, which
-        // suit both versions.
-        const wholeRowFallback =
-          when === 'later' && existingTrigger.label !== trigger.label ? wholeRowTriggers[i] : undefined
-        const { label, sql } = wholeRowFallback ?? trigger
-        const isUsable =
-          triggers.includes(existingTrigger) &&
-          !isDefinerDropped(existingTrigger.definer) &&
-          !mayDefinerBeDropped(existingTrigger.definer)
-        return isUsable && existingTrigger.label === label ? [] : [dropTriggerSql(trigger.name), sql]
-      })
-      if (statements.length > 0) statements.push(recordGapSql(this.#logTables, table.name))
-
-      const obsoleteTriggers = triggers.filter(
-        (trigger) => !desiredTriggers.some((desired) => desired.name === trigger.name),
-      )
-      // The body has the table's name as a hex literal. An empty label denotes a trigger of the first version.
-      const recordsChanges = ({ body, definer, label }: InstalledTrigger, i: number): boolean =>
-        body.includes(`'${Buffer.from(table.name).toString('hex')}'`) &&
-        !isDefinerDropped(definer) &&
-        ['', desiredTriggers[i]?.label, wholeRowTriggers[i]?.label].includes(label)
-      plans.push({
-        name,
-        table,
-        triggers,
-        statements: [...statements, ...obsoleteTriggers.map((trigger) => dropTriggerSql(trigger.name))],
-        isRecorded: desiredTriggers.every(({ event }, i) =>
-          triggers.some((trigger) => trigger.event === event && recordsChanges(trigger, i)),
-        ),
-      })
+      const tableTriggers = allTriggers.filter((trigger) => foldCase(trigger.table) === foldCase(table.name))
+      plans.push(this.#planTable(name, table, tableTriggers, context))
     }
     return plans
+  }
+
+  #planTable(
+    name: string,
+    table: FollowedTable,
+    triggers: readonly InstalledTrigger[],
+    { when, allTriggers, isDefinerDropped, mayDefinerBeDropped }: PlanContext,
+  ): TriggerPlan {
+    const desiredTriggers = buildTriggers(this.#logTables, table, this.#chosenColumns.get(name))
+    const wholeRowTriggers = buildTriggers(this.#logTables, table, undefined)
+
+    const statements = desiredTriggers.flatMap((desired, eventIndex) => {
+      // A trigger with this name may be on a different table, because a renamed table keeps its triggers.
+      const existing = allTriggers.find((trigger) => trigger.name === desired.name)
+      if (existing === undefined) return [desired.sql]
+
+      // Two versions of the application may run at once, with different `columns` options. If each repair installed
+      // its own columns, the two would keep replacing each other's triggers. So only the repair at the start installs
+      // the chosen columns. If a later repair finds other columns (another label), it installs triggers that record
+      // whole rows, which suit both versions.
+      const needsWholeRows = when === 'later' && existing.label !== desired.label
+      const { label, sql } = needsWholeRows ? (wholeRowTriggers[eventIndex] ?? desired) : desired
+      const isOnThisTable = triggers.includes(existing)
+      const isUsable = isOnThisTable && !isDefinerDropped(existing.definer) && !mayDefinerBeDropped(existing.definer)
+      return isUsable && existing.label === label ? [] : [dropTriggerSql(desired.name), sql]
+    })
+    if (statements.length > 0) statements.push(recordGapSql(this.#logTables, table.name))
+
+    const obsoleteTriggers = triggers.filter(
+      (trigger) => !desiredTriggers.some((desired) => desired.name === trigger.name),
+    )
+    statements.push(...obsoleteTriggers.map((trigger) => dropTriggerSql(trigger.name)))
+
+    // The body has the table's name as a hex literal. An empty label denotes a trigger of the first version.
+    const recordsChanges = ({ body, definer, label }: InstalledTrigger, eventIndex: number): boolean =>
+      body.includes(`'${Buffer.from(table.name).toString('hex')}'`) &&
+      !isDefinerDropped(definer) &&
+      ['', desiredTriggers[eventIndex]?.label, wholeRowTriggers[eventIndex]?.label].includes(label)
+    const recordsAllChanges = desiredTriggers.every(({ event }, eventIndex) =>
+      triggers.some((trigger) => trigger.event === event && recordsChanges(trigger, eventIndex)),
+    )
+    return { name, table, triggers, statements, isRecorded: recordsAllChanges }
   }
 
   async #readTable(name: string): Promise<FollowedTable | undefined> {
@@ -287,6 +298,8 @@ export class ChangeLogInstallation {
     return new StoreError(`${reason}. ${advice}:\n${adminScript}`, { outcome: 'none', permanent: true, cause })
   }
 }
+
+const dropTriggerSql = (trigger: string): string => `DROP TRIGGER IF EXISTS ${quoteIdentifier('trigger', trigger)}`
 
 const notATableError = (name: string): InvalidArgumentError =>
   new InvalidArgumentError('table', name, "must be an existing table of the pool's database")
