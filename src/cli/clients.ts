@@ -10,7 +10,6 @@ import type { SqliteDatabaseClass } from '../stores/sqlite/index.js'
 import { CliError, EXIT } from './exit.js'
 import type { KubernetesClient } from './stores/kubernetes/client-node.js'
 
-/** The packages that the command can use. */
 interface Packages {
   ioredis: typeof import('ioredis')
   iovalkey: typeof import('ioredis')
@@ -36,7 +35,6 @@ type ImportedClient<Name extends keyof Packages> = {
 /** A search path is the file URL of a script. Packages are resolved as if that script imported them. */
 const scriptSearchPaths = [import.meta.url]
 
-/** Makes the search include the packages that `script` can import. `script` is a file URL. */
 export function addClientSearchPath(script: string): void {
   scriptSearchPaths.push(script)
 }
@@ -105,7 +103,7 @@ function resolvePackage(name: string, place: string): string | undefined {
     return pathToFileURL(require.resolve(name)).href
   } catch (error) {
     // `require.resolve` fails for an ESM-only package. `import.meta.resolve` is no alternative, because it cannot
-    // search from `place`. So `resolveEsmOnlyPackage` reads the package's `exports` itself.
+    // search from `place`.
     const isEsmOnly = (error as { code?: unknown }).code === 'ERR_PACKAGE_PATH_NOT_EXPORTED'
     return isEsmOnly ? resolveEsmOnlyPackage(name, require.resolve.paths(name) ?? []) : undefined
   }

@@ -19,7 +19,6 @@ export interface StoreChoice {
   readonly file?: string
 }
 
-/** `storeFlag` is the value of `--store`. */
 export function chooseStore(
   storeFlag: string | undefined,
   env: NodeJS.ProcessEnv = process.env,

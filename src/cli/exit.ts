@@ -12,7 +12,6 @@ export const EXIT = {
   usage: 64,
   /** The store cannot be reached, refuses, or does not answer. With `run`: the command was not started. */
   unavailable: 69,
-  /** An internal error. */
   internal: 70,
   /** `run`: the key was still held when the wait ended. The command was not started. `forget`: the name is in use. */
   held: 75,

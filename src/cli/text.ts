@@ -55,7 +55,6 @@ export function quote(input: string): string {
   return JSON.stringify(escapeUnprintable(text.length > 80 ? `${text.slice(0, 77)}...` : text))
 }
 
-/** The space between the columns of a table. */
 export const COLUMN_GAP = '  '
 
 export const columnWidths = (heading: readonly string[], rows: readonly (readonly string[])[]): number[] =>
@@ -63,7 +62,6 @@ export const columnWidths = (heading: readonly string[], rows: readonly (readonl
     rows.reduce((widest, row) => Math.max(widest, countCodePoints(row[column] ?? '')), countCodePoints(title)),
   )
 
-/** Formats rows as a table with padded columns. */
 export function formatTable(
   heading: readonly string[],
   rows: readonly (readonly string[])[],

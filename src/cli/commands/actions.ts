@@ -1,5 +1,5 @@
 // `holdfast run-now`, `pause`, `resume` and `forget`: an operator's actions on tasks (schedules, elections and
-// partition sets). The library's `Operator` performs each action, and this file defines the commands and their output.
+// partition sets).
 import { type Command, Option } from 'commander'
 import { createLeases, InvalidArgumentError } from '../../index.js'
 import { Operator } from '../../tasks/operator.js'

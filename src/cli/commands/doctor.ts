@@ -1,5 +1,5 @@
 // `holdfast doctor`: checks the server's configuration for settings that weaken the guarantees. Each store has its own
-// checks in ../stores. This file prints their findings as a table, followed by advice and totals.
+// checks in ../stores.
 import type { Command } from 'commander'
 import { GUARANTEE_NAMES } from '../../protocol/guarantees.js'
 import { chooseStore, connect } from '../connect.js'

@@ -10,7 +10,6 @@ export function currentHolders(record: LeaseRecord | null): readonly HolderRecor
   return record?.state === 'held' ? (record.holders ?? [{ ...record, limit: 1 }]) : []
 }
 
-/** Names the first holders, for a message of one line. */
 export function formatHolderNames(record: LeaseRecord): string {
   const names = currentHolders(record).map(({ holder }) => escapeName(holder))
   return (

@@ -9,7 +9,6 @@ import type { CallOptions } from '../../protocol/contract.js'
 import { connectAs } from '../connect.js'
 import { CliError, EXIT } from '../exit.js'
 
-/** Options of every command that works on one store. */
 export interface StoreOptions {
   store?: string
 }
@@ -44,7 +43,6 @@ export async function withOpenStore<Value>(
   }
 }
 
-/** Gives any error a message and an exit code. */
 export function asCliError(error: unknown): CliError {
   if (error instanceof CliError) return error
   const errorOptions = { cause: error }

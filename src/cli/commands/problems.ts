@@ -33,6 +33,5 @@ const NEXT_STEPS: Readonly<Record<ProblemName, string>> = {
   'Renewals late': "check the holder's event loop delay and the store's response time",
 }
 
-/** One line of advice for each kind of problem. */
 export const formatNextSteps = (problems: readonly Problem[]): string =>
   [...new Set(problems.map(({ name }) => name))].map((name) => `${name}: ${NEXT_STEPS[name]}\n`).join('')

@@ -10,7 +10,6 @@ import { rerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { ON_TIME_TOLERANCE_MS } from '../../tasks/schedule/rules.js'
 import { escapeName, escapeUnprintable, formatTable, REPEAT_CAUTION, roughDuration } from '../text.js'
 
-/** The names of the values that `scheduleCells` returns. */
 export const SCHEDULE_FIELDS = ['last run', 'outcome', 'started', 'took', 'ran on', 'next run'] as const
 
 /** Ends the "next run" cell while a run waits for a permit, which is a slot under a concurrency limit. */
@@ -37,7 +36,6 @@ function runCells(lastRun: LastRun | undefined): string[] {
   ]
 }
 
-/** Describes the next scheduled time or the pause, followed by any pending manual run. */
 function formatNextRun(
   { schedule: { nextRun }, scheduleDetails: { pausedAt, requestedAt, retryFor } }: ScheduleInfoFields,
   runAwaitingPermit: WaitingRunKind | undefined,
@@ -67,7 +65,7 @@ export function runsTable(runs: readonly RecordedRun[]): string {
   return formatTable(['RUN', 'OUTCOME', 'STARTED', 'TOOK', 'RAN ON', 'ERROR'], rows)
 }
 
-/** Lists the commands that repeat a missed run and each unsuccessful run. Returns '' if there are none. */
+/** Lists the commands that repeat a missed run, and each recorded run that has still not succeeded. Can return ''. */
 export function rerunAdvice(status: ScheduleStatus, nowMs: number): string {
   // A run with a pending automatic retry needs no command.
   const retryingScheduledMs = status.nextAttemptMs === undefined ? undefined : status.runs[0]?.scheduledMs

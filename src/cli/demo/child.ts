@@ -45,7 +45,6 @@ export class Child {
     return this.#process.pid ?? 0
   }
 
-  /** Sends an instruction and returns the reply. */
   async request(
     instruction: ClientInstruction | DatabaseInstruction,
     timeoutMs = REPLY_TIMEOUT_MS,

@@ -1,7 +1,6 @@
 // The IPC messages with which the demo's main process controls its three children, one step at a time. Two children are
 // clients. The third is the database process, which keeps the two registers: the values that the clients write.
 
-/** The settings of a client process. */
 export interface ClientSetup {
   /** The socket of the database process. */
   readonly socket: string
@@ -11,7 +10,6 @@ export interface ClientSetup {
   readonly storeUrl: string | null
 }
 
-/** An instruction for a client process. */
 export type ClientInstruction =
   | { readonly do: 'start'; readonly name: string; readonly setup: ClientSetup }
   | { readonly do: 'acquire'; readonly waitMs: number }
@@ -23,7 +21,6 @@ export type ClientInstruction =
   | { readonly do: 'status' }
   | { readonly do: 'release' }
 
-/** An instruction for the database process. */
 export type DatabaseInstruction =
   /** Listen on the socket. If `storeUrl` is set, create the registers in that store's database. */
   | { readonly do: 'open'; readonly socket: string; readonly storeUrl: string | null; readonly name: string }
@@ -42,5 +39,4 @@ export type Reply =
   | WriteResult
   | { readonly is: 'failed'; readonly message: string }
 
-/** The result of a write to a register. */
 export type WriteResult = { readonly is: 'written' } | { readonly is: 'stale'; readonly admitted: number | null }

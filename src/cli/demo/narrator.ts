@@ -4,7 +4,6 @@ import { styleText } from 'node:util'
 export type Speaker = 'a' | 'b' | 'db' | 'demo'
 
 export interface Narrator {
-  /** `jsonFields` appear only in the JSON output. */
   step(who: Speaker, text: string, jsonFields: Readonly<Record<string, unknown>>): void
   /** Prints a closing line. */
   conclude(text: string): void

@@ -31,7 +31,6 @@ export function memoryRegisters(): DemoRegisters {
   }
 }
 
-/** Runs a write. If the write throws StaleTokenError, returns the result `stale` instead. */
 export async function tryRegisterWrite(write: () => unknown): Promise<WriteResult> {
   try {
     await write()

@@ -7,14 +7,12 @@ import { type RpcHandlers, rpcClient } from './rpc.js'
 /** Calls an operation of the database process. */
 export type RpcCall = ReturnType<typeof rpcClient>
 
-/** A connection to the database of the demo. */
 export async function connectToDemoDatabase(path: string): Promise<{ call: RpcCall; socket: Socket }> {
   const socket = connect(path)
   await once(socket, 'connect')
   return { call: rpcClient(socket), socket }
 }
 
-/** The store at the other end of a connection. */
 export function remoteStore(call: RpcCall, socket: Socket, capabilities: StoreCapabilities): LeaseStore {
   return {
     name: 'demo',

@@ -24,7 +24,6 @@ function createLineReader(socket: Socket): Interface {
   return createInterface({ input: socket }).on('error', () => {})
 }
 
-/** Serves the requests that arrive on a socket. */
 export function serveRpc(socket: Socket, operations: RpcHandlers): void {
   createLineReader(socket).on('line', async (line) => {
     const { id, operation, args } = JSON.parse(line) as RpcRequest

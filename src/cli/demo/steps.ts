@@ -228,7 +228,6 @@ async function checkAfterResume(a: Child, isRealStore: boolean, narrator: Narrat
 
 const REPLY_NAMES = { granted: 'a grant', held: 'a refusal' } as const
 
-/** Lets a client try to acquire the lease. Throws unless the reply is the expected one. */
 async function acquireExpecting<Is extends keyof typeof REPLY_NAMES>(
   client: Child,
   expected: Is,

@@ -1,6 +1,7 @@
 // Derives the margin and the grace period from the ttl. If renewals fail, the command gets SIGTERM one margin before
 // the lease expires, and SIGKILL after the grace period. The grace period is shorter than the margin, so the command is
-// dead before the lease expires in the store. With a ttl of 30 s, SIGTERM is due after 24 s and SIGKILL after 27 s.
+// dead before the lease expires in the store. With a ttl of 30 s and the default grace period, the signals are due 24 s
+// and 27 s after the last renewal.
 import { usageError } from '../exit.js'
 import { formatExactDuration } from '../text.js'
 

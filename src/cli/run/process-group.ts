@@ -109,11 +109,10 @@ interface ProcessStat {
   readonly foregroundPgid: number
 }
 
-/** Reads /proc/PID/stat. Undefined if it is missing. */
 function readProcessStat(pid: string): ProcessStat | undefined {
   try {
     const stat = readFileSync(`/proc/${pid}/stat`, 'latin1')
-    // The format is "pid (name) state ppid pgid sid tty foregroundPgid …". The name can contain spaces and brackets.
+    // The format is "pid (name) state ppid pgid sid tty foregroundPgid …". The name can contain spaces and parentheses.
     const nameEnd = stat.lastIndexOf(')')
     const [state = 'X', ppid, pgid, sid, , foregroundPgid] = stat.slice(nameEnd + 2).split(' ')
     return {

@@ -10,7 +10,6 @@ import { loggedRerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { log, REPEAT_CAUTION, roughDuration } from '../text.js'
 import { JobFailure } from './failure.js'
 
-/** The events that `TaskLog` has messages for. */
 export const TASK_EVENTS = ['work-failed', 'run-skipped', 'run-interrupted'] as const
 
 type TaskEvent<Type extends (typeof TASK_EVENTS)[number]> = Extract<LeaseEvent, { type: Type }>
@@ -60,7 +59,7 @@ export class TaskLog {
     log(REPEAT_CAUTION)
   }
 
-  /** Logs a separate line, because users' alerts match the preceding failure line, up to its exit code. */
+  /** Logs a separate line, because users' alerts match the line before it, which may end in an exit code. */
   #logRerunCommand(scheduledFor: Date): void {
     log(`to backfill this run: ${loggedRerunCommand(this.#key, scheduledFor.getTime())}`)
   }

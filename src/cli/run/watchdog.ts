@@ -1,4 +1,4 @@
-// A command must not outlive its lease, even if the holder (the `holdfast run` process that has the lease) freezes or
+// A command must not outlive its lease, even if the holder (the holdfast process that has the lease) freezes or
 // dies. So a child of the holder, this watchdog, starts the command in a new POSIX session, and ends that session if:
 // - The lease's deadline passes, because the holder is frozen or cannot renew.
 // - The IPC channel closes, because the holder was killed.
@@ -128,7 +128,6 @@ function startCommand({ command, key, deadline, graceMs }: Extract<ToWatchdog, {
   sendToHolder({ is: 'started', pgid: child.pid })
 }
 
-/** Checks the deadline and the group, sends the signals that are due, and schedules the next check. */
 function superviseJob(): void {
   clearTimeout(checkTimer)
   if (watchedJob === null) return

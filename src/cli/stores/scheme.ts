@@ -57,7 +57,6 @@ export interface StoreConnection {
   readonly doctorWhenDown?: boolean
 }
 
-/** Where the demo keeps its registers. */
 export interface RegisterLocation {
   /** A unique name for the tables or keys of this run. */
   readonly name: string

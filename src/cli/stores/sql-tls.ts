@@ -67,7 +67,6 @@ export function readSqlTls(url: UrlQuery): SqlTls | undefined {
   return { mode, options: { rejectUnauthorized, ...omitUndefined({ ...files, passphrase: query.sslpassword }) } }
 }
 
-/** The mode as the URL spells it, in lower case. */
 export const sslModeAsWritten = (query: ServerUrl['query']): string =>
   query[MODE_PARAMETERS.find((candidate) => candidate in query) ?? '']?.toLowerCase() ?? ''
 

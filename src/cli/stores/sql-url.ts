@@ -21,7 +21,7 @@ interface SqlUrl extends ServerUrl {
   wrongPath(): Error
 }
 
-/** `rules` has the parameters that only this database accepts. Throws a usage error for an invalid URL. */
+/** `rules` has the parameters that only this database accepts. */
 export function parseSqlUrl(url: string, rules: ServerUrlRules & { readonly foreign: UnknownParameterRules }): SqlUrl {
   const sharedGuarded = ['sslmode', 'retentionMs', 'endedRetentionMs']
   const parsed = parseServerUrl(url, {

@@ -29,7 +29,6 @@ export function unreachableError(displayUrl: string, cause: unknown, advice: rea
   return new CliError(EXIT.unavailable, `cannot reach ${displayUrl}: ${why}`, { cause })
 }
 
-/** Waits for a first connection. If it fails, throws the error that `unreachableError` builds. */
 export async function awaitFirstConnection(
   displayUrl: string,
   connecting: Promise<unknown>,

@@ -82,7 +82,6 @@ export function tolerateUnknownParameter(
   return true
 }
 
-/** Returns both spellings that `readLocationParameter` reads for each name: `NAME` and `holdfast.NAME`. */
 export const locationParameterNames = (...names: string[]): string[] =>
   names.flatMap((name) => [name, `holdfast.${name}`])
 

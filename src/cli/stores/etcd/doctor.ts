@@ -1,8 +1,7 @@
 // `holdfast doctor` for etcd: checks the cluster's members, its leader, its free space and this user's permissions.
 // Clock offsets do not matter here: etcd's leader alone measures ttls, and fencing tokens are etcd revisions.
 //
-// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
-// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
+// A `finding` gets the first rating that applies. docs/guarantees.md defines ids such as G1.
 import { systemClock } from '../../../core/clock.js'
 import type { EtcdConnection } from '../../../stores/etcd/driver/client.js'
 import { Gateway } from '../../../stores/etcd/driver/gateway.js'
@@ -68,7 +67,6 @@ async function probePermissions(connection: EtcdConnection, prefix: string): Pro
   }
 }
 
-/** Replaces a finding that needs the status, if no member lets this user read it. */
 const deniedFinding = ({ what, touches }: Finding): Finding =>
   finding(
     what,

@@ -28,7 +28,6 @@ export interface ClusterClient {
 
 const SERVICE_ACCOUNT_FOLDER = '/var/run/secrets/kubernetes.io/serviceaccount'
 
-/** Whether this process runs in a pod with a service account. */
 export const isInPod = (): boolean =>
   (process.env.KUBERNETES_SERVICE_HOST ?? '') !== '' && existsSync(join(mountFolder(), 'token'))
 

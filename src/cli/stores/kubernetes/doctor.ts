@@ -1,7 +1,6 @@
 // `doctor` on Kubernetes: asks the API server for its version and for the account's permissions. It writes nothing.
 //
-// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
-// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
+// A `finding` gets the first rating that applies. docs/guarantees.md defines ids such as G1.
 
 import { type Finding, finding, isVersionOlder, note, problem, warning } from '../../doctor/finding.js'
 import type { ClusterClient } from './client.js'
@@ -59,7 +58,6 @@ async function permissionFinding(
   })
 }
 
-/** Asks the API server whether this account may use an RBAC verb on Leases. */
 async function isAllowed(cluster: ClusterClient, namespace: string, verb: string): Promise<boolean> {
   const { status } = await cluster.review({
     apiVersion: 'authorization.k8s.io/v1',

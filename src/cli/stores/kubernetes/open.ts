@@ -47,7 +47,6 @@ async function checkReachable(cluster: ClusterClient, displayUrl: string): Promi
   }
 }
 
-/** Throws a usage error for an invalid URL. */
 export function parseKubernetesUrl(url: string): {
   namespace: string | undefined
   kubeconfig: string | undefined

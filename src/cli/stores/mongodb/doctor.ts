@@ -1,8 +1,7 @@
 // `doctor` on MongoDB: checks the version, the replica set, Holdfast's collections and this user's privileges. It sends
 // only commands that the role `read` and the strict Stable API allow.
 //
-// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
-// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
+// A `finding` gets the first rating that applies. docs/guarantees.md defines ids such as G1.
 import type { Db, Document } from 'mongodb'
 import { messageOf } from '../../../core/causes.js'
 import { systemClock } from '../../../core/clock.js'
@@ -78,7 +77,7 @@ export function topologyFinding({ msg, setName, hosts, passives, arbiters, isWri
   )
 }
 
-/** Looks for options and indexes that would break one of Holdfast's collections. */
+/** `pruneField` is the field by which Holdfast prunes the collection. */
 async function collectionFinding(db: Db, role: string, name: string, pruneField: string): Promise<Finding> {
   const checkName = `collection of the ${role}`
   try {

@@ -9,7 +9,6 @@ import { createCatalogExecutor } from '../sql-doctor.js'
 
 const CHECK_NAME = 'triggers of follow'
 
-/** Returns undefined if this user sees no trigger of the change log. */
 export async function changeLogFinding(pool: Pool): Promise<Finding | undefined> {
   const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock), 'a check of the triggers')
   const triggers = await readInstalledTriggers(catalog, 'holdfast_changes')

@@ -1,7 +1,6 @@
 // `doctor` on MySQL and MariaDB: checks the settings that a session of this user gets, and the user's privileges.
 //
-// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
-// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
+// A `finding` gets the first rating that applies. docs/guarantees.md defines ids such as G1.
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { inspectChangeLog } from '../../../stores/mysql/changes/catalog.js'

@@ -37,7 +37,6 @@ interface MysqlUrl {
   readonly shown: string
 }
 
-/** Throws a usage error for an invalid URL. */
 export function parseMysqlUrl(url: string): MysqlUrl {
   const parsed = parseSqlUrl(url, {
     example: `mysql://user:password@host:${DEFAULT_PORT}/database`,

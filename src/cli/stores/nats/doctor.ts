@@ -1,7 +1,6 @@
 // `doctor` on NATS: checks the version, the bucket's settings and this user's permissions.
 //
-// Each `finding(name, value, guarantees, ...ratings)` is a row of the report, and gets the first rating that applies.
-// docs/guarantees.md defines the ids, such as G1 (mutual exclusion) and A3 (durable store).
+// A `finding` gets the first rating that applies. docs/guarantees.md defines ids such as G1.
 
 import type { KV, Kvm, KvStatus } from '@nats-io/kv'
 import type { NatsConnection } from '@nats-io/transport-node'

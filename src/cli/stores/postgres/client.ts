@@ -1,5 +1,4 @@
-// The CLI works with either Postgres driver, pg or postgres.js. This file opens a pool of whichever is installed, and
-// adapts it to the common interface `PostgresPool`.
+// Opens a pool of pg or postgres.js, whichever is installed, and adapts it to `PostgresPool`.
 import type { ConnectionOptions } from 'node:tls'
 import { importClient } from '../../clients.js'
 import { LOGIN_TIMEOUT_MS, rejectIfHostUnresponsive } from '../slow-login.js'

@@ -8,9 +8,7 @@ import { type Finding, finding, problem } from '../../doctor/finding.js'
 const keepFirstSql = (table: string, key: string, order: string): string =>
   `delete from ${table} where ctid in (select ctid from (select ctid, row_number() over (partition by ${key} order by ${order}) as n from ${table}) ranked where n > 1);`
 
-/**
- * Extracts the timestamp from an entry of the cache's write-behind journal. Only the entry's owner can come after it.
- */
+/** An entry of the cache's write-behind journal ends with `,TIME]` or `,TIME,[OWNER]]`. This extracts TIME. */
 const ENTRY_TIME_SQL = String.raw`substring(entry from ',(\d+)(?:,\[[^][]*\])?\]$')::numeric`
 
 /** For each table, its primary key and the SQL that makes this key unique. */
@@ -46,7 +44,6 @@ function buildRepairs(names: StoreNames): Map<string, [key: string, sql: string]
   return repairs
 }
 
-/** Returns an empty list if all tables have their primary key. */
 export function primaryKeyFindings(names: StoreNames, keylessTables: readonly string[]): Finding[] {
   if (keylessTables.length === 0) return []
   const steps = [...buildRepairs(names)]

@@ -1,4 +1,4 @@
-// Opens the store for a `postgres:` or `postgresql:` URL, and adds advice to common connection errors.
+// Opens the store for a `postgres:` or `postgresql:` URL.
 import { postgresStore } from '../../../stores/postgres/index.js'
 import { type StoreOpener, withCleanupOnClose } from '../scheme.js'
 import { awaitFirstConnection, CONNECT_TIMEOUT_MS, type ErrorAdvice, timeoutAdvice } from '../unreachable.js'

@@ -4,7 +4,6 @@ import type { PostgresClient, PostgresTransaction } from '../../../stores/postgr
 export type Row = Readonly<Record<string, unknown>>
 type Query = (text: string, values?: string[]) => Promise<readonly Row[]>
 
-/** A pool of connections. */
 export interface PostgresPool {
   /** The driver's own object, for `postgresStore`. */
   readonly client: PostgresClient

@@ -62,7 +62,7 @@ const withoutEmptyParts = (url: string): string =>
     return start + hosts.replaceAll(/:(?=,|$)/g, '').replace(/^(?=:\d+$)/, defaultHost)
   })
 
-/** Throws a usage error for an invalid URL. `shown` is the URL without secrets. */
+/** `shown` is the URL without secrets. */
 export function parsePostgresUrl(url: string): {
   target: PostgresTarget
   options: PostgresStoreOptions

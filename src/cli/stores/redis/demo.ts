@@ -28,7 +28,6 @@ export async function redisRegisters(connection: CliRedisConnection, name: strin
     read: async (register) => String((await connection.send(toKey(register), 'get', toKey(register))) ?? ''),
     async close() {
       const keys = [toKey('plain'), toKey('fenced')]
-      // The fence's keys are found by their prefix.
       for (const { send } of servers) {
         let cursor = '0'
         do {

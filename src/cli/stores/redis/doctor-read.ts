@@ -13,7 +13,6 @@ export interface ServerSnapshot {
   setting(name: string): string | undefined
 }
 
-/** The value that `doctor` shows for a forbidden setting. */
 export const UNREADABLE_SETTING_TEXT = 'unknown: not readable by this user'
 
 const SETTINGS = [
