@@ -28,13 +28,7 @@ export function addShow(program: Command): void {
 
   addStoreOption(command).action(async (key: string, options: StoreOptions & { json?: boolean }) => {
     checkKey(key)
-    const {
-      records: getRecord,
-      owners,
-      task,
-      set,
-      nowMs,
-    } = await withOpenStore(options, (store) => readKeyDetails(store, key))
+    const { getRecord, owners, task, set, nowMs } = await withOpenStore(options, (store) => readKeyDetails(store, key))
     const record = getRecord(key)
     const schedule = buildScheduleInfo(key, getRecord)
     const terms = task?.kind === 'leader' ? task.terms : undefined
@@ -77,7 +71,7 @@ async function readKeyDetails(store: LeaseStore, key: string) {
   const isOtherKind = task !== undefined || owners !== undefined || getRecord(key)?.state === 'held'
   const set =
     !isOtherKind || buildScheduleSetStatus(key, getRecord) ? await readScheduleSet(store, key, getRecord) : undefined
-  return { records: getRecord, owners, task, set, nowMs }
+  return { getRecord, owners, task, set, nowMs }
 }
 
 type LabelledLine = [name: string, value: string]
