@@ -84,17 +84,21 @@ async function runNow(key: string, options: StoreOptions & RunNowOptions): Promi
 
   const time = new Date(result.time).toISOString()
   const runKind = retry ? 'retry' : 'run'
-  const nextStep =
-    target === 'now' || target === result.time
-      ? 'it starts when a process with this schedule is available'
-      : 'repeat this command after that run'
-  const repeatNote =
-    result.is === 'accepted' && result.hasSucceeded ? ', which has already succeeded and will run again' : ''
-  const text =
-    result.is === 'accepted'
-      ? `requested a ${runKind} of ${escapeName(key)} for ${time}${repeatNote}; check its progress with holdfast show`
-      : `a run of ${escapeName(key)} for ${time} is already pending, so no ${runKind} was added; ${nextStep}`
-  process.stdout.write(`${text}\n`)
+  if (result.is === 'accepted') {
+    const repeatNote = result.hasSucceeded ? ', which has already succeeded and will run again' : ''
+    process.stdout.write(
+      `requested a ${runKind} of ${escapeName(key)} for ${time}${repeatNote}; check its progress with holdfast show\n`,
+    )
+    return
+  }
+
+  const isCoveredByPendingRun = target === 'now' || target === result.time
+  const nextStep = isCoveredByPendingRun
+    ? 'it starts when a process with this schedule is available'
+    : 'repeat this command after that run'
+  process.stdout.write(
+    `a run of ${escapeName(key)} for ${time} is already pending, so no ${runKind} was added; ${nextStep}\n`,
+  )
 }
 
 async function withOperator<Result>(

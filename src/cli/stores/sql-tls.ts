@@ -56,15 +56,19 @@ export function readSqlTls(url: UrlQuery): SqlTls | undefined {
   // `sslcert` usually names a client certificate, which needs a private key. But Prisma uses `sslcert` for the CA
   // certificate. So if the URL names no private key, `sslcert` is read as the CA certificate.
   const files = key === undefined ? { ca: ca ?? cert } : { ca, cert, key }
-  if (urlMode === undefined && files.ca === undefined && key === undefined && query.sslrootcert === undefined) return
+  const hasCertificates = files.ca !== undefined || key !== undefined || query.sslrootcert !== undefined
+  if (urlMode === undefined && !hasCertificates) return undefined
 
-  // As in libpq, `require` checks the server's certificate if a CA certificate is given. (pg always checks it.) A URL
-  // with certificate files but no mode gets `verify-full`.
-  const isRequireWithCa = query.sslmode === 'require' && ca !== undefined
-  const isStrict = query.sslaccept === 'strict' || query.sslrootcert === 'system'
-  const mode = isStrict ? 'verify-full' : isRequireWithCa ? 'verify-ca' : (urlMode ?? 'verify-full')
+  const mode = chooseMode(query, urlMode, ca)
   const rejectUnauthorized = mode.startsWith('verify')
   return { mode, options: { rejectUnauthorized, ...omitUndefined({ ...files, passphrase: query.sslpassword }) } }
+}
+
+function chooseMode(query: ServerUrl['query'], urlMode: SslMode | undefined, ca: Buffer | undefined): SslMode {
+  if (query.sslaccept === 'strict' || query.sslrootcert === 'system') return 'verify-full'
+  // As in libpq, `require` checks the server's certificate if a CA certificate is given. (pg always checks it.)
+  if (query.sslmode === 'require' && ca !== undefined) return 'verify-ca'
+  return urlMode ?? 'verify-full'
 }
 
 export const sslModeAsWritten = (query: ServerUrl['query']): string =>

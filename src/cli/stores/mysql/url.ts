@@ -3,7 +3,7 @@ import { connect, isIP, type Socket } from 'node:net'
 import type { PoolOptions } from 'mysql2/promise'
 import type { MysqlStoreOptions } from '../../../stores/mysql/index.js'
 import { usageError } from '../../exit.js'
-import { readSqlTls, sslModeAsWritten } from '../sql-tls.js'
+import { readSqlTls, type SslMode, sslModeAsWritten } from '../sql-tls.js'
 import { parseSqlUrl } from '../sql-url.js'
 import { formatHosts, type Host, omitUndefined, parameterError, type ServerUrl } from '../url.js'
 import { locationParameterNames, readLocationParameter, warnAboutUrl } from '../url-warnings.js'
@@ -81,7 +81,7 @@ export function parseMysqlUrl(url: string): MysqlUrl {
 
 /** `checksAddress` is true if the host is an IP address that the server's certificate must list. */
 function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: boolean; checksAddress?: boolean } {
-  const { scheme, query, hosts } = url
+  const { scheme, query } = url
   // For mysql2, `ssl` is either the name of its only built-in profile, or TLS options as JSON.
   if (query.ssl === 'Amazon RDS') return { ssl: query.ssl, isTlsOptional: false }
   if (query.ssl?.startsWith('{')) {
@@ -95,14 +95,7 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
   const tls = readSqlTls(url)
   if (tls === undefined || tls.mode === 'disable') return { ssl: undefined, isTlsOptional: false }
 
-  // `readSqlTls` maps several spellings to the mode `verify-full`, such as `ssl=true` and `ssl-mode=VERIFY_IDENTITY`.
-  // In that mode, the certificate must name the host. This check is skipped in two cases:
-  // - The URL literally says `sslmode=verify-full`. Existing URLs with this spelling rely on the missing check.
-  // - The host is an IP address, which few certificates list. The spelling VERIFY_IDENTITY checks even an IP address.
-  const isIpAddress = isIP(hosts[0]?.host ?? '') !== 0
-  const checksAddress = isIpAddress && sslModeAsWritten(query) === 'verify_identity'
-  const verifyIdentity =
-    tls.mode === 'verify-full' && query.sslmode !== 'verify-full' && (!isIpAddress || checksAddress)
+  const { verifyIdentity, checksAddress } = chooseHostChecks(url, tls.mode)
   if (sslModeAsWritten(query) === 'verify-full' && !verifyIdentity) {
     warnAboutUrl({
       key: 'sslmode',
@@ -111,6 +104,22 @@ function readSsl(url: ServerUrl): { ssl: PoolOptions['ssl']; isTlsOptional: bool
     })
   }
   return { ssl: { ...tls.options, verifyIdentity }, isTlsOptional: tls.mode === 'prefer', checksAddress }
+}
+
+/**
+ * `readSqlTls` maps several spellings to the mode `verify-full`, such as `ssl=true` and `ssl-mode=VERIFY_IDENTITY`.
+ * In that mode, the certificate must name the host. This check is skipped in two cases:
+ * - The URL literally says `sslmode=verify-full`. Existing URLs with this spelling rely on the missing check.
+ * - The host is an IP address, which few certificates list. The spelling VERIFY_IDENTITY checks even an IP address.
+ */
+function chooseHostChecks(
+  { query, hosts }: ServerUrl,
+  mode: SslMode,
+): { verifyIdentity: boolean; checksAddress: boolean } {
+  const isIpAddress = isIP(hosts[0]?.host ?? '') !== 0
+  const checksAddress = isIpAddress && sslModeAsWritten(query) === 'verify_identity'
+  const isSkipped = query.sslmode === 'verify-full' || (isIpAddress && !checksAddress)
+  return { verifyIdentity: mode === 'verify-full' && !isSkipped, checksAddress }
 }
 
 /**
