@@ -1,5 +1,4 @@
-// Defines and validates the connection options that the etcd store and the etcd fence share. Neither uses a client
-// library: they call etcd's HTTP/JSON API with `fetch`.
+// The connection options that the store and the fence share. Both call etcd's HTTP/JSON API with `fetch`.
 import { InvalidArgumentError } from '../../../core/errors.js'
 
 /** The part of `fetch` that the store uses. Pass your own to configure TLS. */
@@ -35,7 +34,6 @@ export interface EtcdConnection {
   readonly password?: string
 }
 
-/** `EtcdConnection` after validation, with its defaults applied. */
 export interface ConnectionSettings {
   /** The URL of the API at each endpoint. */
   readonly urls: readonly string[]
@@ -43,7 +41,6 @@ export interface ConnectionSettings {
   readonly login: { readonly name: string; readonly password: string | undefined } | undefined
 }
 
-/** Throws InvalidArgumentError for invalid options. */
 export function resolveConnectionSettings({
   endpoints,
   fetch: customFetch,

@@ -16,7 +16,6 @@ interface KnownError {
   readonly permanent?: boolean
 }
 
-/** The first matching entry applies. */
 const KNOWN_ERRORS: readonly KnownError[] = [
   { serverMessage: /requested lease not found/, outcome: 'none', advice: 'the etcd lease has expired: try again' },
   {
@@ -153,7 +152,6 @@ export function responseError(body: string, status: number, label: string, endpo
   )
 }
 
-/** The error for a `fetch` that threw. A HoldfastError is passed through. */
 export function connectionError(error: unknown, label: string, endpoint: string): HoldfastError {
   if (error instanceof HoldfastError) return error
 

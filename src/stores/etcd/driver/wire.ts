@@ -23,7 +23,6 @@ export function fromBase64(base64: string | undefined): string {
   return decoder.decode(Uint8Array.from(atob(base64), (char) => char.charCodeAt(0)))
 }
 
-/** `label` names the operation in the error, such as "an acquire". */
 export function parseJsonResponse<Reply>(text: string, label: string): Reply {
   try {
     return JSON.parse(text) as Reply

@@ -144,9 +144,8 @@ export class TxnBatcher {
   }
 
   /**
-   * Each transaction in a batch has its own deadline, and the request runs until the latest of these deadlines. This
-   * method sets a timer so that the other transactions still time out at their own deadlines. Returns a function that
-   * cancels the timer.
+   * The request runs until the latest deadline in its batch, so the other transactions need a timer to time out at
+   * their own deadlines. Returns a function that cancels the timer.
    */
   #startTxnTimeouts(stillWaiting: Set<PendingTxn>, latestMonoMs: number): () => void {
     const endpoint = this.#gateway.endpoint

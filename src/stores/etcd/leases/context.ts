@@ -29,7 +29,6 @@ export interface StoreContext {
   readonly timeline: Timeline
   /** The configured minimum lifetime of a marker. */
   readonly endedRetentionMs: number
-  /** The etcd lease and the ttl of each claim that holds a key. */
   readonly heldClaims: ClaimCache<{ readonly etcdLease: EtcdLease; readonly ttlMs: number }>
   /** The create revision of each waiting claim's queue entry. */
   readonly queueRevisions: ClaimCache<string>
@@ -41,7 +40,6 @@ export interface StoreContext {
   longestTtlMs: number
 }
 
-/** Returns an etcd lease for a key. It is a shared etcd lease if the request allows that. */
 export function takeEtcdLease(
   context: StoreContext,
   { key, claim, ttlMs, shares }: RenewRequest,
@@ -99,10 +97,8 @@ export function markerRetentionMs(context: StoreContext, ttlMs = 0): number {
   )
 }
 
-/** A full cache evicts its oldest entry. After a miss, an operation reads from etcd. */
 const CACHE_ENTRIES_MAX = 100_000
 
-/** A bounded cache with one value per key and claim. */
 export class ClaimCache<Value> {
   readonly #values = new BoundedMap<Value>(CACHE_ENTRIES_MAX)
 

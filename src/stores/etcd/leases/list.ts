@@ -1,6 +1,5 @@
 // Lists leases, and deletes the leftovers of old ones. Every key that has been granted has a record, `<prefix>r/<key>`,
 // which describes its latest grant and never expires. Both operations scan these records in pages, sorted by name.
-// Holders and waiters are stored in other etcd keys (names.ts), so one more transaction per page reads them.
 import type { LeaseRecord, ListOptions } from '../../../protocol/contract.js'
 import { mapConcurrently } from '../../shared/versioned/parallel.js'
 import type { RangeResponse } from '../driver/wire.js'

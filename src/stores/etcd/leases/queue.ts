@@ -1,6 +1,6 @@
-// The FIFO queue of a key's waiters. Each waiter, identified by its claim, has an entry in etcd, and
-// the entries are ordered by create revision. A dead waiter must not block the others, so an entry is attached to an
-// etcd lease (the server's TTL object) that lasts two poll intervals, and each poll keeps it alive.
+// The FIFO queue of a key's waiters. Each waiter, identified by its claim, has an entry in etcd, and the entries are
+// ordered by create revision. A dead waiter must not block the others, so an entry is attached to an etcd lease (the
+// server's TTL object) that lasts two poll intervals, and each poll keeps it alive.
 //
 // The entries of one process share etcd leases (shared-leases.ts), so many polls need only one keep-alive. A shared
 // etcd lease that may carry an abandoned entry is "retired": it gets no more keep-alives.
@@ -20,7 +20,7 @@ import { buildNames, type KeyNames, type WaiterValue } from './names.js'
 import { retireIfShared, unregisterClaim } from './shared-leases.js'
 import { type QueueEntry, runTxn } from './snapshot.js'
 
-/** Queues the claim, or keeps its entry alive. `again` tells the caller to retry, because the key may now be free. */
+/** Queues the claim, or keeps its entry alive. Returns `again` if the write was refused or the key may now be free. */
 export async function joinQueue(
   context: StoreContext,
   names: KeyNames,
@@ -33,7 +33,6 @@ export async function joinQueue(
   const entryKey = names.queueEntry(claim)
   const { queueLeases, queuedClaims } = context
 
-  // Fast path: the entry exists, and only needs a keep-alive.
   const currentLease = queuedClaims.get(key, claim)?.etcdLease
   if (
     currentLease !== undefined &&

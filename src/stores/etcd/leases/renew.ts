@@ -1,7 +1,5 @@
 // Renews leases in batches. Each held key names its holder's claim (request id), and expires with an "etcd lease", the
-// server's own TTL object. A key is renewed in one of two ways:
-// - `renewInPlace` sends a keep-alive for its etcd lease. This is the usual case.
-// - `renewByMoving` attaches the key to another etcd lease, if the current one cannot be used.
+// server's own TTL object. A renewal usually keeps that etcd lease alive, and otherwise moves the key to another one.
 
 import { StoreError } from '../../../core/errors.js'
 import { splitIntoChunks } from '../../../core/lists.js'

@@ -120,7 +120,6 @@ export class SharedLeases {
     return !sharedUsage.isRetired
   }
 
-  /** Notes that the claim still uses the etcd lease. */
   recordRenewal(etcdLease: SharedLease, key: string, claim: string): void {
     etcdLease.sharedUsage.renewedAtMsByClaim.set(`${key}\0${claim}`, this.#timeline.now())
   }
@@ -160,9 +159,8 @@ export function unregisterClaim({ sharedUsage }: EtcdLease, key: string, claim: 
 }
 
 /**
- * Marks a shared etcd lease so that it gets no more keep-alives and no new keys. Called after a request with an unknown
- * outcome, such as an acquire that timed out. That request may have left a key attached without a holder. Further
- * keep-alives would keep that key locked.
+ * Called after a request with an unknown outcome, such as an acquire that timed out, which may have left a key attached
+ * without a holder.
  */
 export function retireIfShared({ sharedUsage }: EtcdLease): void {
   if (sharedUsage !== undefined) sharedUsage.isRetired = true

@@ -1,5 +1,5 @@
 // The state of one lock is spread over several etcd keys (names.ts). This file reads them in a single transaction, so
-// that they form a consistent snapshot. From a snapshot, it derives why a lease was lost and what `inspect` reports.
+// that they form a consistent snapshot.
 
 import type { LeaseRecord, StoreLostReason } from '../../../protocol/contract.js'
 import type { Deadline } from '../driver/deadline.js'
@@ -58,7 +58,6 @@ export const buildNewestWaiterRead = (names: KeyNames, revision: string | undefi
     ...(revision === undefined ? {} : { max_create_revision: revision }),
   })
 
-/** Parses the responses to `buildSnapshotReads`. */
 export function parseSnapshot(replies: readonly OpResponse[], claim: string): KeySnapshot {
   const [held, record, lastReleased, endedMarker, queueEntry, queue] = replies
   const firstKv = (reply: OpResponse | undefined): KeyValue | undefined => reply?.response_range?.kvs?.[0]

@@ -1,8 +1,8 @@
-// The lease store for etcd. This file wires up the parts, and each operation has its own file.
+// The lease store for etcd.
 //
 // - A lock is an etcd key that contains the holder's claim, the id of its request (names.ts has the layout). The key
 //   expires with an "etcd lease", the server's own TTL object, which renewals keep alive.
-// - An acquire is one conditional transaction, which makes it atomic. Its revision is the fencing token.
+// - One conditional transaction grants the lock, which makes an acquire atomic. Its revision is the fencing token.
 // - Waiters queue in etcd. Each watches the holder or the waiter ahead, and wakes up when that key is deleted.
 
 import { checkInteger } from '../../../core/checks.js'

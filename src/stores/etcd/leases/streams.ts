@@ -1,7 +1,7 @@
 // Clients that wait for a lock learn of changes through etcd's watch streams. A stream occupies a connection, and
 // `fetch` cannot add keys to an open stream. So there are two modes:
 // - With many waiters, `SharedWatch` opens one stream for all locks under the prefix, and routes its events by lock.
-// - That stream also carries the events of unrelated locks, so a few waiters each call `openWatchStream` instead.
+// - With few waiters, each opens its own stream, because the shared one also carries the events of unrelated locks.
 
 import type { Clock } from '../../../core/clock.js'
 import { SetMap } from '../../shared/set-map.js'
@@ -27,7 +27,6 @@ interface WatchMessage {
   readonly error?: unknown
 }
 
-/** Yields the events of these watches until the stream ends or `signal` aborts. */
 export async function* openWatchStream(
   gateway: Gateway,
   clock: Clock,

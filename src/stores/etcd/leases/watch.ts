@@ -2,9 +2,8 @@
 // in the queue watches the holder, and every other waiter watches the one directly ahead. Each waiter also watches its
 // own queue entry, to learn when the key is reserved for it or when the entry expires.
 //
-// The loop reads the waiter's queue position, watches from the revision of that read (streams.ts), and starts over
-// when the position changes. It also starts over when a stream ends, because events can be missed between two streams.
-// Behind a proxy that cannot stream, every stream ends immediately, so streams are reopened with backoff.
+// Events can be missed between two streams, so the key is read again whenever a stream ends. Behind a proxy that cannot
+// stream, every stream ends immediately, so streams are reopened with backoff.
 
 import { type Backoff, backoffMs } from '../../../core/backoff.js'
 import type { Clock } from '../../../core/clock.js'

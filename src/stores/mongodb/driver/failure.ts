@@ -1,5 +1,5 @@
-// Classifies the MongoDB driver's errors, and converts them to StoreErrors. A StoreError says how to fix the problem,
-// and has an `outcome`: `none` if nothing was written, or `unknown` if a write may have been applied.
+// Converts the MongoDB driver's errors to StoreErrors, whose `outcome` is `none` if the operation had no effect, or
+// `unknown` if it may have been applied.
 //
 // Errors are recognized by code or name, because their classes differ between copies of the driver.
 
@@ -12,7 +12,6 @@ export const DUPLICATE_KEY = 11_000
 export const WRITE_CONFLICT = 112
 const MAX_TIME_EXPIRED = 50
 
-/** Returns the server's error code, also if the error is wrapped in a StoreError. */
 export const errorCodeOf = (error: unknown): unknown =>
   Object(error instanceof StoreError ? error.cause : error).code as unknown
 
@@ -24,8 +23,8 @@ export const hasErrorLabel = (error: unknown, label: string): boolean =>
   (Object(error) as { hasErrorLabel?(label: string): boolean }).hasErrorLabel?.(label) === true
 
 /**
- * Whether a failed commit may have been applied. The label alone is not enough: once the driver has used up its own
- * retries, as after a crash of the primary, it throws a connection error without a label.
+ * Whether a failed commit may have been applied. The driver normally says so with an error label. But once it has used
+ * up its own retries, as after a crash of the primary, it throws a connection error without one.
  */
 export const isUnknownCommit = (error: unknown): boolean =>
   /^Mongo(Network|PoolCleared|ServerSelection)/.test(Object(error).name) ||
@@ -56,8 +55,8 @@ const PERMANENT_ERROR_ADVICE = new Map<unknown, string>([
 ])
 
 /**
- * Wraps the error of the operation named `label`. Only a permanent error proves that a write was not applied: the
- * driver retries writes itself, so even "no server found" can follow an attempt that reached one.
+ * Only a permanent error proves that a write was not applied: the driver retries writes itself, so even "no server
+ * found" can follow an attempt that reached one.
  */
 export function toStoreError(error: unknown, label: string, isWrite: boolean): HoldfastError {
   if (error instanceof HoldfastError) return error

@@ -1,6 +1,5 @@
 // `fence.updateOne` rejects stale writes by adding a fencing token to the caller's filter and update. Mongoose rewrites
-// both, and silently drops fields that it does not expect. These helpers make sure that neither the token nor the
-// caller's fields get lost.
+// both, and silently drops fields that it does not expect. These helpers prevent that loss.
 //
 // `fence.updateOne` is the only call that also works with Mongoose 6 and 7 (`mongodb` 4 and 5), where the others fail
 // with a version error. With Mongoose 7, a filter with `$text` or `$near` fails.
@@ -48,7 +47,6 @@ function canStoreToken(schema: Schema, tokenField: string): boolean {
   return ['Number', 'Double', 'BigInt'].includes(path?.instance ?? '') && !path?.options.immutable
 }
 
-/** Throws InvalidArgumentError unless the model can safely keep the token in `tokenField`. */
 export function checkModel(model: MongooseModel, tokenField: string): MongooseModel {
   // Private API of mongoose: a path's defaultValue, to find a default however it was declared.
   if (model.schema.path(tokenField)?.defaultValue !== undefined) {

@@ -24,7 +24,6 @@ export async function pruneFence(driver: MongodbDriver, { olderThanUs, prefix }:
   return deleteMatching(driver, countedIdPrefix, oldTokenFilter)
 }
 
-/** Deletes the documents that match `filter` and whose id starts with `idPrefix`. Returns their number. */
 function deleteMatching(driver: MongodbDriver, idPrefix: string, filter: Document): Promise<number> {
   const $regex = `^${idPrefix.replaceAll(/[\\^$.*+?()[\]{}|]/g, '\\$&')}`
   const lastOfBatchOptions = { sort: { _id: 1 }, skip: PRUNE_BATCH_SIZE - 1, projection: { _id: 1 } }

@@ -19,7 +19,6 @@ const parseStoredState = ({ state }: Document): protocol.KeyState =>
 
 type StoredRequest = { readonly acquire: Omit<AcquireRequest, 'key'> } | { readonly renew: Omit<RenewRequest, 'key'> }
 
-/** The update that stores a request, with its time of arrival. */
 export const buildRequestUpdate = (request: StoredRequest, extraFields: object): Document => ({
   $set: { ...extraFields, busy: true, request: JSON.stringify(request) },
   $currentDate: { stamp: true, requestedAt: true },

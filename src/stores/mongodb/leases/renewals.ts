@@ -28,7 +28,6 @@ export class RenewalBatcher {
     this.#clock = clock
   }
 
-  /** Returns an outcome for each lease, in order. */
   send(
     leases: readonly RenewRequest[],
     request: DriverRequest,

@@ -4,7 +4,7 @@
 // - Atomicity: an operation gets the document with the server's time, applies a pure function of protocol/protocol.ts,
 //   and stores the result with compare-and-swap (`runStep`). Uncontended keys need only one write (fast-path.ts).
 // - Fencing tokens: the server's time in microseconds, and always above the key's previous token.
-// - Waiting: waiters in this process are woken directly, and other processes poll (waiters.ts).
+// - Waiting: waiters poll the key (waiters.ts). A change made through this store also wakes its own waiters directly.
 
 import { checkInteger } from '../../../core/checks.js'
 import { type Clock, systemClock } from '../../../core/clock.js'
@@ -113,7 +113,7 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
     return driver.createRequest(label, call)
   }
 
-  /** Call this after storing a transition. Wakes the local waiters that it names, and returns its answer. */
+  /** Call this after storing a transition. */
   function wakeWaiters<Answer>(key: string, { answer, wake = [] }: protocol.KeyTransition<Answer>): Answer {
     waiterPoller.forgetSnapshot(key)
     for (const claim of wake) watches.wake(key, claim)

@@ -3,7 +3,7 @@
 // - A node may hang. The sender always gets a reply in time (`SharedTimeout`): an answer, an error or a timeout. An
 //   answer that arrives after the timeout is delivered too, because the node has applied the request.
 // - Two nodes may be the same server, which would then vote twice. So requests wait for a check of the node's server id
-//   (`ServerIdRegistry`), at first use and after every failure.
+//   (`ServerIdRegistry`), at first use and again after a timeout or a StoreError.
 import { messageOf } from '../../../core/causes.js'
 import type { Clock, Timer } from '../../../core/clock.js'
 import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/errors.js'
@@ -15,7 +15,6 @@ export type NodeReply<T> =
   | { readonly is: 'answer'; readonly answer: T }
   | { readonly is: 'failed'; readonly error: HoldfastError }
 
-/** Receives the reply of a node. */
 export interface ReplyListener<T> {
   /** Called once within the time limit, with the answer, an error or a timeout. */
   onReply(reply: NodeReply<T>): void
@@ -133,7 +132,6 @@ interface UnsentRequest {
 
 export class QuorumNode {
   readonly store: LeaseStore
-  /** The node's index in the list of stores. */
   readonly index: number
   /** How the node's latest request ended. A timeout counts as `failed`. */
   lastReply: 'none' | 'answer' | 'failed' = 'none'
@@ -217,17 +215,16 @@ export class QuorumNode {
     label: string,
     timeoutMs: number,
     send: (store: LeaseStore, call: CallOptions) => Promise<T>,
-    timedOutCallbacks: (reply: NodeReply<T>) => void = () => {},
+    onLateReply: (reply: NodeReply<T>) => void = () => {},
   ): Promise<NodeReply<T>> {
     return new Promise((resolve) =>
       this.send(label, new SharedTimeout(this.#clock, timeoutMs, false), send, {
         onReply: resolve,
-        onLateReply: timedOutCallbacks,
+        onLateReply,
       }),
     )
   }
 
-  /** Resolves when no request is in flight. */
   waitUntilIdle(): Promise<void> {
     return this.#requestsInFlight === 0
       ? Promise.resolve()

@@ -3,7 +3,6 @@
 // because the caller may retry before every node has replied.
 import { SetMap } from '../../shared/set-map.js'
 
-/** One unfinished acquire. */
 interface Attempt {
   readonly number: number
   /** Discards the votes counted so far, since the claim has ended. */
@@ -26,22 +25,18 @@ export class AttemptRegistry {
     return this.#attemptsByClaimId.has(claimId)
   }
 
-  /** Whether a later attempt for this claim is unfinished. */
   hasLater(claimId: string, attempt: Attempt): boolean {
     return [...(this.#attemptsByClaimId.get(claimId) ?? [])].some((other) => other.number > attempt.number)
   }
 
-  /** Attempts are numbered as they begin. */
   nextNumber(): number {
     return ++this.#lastAttemptNumber
   }
 
-  /** Cancels all attempts of a claim that has ended. */
   cancel(claimId: string): void {
     for (const attempt of this.#attemptsByClaimId.get(claimId) ?? []) attempt.cancel()
   }
 
-  /** Cancels the other attempts of a claim that `attempt` has withdrawn. */
   cancelOthers(claimId: string, attempt: Attempt): void {
     for (const other of this.#attemptsByClaimId.get(claimId) ?? []) if (other !== attempt) other.cancel()
   }

@@ -4,13 +4,11 @@
 //   the lease can be copied to a node that lacks it.
 // - `InFlightAcquires` counts unanswered acquires, so that a release can wait for them. An acquire that reached a node
 //   after the release would leave an orphaned lease there.
-// - `TokenProposer` chooses the token that a new claim asks for.
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { AcquireRequest, Json } from '../../../protocol/contract.js'
 import { hasUnknownOutcome, type NodeReply } from '../driver/node.js'
 
-/** One claim, as this process knows it. */
 export interface ClaimState {
   holder: string
   meta: Json | undefined
@@ -33,7 +31,7 @@ export interface ClaimState {
    * attempt decides whether to keep the votes.
    */
   readonly nodesToUndo: Set<number>
-  /** Nodes whose queue the claim has joined after a tied vote. A grant or a withdrawal removes the entry. */
+  /** Nodes whose queue the claim has joined after a split vote. A grant or a withdrawal removes the entry. */
   readonly queuedOnNodes: Set<number>
 }
 
@@ -166,7 +164,6 @@ export class TokenProposer {
     return Math.min(Math.max(clockToken, this.highestSeen(key) + 1), Number.MAX_SAFE_INTEGER)
   }
 
-  /** Records a token from a node's answer. */
   observe(key: string, token: number): void {
     const highestToken = this.highestSeen(key)
     if (highestToken !== token) this.#highestTokenByKey.set(key, Math.max(highestToken, token))

@@ -1,6 +1,6 @@
-// A quorum keeps each lease on several independent stores (nodes), and lets a majority decide. This file has what its
-// operations share: their state (`Quorum`), timeouts and errors, and `runRound`. A round sends one request to every
-// node and resolves as soon as the replies settle the outcome, so that a slow minority does not delay the caller.
+// A quorum keeps each lease on several independent stores (nodes), and lets a majority decide. Its operations share the
+// state in this file, and `runRound`. A round sends one request to every node and resolves as soon as the replies
+// settle the outcome, so that a slow minority does not delay the caller.
 import { messageOf } from '../../../core/causes.js'
 import type { Clock } from '../../../core/clock.js'
 import { type HoldfastError, StoreError } from '../../../core/errors.js'
@@ -31,16 +31,13 @@ export interface Quorum {
   /** After a restart, in which a node may have lost data, the node has no vote for this long. 0 turns the check off. */
   readonly waitAfterLossMs: number
   readonly serverIds: ServerIdRegistry
-  /** The state of this process's requests for leases. */
   readonly claims: ClaimRegistry
   readonly tokenProposer: TokenProposer
-  /** Cancels abandoned requests on the nodes, in the background. */
   readonly withdrawals: WithdrawalQueue
   /** Copies a held lease to the nodes that lack it. */
   readonly healing: Healing
   /** Limits the concurrent reads of leases that were taken over from another process (adopted.ts). */
   readonly adoptionQueue: JobQueue
-  /** The acquires that are in progress. */
   readonly attempts: AttemptRegistry
 }
 
@@ -59,7 +56,6 @@ export function buildTimeoutExtension(quorum: Quorum, call: CallOptions | undefi
   return waitsForMajority && call?.lateMs ? { ms: call.lateMs, spareNodes: nodes.length - majority } : undefined
 }
 
-/** The time limit of a call that takes one round. */
 export const createRoundTimeout = (quorum: Quorum, call: CallOptions | undefined): SharedTimeout =>
   new SharedTimeout(quorum.clock, timeoutPerRoundMs(quorum, call, 1), true, buildTimeoutExtension(quorum, call))
 
@@ -138,7 +134,6 @@ export function noMajorityError(
   )
 }
 
-/** Throws if two nodes are one server, or if the call was aborted. */
 export function checkCall(quorum: Quorum, call: CallOptions | undefined, label: string): void {
   if (quorum.serverIds.duplicateError !== undefined) throw quorum.serverIds.duplicateError
   if (call?.signal?.aborted === true)

@@ -3,8 +3,8 @@
 // - `withdraw` cancels the claim, whether it holds the key or not, and makes the nodes refuse its delayed acquires.
 // - `revoke` ends the lease of the key's current holder.
 //
-// Each is sent to every node, and succeeds when a majority has confirmed it. `withdrawals` cleans up the nodes that
-// failed, in the background. A `decide` callback returns undefined while it needs more replies.
+// Each is sent to every node, and succeeds when a majority has confirmed it. The claim is then withdrawn from the
+// failed nodes in the background, except after a revocation without `force`.
 import type { HoldfastError } from '../../../core/errors.js'
 import type { CallOptions, Grant, LeaseRecord, ReleaseOutcome } from '../../../protocol/contract.js'
 import { toClaimId } from './claims.js'
@@ -32,8 +32,8 @@ export async function release(quorum: Quorum, grant: Grant, call?: CallOptions):
   return runRound<ReleaseOutcome, ReleaseOutcome>(quorum, call, {
     label: 'a release',
     async send(store, options, nodeIndex) {
-      // The claim may be in this node's queue, after a tie with other claims or an attempt to copy the lease there
-      // (healing). Only a withdrawal removes it from a queue.
+      // The claim may be in this node's queue, after a split vote or an attempt to copy the lease there (healing). Only
+      // a withdrawal removes it from a queue.
       if (healing.stop(nodeIndex, claimId) || queuedOnNodes?.has(nodeIndex) === true) {
         await store.withdraw(key, claim, options)
         return { is: 'released' }

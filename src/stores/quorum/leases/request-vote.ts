@@ -24,7 +24,6 @@ export function requestVote(
   call: CallOptions,
 ): Promise<VoteAnswer> {
   const pendingAcquire = store.acquire(request, call)
-  // A `waitAfterLossMs` of 0 turns off the check for restarts.
   if (quorum.waitAfterLossMs === 0) return pendingAcquire
 
   return pendingAcquire.then(async (answer) => {
@@ -34,7 +33,7 @@ export function requestVote(
 }
 
 export const PENDING_VOTE: Vote = { is: 'pending' }
-/** Stands in for a node that is not asked, because this request is already being cancelled there. */
+/** Stands in for a node that is not asked, because the claim is being withdrawn there. */
 export const CLAIM_ENDED_VOTE: Vote = {
   is: 'held',
   held: { is: 'held', because: 'ended', holder: '', token: 0, remainingMs: 0 },

@@ -1,5 +1,5 @@
 // The quorum store keeps leases on several independent stores (nodes), so that a minority may hang or fail. With Redis
-// servers as the nodes, this is Redlock with fencing tokens. This file checks the options and wires up the operations.
+// servers as the nodes, this is Redlock with fencing tokens.
 //
 // - Each node stores an ordinary lease. An acquire needs a majority, and any two majorities share a node, so a key
 //   cannot have two holders.

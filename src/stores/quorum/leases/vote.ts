@@ -22,7 +22,6 @@ export type Vote =
    */
   | { readonly is: 'failed'; readonly error: HoldfastError; readonly applied: 'no' | 'maybe' | 'yes' }
 
-/** The result of the votes so far. */
 export type AcquireDecision =
   /** The result depends on votes that are pending. */
   | { readonly is: 'open' }
@@ -96,7 +95,6 @@ export const collectErrors = (votes: readonly Vote[]): HoldfastError[] =>
 export const nodesWithLowerToken = (votes: readonly Vote[], token: number): number[] =>
   votes.flatMap((vote, index) => (vote.is === 'granted' && vote.granted.token < token ? [index] : []))
 
-/** The shortest TTL with which a node has granted this token. */
 export const grantedTtlMs = (votes: readonly Vote[], token: number): number =>
   Math.min(
     ...votes.flatMap((vote) => (vote.is === 'granted' && vote.granted.token === token ? [vote.granted.ttlMs] : [])),

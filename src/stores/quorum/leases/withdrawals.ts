@@ -1,6 +1,6 @@
 // After a failed acquire or release, some nodes of a quorum may keep a lease that has no holder. This queue removes
 // such orphaned leases in the background, by withdrawing their claim (request id): the node drops the lease, and
-// refuses later acquires for that claim. Each withdrawal is retried with backoff until the node confirms it.
+// refuses later acquires for that claim. A failed withdrawal is retried with backoff, for a limited time.
 //
 // While a withdrawal is pending, that node's grant to the claim does not count towards a majority, because the
 // withdrawal may still cancel the grant.
@@ -68,7 +68,7 @@ export class WithdrawalQueue {
     this.#enqueueAttempt(nodeIndex, { key, claim, untilMs: deadlineMonoMs, grant, attempt: 0 })
   }
 
-  /** Marks a withdrawal as pending. Returns false if it was pending already. */
+  /** Returns false if the withdrawal was pending already. */
   markPending(claimId: string, nodeIndex: number): boolean {
     if (this.#pendingNodesByClaimId.get(claimId)?.has(nodeIndex) === true) return false
     this.#pendingNodesByClaimId.add(claimId, nodeIndex)
