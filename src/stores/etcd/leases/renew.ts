@@ -14,6 +14,7 @@ import {
   nestedTxn,
   put,
   type ResponseHeader,
+  type TxnOp,
   type TxnResponse,
 } from '../driver/wire.js'
 import { forgetClaim, type StoreContext, takeEtcdLease } from './context.js'
@@ -209,16 +210,8 @@ async function moveBatch(
   const moves = [...movesByKey.values()]
   if (moves.length === 0) return
 
-  // 2. Get the new etcd leases. If this process does not know the current one, it may outlast the requested ttl. A
-  // move must not shorten a lease, so the new etcd lease gets the longer of the two times. The exception is the
-  // holder's final renewal (`last`), which always gets the requested ttl.
-  const targetTtlsMs = await Promise.all(
-    moves.map(async ({ renewal: { lease, etcdLease }, from }) =>
-      etcdLease === undefined && lease.last !== true
-        ? Math.max(lease.ttlMs, await context.leasePool.readRemainingMs(from, deadline))
-        : lease.ttlMs,
-    ),
-  )
+  // 2. Get the new etcd leases.
+  const targetTtlsMs = await Promise.all(moves.map((move) => chooseTargetTtlMs(context, move, deadline)))
   const targets = await Promise.all(
     moves.map(({ renewal: { lease } }, i) =>
       lease.last === true
@@ -227,13 +220,8 @@ async function moveBatch(
     ),
   )
 
-  // 3. Move each key, provided that its holder and its etcd lease are unchanged.
-  const success = moves.map(({ renewal: { lease }, from }, i) => {
-    const { held } = buildNames(context.prefix, lease.key)
-    const value = encodeHeldClaim(lease.claim)
-    const compare = [hasValue(held, value), isAttachedToLease(held, from)]
-    return nestedTxn({ compare, success: [put(held, value, targets[i]?.id)], failure: [get({ key: held })] })
-  })
+  // 3. Move the keys.
+  const success = moves.map((move, i) => buildMoveTxn(context.prefix, move, targets[i]?.id))
   let reply: TxnResponse
   try {
     reply = await runTxn(context.gateway, 'a renewal', { success }, deadline)
@@ -259,14 +247,33 @@ async function moveBatch(
 
     unregisterClaim(target, key, claim)
     context.leasePool.recycle(target, ttlMs)
-    const attachedId = attachedIdIfHeld(moveReply?.responses?.[0]?.response_range?.kvs?.[0], claim)
-    settle(
-      renewal,
-      attachedId === undefined
-        ? await readLostOutcome(context, renewal.lease, deadline)
-        : { is: 'again', id: attachedId },
-    )
+    const [holderRead] = moveReply?.responses ?? []
+    const attachedId = attachedIdIfHeld(holderRead?.response_range?.kvs?.[0], claim)
+    if (attachedId === undefined) settle(renewal, await readLostOutcome(context, renewal.lease, deadline))
+    else settle(renewal, { is: 'again', id: attachedId })
   }
+}
+
+/**
+ * A move must not shorten a lease, and an etcd lease that this process does not know may outlast the requested ttl.
+ * The exception is the holder's final renewal (`last`), which always gets the requested ttl.
+ */
+async function chooseTargetTtlMs(
+  context: StoreContext,
+  { renewal, from }: KeyMove,
+  deadline: Deadline,
+): Promise<number> {
+  const { lease, etcdLease } = renewal
+  return etcdLease === undefined && lease.last !== true
+    ? Math.max(lease.ttlMs, await context.leasePool.readRemainingMs(from, deadline))
+    : lease.ttlMs
+}
+
+function buildMoveTxn(prefix: string, { renewal: { lease }, from }: KeyMove, targetId: string | undefined): TxnOp {
+  const { held } = buildNames(prefix, lease.key)
+  const value = encodeHeldClaim(lease.claim)
+  const compare = [hasValue(held, value), isAttachedToLease(held, from)]
+  return nestedTxn({ compare, success: [put(held, value, targetId)], failure: [get({ key: held })] })
 }
 
 /** The ttl of the result is measured from `sentAtMs`, and is at least the requested ttl. */
