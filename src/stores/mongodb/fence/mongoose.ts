@@ -71,15 +71,21 @@ export function checkModel(model: MongooseModel, tokenField: string): MongooseMo
  * filter from a repeated `_id` would admit stale writes.
  */
 export function discriminatorConditions(filter: object, { schema }: MongooseModel, tokenField: string): Document {
-  const canChildrenStoreToken = childSchemas(schema).every((child) => canStoreToken(child, tokenField))
+  // If a child schema cannot store the token, selecting it would make Mongoose drop the token.
+  const maySelectChild = childSchemas(schema).every((child) => canStoreToken(child, tokenField))
+  const isBaseField = (name: string): boolean => hasPath(schema, name.split('.')[0] as string)
+
   const shouldRepeat = ([name, condition]: [string, unknown]): boolean => {
-    if (name === schema.get('discriminatorKey')) return canChildrenStoreToken && isEquality(condition)
+    if (name === schema.get('discriminatorKey')) return maySelectChild && isEquality(condition)
     // Without the discriminator key, Mongoose cannot cast a condition on a child's field.
-    if (!canChildrenStoreToken && !hasPath(schema, name.split('.')[0] as string)) return false
-    return isEquality(condition) ? name.includes('.') : '$elemMatch' in (condition as Document)
+    if (!maySelectChild && !isBaseField(name)) return false
+    return canSelectEmbeddedSchema(name, condition)
   }
   return Object.fromEntries(Object.entries(filter).filter(shouldRepeat))
 }
+
+const canSelectEmbeddedSchema = (name: string, condition: unknown): boolean =>
+  isEquality(condition) ? name.includes('.') : '$elemMatch' in (condition as Document)
 
 const isEquality = (condition: unknown): boolean =>
   !isPlainDocument(condition) || '$eq' in condition || (Array.isArray(condition.$in) && condition.$in.length === 1)
