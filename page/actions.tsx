@@ -105,7 +105,6 @@ interface ConfirmDialogProps {
   /** The key, which the user must type to confirm. */
   name: string
   title: string
-  /** The label of the submit button. */
   verb: string
   children: ComponentChildren
   onYes(): void

@@ -1,4 +1,4 @@
-// Small components that summarize a schedule or a partitioned job. The list and the page of a key both use them.
+// Small components that summarize a schedule or a partitioned job.
 
 import { formatCount, formatRoughDuration } from '../src/tasks/health/format.js'
 import type { RunStatus } from '../src/tasks/health/status.js'
@@ -45,7 +45,6 @@ export function formatRunDuration(run: RunStatus | undefined, nowMs: number): st
       : formatRoughDuration(durationMs)
 }
 
-/** Shows the first that applies: the schedule was removed, a manual run is pending, it is paused, or its next time. */
 export function NextRunText({ schedule, nowMs }: { schedule: ScheduleView; nowMs: number }) {
   const {
     nextMs: nextRunAtMs,
@@ -80,7 +79,7 @@ export function NextRunText({ schedule, nowMs }: { schedule: ScheduleView; nowMs
   )
 }
 
-/** A time that has just passed shows as "due" rather than "due since", because no poll may have seen its run yet. */
+/** A time that has only just passed shows as "due", because the polls may not have seen its run yet. */
 export function DueText({ dueMs, schedule, nowMs }: { dueMs: number; schedule: ScheduleView; nowMs: number }) {
   const isPaused = schedule.pausedMs !== undefined
   if (nowMs - dueMs > 10_000 && !isPaused) {

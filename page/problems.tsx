@@ -1,6 +1,5 @@
-// Shows detected problems, such as a failed run. In the list of all keys, a problem links to its key, and similar
-// problems are folded into one expandable line. On the page of a key, a problem comes with advice. So does `Store down`
-// everywhere, whose key is empty.
+// Shows detected problems, such as a failed run. In the list, a problem links to the page of its key, where it comes
+// with advice. `Store down` has an empty key, so the list shows its advice too.
 
 import { describeStuckKey } from '../src/tasks/health/format.js'
 import type { ProblemName } from '../src/tasks/health/problem-names.js'

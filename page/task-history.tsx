@@ -43,7 +43,6 @@ function buildHistoryRows(task: TaskStatus, nowMs: number): HistoryRow[] {
     }))
   }
 
-  // The current term has no `ending`, and lasts until now. An ended term without an `endMs` gets no duration.
   return task.terms.map(({ ending, endMs = ending === undefined ? nowMs : undefined, ...term }) => {
     const colour = ending === undefined ? 'is-good' : ending === 'stopped' || ending === 'returned' ? '' : 'is-bad'
     const outcome = <span class={`tag ${colour}`}>{ending === undefined ? 'current' : ENDING_LABELS[ending]}</span>

@@ -23,7 +23,6 @@ export interface TimeRange {
 
 const STALE_AFTER_MS = 5_000
 
-/** False if the polls fail or lag behind. */
 export const isDataFresh = ({ sinceMs, polledMs = sinceMs, error }: PollStatus, nowMs: number): boolean =>
   error === undefined && nowMs - polledMs < STALE_AFTER_MS
 
@@ -32,7 +31,6 @@ export function buildTimeRange(status: PollStatus, nowMs: number, rangeMs: numbe
   return { nowMs, rangeMs, sinceMs, untilMs: isDataFresh(status, nowMs) ? nowMs : polledMs }
 }
 
-/** The horizontal position of a time, from 0 at the start of the range to 100 for now. */
 const toPercent = ({ nowMs, rangeMs }: TimeRange, ms: number): number =>
   Math.min(100, Math.max(0, 100 - (100 * (nowMs - ms)) / rangeMs))
 

@@ -1,6 +1,6 @@
 // The OpenTelemetry SDK periodically requests the value of every counter and gauge. `MetricCollector` answers by taking
 // readings from all clients and caches in the process, and adding them up by group. For example, the locks `invoice:1`
-// and `invoice:2` both count under `invoice`. instruments.ts describes each metric.
+// and `invoice:2` both count under `invoice`.
 //
 // Prometheus detects an increase by comparing two samples, so it would miss the first event of a counter that first
 // appeared with the value 1. The `getOrCreate` calls whose result is unused create such counters in advance, at 0.
@@ -34,7 +34,6 @@ type CacheTotals = Readonly<Record<CacheCounter | 'returnedLoads', number>>
 export class MetricPoints {
   readonly #points = new Map<string, MetricPoint>()
 
-  /** Returns the point for this metric and these attributes. A missing point is created with its idle value. */
   getOrCreate(name: ObservableMetricName, attributes: Attributes): MetricPoint {
     const id = `${name}\0${Object.values(attributes).join('\0')}`
     return getOrInsert(this.#points, id, () => ({ name, attributes, value: IDLE_VALUES[name] ?? 0 }))

@@ -19,7 +19,6 @@ const SAME_FIRST_WORD_MAX = 10
  */
 const ID_START = /(?<![a-z\d])(\d+(?![a-z\d])|[a-f\d]{8}|(?=[a-z]*\d+[a-z])[a-z\d]{8})|\d{2,}(?![a-z\d])/i
 
-/** The attributes that every metric of a lease has. */
 export type LeaseAttributes = { readonly 'holdfast.group': string; readonly 'holdfast.kind': LeaseKind }
 
 export class MetricGroups {
@@ -73,7 +72,6 @@ export class MetricGroups {
     return getOrInsert(this.#groupsByKind, kind, () => new Set())
   }
 
-  /** Returns `name` if it is a group already or there is room to add it, and otherwise `other`. */
   #admitGroup(kind: LeaseKind | 'cache', name: string): string {
     const groups = this.#getGroups(kind)
     if (groups.size < GROUPS_MAX) groups.add(name)

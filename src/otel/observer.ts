@@ -1,8 +1,7 @@
 // Clients and caches call this observer when something happens, such as a wait, a renewal or the end of a lease. The
-// observer turns those calls into OpenTelemetry metrics and spans. `TelemetryObserver` documents each hook.
+// observer turns those calls into OpenTelemetry metrics and spans.
 //
-// A lease's `kind` is `lease` for an ordinary lock. The other kinds belong to tasks: elections, schedules and
-// partitions. Its `grant` object serves here only to identify the lease from one hook to the next.
+// The kind `lease` is an ordinary lock. The other kinds are tasks: elections, schedules and partitions.
 import { context, type MeterProvider, metrics, ROOT_CONTEXT } from '@opentelemetry/api'
 import { systemClock } from '../core/clock.js'
 import type { LeaseKind, ObservedLease, ObservedRun, ObservedWait, TelemetryObserver } from '../core/telemetry.js'
@@ -125,7 +124,6 @@ export class OtelObserver implements TelemetryObserver {
     this.#collector.totals.getOrCreate('permitSkips', this.#groups.leaseAttributes(key, 'schedule')).value++
   }
 
-  /** Counts an event that has a warning. */
   trouble(event: { readonly type: string }): void {
     const { totals } = this.#collector
     const { type, key, because, namespace } = event as Record<'type' | 'key' | 'because' | 'namespace', string>

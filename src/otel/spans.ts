@@ -1,16 +1,9 @@
-// Creates the OpenTelemetry spans. A group is a key without its id, such as `invoice` for `invoice:42`.
-//
-//   wait for <group>   a caller's wait for a lock
-//   hold <group>       the time from getting a lock until it is released or lost
-//   run <group>        a scheduled run, as the root of a new trace
-//   once               the work for an idempotency key
-//
-// Elections and partitions get no spans, because they can wait and hold for days.
+// Creates the OpenTelemetry spans of waits, holds, scheduled runs and idempotent runs. Elections and partitions get
+// none, because they can wait and hold for days. Span names use a key's group, such as `invoice` for `invoice:42`.
 import { type Context, context, ROOT_CONTEXT, type Span, SpanStatusCode, trace } from '@opentelemetry/api'
 import { systemClock } from '../core/clock.js'
 import type { ObservedLease, ObservedRun } from '../core/telemetry.js'
 
-/** A wait for a lock that has ended. */
 export interface EndedWait {
   /** The context of the caller. Several callers can share a round trip, so the active context may be another's. */
   readonly parent: Context
@@ -28,7 +21,6 @@ export class LeaseSpans {
   /** A schedule also takes its lease without running anything, so its span starts only with the work. */
   readonly #scheduleLeases = new WeakMap<object, ObservedLease>()
 
-  /** Records the wait as a backdated span. If the caller got the lease, also starts the span of the hold. */
   waitEnded(wait: EndedWait, lease: ObservedLease | undefined, errorType: string | undefined): void {
     const { parent, key, group, waitedMs, previousHolder } = wait
     const leaseAttributes = { 'holdfast.key': key, 'holdfast.token': lease?.token }
@@ -47,7 +39,6 @@ export class LeaseSpans {
     this.#scheduleLeases.set(lease.grant, lease)
   }
 
-  /** Calls `work` inside the lease's span. For a schedule, first replaces any open span with a new one for this run. */
   runWork<T>(grant: object, work: () => T, getGroup: (lease: ObservedLease) => string): T {
     const schedule = this.#scheduleLeases.get(grant)
     if (schedule !== undefined) {

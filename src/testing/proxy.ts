@@ -1,8 +1,5 @@
 // A TCP proxy that injects network faults between a client and its server: hangs, half-open connections, resets, delays
 // and lost replies. The client uses real sockets, so it gets the same errors as in production.
-//
-// `RunningProxy` keeps the active faults, and one `Link` for each client connection. A link has two `Pipe`s, one for
-// each direction, which apply the faults as they forward the data.
 import { createServer, connect as dial, type Server, type Socket } from 'node:net'
 import { type Clock, systemClock, type Timer } from '../core/clock.js'
 import { checkOptions } from '../core/options.js'
@@ -100,7 +97,6 @@ export async function tcpProxy(options: TcpProxyOptions): Promise<TcpProxy> {
 
 const LISTEN_HOST = '127.0.0.1'
 
-/** The active faults of one direction. */
 interface DirectionFaults {
   hung: boolean
   delayMs: number
@@ -188,7 +184,6 @@ class RunningProxy implements TcpProxy {
     return new Promise((resolve) => this.#server.close(() => resolve()))
   }
 
-  /** Removes a closed connection. */
   remove(link: Link, wasReset: boolean): void {
     if (this.#links.delete(link) && wasReset) this.#counts.reset++
   }

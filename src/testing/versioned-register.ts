@@ -45,7 +45,6 @@ export class VersionedRegister {
     return () => watchers.delete(wake)
   }
 
-  /** Returns a connection to this database. All connections see the same records. */
   connect(): VersionedBackend {
     return {
       read: async (key) => this.read(key),

@@ -1,8 +1,8 @@
 // The web UI draws a timeline of who held each key, but a store reports only the current state. So the history is
 // reconstructed in memory by comparing successive polls (listings of all keys).
 //
-// A term is the period for which one holder had a key. It begins when a new fencing token appears, and ends when that
-// token is gone. How it ended is inferred from the last poll that saw the lease and the first poll that did not.
+// A term is the period for which one holder had a key, and is identified by its fencing token. How it ended is
+// inferred from the last poll that saw the lease and the first poll that did not.
 import type { LeaseRecord } from '../protocol/contract.js'
 import { LATE_RENEWAL_TTL_FRACTION } from '../tasks/health/records.js'
 import { parseListProblem } from '../tasks/health/set-record.js'
@@ -178,7 +178,6 @@ function inferEnding({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm,
 export class StoreHistory {
   readonly keys = new Map<string, KeyHistory>()
 
-  /** Returns the latest record of a key. */
   readonly recordOf = (key: string): LeaseRecord | undefined => this.keys.get(key)?.record
 
   observe(key: string, record: LeaseRecord | undefined, atMs: number): void {
@@ -186,11 +185,7 @@ export class StoreHistory {
     this.keys.get(key)?.observe(record, atMs)
   }
 
-  /**
-   * Call this after a complete listing of the store, with the time at which the listing began. It marks every key that
-   * the listing omitted as free. It then drops the terms that ended more than `RETENTION_MS` ago. If more than
-   * `TERMS_MAX` terms remain, it also drops the terms that ended first.
-   */
+  /** Marks the keys that a complete listing omitted as free, and drops old terms. `listedAtMs` is when it began. */
   finishListing(listedKeys: ReadonlySet<string>, listedAtMs: number): void {
     const endTimesMs: number[] = []
     let termCount = 0

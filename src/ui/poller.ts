@@ -13,7 +13,6 @@ import { StoreHistory } from './history.js'
 
 const POLL_INTERVAL_MS = 1_000
 const IDLE_POLL_INTERVAL_MS = 10_000
-/** If there has been no visit for this long, polling slows down to `IDLE_POLL_INTERVAL_MS`. */
 const IDLE_AFTER_MS = 10_000
 /**
  * After a listing, the poller pauses for at least 19 times the listing's duration. So it spends at most about 5 % of
@@ -69,7 +68,6 @@ export class Poller {
     return Math.round(timeline.wallMs)
   }
 
-  /** Notes that a browser is open, and waits for a poll if one is due. */
   async noteVisitAndPoll(): Promise<void> {
     this.sinceMs ??= this.now()
     this.#lastVisitAtMs = this.#context.timeline.now()

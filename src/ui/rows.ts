@@ -1,6 +1,6 @@
 // Turns the polled history of the store's keys into the rows of the web UI. A row shows a lock (of the kind `lease`) or
-// a task: an election, a schedule or a partitioned job. A task has several keys, such as `orders#0` and `orders#plan`,
-// which are combined into one row.
+// a task: an election, a schedule or a partitioned job. All keys of a task, such as `orders#0` and `orders#plan`, share
+// one row.
 import { getOrInsert } from '../core/maps.js'
 import { inferRunAwaitingPermit } from '../tasks/health/permit-waits.js'
 import { PROBLEM_NAMES, type Problem } from '../tasks/health/problem-names.js'
@@ -40,7 +40,6 @@ export function buildAllRows(snapshot: PollSnapshot): { readonly current: Row[];
     else if (history.keys.has(name)) ended.push(name)
   }
 
-  // Sort by the most urgent problem, then by kind, then rows with waiters first, then by key.
   current.sort(
     (a, b) =>
       urgencyRank(a.problems[0]) - urgencyRank(b.problems[0]) ||

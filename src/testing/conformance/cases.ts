@@ -43,10 +43,7 @@ export const conformance: readonly ConformanceCase[] = [
   ...defineCases(failures),
 ]
 
-/**
- * Turns the definitions of one file into cases. `needs` lists the features that every case of the file requires. A
- * definition can require further features.
- */
+/** `needs` lists the features that all of these cases require, in addition to their own. */
 function defineCases(definitions: readonly CaseDefinition[], needs?: readonly ConformanceNeed[]): ConformanceCase[] {
   return definitions.map((definition) => ({
     aboutFault: true,

@@ -6,12 +6,10 @@ export class ConformanceFailure extends Error {
   override readonly name = 'ConformanceFailure'
 }
 
-/** Throws unless the condition holds. */
 export function check(condition: unknown, message: string): asserts condition {
   if (!condition) throw new ConformanceFailure(message)
 }
 
-/** Throws unless `actual` and `expected` are deeply equal. */
 export function checkEqual(actual: unknown, expected: unknown, label: string): void {
   check(isDeepEqual(actual, expected), `${label} should be ${formatValue(expected)}, but is ${formatValue(actual)}`)
 }
@@ -60,7 +58,6 @@ function isDeepEqual(a: unknown, b: unknown): boolean {
   return names.every((name) => name in right && isDeepEqual(left[name], right[name]))
 }
 
-/** Formats a value for a message. */
 export function formatValue(value: unknown): string {
   if (value instanceof Error) return `${value.name}: ${value.message}`
   if (typeof value === 'bigint') return `${value}n`

@@ -1,8 +1,7 @@
 // Conformance cases for expiry, which is final: an expired lease can be neither renewed nor released. A renewal or
 // release that comes too late does not affect the next holder.
 //
-// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
-// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { checkEqual } from './check.js'
 import { checkTokenAbove, grantAndExpire } from './steps.js'

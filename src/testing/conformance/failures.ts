@@ -1,7 +1,7 @@
 // Conformance cases for how a store reports failures. If a key is held, the store returns a refusal and does not throw.
 // If a call fails, the store throws a `StoreError`, whose `outcome` says whether the call may have been applied.
 //
-// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import { StoreError } from '../../core/errors.js'
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual, checkRejects } from './check.js'

@@ -1,8 +1,7 @@
 // Cases for handovers. A handover is an acquire whose field `replaces` names the claim that holds the key. The store
 // ends that claim and grants the key to the new claim in one atomic step.
 //
-// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
-// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual, checkFields } from './check.js'
 import { checkTokenAbove, grantAndExpire } from './steps.js'

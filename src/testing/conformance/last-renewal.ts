@@ -1,8 +1,7 @@
 // Cases for a "last renewal", which is a renewal with `last: true`. An ordinary renewal never shortens a lease. After a
 // last renewal, the lease expires when the requested ttl is over, even if more time was left before.
 //
-// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
-// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 import { mayLag } from './lag.js'

@@ -2,7 +2,7 @@
 // a permit that an earlier waiter needs. When there is room for several waiters, the store must wake them all. In this
 // file, a "reader" is a request with a high limit, and a "writer" is a request with `limit: 1`.
 //
-// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { checkEqual } from './check.js'
 import { passStoreTime, queuedWithLongPoll, queuedWithShortPoll } from './steps.js'

@@ -2,8 +2,7 @@
 // process informs the store, with a renewal whose field `succeeds` names the previous claim. The new holder uses the
 // previous token plus 1, which the store has reserved for this purpose.
 //
-// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
-// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { Granted } from '../../protocol/contract.js'
 import type { CaseDefinition } from './case.js'
 import { checkEqual } from './check.js'

@@ -1,6 +1,6 @@
 // Cases for key names. Two different keys never share a lease, and a key is returned exactly as it was sent.
 //
-// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { checkEqual } from './check.js'
 import { queuedWithLongPoll } from './steps.js'

@@ -1,8 +1,7 @@
 // Conformance cases for a store's queue, which serves waiters first in, first out. A waiter polls by repeating its
 // acquire, and a free key is reserved for the first waiter.
 //
-// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
-// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 import { checkTokenAbove, grantAndQueue, queuedWithLongPoll } from './steps.js'

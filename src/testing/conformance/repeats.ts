@@ -2,7 +2,7 @@
 // shortens the lease. A client can therefore retry after a lost reply, and a duplicated request does no harm. A release
 // is safe to repeat too.
 //
-// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 

@@ -1,8 +1,7 @@
 // Cases for `revoke`. The store refuses to renew a revoked lease, but keeps the key taken until the lease expires or is
 // released. This gives the holder time to stop. With the option `force`, the key is free at once.
 //
-// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
-// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { checkEqual, checkFields } from './check.js'
 import { lagMs, mayLag } from './lag.js'

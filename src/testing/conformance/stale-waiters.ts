@@ -2,7 +2,7 @@
 // bounded time: a free key is reserved for the first waiter for one poll interval, and a waiter that has not polled for
 // two intervals is dropped. A waiter that keeps polling must keep its place in the queue.
 //
-// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 import { grantAndQueue, passStoreTime, queuedWithLongPoll, queuedWithShortPoll } from './steps.js'

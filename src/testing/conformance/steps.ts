@@ -15,7 +15,6 @@ export const queuedWithShortPoll = (w: ConformanceWorld): AcquireOverrides => ({
 export const passStoreTime = (w: ConformanceWorld, ms: number): Promise<void> =>
   w.passMs(ms + w.store.capabilities.ttlMsGrain + lagMs(w.store, w.ttlMs))
 
-/** Grants the key to `claim`, and lets that lease expire. */
 export async function grantAndExpire(w: ConformanceWorld, claim: string): Promise<Granted> {
   const grant = await w.granted(claim, { ttlMs: w.ttlMs })
   await w.expire(grant)
@@ -29,7 +28,6 @@ export async function grantAndQueue(w: ConformanceWorld, holder: string, waiters
   return grant
 }
 
-/** Throws unless the token of the grant is higher than `earlierToken`. */
 export function checkTokenAbove({ token }: Granted, earlierToken: number): void {
   check(token > earlierToken, `the token should be above ${earlierToken}, but is ${token}`)
 }

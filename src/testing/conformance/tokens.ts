@@ -1,7 +1,7 @@
 // Conformance cases for fencing tokens: each new holder gets a higher token, whatever happened to the key in between.
 // An acquire can also ask for a minimum token, with `tokenFloor`.
 //
-// In each case, `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual, checkRejects } from './check.js'
 import { mayLag } from './lag.js'

@@ -2,8 +2,7 @@
 // refuses that acquire, even if it arrives after the withdrawal. Otherwise it would lock the key for a caller that has
 // left.
 //
-// In each case, `w` (world.ts) sends requests: `granted` and `refused` assert the result of an acquire, `freed` of a
-// release, and `lost` of a renewal. `a`, `b`, … are claims, the unique ids of acquisitions.
+// `w` (world.ts) sends requests and asserts their results. `a`, `b`, … are claims (ids of acquisitions).
 import type { CaseDefinition } from './case.js'
 import { check, checkEqual } from './check.js'
 import { grantAndExpire } from './steps.js'

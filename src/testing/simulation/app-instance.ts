@@ -16,7 +16,6 @@ import type { Ending, Fact } from './history.js'
 import type { Moment, Task } from './plan.js'
 import type { SimulatedProcess } from './process.js'
 
-/** The parts of the simulation that an `AppInstance` uses. */
 export interface SimulationContext {
   readonly seed: string
   /** The store as this process sees it. */
@@ -35,7 +34,6 @@ export interface SimulationContext {
   keyList(instance: AppInstance): readonly string[] | undefined
 }
 
-/** The error that the work throws if its task has `throws`. */
 class WorkFailed extends Error {}
 
 type HeldTask = { readonly lease: Lease; readonly task: Task; readonly call: string }
@@ -71,7 +69,6 @@ export class AppInstance {
     })
   }
 
-  /** Starts the callers of a task. */
   start(task: Task): void {
     for (let i = 0; i < task.callers; i++) {
       // In a `tryHold` task, only the first caller uses `tryHold`. The other callers use `hold`, and queue behind the

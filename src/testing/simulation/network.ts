@@ -1,8 +1,6 @@
-// The simulated network between the processes and one server. It gives each process a stub of the server's API, whose
-// requests and replies travel as events in simulated time.
-//
-// When a request is sent, `#drawDelivery` decides from the seed whether it is lost, duplicated, or delayed (possibly by
-// many TTLs), and whether its reply is lost or delayed. A request still arrives after its caller has given up.
+// The simulated network between the processes and one server. It gives each process a stub of the server's API.
+// Requests and replies can be lost or delayed by many TTLs, and requests can be duplicated. A request still arrives
+// after its caller has given up.
 import { StoreError } from '../../core/errors.js'
 import type { Grant, LeaseStore, WatchOptions } from '../../protocol/contract.js'
 import type { KubernetesLease, KubernetesLeases } from '../../stores/kubernetes/driver/client.js'
@@ -312,7 +310,6 @@ export class SimulatedNetwork {
     }
   }
 
-  /** The latency without faults: 0.2 to 2.2 ms for nine messages in ten, and otherwise 2 to 42 ms. */
   #drawLatencyMs(random: RandomStream): number {
     const quantile = random.unit()
     return quantile < 0.9 ? 0.2 + 2 * random.unit() : 2 + 40 * random.unit()

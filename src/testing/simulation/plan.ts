@@ -244,7 +244,6 @@ function drawFault(
   }
 }
 
-/** Draws `PlannedFault.ms`: a duration, or the size of a clock jump. Most kinds scale with the TTL. */
 function drawFaultMs(random: RandomStream, kind: FaultKind, ttlMs: number): number {
   const scaleMs = Math.min(ttlMs, 6_000)
   switch (kind) {

@@ -74,10 +74,6 @@ export class SimulatedProcess {
     return [...this.#timers].some(({ alive }) => alive)
   }
 
-  /**
-   * Runs the callback of a timer or a message. If the process is paused or asleep, the callback waits until the process
-   * resumes. If the process has crashed, the callback is dropped.
-   */
   deliver(kind: DueCallback['kind'], run: () => void): void {
     if (this.state === 'running') run()
     else if (this.state !== 'dead') this.#backlog.push({ kind, run })
@@ -128,7 +124,6 @@ export class SimulatedProcess {
     if (this.state !== 'dead') this.state = state
   }
 
-  /** Brings both clocks up to now. */
   #updateClocks(): [monoMs: number, wallMs: number] {
     const elapsedMs = this.#eventQueue.nowMs - this.#clocksUpdatedAtMs
     if (elapsedMs > 0) {

@@ -6,7 +6,6 @@
 // The generator uses only integer arithmetic, so that every JavaScript engine gives the same numbers.
 import { mixedHash } from '../../core/hash.js'
 
-/** A short stream of random numbers that belongs to one name. */
 export class RandomStream {
   #state: number
 
@@ -42,7 +41,6 @@ export class RandomStream {
     return picked
   }
 
-  /** Picks a name, with a probability proportional to its weight. */
   pickWeighted<Name extends string>(weights: Partial<Record<Name, number>>): Name {
     const entries = Object.entries(weights) as [Name, number][]
     let remainingWeight = this.unit() * entries.reduce((sum, [, weight]) => sum + weight, 0)

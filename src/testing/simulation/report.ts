@@ -8,14 +8,12 @@ import type { Fact, History } from './history.js'
  */
 export type Histogram = Record<string, number>
 
-/** Counts what happened: grants, refusals, ends, faults that took effect, events. */
 export function countFacts({ facts }: History): Histogram {
   const counts: Histogram = {}
   for (const fact of facts) for (const name of toCounterNames(fact)) counts[name] = (counts[name] ?? 0) + 1
   return counts
 }
 
-/** The names of the counters that this fact increments. */
 function toCounterNames(fact: Fact): string[] {
   switch (fact.is) {
     case 'served': {

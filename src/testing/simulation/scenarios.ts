@@ -113,7 +113,6 @@ const LOSSY: NetworkFaults = { lost: 0.05, replyLost: 0.06, twice: 0.06, late: 0
  */
 const LONG_TTLS = [15_000, 30_000, 30_000]
 
-/** The shared settings of scenarios with a quorum. */
 const QUORUM: Partial<Scenario> = {
   tasks: 70,
   drift: 0.04,
@@ -144,7 +143,6 @@ const MINORITY_DOWN: Partial<Scenario> = {
   gapMsMax: 3_000,
 }
 
-/** The shared settings of scenarios whose store has no clock. */
 const CLOCKLESS_STORE: Partial<Scenario> = {
   tasks: 70,
   drift: 0.04,

@@ -1,5 +1,5 @@
-// The database server of the simulation. It wraps an in-memory lease store, and records each request with its response
-// as a `served` fact in the history, which is checked after the run.
+// The database server of the simulation. It wraps an in-memory lease store, and records each request that can change a
+// lease there, with its response, as a `served` fact in the run's history.
 //
 // It also hosts the data that the leases protect: two values, called registers, for each key. The plain register
 // accepts any write, while the fenced register refuses a write with an outdated fencing token.
@@ -12,7 +12,6 @@ import { VersionedRegister } from '../versioned-register.js'
 import type { EventQueue } from './event-queue.js'
 import type { Fact, Served } from './history.js'
 
-/** The sender of a request, and whether this is a duplicate. */
 export interface Sender {
   readonly process: string
   readonly copy: boolean
@@ -20,7 +19,6 @@ export interface Sender {
   readonly sent: number
 }
 
-/** How the clock of a store runs. */
 export interface StoreClock {
   /** The offset from true time (the simulation's own time), in ms. */
   readonly aheadMs: number
@@ -28,7 +26,6 @@ export interface StoreClock {
   readonly rate: number
 }
 
-/** When and where a request arrived, and who sent it. */
 type Arrival = Pick<Served, 'atMs' | 'storeMs' | 'node' | keyof Sender>
 
 export class SimulatedServer {
@@ -81,7 +78,6 @@ export class SimulatedServer {
     return this.#store
   }
 
-  /** Erases the store's data. */
   loseData(): void {
     this.#store = memoryStore({ clock: this.#clock, localHandover: this.#localHandover })
     this.#dataLostAtMs = this.#clock.monoMs()

@@ -136,7 +136,6 @@ export class SimulatedStores {
     }
   }
 
-  /** Ends all faults. */
   heal(): void {
     this.networkFaults = this.#scenario.healed
     for (const { server, network } of this.all) {
@@ -166,14 +165,12 @@ export class SimulatedStores {
     return majorityRecord ?? undefined
   }
 
-  /** Counts the claims in the key's queues. */
   async countWaiters(key: string): Promise<number> {
     const records = await Promise.all(this.all.map(({ server }) => server.store.inspect(key)))
     return records.reduce((sum, record) => sum + (record?.waiters.length ?? 0), 0)
   }
 }
 
-/** Wraps a store so that each renewal is reported before it is sent. */
 const withRenewalReports = (store: LeaseStore, report: (key: string, claim: string) => void): LeaseStore => ({
   ...store,
   renew(requests, call) {

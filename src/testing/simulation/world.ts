@@ -158,7 +158,6 @@ class World implements SimulationContext {
     )
   }
 
-  /** Records the claims, queue entries and timers that are left after all calls have ended. */
   async #recordLeftovers(): Promise<void> {
     for (const key of this.#plan.keys) {
       const record = await this.stores.findHeldRecord(key)

@@ -1,8 +1,7 @@
 // Checks simulation runs in which callers share a key as a semaphore (`limit`) or lock several keys in one call. The
 // other checkers assume one holder per key and one key per call.
 //
-// It replays the run's log (`facts`) into a model of each key, with one entry per claim (the id of an acquisition).
-// Each response of the store (`served`) and each read of `lease.held` (`looked`) must agree with that model.
+// Each response of the store (`served`) and each read of `lease.held` (`looked`) must agree with a model of the key.
 import { getOrInsert } from '../../../core/maps.js'
 import type { Fact, History, Served, Violation } from '../history.js'
 import { ENDED_RETENTION_MS, isAnswer } from './store-view.js'

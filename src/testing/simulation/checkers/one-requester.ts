@@ -14,7 +14,6 @@ export function oneRequester({ facts }: History): Violation | undefined {
     if (fact.sent >= (lastAcquires.get(claimId)?.sent ?? 0)) lastAcquires.set(claimId, fact)
   }
 
-  // Visit the claims in sending order. Each must begin after the last acquire of the claim before it.
   const latestByProcessAndKey = new Map<string, Served>()
   for (const [claimId, firstAcquire] of [...firstAcquires].sort(([, a], [, b]) => a.sent - b.sent)) {
     const processAndKey = `${firstAcquire.process} ${firstAcquire.key}`

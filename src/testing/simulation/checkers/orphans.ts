@@ -1,5 +1,5 @@
-// Searches the log of a simulation run (`facts`, see history.ts) for orphaned leases, which lock a key although no
-// caller uses them. To prevent these, a client withdraws (cancels) each claim, or acquisition, that it abandons. So:
+// Checks a simulation run for orphaned leases, which lock a key although no caller uses them. A client prevents them
+// by withdrawing each claim (the id of an acquisition) that it abandons. The rules are:
 // - A claim that has ended is never granted again.
 // - After the faults have stopped, an abandoned claim holds its key for at most `WITHDRAWAL_SETTLE_MS`.
 //
@@ -32,7 +32,6 @@ export function orphans({ facts, allows }: History): Violation | undefined {
   const isAcquiring = ({ process, key, claim }: TrackedLease) =>
     newestClaims.get(`${process} ${key}`) === claim && (openCalls.get(`${process} ${key}`)?.size ?? 0) > 0
 
-  /** Reports a lease that has been abandoned for too long at `endMs`. */
   const checkLease = (lease: TrackedLease | undefined, endMs: number, currentFact: Fact): Violation | undefined => {
     if (lease === undefined || lease.byCopy || exemptProcesses.has(lease.process) || allows.ghostsStay === true)
       return undefined

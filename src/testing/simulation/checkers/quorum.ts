@@ -1,5 +1,5 @@
 // Checks mutual exclusion, increasing tokens, deadlines and progress in simulation runs where no single clock decides
-// expiry: with a quorum of servers (nodes), or a store without a clock. Each checker returns the first violation.
+// expiry: with a quorum of servers (nodes), or a store without a clock.
 //
 // They read the run's log of facts: a call has started (`asked`), got its lease (`holds`), read `lease.held` (`looked`)
 // or ended (`settled`), or a node has responded (`served`). Each `atMs` is true time, the simulation's own.
@@ -38,7 +38,6 @@ export function majority({ facts, allows, nodeRates }: History): Violation | und
   return undefined
 }
 
-/** When a lease expires at a node, in true time. */
 const toTrueExpiryMs = ({ untilMs, extended }: TrackedLease, rate: number) =>
   extended.atMs + (untilMs - extended.storeMs) / rate
 
@@ -79,7 +78,6 @@ export function progress({ facts, nodeRates, gapMsMax, minorityDown }: History):
   return undefined
 }
 
-/** The callers that wait for one key. */
 interface KeyDemand {
   /** The process of each waiting call. */
   readonly waiting: Map<string, string>

@@ -1,6 +1,5 @@
-// The simulation's checkers need to know who should hold each key at any point of a run. `StoreView` is their model of
-// the store. It is built by replaying the run's log (`facts`), mainly the requests and their responses (`Served`). The
-// checkers compare later responses and `lease.held` with it.
+// The simulation's model of who should hold each key, built by replaying the store's responses from the run's log
+// (`facts`). The checkers compare later responses and `lease.held` with it.
 import type { Fact, Served } from '../history.js'
 
 /** The lease of one claim. A claim is the unique id of an acquisition. */
@@ -168,7 +167,6 @@ export class StoreView {
   }
 }
 
-/** Whether the store's answer is of this kind. */
 export const isAnswer = (fact: Served, is: 'granted' | 'held' | 'renewed' | 'lost' | 'released'): boolean =>
   typeof fact.answer === 'object' && fact.answer !== null && 'is' in fact.answer && fact.answer.is === is
 

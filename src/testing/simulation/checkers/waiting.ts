@@ -2,8 +2,7 @@
 // at most the scenario's `gapMsMax`. The bound is not zero, because a wake-up may be lost or the first waiter may have
 // crashed. The next grant then comes one or two poll intervals late.
 //
-// It replays the run's log (`facts`). A call waits from its start (`asked`) until it gets the lease (`holds`) or ends
-// (`settled`). At each grant, the checker measures how long the key was free while the oldest call waited.
+// A call waits from its start (`asked`) until it gets the lease (`holds`) or ends (`settled`).
 
 import { defaultLateMs } from '../../../core/hedged-call.js'
 import { getOrInsert } from '../../../core/maps.js'
