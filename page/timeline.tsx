@@ -44,16 +44,19 @@ export function groupPartitionTerms(terms: readonly Term[]): TermGroup[] {
   const groups: TermGroup[] = []
   for (const term of terms) {
     const { holder, partition, startMs, end } = term
+    if (partition === undefined) {
+      groups.push({ ...term, partitions: [] })
+      continue
+    }
+
     const hasMovedWith = (group: Term): boolean =>
       startMs - group.startMs < MOVED_TOGETHER_MS &&
       group.holder === holder &&
       group.end?.how === end?.how &&
       Math.abs((group.end?.atMs ?? 0) - (end?.atMs ?? 0)) < MOVED_TOGETHER_MS
-
-    // A partition joins a matching group. If there is none, `?.push` gives undefined and it starts a new group.
-    if (partition === undefined) groups.push({ ...term, partitions: [] })
-    else if (groups.find(hasMovedWith)?.partitions.push(partition) === undefined)
-      groups.push({ ...term, partitions: [partition] })
+    const matchingGroup = groups.find(hasMovedWith)
+    if (matchingGroup === undefined) groups.push({ ...term, partitions: [partition] })
+    else matchingGroup.partitions.push(partition)
   }
 
   for (const { partitions } of groups) partitions.sort((a, b) => a - b)

@@ -70,39 +70,30 @@ export class KeyHistory {
   observe(record: LeaseRecord | undefined, atMs: number): void {
     if (atMs < this.seenMs) return
 
-    // End the terms whose holders are gone. The health record of a schedule set looks like a lease, but gets no terms,
-    // so that the history drops its key when it expires.
+    // The health record of a schedule set looks like a lease. It gets no terms, so its key is dropped when it expires.
     const isLease = record?.state === 'held' && parseListProblem(record.key, record) === undefined
     const holders = isLease ? (record.holders ?? [record]) : []
     const heldTokens = new Set(holders.map(({ token }) => token))
     const openTermsByToken = new Map(this.openTerms.map((term) => [term.token, term]))
     const newHolders = holders.filter(({ token }) => !openTermsByToken.has(token))
+
     // Only a semaphore has `record.holders`. On other keys, the old term must have ended before the new one began.
     const nextStartMs = record?.holders === undefined && newHolders[0] ? atMs - newHolders[0].heldMs : atMs
     for (const term of openTermsByToken.values())
       if (!heldTokens.has(term.token)) term.end = this.#inferTermEnd(term, atMs, nextStartMs)
 
-    // Begin or update the terms of the current holders.
     if (record?.state === 'held') {
       const { ttlMs, changes: grantCount } = record
       // Grants that the new holders do not account for went to holders that came and went between two polls.
       let unseen = Math.max(0, grantCount - (this.#lastGrantCount ?? grantCount) - newHolders.length)
       for (const { holder, token, heldMs, remainingMs } of holders) {
-        const startMs = atMs - heldMs
-        const leaseState = { remainingMs, ttlMs, isRenewed: false, isRevoked: false }
-        const term =
-          openTermsByToken.get(token) ??
-          this.#beginTerm({ holder, token, startMs, unseen, end: undefined, ...leaseState })
-        if (!openTermsByToken.has(token)) unseen = 0
-
-        // If a holder releases before its `minHoldMs` has passed, its client extends the lease one last time and lets
-        // it expire. That must not count as a renewal. Such an extension either changes the TTL or, after very short
-        // work, comes too early: `heldMs + remainingMs - ttlMs` is the time from the grant to the latest extension.
-        term.isRenewed = term.ttlMs === ttlMs && heldMs + remainingMs - ttlMs > ttlMs / 4
-        term.remainingMs = remainingMs
-        term.isRevoked ||= record.revoked
-        if (term.isRenewed && remainingMs < ttlMs * LATE_RENEWAL_TTL_FRACTION)
-          term.unrenewedMs = Math.max(term.unrenewedMs ?? 0, ttlMs - remainingMs)
+        let term = openTermsByToken.get(token)
+        if (term === undefined) {
+          const leaseState = { remainingMs, ttlMs, isRenewed: false, isRevoked: false }
+          term = this.#beginTerm({ holder, token, startMs: atMs - heldMs, unseen, end: undefined, ...leaseState })
+          unseen = 0
+        }
+        updateLeaseState(term, record, heldMs, remainingMs)
       }
       this.#lastGrantCount = grantCount
     }
@@ -149,6 +140,20 @@ export class KeyHistory {
       this.#waiting = { sinceMs: Math.min(this.#waiting?.sinceMs ?? atMs, atMs - longestMs), seenMs: atMs }
     } else if (atMs - (this.#waiting?.seenMs ?? atMs) >= WAIT_GAP_MS_MAX) this.#waiting = undefined
   }
+}
+
+function updateLeaseState(term: ObservedTerm, record: LeaseRecord, heldMs: number, remainingMs: number): void {
+  const { ttlMs } = record
+  // If a holder releases before its `minHoldMs` has passed, its client extends the lease one last time and lets it
+  // expire. That must not count as a renewal. Such an extension either changes the TTL or, after very short work,
+  // comes too early.
+  const grantToLastExtensionMs = heldMs + remainingMs - ttlMs
+  term.isRenewed = term.ttlMs === ttlMs && grantToLastExtensionMs > ttlMs / 4
+
+  term.remainingMs = remainingMs
+  term.isRevoked ||= record.revoked
+  if (term.isRenewed && remainingMs < ttlMs * LATE_RENEWAL_TTL_FRACTION)
+    term.unrenewedMs = Math.max(term.unrenewedMs ?? 0, ttlMs - remainingMs)
 }
 
 /** The run of the term's holder that started closest to the term. It may be the one that the term already has. */

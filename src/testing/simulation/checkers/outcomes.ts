@@ -9,39 +9,36 @@ type Settled = Extract<Fact, { is: 'settled' }>
 type Asked = Extract<Fact, { is: 'asked' }>
 
 export function outcomes({ facts }: History): Violation | undefined {
-  const requestByCall = new Map<string, { fact: Asked; place: number }>()
+  const requestByCall = new Map<string, { fact: Asked; index: number }>()
   const workStartIndexByCall = new Map<string, number>()
   const workByCall = new Map<string, Worked>()
 
-  for (const [place, fact] of facts.entries()) {
-    if (fact.is === 'asked') requestByCall.set(fact.call, { fact, place })
-    else if (fact.is === 'holds') workStartIndexByCall.set(fact.call, place)
-    else if (fact.is === 'worked') workByCall.set(fact.call, fact)
-    else if (fact.is === 'settled') {
-      const request = requestByCall.get(fact.call)
-      // For example, `returned t1.A1.3` names the call whose work ran. The outcome is empty if the caller got none.
-      const [verb, workCall = ''] = fact.outcome.split(' ')
-      const work = workByCall.get(workCall)
+  for (const [index, fact] of facts.entries()) {
+    if (fact.is === 'asked') requestByCall.set(fact.call, { fact, index })
+    if (fact.is === 'holds') workStartIndexByCall.set(fact.call, index)
+    if (fact.is === 'worked') workByCall.set(fact.call, fact)
+    if (fact.is !== 'settled') continue
 
-      const problem =
-        describeWrongOutcome(fact, verb, workCall, work, request?.fact) ??
-        (request?.fact.program === 'coalesce' &&
-        (workStartIndexByCall.get(workCall) ?? Number.POSITIVE_INFINITY) < request.place
-          ? `${fact.call} was given the result of ${workCall}, which had begun before it asked`
-          : undefined) ??
-        (request?.fact.program !== 'coalesce' &&
-        workCall === '' &&
-        workByCall.has(fact.call) &&
-        fact.ending !== 'aborted'
-          ? `the work of ${fact.call} has ended, but its outcome was lost`
-          : undefined)
-      if (problem !== undefined)
-        return {
-          guarantee: 'G10',
-          what: problem,
-          first: work ?? workByCall.get(fact.call) ?? request?.fact,
-          second: fact,
-        }
+    const request = requestByCall.get(fact.call)
+    // For example, `returned t1.A1.3` names the call whose work ran. The outcome is empty if the caller got none.
+    const [verb, workCall = ''] = fact.outcome.split(' ')
+    const work = workByCall.get(workCall)
+    const violation = (what: string): Violation => ({
+      guarantee: 'G10',
+      what,
+      first: work ?? workByCall.get(fact.call) ?? request?.fact,
+      second: fact,
+    })
+
+    const wrongOutcome = describeWrongOutcome(fact, verb, workCall, work, request?.fact)
+    if (wrongOutcome !== undefined) return violation(wrongOutcome)
+
+    if (request?.fact.program === 'coalesce') {
+      const isStale = (workStartIndexByCall.get(workCall) ?? Number.POSITIVE_INFINITY) < request.index
+      if (isStale) return violation(`${fact.call} was given the result of ${workCall}, which had begun before it asked`)
+    } else {
+      const isOutcomeLost = workCall === '' && workByCall.has(fact.call) && fact.ending !== 'aborted'
+      if (isOutcomeLost) return violation(`the work of ${fact.call} has ended, but its outcome was lost`)
     }
   }
   return undefined
