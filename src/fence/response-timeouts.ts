@@ -23,7 +23,7 @@ export class NoResponseError extends StoreError {
 }
 
 interface Countdown {
-  leftMs: number
+  remainingMs: number
   readonly isPaused?: (() => boolean) | undefined
   expire(): void
 }
@@ -61,10 +61,10 @@ export class ResponseTimer {
 
     for (const countdown of this.#countdowns) {
       if (countdown.isPaused?.()) continue
-      countdown.leftMs -= TICK_MS
+      countdown.remainingMs -= TICK_MS
       // Allow two extra ticks: one because the first tick can come immediately, and one to let Node read a response
       // that has arrived in time.
-      if (countdown.leftMs > -2 * TICK_MS) continue
+      if (countdown.remainingMs > -2 * TICK_MS) continue
       this.stop(countdown)
       countdown.expire()
     }
@@ -115,7 +115,7 @@ export class FenceResponseTimeouts implements ResponseTimeouts {
         this.timeoutError = new NoResponseError(timeoutMs)
         reject(this.timeoutError)
       }
-      this.#countDownUntilSettled(send(), { leftMs: timeoutMs, isPaused, expire }, resolve, reject)
+      this.#countDownUntilSettled(send(), { remainingMs: timeoutMs, isPaused, expire }, resolve, reject)
     })
   }
 
@@ -152,7 +152,7 @@ export class FenceResponseTimeouts implements ResponseTimeouts {
         summary: `the ${statement} of a fenced transaction for ${JSON.stringify(this.#key)} has had no response for ${WARN_AFTER_MS / 1000} s`,
       })
     return new Promise((resolve, reject) => {
-      this.#countDownUntilSettled(response, { leftMs: WARN_AFTER_MS, expire }, resolve, reject)
+      this.#countDownUntilSettled(response, { remainingMs: WARN_AFTER_MS, expire }, resolve, reject)
     })
   }
 

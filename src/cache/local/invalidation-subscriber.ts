@@ -14,7 +14,7 @@ const LOSSES_BEFORE_RESUBSCRIBE = 3
 /** The store's latest sequence number, and when this process asked for it. */
 interface SequenceReport {
   readonly sequence: number
-  readonly askedMs: number
+  readonly requestedAtMs: number
 }
 
 export class InvalidationSubscriber {
@@ -51,7 +51,8 @@ export class InvalidationSubscriber {
     // A store that has lost data either counts from an earlier number, or starts a new counter at a distant value.
     const storeLostData = report.sequence < receivedAtRequest || !isSameCounter(report.sequence, this.receivedSequence)
     const isOverdue =
-      this.#pendingReport !== undefined && report.askedMs - this.#pendingReport.askedMs >= STATUS_REFRESH_MS / 2
+      this.#pendingReport !== undefined &&
+      report.requestedAtMs - this.#pendingReport.requestedAtMs >= STATUS_REFRESH_MS / 2
     if (storeLostData || isOverdue) {
       this.#copies.invalidateAll()
       this.receivedSequence = report.sequence
@@ -75,7 +76,7 @@ export class InvalidationSubscriber {
 
   #extendTrustIfCaughtUp(): void {
     if (this.#pendingReport === undefined || this.#pendingReport.sequence > this.receivedSequence) return
-    this.trustedUntilMs = Math.max(this.trustedUntilMs, this.#pendingReport.askedMs + STATUS_TRUST_MS)
+    this.trustedUntilMs = Math.max(this.trustedUntilMs, this.#pendingReport.requestedAtMs + STATUS_TRUST_MS)
     this.#pendingReport = undefined
   }
 

@@ -34,7 +34,7 @@ interface OwnedCopy {
   readonly lease: PartitionLease
   /** The namespace's epoch before the load. `clear` changes it. */
   readonly epoch: string
-  readonly loadedMs: number
+  readonly loadStartedAtMs: number
   readonly expiresAtMs: number
   readonly payload: string
 }
@@ -94,7 +94,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     const { epoch } = this.#epochTracker.statusIfTrusted(time.now()) ?? (await this.#epochTracker.fetchStatus())
     return targets.map((target) => {
       const copy = this.#readValidCopy(target, epoch) === undefined ? undefined : this.#copiesByName.get(target.name)
-      return copy && { version: copy, payload: copy.payload, ageMs: time.now() - copy.loadedMs }
+      return copy && { version: copy, payload: copy.payload, ageMs: time.now() - copy.loadStartedAtMs }
     })
   }
 
@@ -226,7 +226,7 @@ export class OwnedKeys<Key extends CacheKey, Value> {
           item,
           lease,
           epoch,
-          loadedMs: startedAtMs,
+          loadStartedAtMs: startedAtMs,
           expiresAtMs: startedAtMs + ttlMs,
           payload,
         })

@@ -88,7 +88,7 @@ export class EpochTracker {
     const { connection, subscriber, loadLimit, time } = this.#context
     const receivedAtRequest = subscriber.receivedSequence
     const { epochs, sequence, nowMs } = await connection.status([CACHE_EPOCH, this.#epochName])
-    subscriber.checkForLostMessages({ sequence, askedMs: requestedAtMs }, receivedAtRequest)
+    subscriber.checkForLostMessages({ sequence, requestedAtMs: requestedAtMs }, receivedAtRequest)
 
     // A new epoch of the whole cache turns every entry into a miss, so the database needs protection from the loads.
     if (this.#lastCacheEpoch !== undefined && this.#lastCacheEpoch !== epochs[0]) loadLimit.startWarmUp()

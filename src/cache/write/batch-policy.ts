@@ -15,12 +15,12 @@ export interface BatchPolicy {
 }
 
 interface SavedBatch {
-  readonly entries: number
+  readonly entryCount: number
   readonly hasMore: boolean
 }
 
 interface FailedBatch {
-  readonly entries: number
+  readonly entryCount: number
   readonly tookMs: number
 }
 
@@ -43,7 +43,7 @@ export function policyBeforeBatch(policy: BatchPolicy, { isRetry }: { readonly i
 
 export function policyAfterSuccess(
   policy: BatchPolicy,
-  { entries: entryCount, hasMore }: SavedBatch,
+  { entryCount, hasMore }: SavedBatch,
   maxEntries: number,
 ): BatchPolicy {
   const batchSize = nextBatchSize(policy)
@@ -61,7 +61,7 @@ export function policyAfterSuccess(
  */
 export function policyAfterFailure(
   policy: BatchPolicy,
-  { entries: entryCount, tookMs }: FailedBatch,
+  { entryCount, tookMs }: FailedBatch,
   saveTimeoutMs: number,
 ): BatchPolicy {
   const wasSlow = tookMs >= saveTimeoutMs / 2

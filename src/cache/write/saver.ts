@@ -71,8 +71,8 @@ export interface JournalEntryDecoder<Key, Value> {
 /** A key that is set aside because its last save failed. */
 interface FailedKey<Key> extends Target<Key> {
   readonly cause: unknown
-  readonly sinceMs: number
-  readonly conflicts: number
+  readonly failingSinceMs: number
+  readonly lockConflictsInARow: number
   /** Undefined once the retry is due. */
   retryAtMs: number | undefined
 }
@@ -218,14 +218,14 @@ export class JournalSaver<Key extends CacheKey, Value> {
       // No more entries are waiting. If a failed key is still due for its retry, its entry has left the journal:
       // another process has saved the entry, or it was deleted.
       if (hadJournalLock && !hasMore) this.#forgetDueFailures()
-      this.#policy = policyAfterSuccess(this.#policy, { entries: batch.length, hasMore }, maxEntries)
+      this.#policy = policyAfterSuccess(this.#policy, { entryCount: batch.length, hasMore }, maxEntries)
       return hasMore ? 'more' : 'done'
     } catch (cause) {
       const [first] = batch
       if (first === undefined || this.#closeDeadline.signal.aborted) throw cause
 
       const tookMs = time.now() - startedAtMs
-      this.#policy = policyAfterFailure(this.#policy, { entries: batch.length, tookMs }, saveTimeoutMs)
+      this.#policy = policyAfterFailure(this.#policy, { entryCount: batch.length, tookMs }, saveTimeoutMs)
       if (batch.length > 1) return 'more'
       this.#setAside(first, cause, tookMs)
       return 'set-aside'
@@ -237,7 +237,7 @@ export class JournalSaver<Key extends CacheKey, Value> {
 
   /** Returns undefined, for the journal's brief default, unless this is the retry of one key after a lock conflict. */
   #chooseRowLockTimeoutMs([first, ...others]: readonly JournalEntry[]): number | undefined {
-    const conflictCount = this.#failedKeys.get(first?.name ?? '')?.conflicts ?? 0
+    const conflictCount = this.#failedKeys.get(first?.name ?? '')?.lockConflictsInARow ?? 0
     if (conflictCount === 0 || others.length > 0 || this.#context.time.now() < this.#lockWaitCooldownUntilMs)
       return undefined
     const ms = ROW_LOCK_TIMEOUTS_MS[Math.min(conflictCount, ROW_LOCK_TIMEOUTS_MS.length) - 1] as number
@@ -273,8 +273,7 @@ export class JournalSaver<Key extends CacheKey, Value> {
 
   #setAside(target: Target<Key>, cause: unknown, tookMs: number): void {
     const nowMs = this.#context.time.now()
-    const { sinceMs: failingSinceMs = nowMs, conflicts: lockConflictsInARow = 0 } =
-      this.#failedKeys.get(target.name) ?? {}
+    const { failingSinceMs = nowMs, lockConflictsInARow = 0 } = this.#failedKeys.get(target.name) ?? {}
     const isLockConflict = this.#isLockConflict(cause)
     const pauseMs = Math.max(
       isLockConflict ? LOCK_CONFLICT_RETRY_MS : RETRY_DELAY_ROUNDS * this.#journal.everyMs,
@@ -284,8 +283,8 @@ export class JournalSaver<Key extends CacheKey, Value> {
     this.#failedKeys.set(target.name, {
       ...target,
       cause,
-      sinceMs: failingSinceMs,
-      conflicts: isLockConflict ? lockConflictsInARow + 1 : 0,
+      failingSinceMs: failingSinceMs,
+      lockConflictsInARow: isLockConflict ? lockConflictsInARow + 1 : 0,
       retryAtMs: nowMs + pauseMs,
     })
     if (!isLockConflict || nowMs - failingSinceMs >= REPORT_LOCK_CONFLICT_AFTER_MS)

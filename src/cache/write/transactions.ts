@@ -45,7 +45,7 @@ interface ScopeTree {
   /** What `markOrLockEntries` has acquired, by entry name. It is kept until the last scope has ended. */
   readonly locks: Map<string, Promise<HeldMarker[]>>
   readonly markers: Map<string, Promise<HeldMarker[]>>
-  readonly atEnd: ((hasFailed: boolean) => void)[]
+  readonly endCallbacks: ((hasFailed: boolean) => void)[]
   /** The keys to load after the last scope has ended, by entry name. */
   readonly fills: Map<DeferredFill, Map<string, TransactionMiss>>
 }
@@ -58,7 +58,7 @@ interface Scope {
   isOpen: boolean
   /** This scope if it is ambient, or else the nearest ambient scope that encloses it. */
   ambient: Scope | undefined
-  overdue?: Timer | undefined
+  overdueTimer?: Timer | undefined
 }
 
 type InvalidationBuffer = Pick<Scope, 'changes' | 'isOpen'>
@@ -114,7 +114,7 @@ export class TransactionScopes {
   atEnd(callback: (hasFailed: boolean) => void): void {
     const tree = this.#resolveScope()?.tree
     if (tree === undefined) callback(false)
-    else tree.atEnd.push(callback)
+    else tree.endCallbacks.push(callback)
   }
 
   /** Calls `fill` in the background when the outermost scope has ended and its invalidations have been sent. */
@@ -200,7 +200,7 @@ export class TransactionScopes {
       invalidated: new Set(),
       locks: new Map(),
       markers: new Map(),
-      atEnd: [],
+      endCallbacks: [],
       fills: new Map(),
     }
     tree.openScopes++
@@ -218,7 +218,7 @@ export class TransactionScopes {
       if (!scope.isOpen) return Promise.resolve(ending)
       // The object can be a pooled connection, which the next transaction uses again.
       this.#ambientScopes.delete(transaction)
-      scope.overdue?.cancel()
+      scope.overdueTimer?.cancel()
       scope.tree.hasFailed ||= isCommitted !== true
       ending = this.#endScope(scope)
       return ending
@@ -235,8 +235,8 @@ export class TransactionScopes {
 
   #startOverdueTimer(scope: Scope): void {
     const { events, invalidator, time } = this.#context
-    scope.overdue ??= time.setBackgroundTimer(OVERDUE_MS, () => {
-      scope.overdue = undefined
+    scope.overdueTimer ??= time.setBackgroundTimer(OVERDUE_MS, () => {
+      scope.overdueTimer = undefined
       const changes = [...scope.changes.values()]
       const cause = new Error(`the application has not reported the end of a transaction after ${OVERDUE_MS} ms`)
       for (const [namespace, group] of groupBy(changes, (change) => change.namespace)) {
@@ -276,7 +276,7 @@ export class TransactionScopes {
     const heldMarkers: HeldMarker[] = []
     const isLastScope = --tree.openScopes === 0
     if (isLastScope) {
-      for (const callback of tree.atEnd) callback(tree.hasFailed)
+      for (const callback of tree.endCallbacks) callback(tree.hasFailed)
       for (const acquiring of new Set([...tree.locks.values(), ...tree.markers.values()])) {
         for (const marker of await acquiring.catch(() => [])) heldMarkers.push(marker)
       }

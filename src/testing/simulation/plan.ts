@@ -117,7 +117,7 @@ export interface Plan {
 
 /** The choices that all calls and faults of a plan share. */
 interface PlanContext extends Pick<Plan, 'keys' | 'safetyMs'> {
-  readonly draws: RandomStream
+  readonly random: RandomStream
   readonly scenario: Scenario
   /** The number of processes. */
   readonly slots: number
@@ -139,7 +139,7 @@ export function generatePlan(seed: number, name: ScenarioName): Plan {
   const safetyMs = random.between(...scenario.safetyMs)
   const ttls = Object.fromEntries(keys.map((key) => [key, random.pick(scenario.ttls)]))
 
-  const context: PlanContext = { draws: random, scenario, slots: slots.length, keys, ttls, safetyMs }
+  const context: PlanContext = { random: random, scenario, slots: slots.length, keys, ttls, safetyMs }
   const tasks = Array.from({ length: scenario.tasks }, (_, i) => drawTask(context, `t${i + 1}`))
   const faults = Object.entries(scenario.blows).flatMap(([kind, maxCount]) =>
     Array.from({ length: random.integerBetween(Math.ceil(maxCount / 2), maxCount) }, (_, i) =>
@@ -172,7 +172,7 @@ function drawClockRates(random: RandomStream, { drift, wallsDiffer }: Scenario):
   return { mono, wall: wallsDiffer ? wall : 1, wallsDiffer }
 }
 
-function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: PlanContext, name: string): Task {
+function drawTask({ random: draws, scenario, slots, keys, ttls, safetyMs }: PlanContext, name: string): Task {
   const key = draws.pick(keys)
   const ttlMs = ttls[key] ?? 1_000
   const program = draws.pickWeighted(scenario.programs)
@@ -218,7 +218,7 @@ function drawTask({ draws, scenario, slots, keys, ttls, safetyMs }: PlanContext,
 }
 
 function drawFault(
-  { draws, scenario, slots, keys, ttls, safetyMs }: PlanContext,
+  { random: draws, scenario, slots, keys, ttls, safetyMs }: PlanContext,
   kind: FaultKind,
   name: string,
 ): PlannedFault {

@@ -106,7 +106,7 @@ export class SimulatedStores {
         limit: false,
         tokenFloor: false,
       },
-      records: network.recordsFor(process),
+      backend: network.recordsFor(process),
       clock: process.clock,
       random,
     })

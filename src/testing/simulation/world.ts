@@ -30,10 +30,10 @@ type RejectionEmitter = {
 export async function executePlan(plan: Plan): Promise<History> {
   const world = new World(plan)
   const host = (globalThis as { process?: RejectionEmitter }).process
-  const onRejection = (cause: unknown) => world.fail(`unhandled rejection: ${cause}`)
+  const onRejection = (cause: unknown) => world.recordFailure(`unhandled rejection: ${cause}`)
   host?.on('unhandledRejection', onRejection)
   try {
-    await world.live()
+    await world.run()
   } finally {
     host?.off('unhandledRejection', onRejection)
   }
@@ -91,11 +91,11 @@ class World implements SimulationContext {
     this.stores.write(process, register, grant)
   }
 
-  fail(about: string): void {
+  recordFailure(about: string): void {
     this.record({ is: 'failure', atMs: this.now(), process: '', about })
   }
 
-  async live(): Promise<void> {
+  async run(): Promise<void> {
     const { parts, safetyMs, lateMs, weather } = this.#plan
     this.#recordPhase('safety')
     this.stores.networkFaults = weather

@@ -28,7 +28,7 @@ const TOO_MANY_OPS_ERROR = /too many operations/
 const ANY_SIZE_LIMIT_ERROR = /too many operations|too large|larger than max/
 
 interface PendingTxn {
-  readonly what: string
+  readonly label: string
   readonly key: string
   readonly txn: Txn
   readonly deadline: Deadline
@@ -60,7 +60,7 @@ export class TxnBatcher {
 
     return new Promise((resolve, reject) => {
       // Only the first queued transaction schedules the flush.
-      if (this.#queue.push({ what: label, key, txn, deadline, resolve, reject }) > 1) return
+      if (this.#queue.push({ label: label, key, txn, deadline, resolve, reject }) > 1) return
       if (this.#requestsInFlight === 0) queueMicrotask(this.#flushQueue)
       else atEndOfTurn(this.#flushQueue)
     })
@@ -92,7 +92,7 @@ export class TxnBatcher {
     if (first === undefined) return
     if (batch.length === 1) return await this.#runUnbatched(first)
 
-    const label = batch.every((pending) => pending.what === first.what) ? first.what : 'a transaction'
+    const label = batch.every((pending) => pending.label === first.label) ? first.label : 'a transaction'
     const stillWaiting = new Set(batch)
     const latestMonoMs = batch.reduce((latest, { deadline }) => Math.max(latest, deadline.deadlineMonoMs), 0)
     const cancelTimeouts = this.#startTxnTimeouts(stillWaiting, latestMonoMs)
@@ -164,7 +164,7 @@ export class TxnBatcher {
       for (const pending of stillWaiting) {
         if (pending.deadline.deadlineMonoMs > nowMonoMs) continue
         stillWaiting.delete(pending)
-        pending.reject(this.#gateway.failOverAfterTimeout(endpoint, pending.what))
+        pending.reject(this.#gateway.failOverAfterTimeout(endpoint, pending.label))
       }
       scheduleNextTimeout()
     }
@@ -173,7 +173,7 @@ export class TxnBatcher {
     return () => timer?.cancel()
   }
 
-  async #runUnbatched({ what: label, txn, deadline, resolve, reject }: PendingTxn): Promise<void> {
+  async #runUnbatched({ label, txn, deadline, resolve, reject }: PendingTxn): Promise<void> {
     await runTxn(this.#gateway, label, txn, deadline).then(resolve, reject)
   }
 

@@ -61,9 +61,9 @@ interface Subscriber {
 
 /** One shared stream. It opens when its first subscriber has read a revision, and ends with its last subscriber. */
 class SharedStream {
-  readonly ending = new AbortController()
-  readonly all = new Set<Subscriber>()
-  readonly byLock = new SetMap<Subscriber>()
+  readonly controller = new AbortController()
+  readonly subscribers = new Set<Subscriber>()
+  readonly subscribersByLock = new SetMap<Subscriber>()
   /** Once the stream is open, it delivers the events after this revision. */
   revision: bigint | undefined
 }
@@ -90,19 +90,19 @@ export class SharedWatch {
    */
   subscribe(names: KeyNames, signal: AbortSignal): ((revision: string) => WatchEvents) | undefined {
     if (this.#countWaiters() <= DEDICATED_STREAMS_MAX) return undefined
-    if (this.#stream.ending.signal.aborted) this.#stream = new SharedStream()
+    if (this.#stream.controller.signal.aborted) this.#stream = new SharedStream()
     const stream = this.#stream
 
     const lockName = fromBase64(names.held)
     const watcher = new Watcher('', signal, () => {
-      stream.all.delete(subscriber)
-      stream.byLock.remove(lockName, subscriber)
-      if (stream.all.size === 0) stream.ending.abort()
+      stream.subscribers.delete(subscriber)
+      stream.subscribersByLock.remove(lockName, subscriber)
+      if (stream.subscribers.size === 0) stream.controller.abort()
     })
     const subscriber: Subscriber = { buffered: [], watcher }
 
-    stream.all.add(subscriber)
-    stream.byLock.add(lockName, subscriber)
+    stream.subscribers.add(subscriber)
+    stream.subscribersByLock.add(lockName, subscriber)
     return (revision) => this.#eventsAfter(revision, stream, subscriber)
   }
 
@@ -120,17 +120,17 @@ export class SharedWatch {
     stream.revision = BigInt(revision)
     const watchRequests = [{ ...this.#allLocksRange, start_revision: nextRevision(revision) }]
     try {
-      for await (const event of openWatchStream(this.#gateway, this.#clock, watchRequests, stream.ending.signal)) {
+      for await (const event of openWatchStream(this.#gateway, this.#clock, watchRequests, stream.controller.signal)) {
         // The name of a queue entry is the lock's name, a NUL, and the waiter's id.
         const [lockName = ''] = fromBase64(event.kv.key).split('\0')
-        for (const { buffered, watcher } of stream.byLock.get(lockName) ?? []) {
+        for (const { buffered, watcher } of stream.subscribersByLock.get(lockName) ?? []) {
           buffered.push(event)
           watcher.wake()
         }
       }
-      for (const { watcher } of stream.all) watcher.end()
+      for (const { watcher } of stream.subscribers) watcher.end()
     } catch (error) {
-      for (const { watcher } of stream.all) watcher.fail(error)
+      for (const { watcher } of stream.subscribers) watcher.fail(error)
     }
   }
 }

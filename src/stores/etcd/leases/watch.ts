@@ -67,7 +67,7 @@ export async function watchForWakeUps(options: KeyWatchOptions): Promise<void> {
 interface QueuePosition {
   readonly revision: string
   /** The etcd key whose deletion this waiter awaits: the entry of the waiter ahead, or else the holder's key. */
-  readonly before: string
+  readonly predecessorKey: string
   readonly mayBeFree: boolean
 }
 
@@ -97,7 +97,7 @@ async function readPosition({ gateway, batcher, names, claim }: KeyWatchOptions)
   const held = parseHolder(holderRead?.response_range?.kvs?.[0])
   return {
     revision: latestReply.header?.revision ?? '0',
-    before: waiterAhead?.kv.key ?? names.held,
+    predecessorKey: waiterAhead?.kv.key ?? names.held,
     mayBeFree: held === undefined && waiterAhead === undefined,
   }
 }
@@ -109,7 +109,7 @@ function openDedicatedStream(
 ): WatchEvents {
   const start_revision = nextRevision(position.revision)
   const watchRequests = [
-    { key: position.before, start_revision, filters: ['NOPUT'] },
+    { key: position.predecessorKey, start_revision, filters: ['NOPUT'] },
     { key: names.queueEntry(claim), start_revision },
   ]
   return openWatchStream(gateway, clock, watchRequests, signal)
@@ -129,7 +129,7 @@ async function wakeUntilPositionChanges(
       if (type === 'DELETE' || parseStoredValue<WaiterValue>(kv).reserved === true) wake()
       // This waiter has just joined the queue, so the caller must find the waiter ahead and watch it.
       else if (kv.create_revision === kv.mod_revision) return true
-    } else if (kv.key === position.before && type === 'DELETE') {
+    } else if (kv.key === position.predecessorKey && type === 'DELETE') {
       // The holder is gone. Only the first waiter watches the holder, so it is this waiter's turn. Without this call,
       // the next read of the position would still wake the waiter, but two requests later.
       if (kv.key === names.held) wake()

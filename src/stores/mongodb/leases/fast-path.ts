@@ -28,7 +28,7 @@ import { applyStoredRequest, buildRequestUpdate, LEASE_LAYOUT } from './layout.j
 interface UncontendedLease {
   readonly snapshot: DocumentSnapshot<protocol.KeyState>
   /** Until this monotonic time, halfway to its expiry, the lease has certainly not expired on the server. */
-  readonly untilMs: number
+  readonly heldUntilMonoMs: number
 }
 
 export class FastPath {
@@ -131,7 +131,10 @@ export class FastPath {
     driverRequest: DriverRequest,
   ): Promise<protocol.KeyTransition<ReleaseOutcome> | undefined> {
     const cachedLease = this.#busyKeys.get(key)
-    if (cachedLease?.snapshot.state.claim !== claim || this.documents.driver.clock.monoMs() >= cachedLease.untilMs)
+    if (
+      cachedLease?.snapshot.state.claim !== claim ||
+      this.documents.driver.clock.monoMs() >= cachedLease.heldUntilMonoMs
+    )
       return undefined
 
     this.#busyKeys.delete(key)
@@ -148,6 +151,10 @@ export class FastPath {
     const { state, nowMs } = snapshot
     const isUncontended = protocol.isHeldExclusively(state, nowMs) && state.queue.length === 0
     if (protocol.isForgettable(state, nowMs)) this.#busyKeys.delete(key)
-    else this.#busyKeys.set(key, isUncontended ? { snapshot, untilMs: sentAtMs + (state.expiresMs - nowMs) / 2 } : null)
+    else
+      this.#busyKeys.set(
+        key,
+        isUncontended ? { snapshot, heldUntilMonoMs: sentAtMs + (state.expiresMs - nowMs) / 2 } : null,
+      )
   }
 }

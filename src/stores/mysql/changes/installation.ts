@@ -47,11 +47,11 @@ interface TriggerPlan {
   /** The name that the application passed, which may be qualified with the database. */
   readonly name: string
   readonly table: FollowedTable
-  readonly triggers: readonly InstalledTrigger[]
+  readonly installedTriggers: readonly InstalledTrigger[]
   /** The DDL that brings the installed triggers up to date. Empty if they already are. */
   readonly statements: readonly string[]
   /** Whether the installed triggers record each change, even if they are outdated. */
-  readonly isRecorded: boolean
+  readonly recordsAllChanges: boolean
 }
 
 interface PlanContext {
@@ -161,11 +161,15 @@ export class ChangeLogInstallation {
   /** Returns a hash of the columns and triggers, and `isBlind`: whether some changes currently go unrecorded. */
   async inspect(): Promise<TableInspection> {
     const plans = await this.#planTriggers('later')
-    const tableStructures = plans.map(({ table, triggers }) => [
+    const tableStructures = plans.map(({ table, installedTriggers: triggers }) => [
       table.columns,
       triggers.map(({ name, created, definer }) => [name, created, definer]),
     ])
-    return { structure: digest(tableStructures), partitions: '', isBlind: plans.some(({ isRecorded }) => !isRecorded) }
+    return {
+      structure: digest(tableStructures),
+      partitions: '',
+      isBlind: plans.some(({ recordsAllChanges: isRecorded }) => !isRecorded),
+    }
   }
 
   /**
@@ -192,7 +196,7 @@ export class ChangeLogInstallation {
    */
   async #planAfterRestore(when: 'start' | 'later'): Promise<TriggerPlan[]> {
     const plans = await this.#planTriggers(when)
-    const unrecordedPlans = plans.filter(({ isRecorded }) => !isRecorded)
+    const unrecordedPlans = plans.filter(({ recordsAllChanges: isRecorded }) => !isRecorded)
     if (when === 'start' || unrecordedPlans.length === 0) return plans
 
     const lockProbes = unrecordedPlans.map(
@@ -278,7 +282,7 @@ export class ChangeLogInstallation {
     const recordsAllChanges = desiredTriggers.every(({ event }, eventIndex) =>
       triggers.some((trigger) => trigger.event === event && recordsChanges(trigger, eventIndex)),
     )
-    return { name, table, triggers, statements, isRecorded: recordsAllChanges }
+    return { name, table, installedTriggers: triggers, statements, recordsAllChanges: recordsAllChanges }
   }
 
   async #readTable(name: string): Promise<FollowedTable | undefined> {

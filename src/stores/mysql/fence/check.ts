@@ -36,18 +36,18 @@ const isLockTimeout = (error: unknown): boolean => errorCodeOf(error) === LOCK_W
 /** The state that all checks of one fence share. */
 interface FenceState {
   readonly table: string
-  readonly waits: LockWaitMonitor
+  readonly waitMonitor: LockWaitMonitor
   /** This fence's latest admission of each token. */
-  readonly latest: WeakMap<RaisedToken, { readonly connection: number; readonly atMs: number }>
+  readonly latestAdmissions: WeakMap<RaisedToken, { readonly connection: number; readonly atMs: number }>
   /** For each database user, whether it may set marks. */
-  readonly mayMark: Map<string, boolean>
+  readonly mayMarkByUser: Map<string, boolean>
 }
 
 export class FenceChecker {
   readonly #fence: FenceState
 
   constructor(table: string, waits: LockWaitMonitor) {
-    this.#fence = { table, waits, latest: new WeakMap(), mayMark: new Map() }
+    this.#fence = { table, waitMonitor: waits, latestAdmissions: new WeakMap(), mayMarkByUser: new Map() }
   }
 
   async run(
@@ -59,17 +59,18 @@ export class FenceChecker {
     await checkNotNested(session, checks)
 
     const fence = this.#fence
-    const mayMark = session.survivesLockTimeouts && (fence.mayMark.get(session.user) ?? (await session.mayDelete()))
-    fence.mayMark.set(session.user, mayMark)
+    const mayMark =
+      session.survivesLockTimeouts && (fence.mayMarkByUser.get(session.user) ?? (await session.mayDelete()))
+    fence.mayMarkByUser.set(session.user, mayMark)
 
     for (const check of checks) {
       const lock = new ResourceRowLock(fence, session, check, mayMark, timeouts)
-      await fence.waits.watch(check.resource, async (acquire) => {
+      await fence.waitMonitor.watch(check.resource, async (acquire) => {
         if (session.survivesLockTimeouts) await acquire(check.token, lock)
         // A lock timeout would roll the transaction back, so the wait cannot be split into slices.
         else
           await timeouts.withExtraTime(session.lockWaitTimeoutMs, () =>
-            lock.compare(tx, session.lockWaitTimeoutMs, true),
+            lock.lockAndCompare(tx, session.lockWaitTimeoutMs, true),
           )
       })
     }
@@ -131,14 +132,14 @@ class ResourceRowLock implements ContendedLock<MysqlBlocker> {
     // If the server does not report idle times, measuring them takes frequent samples, and so short slices. After the
     // idle limit, long slices are better, because they keep the check's position in the server's lock queue.
     const waitedMs = systemClock.monoMs() - this.#startedAtMs
-    const isMeasuringIdleTime = !this.#session.showsIdleTime && waitedMs < this.#fence.waits.idleLimitMs
+    const isMeasuringIdleTime = !this.#session.showsIdleTime && waitedMs < this.#fence.waitMonitor.idleLimitMs
     if (isMeasuringIdleTime && waitMs > IDLE_SAMPLE_INTERVAL_MS)
       return this.#tryLockWithin(IDLE_SAMPLE_INTERVAL_MS, false)
     return this.#tryLockWithin(waitMs, isLastSlice)
   }
 
   /** Returns false if a `concurrent` check spent a slice, other than the last, queued behind this process's checks. */
-  async compare(tx: Queryable, waitMs: number, isLastSlice: boolean): Promise<boolean> {
+  async lockAndCompare(tx: Queryable, waitMs: number, isLastSlice: boolean): Promise<boolean> {
     const check = this.#check
     const connection = this.#session.connectionId
     const isConcurrent = check.lock === 'concurrent'
@@ -149,7 +150,7 @@ class ResourceRowLock implements ContendedLock<MysqlBlocker> {
       this.#raisedToken.recordAdmission(connection, await check.compare(tx, check.lock === 'shared'))
     }
 
-    this.#fence.latest.set(this.#raisedToken, { connection, atMs: systemClock.monoMs() })
+    this.#fence.latestAdmissions.set(this.#raisedToken, { connection, atMs: systemClock.monoMs() })
     return true
   }
 
@@ -177,7 +178,7 @@ class ResourceRowLock implements ContendedLock<MysqlBlocker> {
   async #tryLockWithin(waitMs: number, isLastSlice: boolean): Promise<boolean> {
     const markAndCompare = async (timedTx: Queryable): Promise<boolean> => {
       if (this.#phase === 'marking' && !isLastSlice) await this.#setMarks(timedTx)
-      return this.compare(timedTx, waitMs, isLastSlice)
+      return this.lockAndCompare(timedTx, waitMs, isLastSlice)
     }
 
     try {
@@ -195,9 +196,10 @@ class ResourceRowLock implements ContendedLock<MysqlBlocker> {
     if (this.#phase === 'yielding') return undefined
     if (this.#phase === 'marking' && this.#check.lock !== 'exclusive') return undefined
 
-    const admission = this.#fence.latest.get(this.#raisedToken)
+    const admission = this.#fence.latestAdmissions.get(this.#raisedToken)
     if (admission === undefined) return undefined
-    const isRecent = systemClock.monoMs() - admission.atMs < ASSUME_OWN_BLOCKER_FRACTION * this.#fence.waits.idleLimitMs
+    const isRecent =
+      systemClock.monoMs() - admission.atMs < ASSUME_OWN_BLOCKER_FRACTION * this.#fence.waitMonitor.idleLimitMs
     return isRecent ? { connection: admission.connection, token: 'same', idleMs: 0, since: 0 } : undefined
   }
 
@@ -223,6 +225,6 @@ class ResourceRowLock implements ContendedLock<MysqlBlocker> {
   async #lockKeys(timedTx: Queryable, keys: Uint8Array[]): Promise<void> {
     const wereRowsDeleted = await this.#session.lockKeys(timedTx, keys)
     // If the inserted rows could not be deleted, each later check would add more, so stop marking.
-    if (!wereRowsDeleted) this.#fence.mayMark.set(this.#session.user, false)
+    if (!wereRowsDeleted) this.#fence.mayMarkByUser.set(this.#session.user, false)
   }
 }

@@ -23,7 +23,7 @@ const RETRY_PERIOD_MS_MIN = 60_000
 interface Withdrawal {
   readonly key: string
   readonly claim: string
-  readonly untilMs: number
+  readonly deadlineMonoMs: number
   /** If set, the first attempt is a release. That is enough when no acquire of the claim can still reach the node. */
   grant: Grant | undefined
   attempt: number
@@ -65,7 +65,7 @@ export class WithdrawalQueue {
   #startWithdrawal(nodeIndex: number, key: string, claim: string, ttlMs: number, grant: Grant | undefined): void {
     if (this.#isClosed || !this.markPending(toClaimId(key, claim), nodeIndex)) return
     const deadlineMonoMs = this.#clock.monoMs() + Math.max(RETRY_PERIOD_MS_MIN, 2 * ttlMs)
-    this.#enqueueAttempt(nodeIndex, { key, claim, untilMs: deadlineMonoMs, grant, attempt: 0 })
+    this.#enqueueAttempt(nodeIndex, { key, claim, deadlineMonoMs: deadlineMonoMs, grant, attempt: 0 })
   }
 
   /** Returns false if the withdrawal was pending already. */
@@ -90,7 +90,7 @@ export class WithdrawalQueue {
       if (this.#isClosed) return
       // Give up without a request if any withdrawal has failed on this node since this one's deadline. On a hung node,
       // each attempt takes a whole timeout, so the queue would otherwise grow without limit.
-      if ((this.#lastFailureAtMsByNode[nodeIndex] ?? Number.NEGATIVE_INFINITY) >= withdrawal.untilMs)
+      if ((this.#lastFailureAtMsByNode[nodeIndex] ?? Number.NEGATIVE_INFINITY) >= withdrawal.deadlineMonoMs)
         return this.markFinished(toClaimId(key, claim), nodeIndex)
 
       withdrawal.attempt++
@@ -107,7 +107,7 @@ export class WithdrawalQueue {
   #retryOrGiveUp(nodeIndex: number, withdrawal: Withdrawal): void {
     withdrawal.grant = undefined
     this.#lastFailureAtMsByNode[nodeIndex] = this.#clock.monoMs()
-    if (this.#isClosed || this.#clock.monoMs() >= withdrawal.untilMs) {
+    if (this.#isClosed || this.#clock.monoMs() >= withdrawal.deadlineMonoMs) {
       this.markFinished(toClaimId(withdrawal.key, withdrawal.claim), nodeIndex)
       return
     }

@@ -30,7 +30,7 @@ import { watchForWakeUps } from './watch.js'
 export interface VersionedStoreOptions<Snapshot extends RecordSnapshot> {
   readonly name: string
   readonly capabilities: StoreCapabilities
-  readonly records: VersionedBackend<Snapshot>
+  readonly backend: VersionedBackend<Snapshot>
   readonly clock?: Clock | undefined
   readonly random?: Random | undefined
 }
@@ -48,9 +48,9 @@ export interface VersionedStore<Snapshot extends RecordSnapshot> extends LeaseSt
 export function createVersionedStore<Snapshot extends RecordSnapshot>(
   options: VersionedStoreOptions<Snapshot>,
 ): VersionedStore<Snapshot> {
-  const { name, capabilities, records: backend, clock = systemClock, random = systemRandom } = options
+  const { name, capabilities, backend, clock = systemClock, random = systemRandom } = options
   const observer = new KeyObserver<Snapshot>(clock)
-  const context: UpdateContext<Snapshot> = { records: backend, observer, clock, random }
+  const context: UpdateContext<Snapshot> = { backend: backend, observer, clock, random }
   const watchScope = new WatchScope()
   const ttlResolutionMs = capabilities.ttlMsGrain
   const roundUpTtl = (ttlMs: number) => Math.ceil(ttlMs / ttlResolutionMs) * ttlResolutionMs
@@ -155,12 +155,12 @@ export function createVersionedStore<Snapshot extends RecordSnapshot>(
                 clock,
                 claim,
                 signal: scopedSignal,
-                records: (watchSignal) => backend.watch?.(key, watchSignal) ?? [],
+                watchRecord: (watchSignal) => backend.watch?.(key, watchSignal) ?? [],
                 read: () => backend.read(key),
                 availabilityOf: (snapshot: Snapshot | null) => {
                   const state = observer.observe(key, observer.remember(key, snapshot))
                   const nowMs = clock.monoMs()
-                  return { mayBeFree: protocol.mayBeFree(state, claim, nowMs), leftMs: state.expiresMs - nowMs }
+                  return { mayBeFree: protocol.mayBeFree(state, claim, nowMs), remainingMs: state.expiresMs - nowMs }
                 },
               }),
             ),

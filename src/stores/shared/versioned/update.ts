@@ -22,7 +22,7 @@ const BACKOFF: Backoff = { minMs: 20, maxMs: 50, jitter: 1 }
 const TIMER_SLACK_MS = 5
 
 export interface UpdateContext<Snapshot extends RecordSnapshot> {
-  readonly records: VersionedBackend<Snapshot>
+  readonly backend: VersionedBackend<Snapshot>
   readonly observer: KeyObserver<Snapshot>
   readonly clock: Clock
   readonly random: Random
@@ -104,7 +104,7 @@ export class OptimisticUpdate<Snapshot extends RecordSnapshot, Answer> {
 
   /** `cached` is undefined if the record has to be read, and null if the key had no record. */
   async #runAttempt(cached: Snapshot | null | undefined): Promise<UpdateResult<Answer> | RetryReason> {
-    const { records: backend, observer } = this.#context
+    const { backend, observer } = this.#context
     const key = this.#key
     const isCached = cached !== undefined
     const snapshot = isCached ? cached : observer.remember(key, await this.#readSnapshot())
@@ -139,7 +139,7 @@ export class OptimisticUpdate<Snapshot extends RecordSnapshot, Answer> {
   }
 
   #readSnapshot(): Promise<Snapshot | null> {
-    return this.#context.records
+    return this.#context.backend
       .read(this.#key, this.#remainingCallOptions())
       .catch((error: unknown) => this.#throwCallError(error))
   }

@@ -6,7 +6,7 @@ import { Watcher } from '../watches/watcher.js'
 export interface KeyAvailability {
   readonly mayBeFree: boolean
   /** The holder's remaining time in ms, as observed by this process. */
-  readonly leftMs: number
+  readonly remainingMs: number
 }
 
 export interface KeyWatchOptions<Snapshot> {
@@ -18,14 +18,14 @@ export interface KeyWatchOptions<Snapshot> {
    * Yields the record when the watch starts and after each write. The value undefined means that the record may have
    * changed, and has to be fetched with `read`.
    */
-  records(signal: AbortSignal): AsyncIterable<Snapshot | null | undefined> | Iterable<never>
+  watchRecord(signal: AbortSignal): AsyncIterable<Snapshot | null | undefined> | Iterable<never>
   read(): Promise<Snapshot | null>
   availabilityOf(snapshot: Snapshot | null): KeyAvailability
 }
 
 /** Yields wake-ups until the signal aborts. Pending wake-ups are merged. Throws if the backend's watch fails. */
 export async function* watchForWakeUps<Snapshot>(options: KeyWatchOptions<Snapshot>): AsyncGenerator<void> {
-  const { clock, claim, signal, records: watchRecord, read, availabilityOf } = options
+  const { clock, claim, signal, watchRecord, read, availabilityOf } = options
   if (signal.aborted) return
 
   const stopWatch = new AbortController()
@@ -40,7 +40,7 @@ export async function* watchForWakeUps<Snapshot>(options: KeyWatchOptions<Snapsh
     expiryTimer?.cancel()
     expiryTimer = undefined
 
-    const { mayBeFree, leftMs: remainingMs } = availabilityOf(snapshot)
+    const { mayBeFree, remainingMs } = availabilityOf(snapshot)
     if (mayBeFree) {
       watcher.wake()
       return

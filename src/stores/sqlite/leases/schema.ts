@@ -107,7 +107,7 @@ export function prepareFile(db: SqliteDatabase, path: string, synchronous: 'norm
   const identity = readFileIdentity(db)
   checkFileIdentity(identity, path)
 
-  if (identity.tables === 0) db.exec(`PRAGMA page_size = ${PAGE_BYTES}`)
+  if (identity.tableCount === 0) db.exec(`PRAGMA page_size = ${PAGE_BYTES}`)
   db.exec('PRAGMA journal_mode = WAL')
   if (readPragma(db, 'journal_mode') !== 'wal') {
     throw new StoreError(
@@ -117,13 +117,13 @@ export function prepareFile(db: SqliteDatabase, path: string, synchronous: 'norm
   }
   db.exec(`PRAGMA synchronous = ${synchronous}; PRAGMA wal_autocheckpoint = ${CHECKPOINT_PAGES}`)
 
-  return identity.tables === 0 || findLostTables(db).length > 0 ? createMissingTables(db, path) : []
+  return identity.tableCount === 0 || findLostTables(db).length > 0 ? createMissingTables(db, path) : []
 }
 
 interface FileIdentity {
   readonly applicationId: unknown
   readonly version: unknown
-  readonly tables: unknown
+  readonly tableCount: unknown
 }
 
 /**
@@ -132,14 +132,14 @@ interface FileIdentity {
  * application.
  */
 const readFileIdentity = (db: SqliteDatabase): FileIdentity => ({
-  tables: prepareReader(db, 'SELECT count(*) FROM sqlite_schema').first()?.[0],
+  tableCount: prepareReader(db, 'SELECT count(*) FROM sqlite_schema').first()?.[0],
   applicationId: readPragma(db, 'application_id'),
   version: readPragma(db, 'user_version'),
 })
 
 const readPragma = (db: SqliteDatabase, name: string) => prepareReader(db, `PRAGMA ${name}`).first()?.[0]
 
-function checkFileIdentity({ applicationId, version, tables: tableCount }: FileIdentity, path: string): void {
+function checkFileIdentity({ applicationId, version, tableCount }: FileIdentity, path: string): void {
   if (tableCount === 0) return
   if (applicationId !== APPLICATION_ID) {
     throw new InvalidArgumentError(

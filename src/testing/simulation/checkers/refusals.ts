@@ -5,7 +5,7 @@ import type { Fact, History, Violation } from '../history.js'
 /** The calls for one key that overlap in time. */
 interface Round {
   readonly first: Fact
-  readonly open: Set<string>
+  readonly openCalls: Set<string>
   areAllRefused: boolean
 }
 
@@ -15,15 +15,19 @@ export function refusals({ facts, inRounds }: History): Violation | undefined {
   const rounds = new Map<string, Round>()
   for (const fact of facts) {
     if (fact.is !== 'asked' && fact.is !== 'settled') continue
-    const round = getOrInsert(rounds, fact.key, () => ({ first: fact, open: new Set<string>(), areAllRefused: true }))
+    const round = getOrInsert(rounds, fact.key, () => ({
+      first: fact,
+      openCalls: new Set<string>(),
+      areAllRefused: true,
+    }))
     if (fact.is === 'asked') {
-      round.open.add(fact.call)
+      round.openCalls.add(fact.call)
       continue
     }
 
-    round.open.delete(fact.call)
+    round.openCalls.delete(fact.call)
     round.areAllRefused &&= fact.ending === 'held'
-    if (round.open.size > 0) continue
+    if (round.openCalls.size > 0) continue
 
     if (round.areAllRefused)
       return {

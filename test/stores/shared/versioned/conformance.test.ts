@@ -17,7 +17,7 @@ runConformance({
     const open = () =>
       createVersionedStore({
         name: 'register',
-        records: register.connect(),
+        backend: register.connect(),
         clock,
         random: seededRandom(1),
         capabilities: {

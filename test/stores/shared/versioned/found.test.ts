@@ -16,7 +16,7 @@ it('a grant that is repeated is a heartbeat: others may have seen the first one 
     createVersionedStore({
       name: 'register',
       capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
-      records: register.connect(),
+      backend: register.connect(),
       clock,
       random: seededRandom(1),
     })
@@ -38,7 +38,7 @@ it('a waiter whose watch has missed a write takes over from a dead holder all th
   const store = createVersionedStore({
     name: 'register',
     capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
-    records: {
+    backend: {
       ...register.connect(),
       async *watch(key, signal) {
         yield register.read(key)
@@ -51,7 +51,7 @@ it('a waiter whose watch has missed a write takes over from a dead holder all th
   const others = createVersionedStore({
     name: 'others',
     capabilities: store.capabilities,
-    records: register.connect(),
+    backend: register.connect(),
     clock,
   })
   const first = { key: 'k', claim: 'a', holder: 'a', ttlMs: TTL_MS, token: 0 }
@@ -73,9 +73,9 @@ it('a record that goes back to an older state, as after a power failure, begins 
   const engine = register.connect()
   const lost = new Map<string, RecordSnapshot | null>()
   const capabilities = { ...memoryCapabilities, clock: 'observed' as const, fair: false, tokenFloor: false }
-  const holder = createVersionedStore({ name: 'holder', capabilities, records: engine, clock })
+  const holder = createVersionedStore({ name: 'holder', capabilities, backend: engine, clock })
   const records = { ...engine, read: async (key: string) => lost.get(key) ?? register.read(key) }
-  const other = createVersionedStore({ name: 'other', capabilities, records, clock })
+  const other = createVersionedStore({ name: 'other', capabilities, backend: records, clock })
   const mine = { key: 'k', claim: 'a', holder: 'a', ttlMs: TTL_MS }
   const ask = () => other.acquire({ key: 'k', claim: 'b', holder: 'b', ttlMs: TTL_MS })
   await holder.acquire(mine)
@@ -94,13 +94,13 @@ it("if the server does not tell its time, the machine's clock decides that a hol
   const clock = new VirtualClock()
   const register = new VersionedRegister()
   const capabilities = { ...memoryCapabilities, clock: 'observed' as const, fair: false, tokenFloor: false }
-  const holder = createVersionedStore({ name: 'holder', capabilities, records: register.connect(), clock })
+  const holder = createVersionedStore({ name: 'holder', capabilities, backend: register.connect(), clock })
   await holder.acquire({ key: 'k', claim: 'a', holder: 'a', ttlMs: TTL_MS })
   const found = { ...(register.read('k') as RecordSnapshot), writtenAtMs: clock.wallMs() }
   await clock.advance(10 * TTL_MS)
   const askWith = (serverTimeMs: () => Promise<number>) => {
     const records = { ...register.connect(), read: async () => found, serverTimeMs }
-    const store = createVersionedStore({ name: 'other', capabilities, records, clock })
+    const store = createVersionedStore({ name: 'other', capabilities, backend: records, clock })
     return store.acquire({ key: 'k', claim: 'b', holder: 'b', ttlMs: TTL_MS })
   }
   const answer = await askWith(() => Promise.reject(new Error('refused')))
@@ -113,7 +113,7 @@ async function revoking(firstWrite: (write: () => Promise<unknown>, handOver: ()
   const clock = new VirtualClock()
   const records = new VersionedRegister().connect()
   const capabilities = { ...memoryCapabilities, clock: 'observed' as const, fair: false, tokenFloor: false }
-  const holders = createVersionedStore({ name: 'holders', capabilities, records, clock })
+  const holders = createVersionedStore({ name: 'holders', capabilities, backend: records, clock })
   const acquire = (claim: string) => holders.acquire({ key: 'k', claim, holder: claim, ttlMs: TTL_MS })
   async function handOver(): Promise<void> {
     await holders.release({ key: 'k', claim: 'a', holder: 'a', token: 1 })
@@ -126,7 +126,7 @@ async function revoking(firstWrite: (write: () => Promise<unknown>, handOver: ()
     return undefined // a conflict
   }
   await acquire('a')
-  const operator = createVersionedStore({ name: 'operator', capabilities, records: { ...records, write }, clock })
+  const operator = createVersionedStore({ name: 'operator', capabilities, backend: { ...records, write }, clock })
   return { holders, operator, handOver }
 }
 

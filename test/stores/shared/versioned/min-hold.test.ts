@@ -15,7 +15,7 @@ function setUp() {
   return {
     clock,
     /** A process of its own, which has seen nothing yet. */
-    store: () => createVersionedStore({ name: 'register', capabilities, records: register.connect(), clock }),
+    store: () => createVersionedStore({ name: 'register', capabilities, backend: register.connect(), clock }),
   }
 }
 

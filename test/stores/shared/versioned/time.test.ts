@@ -20,7 +20,7 @@ function unanswered(ms: (timeoutMs: number) => number) {
   const store = createVersionedStore({
     name: 'register',
     capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
-    records: {
+    backend: {
       ...register,
       read(key, call) {
         note('read', call)

@@ -22,7 +22,7 @@ afterEach(() => {
 function versionedStores(): LeaseStore[] {
   const register = new VersionedRegister()
   const capabilities = { ...memoryCapabilities, clock: 'observed', fair: false } as const
-  return [0, 1].map(() => createVersionedStore({ name: 'register', capabilities, records: register.connect() }))
+  return [0, 1].map(() => createVersionedStore({ name: 'register', capabilities, backend: register.connect() }))
 }
 
 function quorums(): LeaseStore[] {

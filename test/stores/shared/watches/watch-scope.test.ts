@@ -14,7 +14,7 @@ const stores = {
     createVersionedStore({
       name: 'register',
       capabilities: { ...memoryCapabilities, clock: 'observed', fair: false, tokenFloor: false },
-      records: new VersionedRegister().connect(),
+      backend: new VersionedRegister().connect(),
       clock,
       random: seededRandom(1),
     }),
