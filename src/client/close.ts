@@ -40,13 +40,14 @@ export async function closeClient(
   const { held, withdrawals, recordWrites, store, timeline } = context
   const drainEndsAtMs = timeline.now() + drainMs
 
-  // `lease.close()` only aborts the lease's signal, which asks its work to stop.
+  // Tasks start no new work from here on. `lease.close()` only aborts the lease's signal, which asks its work to stop.
   context.stopping = true
   if (finishingRuns !== undefined) {
     for (const lease of held.all()) if (lease.receivedMs < finishingRuns.sinceMs) lease.close()
     await awaitStep(context, timeline.now() + FINISH_FRACTION_OF_DRAIN * drainMs, () => finishingRuns.ended)
   }
 
+  // From here on, nothing new is acquired.
   context.closing = true
   queues.close()
   for (const lease of held.all()) lease.close()
@@ -61,6 +62,7 @@ export async function closeClient(
     )
   await awaitStep(context, drainEndsAtMs, () => withdrawals.settled())
 
+  // From here on, nothing is retried.
   context.closed = true
   if (shouldCloseStore) await awaitStep(context, drainEndsAtMs + STORE_CLOSE_GRACE_MS, () => store.close())
 

@@ -72,6 +72,7 @@ export class RequestLimiter {
     this.answeredLate()
   }
 
+  /** Frees no slot, because `overdue` or `answered` has already done so. */
   answeredLate(): void {
     if (this.#queue.size === 0) return
     this.#lastAnswerAtMs = this.#timeline.now()

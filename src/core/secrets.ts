@@ -1,6 +1,6 @@
 // Holdfast stores and shows some of the application's own data, which may contain credentials: the errors of tasks,
 // and the `meta` of leases. This file redacts them, either by their name (`apiKey=…`) or by their context (`Bearer …`).
-// It masks more than passwords.ts, whose masks also reach the errors that the application receives.
+// passwords.ts masks only passwords, because its masks also appear in the errors that the application receives.
 import { hidePasswords } from './passwords.js'
 
 const SECRET_WORDS =
@@ -13,28 +13,35 @@ const SECRET_NAME = new RegExp(`${SECRET_WORDS}|(?:${SECRET_SUFFIXES})$`, 'i')
 const isSecret = (name: string, isNumber: boolean): boolean =>
   SECRET_NAME.test(name) || (/token/i.test(name) && !isNumber)
 
-const NAME = String.raw`(?:${SECRET_WORDS}|token)[\w-]{0,32}|${SECRET_SUFFIXES}`
-const VALUE = String.raw`"[^"]*"?|'[^']*'?|[^\s&;"']+`
+const CANDIDATE_NAME = String.raw`(?:${SECRET_WORDS}|token)[\w-]{0,32}|${SECRET_SUFFIXES}`
+const QUOTED_OR_BARE_VALUE = String.raw`"[^"]*"?|'[^']*'?|[^\s&;"']+`
 /** `name=value`, `name: value`, `"name":"value"` and `--name value`, but not an error's class, as in `TokenError: `. */
-const NAME_VALUE_PAIR = new RegExp(String.raw`(${NAME})(?<!error)(=|: |["']: ?| (?<=\s--[\w-]{1,64} ))(${VALUE})`, 'gi')
+const NAME_VALUE_PAIR = new RegExp(
+  String.raw`(${CANDIDATE_NAME})(?<!error)(=|: |["']: ?| (?<=\s--[\w-]{1,64} ))(${QUOTED_OR_BARE_VALUE})`,
+  'gi',
+)
 
-/** In each pattern, the first group is followed by a secret. */
+/** In each pattern, the first group is the context, which stays. The rest of the match is masked. */
 const CONTEXT_PATTERNS = [
+  // Authorization: SECRET
   /((?:authorization|cookie): )[^\n"']+/gi,
+  // Bearer SECRET
   /(\bBearer )[\w.~+/=-]+/g,
+  // ?key=SECRET
   /([?&]key=)[^\s&"']+/gi,
   // https://SECRET@host
   /(\b(?:http|ws)s?:\/\/)[^\s/?#@"']+(?=@)/gi,
-  // The path of a webhook, as at Slack or Discord, and the token of a Telegram bot.
+  // Webhooks: https://hooks.slack.com/SECRET, https://discord.com/api/webhooks/SECRET
   /(:\/\/(?:hooks?\.[\w.-]{1,64}|[^\s"']{1,128}?\/(?:web)?hook(?:s|b2)?)\/)[^\s"']+/gi,
+  // Telegram: /bot123:SECRET
   /(\/bot)\d+:[\w-]+/g,
   // curl -u user:SECRET
   /(\s(?:-u ?|--user[ =])["']?[^\s:]{0,64}:)\S+/g,
   // mysql -pSECRET
-  new RegExp(String.raw`(\b(?:mysql|mariadb)[^\n]{0,256}?\s-p)(?:${VALUE})`, 'g'),
+  new RegExp(String.raw`(\b(?:mysql|mariadb)[^\n]{0,256}?\s-p)(?:${QUOTED_OR_BARE_VALUE})`, 'g'),
   // redis-cli -a SECRET, docker login -p SECRET
   new RegExp(
-    String.raw`(\b(?:redis-cli[^\n]{0,256}?\s-a|(?:sshpass|mongo|login)[^\n]{0,256}?\s-p) ?)(?:${VALUE})`,
+    String.raw`(\b(?:redis-cli[^\n]{0,256}?\s-a|(?:sshpass|mongo|login)[^\n]{0,256}?\s-p) ?)(?:${QUOTED_OR_BARE_VALUE})`,
     'g',
   ),
 ]
