@@ -42,6 +42,7 @@ export class LocalPartitions implements PartitionsForCache {
     return this.#partitions[this.partitionOf(id)]?.lease
   }
 
+  /** For cache writes. A running call of `run` for this id may still write while the partition drains for a move. */
   leaseForWrite(id: string, writeEnded: Promise<void>): PartitionLease | undefined {
     const { lease: leaseForNewCalls, ownership } = this.#partitions[this.partitionOf(id)] as Partition
     const lease = this.#idMutex.isLocked(id) ? ownership?.leaseForRunningCalls : leaseForNewCalls
@@ -82,7 +83,9 @@ async function callAsOwner(
 
   const { lease, ownership } = partition
   const call = lease && runAndVerifyLease(lease, work)
+  // `ownership` calls `unlock` early if it abandons a hung call. Unlocking twice is harmless.
   if (call !== undefined) ownership?.trackCall(call, unlock)
+  // `call` returns errors as its outcome and never rejects, so `unlock` needs no `finally`.
   const outcome = await call
   unlock()
   return outcome

@@ -11,7 +11,7 @@ import { timestampOrUndefined } from '../health/stored-text.js'
 export const CONTROL_SUFFIX = '#ctrl'
 /** How often each process reads the record between scheduled times. */
 export const CONTROL_POLL_MS = 25_000
-/** A process that has the schedule answers `askedAt` within this time, unless its run is in progress. */
+/** How long a deletion waits for objections (see `askedAt`). A process cannot object while its run is in progress. */
 export const DELETION_GRACE_MS = CONTROL_POLL_MS + 5_000
 
 /** The stored format. Times are milliseconds since 1970. */
@@ -19,18 +19,21 @@ export type ControlRecord = {
   readonly pausedAt?: number | undefined
   /** The end of the last pause. Scheduled times up to this one are not due. */
   readonly resumedAt?: number | undefined
+
   /**
-   * Requests a manual run. The value is that run's `scheduledFor`: the time of the request, or a past time for a
-   * backfill. The process that starts the run removes the request.
+   * Requests a manual run, and holds that run's `scheduledFor`. The process that starts the run removes the request.
+   *
+   *   Request                                  requestedAt      The time of the request is in
+   *   run now                                  the present      requestedAt
+   *   a past run that has not succeeded        that run's time  retriedAt
+   *   a past run that has already succeeded    that run's time  repeatedAt
    */
   readonly requestedAt?: number | undefined
-  /**
-   * When the request was made, if it is for a past run that has not succeeded. Holdfast 0.4.0 erases this field, but
-   * still starts the right run.
-   */
+  /** Holdfast 0.4.0 erases this field, but still starts the right run. */
   readonly retriedAt?: number | undefined
-  /** When the request was made, if it repeats a successful run. Holdfast 1.0.0 sees a plain request. */
+  /** Holdfast 1.0.0 does not know this field, and sees a plain request. */
   readonly repeatedAt?: number | undefined
+
   /**
    * Before `forget` or `scheduleEach` deletes a schedule's records, it sets `askedAt` to ask whether they are in use. A
    * process that still has the schedule answers by replacing that field with its own name in `usedBy`.
@@ -58,7 +61,10 @@ export const wasPauseLost = (
   { pausedAt, resumedAt = previous.resumedAt }: ControlRecord,
 ): boolean => previous.pausedAt !== undefined && pausedAt === undefined && resumedAt === previous.resumedAt
 
-/** The field `control` distinguishes the record from an application's lock on the same key. */
+/**
+ * `control: 1` distinguishes the record from an application's lock on the same key. The round trip through JSON drops
+ * the undefined fields.
+ */
 export const encodeControl = (control: ControlRecord): Json => JSON.parse(JSON.stringify({ control: 1, ...control }))
 
 /** Handles a failed read of the record. The job must still run if its database user may only access its other keys. */

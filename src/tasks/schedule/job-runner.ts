@@ -27,7 +27,7 @@ import {
 } from './run-progress.js'
 import { latestTimeBetween } from './times.js'
 
-interface WorkResult extends Pick<RunEnding, 'durationMs' | 'passed'>, ClassifiedOutcome {
+interface WorkResult extends Pick<RunEnding, 'durationMs' | 'lastSkippedTime'>, ClassifiedOutcome {
   readonly failure: WorkFailure | undefined
 }
 
@@ -285,7 +285,7 @@ export class JobRunner {
       failure,
       mayBeRetried,
       durationMs: Math.round(this.lastEndedAtMs - startedAtMs),
-      passed: lastSkippedTime,
+      lastSkippedTime,
     }
   }
 

@@ -83,6 +83,7 @@ export class ScheduleRegistry {
       entry,
       work,
     }
+    // The task starts its loop in a microtask, so `scheduler` is defined by then.
     const task = new BackgroundTask(host, name, () => scheduler.run())
     const scheduler: Scheduler = new Scheduler(host, task, job)
 

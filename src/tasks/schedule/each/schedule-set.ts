@@ -65,6 +65,7 @@ export class LocalScheduleSet implements ScheduleSet {
     const permitOptions = limit === undefined ? undefined : buildPermitOptions(host, settings, limit)
     schedules.checkSetName(name)
 
+    // The task starts its loop in a microtask, so the fields below are set by then.
     const task = new BackgroundTask(host, name, () => this.#runLoop())
     const permits = permitOptions && new PermitPool(host, task, name + PERMITS_SUFFIX, permitOptions)
     this.#host = host
@@ -190,6 +191,6 @@ function buildPermitOptions(host: TaskHost, { leaseOptions }: ScheduleSettings, 
     waitMs: Number.POSITIVE_INFINITY,
     retry: defaultRetry,
   }
-  host.settings(options)
+  host.settings(options) // throws if they are invalid
   return options
 }
