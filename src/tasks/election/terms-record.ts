@@ -14,6 +14,7 @@ export const TERMS_SUFFIX = '#terms'
 export const STABLE_TERM_MS = 10_000
 /** Readers fetch a task's lease before its records, so a record younger than this may describe a newer lease. */
 export const JUST_WRITTEN_MS = 3_000
+const DISTANT_TERMS_MS = 60_000
 
 /** Times are milliseconds since 1970. */
 export type StoredTerm = {
@@ -59,7 +60,7 @@ export function withTerm(record: TermsRecord, term: StoredTerm): TermsRecord {
 
 /** Fencing tokens give the exact order, but can restart after a data loss. So distant terms are ordered by time. */
 const newestFirst = (a: StoredTerm, b: StoredTerm): number =>
-  Math.abs(a.startedAt - b.startedAt) > 60_000 ? b.startedAt - a.startedAt : b.token - a.token
+  Math.abs(a.startedAt - b.startedAt) > DISTANT_TERMS_MS ? b.startedAt - a.startedAt : b.token - a.token
 
 /** `lease` is the record of the election's own key, if that key is held. `register` is that of `<name>#terms`. */
 export function buildElectionStatus(
@@ -99,12 +100,13 @@ function toTermStatuses(
 ): TermStatus[] {
   // A term without a recorded end is either still in progress, or its leader has died.
   return storedTerms.map((term, index): TermStatus => {
+    const nextTerm = storedTerms[index - 1]
     const isInProgress = index === 0 && (term.token === lease?.token || isJustWritten)
     return {
       holder: String(term.holder),
       token: term.token,
       startMs: term.startedAt,
-      endMs: timestampOrUndefined(term.endedAt) ?? storedTerms[index - 1]?.startedAt,
+      endMs: timestampOrUndefined(term.endedAt) ?? nextTerm?.startedAt,
       ending: (stringOrUndefined(term.ending) as TermEnding | undefined) ?? (isInProgress ? undefined : 'died'),
       error: stringOrUndefined(term.error),
     }

@@ -190,9 +190,10 @@ export class HealthReader {
       const task = buildTaskStatus(key, getRecord, nowMs)
       const record = records.get(key)
       if (task !== undefined) tasks.push(task)
-      if (task !== undefined || record?.state !== 'held' || isPermitsRecord(record)) continue
+      const isHeldLock = task === undefined && record?.state === 'held' && !isPermitsRecord(record)
+      if (!isHeldLock) continue
 
-      // This is an ordinary lock. Report it if callers have recently waited for its current holder.
+      // Report the lock if callers have recently waited for its current holder.
       const { token } = newestHolder(record)
       const lastSeen =
         record.waiters.length > 0 ? { token, waiters: record.waiters.length, seenMs } : previousWaiters.get(key)

@@ -96,7 +96,7 @@ export class TaskMetricsReader implements MetricSource {
     kind: LeaseKind,
     permitRecords: PermitRecordCache,
   ): Promise<HealthReading | undefined> {
-    const { context, scheduleClock, settings, tasks } = this.#host
+    const { context, scheduleClock, settings } = this.#host
     const records = new Map<string, LeaseRecord | null>()
     const fetchRecord = async (key: string): Promise<LeaseRecord | null> =>
       context.closing || !keyFitsStore(context, key)
@@ -112,23 +112,29 @@ export class TaskMetricsReader implements MetricSource {
     }
     for (const suffix of KEY_SUFFIXES[kind]) await loadIntoRecords(name + suffix)
 
-    // Each process reads the partitions that fail, and those that it should own and does not. Together the processes
-    // cover all partitions.
-    const partitionsToRead = new Set(
-      parseFailuresRecord(records.get(name + TERMS_SUFFIX)?.meta ?? null)?.failing.map(toPartitionNumber),
-    )
-    if (kind === 'partition') {
-      for (const { key, lease } of tasks) {
-        const suffix = key.startsWith(`${name}#`) ? key.slice(name.length + 1) : ''
-        if (/^\d+$/.test(suffix) && lease?.held !== true) partitionsToRead.add(Number(suffix))
-      }
-    }
+    const partitionsToRead = this.#choosePartitionsToRead(name, kind, records.get(name + TERMS_SUFFIX))
     await Promise.all(Array.from(partitionsToRead, (partition) => loadIntoRecords(`${name}#${partition}`)))
 
     const status = buildTaskStatus(name, (key) => records.get(key), nowMs, [...partitionsToRead])
     if (status === undefined) return undefined
     const problems = detectProblems({ nowMs, tasks: [status], locks: [] }).map((problem) => problem.name)
     return { is: 'health', name, kind, problems, ...pickGaugeValues(status) }
+  }
+
+  /**
+   * Each process reads the partitions that fail, and those that it should own and does not. Together the processes
+   * cover all partitions.
+   */
+  #choosePartitionsToRead(name: string, kind: LeaseKind, termsRegister: LeaseRecord | null | undefined): Set<number> {
+    const partitions = new Set(parseFailuresRecord(termsRegister?.meta ?? null)?.failing.map(toPartitionNumber))
+    if (kind !== 'partition') return partitions
+
+    for (const { key, lease } of this.#host.tasks) {
+      const suffix = key.startsWith(`${name}#`) ? key.slice(name.length + 1) : ''
+      const isPartitionTask = /^\d+$/.test(suffix)
+      if (isPartitionTask && lease?.held !== true) partitions.add(Number(suffix))
+    }
+    return partitions
   }
 }
 

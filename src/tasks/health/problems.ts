@@ -126,6 +126,9 @@ function applyScheduleRules(
   }
 }
 
+/** The end of the run, or its start if no end was recorded. */
+const lastKnownActiveAtMs = (run: RunStatus): number => run.startMs + (run.durationMs ?? 0)
+
 const withError = (sentence: string, error: string | undefined): string =>
   error === undefined ? `${sentence}.` : `${sentence}: ${error}`
 
@@ -209,7 +212,7 @@ function isBeingRetried(status: ScheduleStatus, nowMs: number, missedMs: number)
 
   const isRetryAttempt = lastRun.attempt !== undefined
   if (lastRun.outcome === 'running') return isRetryAttempt
-  const retryDueAtMs = isRetryAttempt && willRestart ? lastRun.startMs + (lastRun.durationMs ?? 0) : nextAttemptMs
+  const retryDueAtMs = isRetryAttempt && willRestart ? lastKnownActiveAtMs(lastRun) : nextAttemptMs
   return retryDueAtMs !== undefined && nowMs - Math.max(retryDueAtMs, resumedMs) < missedMs
 }
 
@@ -223,10 +226,14 @@ function detectFailedRun({ runs, failuresInARow }: ScheduleStatus): RunFinding |
   const unresolvedTimes = findUnresolvedRuns(runs).map(({ scheduledMs }) => scheduledMs)
   if (run === undefined) return { detail: `${subject} failed.`, time: unresolvedTimes[0] }
 
-  const verb =
-    run.outcome === 'given-up' ? 'was abandoned' : run.outcome === 'interrupted' ? 'was interrupted' : 'failed'
+  const verb = describeFailedOutcome(run)
   const time = unresolvedTimes.find((scheduledMs) => scheduledMs === run.scheduledMs)
   return { detail: withError(`${subject} ${verb} on ${run.holder}`, run.error), time }
+}
+
+function describeFailedOutcome({ outcome }: RunStatus): string {
+  if (outcome === 'given-up') return 'was abandoned'
+  return outcome === 'interrupted' ? 'was interrupted' : 'failed'
 }
 
 /** A run that a shutdown interrupted is a problem only if that keeps happening, or if no run follows it. */
@@ -236,7 +243,8 @@ function detectInterruptedRuns(status: ScheduleStatus, nowMs: number): RunFindin
   const unfinishedInHistory = runs.every(({ outcome, isShutdown }) => isShutdown || outcome === 'running')
     ? runs.length
     : 0
-  if (Math.max(unfinishedInHistory, shutdowns + Number(runs[0]?.outcome === 'running')) >= HISTORY_ENTRIES_MAX) {
+  const unfinishedByCounter = runs[0]?.outcome === 'running' ? shutdowns + 1 : shutdowns
+  if (Math.max(unfinishedInHistory, unfinishedByCounter) >= HISTORY_ENTRIES_MAX) {
     const detail = `None of the last ${HISTORY_ENTRIES_MAX} runs has finished, because shutdowns keep interrupting them.`
     return { detail, time: findUnresolvedRuns(runs)[0]?.scheduledMs }
   }
@@ -257,8 +265,7 @@ function detectIgnoredPause({ runs: [lastRun] }: ScheduleStatus, pausedAtMs: num
 /** A manual run has to wait for a run in progress, so its wait counts only from the end of the last run. */
 function detectOverdueManualRun({ requestedMs, runs: [lastRun] }: ScheduleStatus, nowMs: number): string | undefined {
   if (requestedMs === undefined || lastRun?.outcome === 'running') return undefined
-  const waitedMs =
-    nowMs - Math.max(requestedMs, lastRun === undefined ? 0 : lastRun.startMs + (lastRun.durationMs ?? 0))
+  const waitedMs = nowMs - Math.max(requestedMs, lastRun === undefined ? 0 : lastKnownActiveAtMs(lastRun))
   return waitedMs < REQUEST_WAIT_MS
     ? undefined
     : `A requested run has waited ${formatRoughDuration(waitedMs)} for a worker.`
@@ -276,7 +283,8 @@ function detectMissedRun(status: ScheduleStatus, nowMs: number, missedMs: number
   const running = runs[0]?.outcome === 'running' ? runs[0] : undefined
   const lateMs = nowMs - Math.max(nextMs, resumedMs)
   // After a failure, a process delays its next start on purpose.
-  if (lateMs < missedMs + (failuresInARow > 0 && running === undefined ? FAILURE_BACKOFF_MS_MAX : 0)) return undefined
+  const backoffAllowanceMs = failuresInARow > 0 && running === undefined ? FAILURE_BACKOFF_MS_MAX : 0
+  if (lateMs < missedMs + backoffAllowanceMs) return undefined
 
   const dueText = `A run was due ${formatRoughDuration(lateMs)} ago`
   // Suggest a rerun command only if the run in progress causes the due run to be skipped. In any other case a worker

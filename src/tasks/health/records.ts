@@ -15,7 +15,7 @@ import { detectUnownedPartition, parseFailuresRecord } from '../partitions/failu
 import { PARTITIONS_MAX } from '../partitions/plan.js'
 import { CONTROL_SUFFIX, parseControl } from '../schedule/control.js'
 import { buildManualRunStatus, historyWithLatestRun, toRunStatus } from '../schedule/history.js'
-import { PROGRESS_SUFFIX, parseProgress } from '../schedule/progress.js'
+import { PROGRESS_SUFFIX, parseProgress, type RunRecord } from '../schedule/progress.js'
 import { HEALTH_SUFFIX, parseListProblem } from './set-record.js'
 import type { LateRenewal, PartitionGroupStatus, ScheduleSetStatus, ScheduleStatus, TaskStatus } from './status.js'
 import { HISTORY_ENTRIES_MAX, timestampOrUndefined } from './stored-text.js'
@@ -27,6 +27,9 @@ export type RecordLookup = (key: string) => LeaseRecord | null | undefined
 export const LATE_RENEWAL_TTL_FRACTION = 0.25
 
 export const CRASHED_RUN_ERROR = 'its process died, or could not record the end'
+
+const PARTITION_NUMBER = /^(0|[1-9]\d*)$/
+const COLON_AFTER_FIRST_CHARACTER = /(?<=.):/gs
 
 export const recordIfHeld = (record: LeaseRecord | null | undefined): LeaseRecord | undefined =>
   record?.state === 'held' && record.looksAbandoned !== true ? record : undefined
@@ -50,7 +53,9 @@ export function resolveTaskName(key: string, getRecord: RecordLookup): string {
   if (isTaskRegister(key, getRecord(key))) return name
 
   const count = partitionCount(name, getRecord)
-  return (suffix === 'members' && count > 0) || (/^(0|[1-9]\d*)$/.test(suffix) && Number(suffix) < count) ? name : key
+  const isMemberList = suffix === 'members' && count > 0
+  const isPartition = PARTITION_NUMBER.test(suffix) && Number(suffix) < count
+  return isMemberList || isPartition ? name : key
 }
 
 export function partitionCount(name: string, getRecord: RecordLookup): number {
@@ -72,11 +77,14 @@ export function buildTaskStatus(
 
   const lease = recordIfHeld(getRecord(name))
   const isLeader = lease !== undefined && isLeaderClaim(lease.claim)
-  const schedule = !isLeader && recordIfHeld(getRecord(name + PROGRESS_SUFFIX)) && buildScheduleStatus(name, getRecord)
-  if (schedule) return schedule
+  if (!isLeader && recordIfHeld(getRecord(name + PROGRESS_SUFFIX))) {
+    const schedule = buildScheduleStatus(name, getRecord)
+    if (schedule !== undefined) return schedule
+  }
 
   const termsRegister = recordIfHeld(getRecord(name + TERMS_SUFFIX))
-  if (!isLeader && parseTermsRecord(termsRegister?.meta ?? null) === undefined) return undefined
+  const isElection = isLeader || parseTermsRecord(termsRegister?.meta ?? null) !== undefined
+  if (!isElection) return undefined
   return { ...buildElectionStatus(name, lease, termsRegister), late: detectLateRenewal(lease) }
 }
 
@@ -85,21 +93,19 @@ export function buildScheduleStatus(name: string, getRecord: RecordLookup): Sche
   const progress = isTaskRegister(name + PROGRESS_SUFFIX, record) ? parseProgress(record?.meta ?? null) : undefined
   if (progress === undefined) return undefined
 
-  // A run without a recorded end is in progress if it still holds the lease. Otherwise its process has died, unless the
-  // record is so new that the run may have started after the lease was read.
   const lease = recordIfHeld(getRecord(name))
-  const hasNoRecordedEnd = progress.run !== undefined && progress.run.outcome === undefined
-  const isRunning = hasNoRecordedEnd && lease?.token === progress.run?.token
-  const hasCrashed =
-    hasNoRecordedEnd && !isRunning && (recordIfHeld(record)?.heldMs ?? JUST_WRITTEN_MS) >= JUST_WRITTEN_MS
-  const run = progress.run && {
-    ...progress.run,
-    ...(hasCrashed && { outcome: 'interrupted' as const, error: CRASHED_RUN_ERROR }),
-  }
+  const { latestRun, isRunning } = inferLatestRun(progress.run, lease, recordIfHeld(record))
+  const isLatestRunUnfinished = progress.unfinished !== undefined && progress.unfinished.time === latestRun?.time
 
-  const { runs, okAt, failures, shutdowns = 0 } = historyWithLatestRun({ ...progress, ...(run && { run }) })
-  const runStatuses = (run ? [run, ...runs.slice(1)] : runs).slice(0, HISTORY_ENTRIES_MAX).map(toRunStatus)
+  const history = historyWithLatestRun(latestRun ? { ...progress, run: latestRun } : progress)
+  // The history begins with a copy of the latest run whose holder is truncated. Show the original instead.
+  const runs = latestRun ? [latestRun, ...history.runs.slice(1)] : history.runs
+  const runStatuses = runs.slice(0, HISTORY_ENTRIES_MAX).map(toRunStatus)
+  const { okAt, failures, shutdowns = 0 } = history
+
   const control = parseControl(recordIfHeld(getRecord(name + CONTROL_SUFFIX))?.meta ?? null)
+  const isMarkedForDeletion = control.askedAt !== undefined
+
   return {
     kind: 'schedule',
     key: name,
@@ -114,11 +120,25 @@ export function buildScheduleStatus(name: string, getRecord: RecordLookup): Sche
     resumedMs: control.resumedAt,
     ...buildManualRunStatus(control, runStatuses),
     nextAttemptMs: timestampOrUndefined(progress.run?.nextAttemptAt),
-    willRestart: !isRunning && progress.unfinished !== undefined && progress.unfinished.time === run?.time,
+    willRestart: !isRunning && isLatestRunUnfinished,
     mayWaitForPermit: !isRunning && possiblePermitKeys(name).some((key) => arePermitsInUse(getRecord(key))),
-    isRemoved: control.askedAt !== undefined,
+    isRemoved: isMarkedForDeletion,
     late: isRunning ? detectLateRenewal(lease) : undefined,
   }
+}
+
+/** A run without a recorded outcome is running if it still holds the lease. Otherwise its process has died. */
+function inferLatestRun(
+  storedRun: RunRecord | undefined,
+  lease: LeaseRecord | undefined,
+  progressRegister: LeaseRecord | undefined,
+): { readonly latestRun: RunRecord | undefined; readonly isRunning: boolean } {
+  if (storedRun === undefined || storedRun.outcome !== undefined) return { latestRun: storedRun, isRunning: false }
+  if (lease?.token === storedRun.token) return { latestRun: storedRun, isRunning: true }
+
+  const mayHaveStartedAfterLeaseRead = progressRegister !== undefined && progressRegister.heldMs < JUST_WRITTEN_MS
+  if (mayHaveStartedAfterLeaseRead) return { latestRun: storedRun, isRunning: false }
+  return { latestRun: { ...storedRun, outcome: 'interrupted', error: CRASHED_RUN_ERROR }, isRunning: false }
 }
 
 export function buildScheduleSetStatus(name: string, getRecord: RecordLookup): ScheduleSetStatus | undefined {
@@ -129,7 +149,7 @@ export function buildScheduleSetStatus(name: string, getRecord: RecordLookup): S
 
 /** A set's schedules are named `<set>:<id>`. An id can contain colons too, so `a:b:c` gives `a` and `a:b`. */
 export const possibleSetNames = (name: string): string[] =>
-  Array.from(name.matchAll(/(?<=.):/gs), ({ index }) => name.slice(0, index))
+  Array.from(name.matchAll(COLON_AFTER_FIRST_CHARACTER), ({ index }) => name.slice(0, index))
 
 export const possiblePermitKeys = (name: string): string[] => possibleSetNames(name).map((set) => set + PERMITS_SUFFIX)
 
@@ -152,13 +172,14 @@ function buildPartitionGroupStatus(
   const leases = partitions.map((partition) => recordIfHeld(getRecord(`${name}#${partition}`)))
   const failures = parseFailuresRecord(recordIfHeld(getRecord(name + TERMS_SUFFIX))?.meta ?? null)
   const members = recordIfHeld(getRecord(`${name}#members`))
+  const planWrittenAtMs = nowMs - (getRecord(`${name}#plan`)?.heldMs ?? 0)
 
   return {
     kind: 'partition',
     key: name,
     count,
     members: members === undefined ? 0 : (members.holders?.length ?? 1),
-    changedMs: Math.max(nowMs - (getRecord(`${name}#plan`)?.heldMs ?? 0), failures?.servedUntil ?? 0),
+    changedMs: Math.max(planWrittenAtMs, failures?.servedUntil ?? 0),
     unowned: partitions.flatMap(
       (partition, index) => detectUnownedPartition(partition, leases[index], failures, nowMs) ?? [],
     ),
@@ -170,8 +191,8 @@ function buildPartitionGroupStatus(
 function detectLateRenewal(lease: LeaseRecord | undefined): LateRenewal | undefined {
   if (lease === undefined || lease.revoked) return undefined
   const { holder, heldMs, remainingMs, ttlMs } = lease
-  // The left side is how far renewals have pushed back the original expiry.
-  const wasRenewed = heldMs + remainingMs - ttlMs > ttlMs / 4
+  const expiryExtendedByMs = heldMs + remainingMs - ttlMs
+  const wasRenewed = expiryExtendedByMs > ttlMs / 4
   return wasRenewed && remainingMs < ttlMs * LATE_RENEWAL_TTL_FRACTION
     ? { holder, unrenewedMs: ttlMs - remainingMs, ttlMs }
     : undefined

@@ -14,6 +14,8 @@ import {
 
 /** A failing partition is retried within two minutes, so a failure after a longer gap than this starts a new streak. */
 const STREAK_GAP_MS_MAX = 180_000
+/** A term of this length ends a streak, even if it then fails. */
+const SERVED_TERM_MS_MIN = BACKOFF_MS_MAX
 
 type FailureStreak = {
   readonly partition: number
@@ -52,7 +54,7 @@ export function withEndedTerm(storedValue: Json, partition: number, term: Stored
   const otherStreaks = activeStreaks.filter((streak) => streak.partition !== partition)
 
   const termMs = endedAt - startedAt
-  if (term.ending !== 'failed' || termMs >= BACKOFF_MS_MAX)
+  if (term.ending !== 'failed' || termMs >= SERVED_TERM_MS_MIN)
     return { ...record, failing: otherStreaks, servedUntil: Math.max(record.servedUntil, endedAt) }
 
   const sinceAt = activeStreaks.find((streak) => streak.partition === partition)?.sinceAt ?? endedAt
@@ -71,7 +73,8 @@ export function detectUnownedPartition(
 ): UnownedPartition | undefined {
   const streak = record?.failing.find((each) => each.partition === partition && nowMs - each.lastAt < STREAK_GAP_MS_MAX)
   // After repeated failures, a new owner counts only when it has lasted clearly longer than the previous one.
-  const requiredHeldMs = streak === undefined || streak.lastAt === streak.sinceAt ? 0 : streak.termMs + STABLE_TERM_MS
+  const hasFailedRepeatedly = streak !== undefined && streak.lastAt !== streak.sinceAt
+  const requiredHeldMs = hasFailedRepeatedly ? streak.termMs + STABLE_TERM_MS : 0
   if (lease !== undefined && lease.heldMs >= requiredHeldMs) return undefined
 
   return {

@@ -44,19 +44,24 @@ export class LocalPartitions implements PartitionsForCache {
 
   /** For cache writes. A running call of `run` for this id may still write while the partition drains for a move. */
   leaseForWrite(id: string, writeEnded: Promise<void>): PartitionLease | undefined {
-    const { lease: leaseForNewCalls, ownership } = this.#partitions[this.partitionOf(id)] as Partition
-    const lease = this.#idMutex.isLocked(id) ? ownership?.leaseForRunningCalls : leaseForNewCalls
+    const { lease: leaseForNewCalls, ownership } = this.#partitionFor(id)
+    const hasRunningCall = this.#idMutex.isLocked(id)
+    const lease = hasRunningCall ? ownership?.leaseForRunningCalls : leaseForNewCalls
     if (lease !== undefined) ownership?.trackCall(writeEnded)
     return lease
   }
 
   async run<T>(id: string | number, work: PartitionWork<T>): Promise<T> {
-    const partition = this.#partitions[this.partitionOf(id)] as Partition
+    const partition = this.#partitionFor(id)
     checkFunction('work', work)
 
     // During a `termChange`, this process is reacquiring the lease, so the call waits instead of being rejected.
-    const leaseOrTermChange = partition.lease ?? partition.termChange
-    const outcome = leaseOrTermChange && (await callAsOwner(partition, work, await this.#idMutex.lock(String(id))))
+    const acceptsCalls = partition.lease !== undefined || partition.termChange !== undefined
+    let outcome: Outcome | undefined
+    if (acceptsCalls) {
+      const unlock = await this.#idMutex.lock(String(id))
+      outcome = await callAsOwner(partition, work, unlock)
+    }
 
     if (outcome === undefined)
       throw new NotOwnerError(this.#task.key, partition.number, await partition.lookUpOtherOwner())
@@ -70,6 +75,10 @@ export class LocalPartitions implements PartitionsForCache {
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop()
+  }
+
+  #partitionFor(id: string | number): Partition {
+    return this.#partitions[this.partitionOf(id)] as Partition
   }
 }
 

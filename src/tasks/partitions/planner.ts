@@ -51,8 +51,11 @@ export class Planner {
     const plan = this.#choosePlan(storedPlan)
     if (isSamePlan(plan, storedPlan)) return storedPlan
 
-    // The write is not retried. If another planner has written first, adopt its plan.
-    if ((await planRegister.write(encodePlan(plan), version, () => false)) !== undefined) return plan
+    const neverRetry = (): boolean => false
+    const written = await planRegister.write(encodePlan(plan), version, neverRetry)
+    if (written !== undefined) return plan
+
+    // Another planner has written first, so adopt its plan.
     const winningPlan = decodePlan((await planRegister.read()).value)
     return winningPlan.length === count ? winningPlan : []
   }

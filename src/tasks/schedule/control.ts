@@ -55,11 +55,11 @@ export function parseControl(value: Json): ControlRecord {
   }
 }
 
-/** Whether a pause has ended without a `resume`. */
-export const wasPauseLost = (
-  previous: ControlRecord,
-  { pausedAt, resumedAt = previous.resumedAt }: ControlRecord,
-): boolean => previous.pausedAt !== undefined && pausedAt === undefined && resumedAt === previous.resumedAt
+export function wasPauseLost(previous: ControlRecord, current: ControlRecord): boolean {
+  const hasPauseEnded = previous.pausedAt !== undefined && current.pausedAt === undefined
+  const wasResumed = current.resumedAt !== undefined && current.resumedAt !== previous.resumedAt
+  return hasPauseEnded && !wasResumed
+}
 
 /**
  * `control: 1` distinguishes the record from an application's lock on the same key. The round trip through JSON drops

@@ -150,12 +150,18 @@ export class JobRecords {
 
       try {
         const record = await this.#readControl()
-        if (record?.claim !== this.#controlClaim || this.#decodeControl(record).askedAt !== undefined) return
+        const hasControlChanged = record?.claim !== this.#controlClaim
+        if (hasControlChanged) return
+        const isMarkedForDeletion = this.#decodeControl(record).askedAt !== undefined
+        if (isMarkedForDeletion) return
 
         // The store may have lost the progress, or a process with another schedule may have written it.
-        const shouldPollProgress = ++this.#pollCount % Math.ceil(this.#host.tasks.size / POLLED_TASKS_MAX) === 0
-        if (!shouldPollProgress || signal.aborted) continue
-        if ((await this.#progressRegister.read()).claim !== (this.lastSeen?.claim ?? '')) return
+        this.#pollCount++
+        const pollsPerProgressRead = Math.ceil(this.#host.tasks.size / POLLED_TASKS_MAX)
+        if (this.#pollCount % pollsPerProgressRead === 0 && !signal.aborted) {
+          const { claim } = await this.#progressRegister.read()
+          if (claim !== (this.lastSeen?.claim ?? '')) return
+        }
       } catch {
         // The client reports a store that keeps failing, and the next poll tries again.
       }

@@ -67,11 +67,10 @@ export class JobRunner {
     if (endProgress === undefined) return true
 
     const snapshot = await this.#records.read(rules)
-    if (
-      mayRecordLateOutcome(snapshot.progress, endProgress) &&
-      !(await this.#records.write(undefined, endProgress, snapshot))
-    )
-      return false
+    if (mayRecordLateOutcome(snapshot.progress, endProgress)) {
+      const written = await this.#records.write(undefined, endProgress, snapshot)
+      if (written === undefined) return false
+    }
 
     this.#unrecordedProgress = undefined
     return true
@@ -103,7 +102,8 @@ export class JobRunner {
 
     if (run.requested && isFirstStart) {
       // The request is removed after the start is recorded, so that a crash cannot lose it unnoticed.
-      if (!(await this.#records.removeRunRequest(lease, run.time))) return 'check-again'
+      const wasRemoved = await this.#records.removeRunRequest(lease, run.time)
+      if (!wasRemoved) return 'check-again'
     } else if (await this.#records.isPaused()) {
       // The job was paused after the decision to run, so roll back the recorded start.
       await this.#records.write(lease, snapshot.progress, startSnapshot)
@@ -278,7 +278,8 @@ export class JobRunner {
 
     const hasFailed = hasThrown || (outcome === 'interrupted' && !lease.held)
     const isSeriesAlreadyCounted = run.attempt !== undefined && this.failuresInARow > 0
-    this.failuresInARow = hasFailed ? this.failuresInARow + Number(!isSeriesAlreadyCounted) : 0
+    if (!hasFailed) this.failuresInARow = 0
+    else if (!isSeriesAlreadyCounted) this.failuresInARow++
     this.lastEndedAtMs = timeline.now()
     return {
       outcome,

@@ -61,8 +61,9 @@ export class ScheduleClock {
         this.#pendingRead = undefined
       })
 
-    if (this.#skippedMsAtResponse === undefined || timeline.skippedMs - this.#skippedMsAtResponse > SKEW_TOLERANCE_MS)
-      await this.#pendingRead
+    const hasNoUsableReading =
+      this.#skippedMsAtResponse === undefined || timeline.skippedMs - this.#skippedMsAtResponse > SKEW_TOLERANCE_MS
+    if (hasNoUsableReading) await this.#pendingRead
     else if (this.skewMs() !== 0) await waitAtMost(alarms, CORRECTION_WAIT_MS, this.#pendingRead)
   }
 

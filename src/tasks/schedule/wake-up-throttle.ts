@@ -24,8 +24,11 @@ export class WakeUpThrottle {
       this.#dueTime = time
       this.#wakeUpIndex = 0
       this.#batchReady = Promise.resolve()
-    } else if (++this.#wakeUpIndex % BATCH_SIZE === 0)
-      this.#batchReady = this.#batchReady.then(() => sleep(this.#alarms, 0))
+    } else {
+      this.#wakeUpIndex++
+      const startsNewBatch = this.#wakeUpIndex % BATCH_SIZE === 0
+      if (startsNewBatch) this.#batchReady = this.#batchReady.then(() => sleep(this.#alarms, 0))
+    }
 
     return new Promise((resolve) => {
       signal.addEventListener('abort', () => resolve())

@@ -42,7 +42,8 @@ export const describeMisspelling = ({ wrong, right }: Misspelling): string =>
 
 function usesColumn(row: Row, column: Column): boolean {
   if (column === 'id' || column === 'cron') return true
-  return hasValue(row, 'cron') === (column === 'timezone')
+  const isCronRow = hasValue(row, 'cron')
+  return column === 'timezone' ? isCronRow : !isCronRow
 }
 
 /** Includes inherited names, because the columns of an ORM's model can be getters of its class. */

@@ -59,13 +59,16 @@ function isSameColumnValue(a: unknown, b: unknown): boolean {
 
 /** Without this, the error for a row with `every_ms` would say that `cron` is missing. */
 function findMisspelledTimingProblem(rawRow: TimingColumns): string | undefined {
-  if ((rawRow.cron ?? rawRow.everyMs ?? null) !== null) return undefined
+  const hasTiming = (rawRow.cron ?? rawRow.everyMs ?? null) !== null
+  if (hasTiming) return undefined
   const misspelling = findMisspelledColumns([rawRow]).find(({ right }) => right === 'cron' || right === 'everyMs')
   return misspelling && describeMisspelling(misspelling)
 }
 
 /** With a `#`, an id such as `42#last` would collide with the key of another schedule's stored record. */
 function findIdProblem(id: unknown): string | undefined {
-  if (typeof id === 'string' ? /^[^#]+$/.test(id) : typeof id === 'bigint' || Number.isSafeInteger(id)) return undefined
+  const isValidString = typeof id === 'string' && /^[^#]+$/.test(id)
+  const isInteger = typeof id === 'bigint' || Number.isSafeInteger(id)
+  if (isValidString || isInteger) return undefined
   return new InvalidArgumentError('id', id, 'must be an integer, or a non-empty string without #').message
 }

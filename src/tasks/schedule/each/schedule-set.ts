@@ -153,7 +153,8 @@ export class LocalScheduleSet implements ScheduleSet {
     this.#emptyListDetector.onListRead(rows.size)
     // Rows without an id are filed under the set's `key`. If there are no others, the query has probably misnamed that
     // column, and the stored records must survive such a mistake.
-    if (rows.size !== 1 || !rows.has(key)) this.#sweeper.sweep(rows, removedNames)
+    const hasOnlyRowsWithoutId = rows.size === 1 && rows.has(key)
+    if (!hasOnlyRowsWithoutId) this.#sweeper.sweep(rows, removedNames)
   }
 
   /** A process that has never read the list runs no entries, so it must not silence the alert "No worker". */
