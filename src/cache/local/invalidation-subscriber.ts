@@ -10,6 +10,7 @@ import type { LocalCopyIndex } from './local-copy-index.js'
 
 /** If this many checks find a loss, with no message arriving in between, the subscription is probably broken. */
 const LOSSES_BEFORE_RESUBSCRIBE = 3
+const MESSAGE_OVERDUE_MS = STATUS_REFRESH_MS / 2
 
 /** The store's latest sequence number, and when this process asked for it. */
 interface SequenceReport {
@@ -52,7 +53,7 @@ export class InvalidationSubscriber {
     const storeLostData = report.sequence < receivedAtRequest || !isSameCounter(report.sequence, this.receivedSequence)
     const isOverdue =
       this.#pendingReport !== undefined &&
-      report.requestedAtMs - this.#pendingReport.requestedAtMs >= STATUS_REFRESH_MS / 2
+      report.requestedAtMs - this.#pendingReport.requestedAtMs >= MESSAGE_OVERDUE_MS
     if (storeLostData || isOverdue) {
       this.#copies.invalidateAll()
       this.receivedSequence = report.sequence

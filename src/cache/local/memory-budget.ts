@@ -10,20 +10,25 @@ export interface BudgetItem {
   onRemoved(): void
 }
 
-/** Estimates an item's memory: two bytes for each character, plus a fixed amount for the objects that hold the item. */
-export const estimateItemBytes = (name: string, text: string): number => 2 * (name.length + text.length) + 400
+const BYTES_PER_CHARACTER = 2
+const OVERHEAD_BYTES_PER_ITEM = 400
+const BYTES_PER_OBJECT = 48
+const BYTES_PER_MEMBER = 8
+/** A Date needs extra memory, because `deepFreeze` overrides every setter on each instance. */
+const BYTES_PER_DATE = 200
 
-/**
- * Estimates the memory of the objects, arrays and properties that decoding `text` creates. A Date needs extra memory,
- * because `deepFreeze` overrides every setter on each Date instance.
- */
+export const estimateItemBytes = (name: string, text: string): number =>
+  BYTES_PER_CHARACTER * (name.length + text.length) + OVERHEAD_BYTES_PER_ITEM
+
+/** Estimates the memory of the objects, arrays and properties that decoding `text` creates. */
 export function estimateDecodedBytes(text: string): number {
   const count = (substring: string): number => {
     let occurrences = 0
     for (let index = text.indexOf(substring); index >= 0; index = text.indexOf(substring, index + 1)) occurrences++
     return occurrences
   }
-  return 48 * (count('[') + count('{')) + 8 * count(',') + 200 * count('["Date"')
+  const objectCount = count('[') + count('{')
+  return BYTES_PER_OBJECT * objectCount + BYTES_PER_MEMBER * count(',') + BYTES_PER_DATE * count('["Date"')
 }
 
 export class MemoryBudget {
