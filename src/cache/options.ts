@@ -116,29 +116,20 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
   }
   if (isGiven('hitsInTransactions')) checkBoolean('hitsInTransactions', options.hitsInTransactions)
 
-  const { shapeVersion } = options
-  if (
-    shapeVersion !== undefined &&
-    !Number.isFinite(shapeVersion) &&
-    !(typeof shapeVersion === 'string' && /^.{1,40}$/s.test(shapeVersion))
-  ) {
-    throw new InvalidArgumentError(
-      'shapeVersion',
-      shapeVersion,
-      'must be a number, or a string of 1 to 40 UTF-16 code units',
-    )
-  }
+  checkShapeVersion(options.shapeVersion)
 
   if (!CONSISTENCY_LEVELS.includes(consistency)) {
     throw new InvalidArgumentError('consistency', consistency, "must be 'eventual', 'read-after-write' or 'strong'")
   }
   for (const name of staleOptions.filter(isGiven)) {
-    if (checkDuration(name, options[name], DURATION_RANGE) === 0 || consistency !== 'strong') continue
-    throw new InvalidArgumentError(
-      name,
-      options[name],
-      "cannot be used with 'strong', which never returns stale values: remove one of the two",
-    )
+    const allowsStaleValues = checkDuration(name, options[name], DURATION_RANGE) !== 0
+    if (allowsStaleValues && consistency === 'strong') {
+      throw new InvalidArgumentError(
+        name,
+        options[name],
+        "cannot be used with 'strong', which never returns stale values: remove one of the two",
+      )
+    }
   }
   if (writeTimeoutMs !== undefined && consistency !== 'strong') {
     throw new InvalidArgumentError(
@@ -147,6 +138,16 @@ export function checkNamespaceOptions<Key, Value>(options: NamespaceOptions<Key,
       "needs consistency 'strong': set that, or remove writeTimeoutMs",
     )
   }
+}
+
+function checkShapeVersion(shapeVersion: unknown): void {
+  if (shapeVersion === undefined || Number.isFinite(shapeVersion)) return
+  if (typeof shapeVersion === 'string' && /^.{1,40}$/s.test(shapeVersion)) return
+  throw new InvalidArgumentError(
+    'shapeVersion',
+    shapeVersion,
+    'must be a number, or a string of 1 to 40 UTF-16 code units',
+  )
 }
 
 function checkWriteBehindAndOwners<Key, Value>(options: NamespaceOptions<Key, Value>): void {

@@ -52,8 +52,11 @@ export function typeormTransactions(manager: () => EntityManager): AmbientTransa
 
       const runner = entityManager.queryRunner
       if (runner === undefined || runner.isReleased) return undefined
+      if (runner.isTransactionActive) return runner
+
       // After the commit, reads bypass the cache until the release has sent the transaction's invalidations.
-      return runner.isTransactionActive || endCallbacksByRunner.get(runner)?.length ? runner : undefined
+      const pendingEndCallbacks = endCallbacksByRunner.get(runner) ?? []
+      return pendingEndCallbacks.length > 0 ? runner : undefined
     },
     onEnd: (runner: QueryRunner, end) => void getOrInsert(endCallbacksByRunner, runner, patchRunner).push(end),
   }

@@ -35,6 +35,10 @@ export interface CacheEntry {
 /** Groups: 1 shape name, 2 epoch, 3 freshUntilMs, 4 numbers, 5 version, 6 tags. */
 const HEADER_PATTERN = /^(?:1|2 (\S+)) (\S+) (\d+) (\S*) (\d*) (\S*)\n/
 const EMPTY_LIST: readonly string[] = []
+const BUNDLE_FORMAT = '3'
+/** Matches the `<expiresAtMs> <length in bytes> ` before each entry of a bundle. */
+const BUNDLE_ITEM_PREFIX = /^(\d+) (\d+) /
+const BUNDLE_ITEM_PREFIX_BYTES_MAX = 40
 
 export function formatEntry({
   shape,
@@ -74,7 +78,7 @@ export function parseEntry(text: string | undefined): CacheEntry | undefined {
 }
 
 export function parseEntryForShape(text: string | undefined, shape: string): CacheEntry | undefined {
-  if (text?.[0] === '3')
+  if (text?.[0] === BUNDLE_FORMAT)
     return parseBundle(text)
       .map(({ text }) => parseEntry(text))
       .find((entry) => entry?.shape === shape)
@@ -98,17 +102,19 @@ export function withOtherShapes(added: ExpiringText, stored: ExpiringText | unde
   if (stored === undefined) return added
 
   const addedShape = parseEntry(added.text)?.shape ?? ''
-  const entriesToKeep = (stored.text[0] === '3' ? parseBundle(stored.text) : [stored]).filter(
-    ({ text, expiresAtMs }) => {
-      const shape = parseEntry(text)?.shape ?? addedShape
-      return expiresAtMs > nowMs && shape !== addedShape && shape + extractShapeFingerprint(addedShape) !== addedShape
-    },
-  )
+  const isReplacedByAdded = (shape: string): boolean =>
+    shape === addedShape || shape + extractShapeFingerprint(addedShape) === addedShape
+  const storedEntries = stored.text[0] === BUNDLE_FORMAT ? parseBundle(stored.text) : [stored]
+  const entriesToKeep = storedEntries.filter(({ text, expiresAtMs }) => {
+    const entry = parseEntry(text)
+    return entry !== undefined && expiresAtMs > nowMs && !isReplacedByAdded(entry.shape)
+  })
   if (entriesToKeep.length === 0) return added
 
   const entries = [added, ...entriesToKeep].slice(0, SHAPES_MAX)
+  const items = entries.map(({ text, expiresAtMs }) => `${expiresAtMs} ${Buffer.byteLength(text)} ${text}`)
   return {
-    text: `3 ${entries.map(({ text, expiresAtMs }) => `${expiresAtMs} ${Buffer.byteLength(text)} ${text}`).join('')}`,
+    text: `${BUNDLE_FORMAT} ${items.join('')}`,
     expiresAtMs: Math.max(...entries.map(({ expiresAtMs }) => expiresAtMs)),
   }
 }
@@ -116,13 +122,17 @@ export function withOtherShapes(added: ExpiringText, stored: ExpiringText | unde
 function parseBundle(bundle: string): ExpiringText[] {
   const bytes = Buffer.from(bundle)
   const entries: ExpiringText[] = []
-  // Starts after the leading '3 '.
-  for (let offset = 2; ; ) {
-    const [prefix, expiry, byteLength] = /^(\d+) (\d+) /.exec(bytes.toString('latin1', offset, offset + 40)) ?? []
-    const start = offset + (prefix?.length ?? 0)
-    offset = start + Number(byteLength)
-    if (prefix === undefined || offset > bytes.length) return entries
-    entries.push({ text: bytes.toString('utf8', start, offset), expiresAtMs: Number(expiry) })
+  let offset = `${BUNDLE_FORMAT} `.length
+  for (;;) {
+    const match = BUNDLE_ITEM_PREFIX.exec(bytes.toString('latin1', offset, offset + BUNDLE_ITEM_PREFIX_BYTES_MAX))
+    if (match === null) return entries
+
+    const [prefix, expiry, byteLength] = match
+    const start = offset + prefix.length
+    const end = start + Number(byteLength)
+    if (end > bytes.length) return entries
+    entries.push({ text: bytes.toString('utf8', start, end), expiresAtMs: Number(expiry) })
+    offset = end
   }
 }
 

@@ -84,12 +84,13 @@ export class MemoryCacheStore implements CacheBackend {
     const atMs = this.#now()
     return requests.map(({ name, unusable: unusablePrefix }) => {
       const text = this.#getLiveText(name)?.text
-      if (text !== undefined && (unusablePrefix === '' || !text.startsWith(unusablePrefix)))
-        return { is: 'cached', text }
+      const isUsable = text !== undefined && (unusablePrefix === '' || !text.startsWith(unusablePrefix))
+      if (isUsable) return { is: 'cached', text }
       if (this.markers.has(name)) return { is: 'writing' }
 
       const ticket = this.#getLiveTicket(name)
-      if (ticket !== undefined && !ticket.startsWith(`${token} `)) return { is: 'loading', ticket }
+      const isOtherLoadRunning = ticket !== undefined && !ticket.startsWith(`${token} `)
+      if (isOtherLoadRunning) return { is: 'loading', ticket }
       this.tickets.set(name, { text: formatTicket(token, atMs), expiresAtMs: atMs + timeoutMs })
       return { is: 'granted', atMs }
     })
@@ -100,10 +101,12 @@ export class MemoryCacheStore implements CacheBackend {
       if (this.#getLiveTicket(name) !== ticket) return false
       this.tickets.delete(name)
 
-      const [added, nowMs] = [{ text, expiresAtMs }, this.#now()]
-      const merged = expiresAtMs > nowMs ? withOtherShapes(added, this.#getLiveText(name), nowMs) : added
+      const added = { text, expiresAtMs }
+      const nowMs = this.#now()
+      const isUnexpired = expiresAtMs > nowMs
+      const merged = isUnexpired ? withOtherShapes(added, this.#getLiveText(name), nowMs) : added
       this.#setText(name, merged.text, merged.expiresAtMs)
-      return expiresAtMs > nowMs
+      return isUnexpired
     })
   }
 

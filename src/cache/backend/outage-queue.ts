@@ -63,7 +63,8 @@ export class OutageQueue {
       // Other processes take a while to notice that a namespace was cleared, and the repeat has to come after that.
       const takesEffectLate = this.size > 1 && batch.some(clearsNamespace)
       if (takesEffectLate) await sleep(this.#clock, CLEAR_PROPAGATION_MS)
-      if (takesEffectLate || chunks.length > 1 || !isAppliedAtomically(this.#store, batch)) this.#queueRepeats(batch)
+      const mayBeOutOfOrder = takesEffectLate || chunks.length > 1 || !isAppliedAtomically(this.#store, batch)
+      if (mayBeOutOfOrder) this.#queueRepeats(batch)
       removeSent(this.#undelivered, chunk)
     }
 
@@ -82,9 +83,8 @@ export class OutageQueue {
   /** Prefers the queued invalidation of the same name, so that a precaution never replaces a required one. */
   #mergeWithQueued(invalidation: Invalidation): Invalidation {
     const queued = [this.#undelivered.get(invalidation.name), this.#repeats.get(invalidation.name)]
-    return toPlainInvalidation(
-      queued.find((candidate) => candidate !== undefined && !isPrecaution(candidate)) ?? invalidation,
-    )
+    const required = queued.find((candidate) => candidate !== undefined && !isPrecaution(candidate))
+    return toPlainInvalidation(required ?? invalidation)
   }
 
   #replaceWithClearIfFull(): void {

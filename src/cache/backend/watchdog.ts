@@ -72,7 +72,8 @@ export class TimeoutWatchdog {
     if (oldest === undefined) return
 
     const isStuck = this.#currentTick - this.#oldestSinceTick >= TICKS_PER_TIMEOUT
-    if (isStuck || this.#currentTick - oldest.sentAtTick > TICKS_PER_TIMEOUT * BURST_TIMEOUT_FACTOR) this.#failAll()
+    const hasExceededBurstTimeout = this.#currentTick - oldest.sentAtTick > TICKS_PER_TIMEOUT * BURST_TIMEOUT_FACTOR
+    if (isStuck || hasExceededBurstTimeout) this.#failAll()
     else {
       this.#timer = this.#clock.setTimer(this.#timeoutMs / TICKS_PER_TIMEOUT, () => this.#tick())
       this.#timer.keepAlive(false) // the connection keeps the process alive while it waits for an answer

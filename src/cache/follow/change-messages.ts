@@ -36,32 +36,40 @@ function parseCanalMessage({ database, table, type, data, old }: ChangedRow): Ro
   if (type === 'UPDATE' && !old)
     return toChangesWithoutOldRow(database, table, data ?? [], 'set binlog_row_image = FULL')
 
-  // `old` has only the columns that have changed.
-  const rows = (data ?? []).flatMap((row: ChangedRow, i: number) => (old?.[i] ? [{ ...row, ...old[i] }, row] : [row]))
+  const rows = (data ?? []).flatMap((row: ChangedRow, i: number) => {
+    if (!old?.[i]) return [row]
+    const oldRow = { ...row, ...old[i] } // `old` has only the columns that have changed
+    return [oldRow, row]
+  })
   return toRowChanges(database, table, rows)
 }
 
 /** Debezium's `op` is 't' for a truncate, 'u' for an update and 'd' for a delete. */
 function parseDebeziumMessage(message: ChangedRow, schema: ConnectSchemaField | undefined): RowChange[] {
   const { source, op } = message
-  const [database, table] = [source.schema ?? source.db, source.table ?? source.collection]
+  const database = source.schema ?? source.db
+  const table = source.table ?? source.collection
   if (op === 't') return toRowChanges(database, table, [null])
 
   const [oldRow, newRow] = parseDebeziumRows(message, schema)
   const isPostgres = source.connector === 'postgresql'
   const newRows = newRow === undefined ? [] : [newRow]
   const isOldRowPartial = isPostgres && Object.keys(newRow ?? {}).some((column) => !Object.hasOwn(oldRow ?? {}, column))
-  if ((op === 'u' || op === 'd') && (oldRow === undefined || isOldRowPartial)) {
+  const needsOldRow = op === 'u' || op === 'd'
+  if (needsOldRow && (oldRow === undefined || isOldRowPartial)) {
     const advice = 'set REPLICA IDENTITY FULL in Postgres, or capture pre-images in MongoDB'
     return toChangesWithoutOldRow(database, table, newRows, advice)
   }
 
   const oldRowChanges = toRowChanges(database, table, oldRow === undefined ? [] : [oldRow])
+  const newRowChanges = toRowChanges(database, table, newRows)
+  if (!isPostgres) return [...oldRowChanges, ...newRowChanges]
+
   // An old row from Postgres may contain placeholders, which handler-runner.ts looks for if `oldRowOf` is set.
   const withOperation = oldRowChanges.map(
     (change): RowChange => ({ ...change, oldRowOf: op === 'd' ? 'delete' : 'update' }),
   )
-  return [...(isPostgres ? withOperation : oldRowChanges), ...toRowChanges(database, table, newRows)]
+  return [...withOperation, ...newRowChanges]
 }
 
 const toChangesWithoutOldRow = (

@@ -16,10 +16,12 @@ import { reportChangesLost, SetupError } from './warnings.js'
 
 /** A handler counts as hung if the same call is running at two checks in a row. */
 const HANG_CHECK_INTERVAL_MS = 10_000
+/** A request carries this namespace if it invalidates a tag or the whole cache. */
+const ANY_NAMESPACE = ''
 
 export const CLEAR_WHOLE_CACHE: InvalidationRequest = {
   invalidation: { kind: 'epoch', name: CACHE_EPOCH },
-  namespace: '',
+  namespace: ANY_NAMESPACE,
 }
 
 /** The name under which a follower keeps its progress in the store. */
@@ -42,8 +44,8 @@ export class HandlerRunner {
   readonly #handlersByTable: ReadonlyMap<string, ChangeHandlers[string]>
   readonly #newRowOnlyTables: readonly string[]
   /**
-   * The namespaces in which each table's handler has invalidated so far, for `#clearTouchedNamespaces`. The empty name
-   * stands for a tag. Undefined if the source always has the old rows.
+   * The namespaces in which each table's handler has invalidated so far, for `#clearTouchedNamespaces`. Undefined if
+   * the source always has the old rows.
    */
   readonly #touchedNamespaces: Map<string, Set<string>> | undefined
   /** For each table, the columns that Debezium is known to send in old rows. */
@@ -134,19 +136,21 @@ export class HandlerRunner {
       progress.table = table
       onProgress?.()
 
+      const lacksOldRow = missingOldRowAdvice !== undefined
+      if (row === null) {
+        // This is a delete without its old row, or else a change to the whole table, such as TRUNCATE.
+        if (lacksOldRow) adviceByTableToClear.set(table, missingOldRowAdvice)
+        else await transactions.sendOrDefer([CLEAR_WHOLE_CACHE])
+        continue
+      }
+
       const onPlaceholderRead = (column: string) =>
         adviceByTableToClear.set(
           table,
           `${column} is empty in a delete, so check that the table has REPLICA IDENTITY FULL`,
         )
-      // A null row is a delete without its old row, or else a change to the whole table, such as TRUNCATE.
-      if (row !== null)
-        await this.#callHandler(table, this.#trapPlaceholderReads(table, row, oldRowOf, onPlaceholderRead), omitted)
-      else if (missingOldRowAdvice === undefined) await transactions.sendOrDefer([CLEAR_WHOLE_CACHE])
-
-      if (missingOldRowAdvice === undefined) continue
-      if (row === null) adviceByTableToClear.set(table, missingOldRowAdvice)
-      else if (!this.#newRowOnlyTables.includes(table)) {
+      await this.#callHandler(table, this.#trapPlaceholderReads(table, row, oldRowOf, onPlaceholderRead), omitted)
+      if (lacksOldRow && !this.#newRowOnlyTables.includes(table)) {
         adviceByTableToClear.set(table, `${missingOldRowAdvice}, or list the table in newRowOnly`)
       }
     }
@@ -224,7 +228,7 @@ export class HandlerRunner {
     const { transactions, events } = this.#context
     const cause = new SetupError(`a message for ${table} is missing the old row: ${advice}`)
     const namespaces = [...(this.#touchedNamespaces?.get(table) ?? [])]
-    if (namespaces.length === 0 || namespaces.includes('')) throw cause
+    if (namespaces.length === 0 || namespaces.includes(ANY_NAMESPACE)) throw cause
 
     await transactions.sendOrDefer(
       namespaces.map((namespace) => ({ invalidation: { kind: 'epoch', name: epochName(namespace) }, namespace })),

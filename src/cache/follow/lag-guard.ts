@@ -28,7 +28,8 @@ export class FollowerLagGuard {
 
     if (!this.#hasReportedLag) {
       this.#hasReportedLag = true
-      const [slowestTables = []] = [...this.#caughtUpToMs].sort(([, a], [, b]) => a - b)[0] ?? []
+      const [slowestFollower] = [...this.#caughtUpToMs].sort(([, aMs], [, bMs]) => aMs - bMs)
+      const [slowestTables = []] = slowestFollower ?? []
       const cause = new Error(`the follower is over ${LAG_MAX_MS} ms behind the database, so reads bypass the cache`)
       reportFollowFailure(this.#context.events, slowestTables, cause, 'Check for a slow database, pool or handler')
     }

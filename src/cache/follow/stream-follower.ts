@@ -7,7 +7,6 @@
 // is lower than the value that the follower last wrote, the follower clears the cache.
 
 import { sleep } from '../../core/sleep.js'
-import { NAMES_PER_CALL_MAX } from '../backend/batches.js'
 import { BackgroundLoop } from '../background-loop.js'
 import type { CacheContext } from '../context.js'
 import type { InvalidationRequest } from '../write/invalidator.js'
@@ -16,6 +15,7 @@ import { CLEAR_WHOLE_CACHE, checkpointName, type HandlerRunner } from './handler
 import { reportChangesLost } from './warnings.js'
 
 const RETRY_DELAY_MS = 200
+const MESSAGES_BETWEEN_PAUSES = 1_000
 /**
  * A database writes a commit to its log before queries can see the commit. A change message can therefore arrive so
  * early that a load after the invalidation still reads and caches the old row. To remove that row, the follower sends
@@ -67,7 +67,7 @@ export class StreamFollower {
     this.#repeatLoop.startAfter(REPEAT_DELAY_MS)
     for (let messageCount = 1; !this.#repeatLoop.isStopped; messageCount++) {
       // If the iterable always has a message ready, this loop could block the event loop. Pause to let timers run.
-      if (messageCount % NAMES_PER_CALL_MAX === 0) await sleep(time.clock, 0)
+      if (messageCount % MESSAGES_BETWEEN_PAUSES === 0) await sleep(time.clock, 0)
       if (this.#repeatLoop.isStopped) return
 
       const { done, value } = await this.#messages.next()
@@ -75,8 +75,11 @@ export class StreamFollower {
 
       this.#laggingSinceMs = time.now()
       const invalidations = await this.#handlers.collectInvalidations(() => parseChangeMessage(value))
-      while (!this.#repeatLoop.isStopped && !(await this.#trySerially(() => this.#sendAndReload(invalidations))))
+      while (!this.#repeatLoop.isStopped) {
+        const wasSent = await this.#trySerially(() => this.#sendAndReload(invalidations))
+        if (wasSent) break
         await sleep(time.clock, RETRY_DELAY_MS)
+      }
       if (invalidations.length > 0) this.#sentSinceLastTick.push(invalidations)
       this.#laggingSinceMs = undefined
     }

@@ -108,8 +108,10 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     try {
       for (const id of keys.map(toOwnershipId)) {
         const pinLease = () => this.#owners.leaseForWrite(id, writeEnded)
+        let pinnedLease = pinLease()
         // If this process lacks the lease, `owners.run` rejects with an error that names the owner.
-        signals.add((pinLease() ?? (await this.#owners.run(id, (lease) => pinLease() ?? lease))).signal)
+        pinnedLease ??= await this.#owners.run(id, (lease) => pinLease() ?? lease)
+        signals.add(pinnedLease.signal)
       }
     } catch (error) {
       end()
@@ -136,11 +138,11 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     }
 
     adjustWriteCounts(1)
-    transactions.atEnd((hasFailed) =>
-      hasFailed
-        ? time.setBackgroundTimer(SUSPEND_AFTER_FAILED_WRITE_MS, () => adjustWriteCounts(-1))
-        : adjustWriteCounts(-1),
-    )
+    const resumeCaching = (): void => adjustWriteCounts(-1)
+    transactions.atEnd((hasFailed) => {
+      if (hasFailed) time.setBackgroundTimer(SUSPEND_AFTER_FAILED_WRITE_MS, resumeCaching)
+      else resumeCaching()
+    })
   }
 
   #readValidCopy({ key, name }: Target<Key>, epoch: string | undefined): string | undefined {
@@ -210,8 +212,9 @@ export class OwnedKeys<Key extends CacheKey, Value> {
       const { payload, tags, ttlMs } = source.prepareLoaded(key, values[i] as Value)
       if (typeof payload !== 'string') return payload
       const lease = leasesBeforeLoad[i]
-      if (lease === undefined || epoch === undefined || ttlMs === 0 || this.#runningWriteCounts.has(name))
-        return payload
+      const mayKeepCopy =
+        lease !== undefined && epoch !== undefined && ttlMs !== 0 && !this.#runningWriteCounts.has(name)
+      if (!mayKeepCopy) return payload
 
       copies.remove(this.#copiesByName.get(name)?.item)
       const item = copies.add(

@@ -23,6 +23,16 @@ export function createDeferredFillWrapper<Key extends CacheKey, Value>(
 ): (loader: Loader<Key, Value>) => Loader<Key, Value> {
   let differingFills = 0
 
+  const countDifferenceAndWarn = (): void => {
+    differingFills++
+    if (differingFills === DIFFERING_FILLS_BEFORE_WARNING) {
+      source.warn(
+        `hitsInTransactions cannot fill "${source.namespace}", so each miss loads twice: ${DIFFERING_FILLS_BEFORE_WARNING} times in a row, the namespace's loader returned a different value than the load in the transaction`,
+        'Make both loads return equal values (look for a timestamp, null versus undefined, or a tenant from the async context), or remove hitsInTransactions. It cannot help rows that change during most transactions',
+      )
+    }
+  }
+
   const fillMisses: DeferredFill = async (missesByName) => {
     const transactionLoads = new Map(
       await Promise.all([...missesByName].map(async ([name, { loaded }]) => [name, await loaded] as const)),
@@ -44,12 +54,7 @@ export function createDeferredFillWrapper<Key extends CacheKey, Value>(
 
       // One write can make many concurrent loads differ, so count only a load that began after the last difference.
       const isNewDifference = targets.some(({ name }) => missesByName.get(name)?.differingFills === differingFills)
-      if (isNewDifference && ++differingFills === DIFFERING_FILLS_BEFORE_WARNING) {
-        source.warn(
-          `hitsInTransactions cannot fill "${source.namespace}", so each miss loads twice: ${DIFFERING_FILLS_BEFORE_WARNING} times in a row, the namespace's loader returned a different value than the load in the transaction`,
-          'Make both loads return equal values (look for a timestamp, null versus undefined, or a tenant from the async context), or remove hitsInTransactions. It cannot help rows that change during most transactions',
-        )
-      }
+      if (isNewDifference) countDifferenceAndWarn()
       throw new Discarded()
     }
 

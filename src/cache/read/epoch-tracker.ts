@@ -21,6 +21,12 @@ export interface EpochStatus {
   readonly disconnectCount: number
 }
 
+interface StatusRequest {
+  readonly requestedAtMs: number
+  readonly disconnectCount: number
+  readonly response: Promise<EpochStatus>
+}
+
 interface EpochContext {
   readonly time: CacheTime
   readonly connection: CacheConnection
@@ -33,9 +39,7 @@ export class EpochTracker {
   readonly #context: EpochContext
   readonly #epochName: string
   #lastStatus: EpochStatus | undefined
-  #pendingRequest:
-    | { readonly requestedAtMs: number; readonly disconnectCount: number; readonly response: Promise<EpochStatus> }
-    | undefined
+  #pendingRequest: StatusRequest | undefined
   #lastCacheEpoch: string | undefined
 
   constructor(context: EpochContext, epochName: string) {
@@ -55,18 +59,17 @@ export class EpochTracker {
     return status
   }
 
-  /** Shares a running request if that request is recent enough to be trusted. */
   fetchStatus(): Promise<EpochStatus> {
     const requestedAtMs = this.#context.time.now()
-    const { breaks } = this.#context.connection.link
-    if (
-      this.#pendingRequest !== undefined &&
-      this.#pendingRequest.disconnectCount === breaks &&
-      requestedAtMs - this.#pendingRequest.requestedAtMs < STATUS_TRUST_MS
-    )
-      return this.#pendingRequest.response
+    const { breaks: disconnectCount } = this.#context.connection.link
+    const pending = this.#pendingRequest
+    const canTrustPending =
+      pending !== undefined &&
+      pending.disconnectCount === disconnectCount &&
+      requestedAtMs - pending.requestedAtMs < STATUS_TRUST_MS
+    if (canTrustPending) return pending.response
 
-    const request = { requestedAtMs, disconnectCount: breaks, response: this.#requestStatus(requestedAtMs, breaks) }
+    const request = { requestedAtMs, disconnectCount, response: this.#requestStatus(requestedAtMs, disconnectCount) }
     this.#pendingRequest = request
     const finishRequest = (status: EpochStatus | undefined) => {
       // Ignore the response if `forget` or a newer request has superseded this request.
@@ -88,12 +91,13 @@ export class EpochTracker {
     const { connection, subscriber, loadLimit, time } = this.#context
     const receivedAtRequest = subscriber.receivedSequence
     const { epochs, sequence, nowMs } = await connection.status([CACHE_EPOCH, this.#epochName])
-    subscriber.checkForLostMessages({ sequence, requestedAtMs: requestedAtMs }, receivedAtRequest)
+    const [cacheEpoch] = epochs
+    subscriber.checkForLostMessages({ sequence, requestedAtMs }, receivedAtRequest)
 
     // A new epoch of the whole cache turns every entry into a miss, so the database needs protection from the loads.
-    if (this.#lastCacheEpoch !== undefined && this.#lastCacheEpoch !== epochs[0]) loadLimit.startWarmUp()
-    this.#lastCacheEpoch = epochs[0]
-    this.#context.onCacheEpoch(epochs[0], this)
+    if (this.#lastCacheEpoch !== undefined && this.#lastCacheEpoch !== cacheEpoch) loadLimit.startWarmUp()
+    this.#lastCacheEpoch = cacheEpoch
+    this.#context.onCacheEpoch(cacheEpoch, this)
 
     return {
       epoch: epochs.join(''),

@@ -13,6 +13,7 @@ export const FAILURE_MEMORY_MS = 10_000
 /** How many different loads must fail in a row. */
 export const WIDESPREAD_FAILURE_THRESHOLD = 3
 const RETRY_INTERVAL_MS = 1_000
+const SLOW_FAILURE_MS = RETRY_INTERVAL_MS
 const TRACKED_KEYS_MAX = 10_000
 /** How many loads one read starts in the background. Later reads start the others. */
 const LOADS_PER_READ_MAX = 100
@@ -56,7 +57,7 @@ export class LoadFailureTracker {
     if (isNewEvidence && this.#failedLoadsSinceSuccess.size < WIDESPREAD_FAILURE_THRESHOLD)
       this.#failedLoadsSinceSuccess.add(`${batch.length} ${batch[0]?.name}`)
 
-    this.#lastFailure = { atMs, wasSlow: durationMs >= RETRY_INTERVAL_MS }
+    this.#lastFailure = { atMs, wasSlow: durationMs >= SLOW_FAILURE_MS }
     if (this.#failuresByName.size >= TRACKED_KEYS_MAX) this.#failuresByName.clear()
     this.#failuresByName.set(name, { unusable, atMs, batchSize: batch.length })
   }
@@ -72,7 +73,11 @@ export class LoadFailureTracker {
    */
   decideToServeStale(entry: ExpiredEntry): boolean {
     if (this.#findRecentFailure(entry) !== undefined) return true
-    return this.#isFailureWidespread && (this.#lastFailure.wasSlow || !this.#tryTakeProbe('untried'))
+    if (!this.#isFailureWidespread) return false
+    if (this.#lastFailure.wasSlow) return true
+
+    const waitsAsProbe = this.#tryTakeProbe('untried')
+    return !waitsAsProbe
   }
 
   /**

@@ -57,7 +57,8 @@ export class LoadRunner<Key extends CacheKey, Value> {
       return this.#runWithTimeout(targets, loader, undefined)
     }
 
-    if (!options.isLimited && !loader.isBackground && !this.isLimitActive) return load()
+    const needsSlot = options.isLimited || loader.isBackground || this.isLimitActive
+    if (!needsSlot) return load()
     return loadLimit.run(targets[0]?.name ?? '', connection.outageError, load, {
       timeoutMs: source.loadTimeoutMs,
       timeoutError: () => source.timeoutError(targets, 'queue'),
@@ -83,20 +84,20 @@ export class LoadRunner<Key extends CacheKey, Value> {
     const source = this.#source
     const startedAtMs = time.now()
     const successCountAtStart = this.#successCount
+    const isShared = unsharedIn === undefined
 
     const controller = new AbortController()
     let rejectLoad: (error: unknown) => void
     const timer = time.clock.setTimer(source.loadTimeoutMs, () => {
       // A timeout suggests overload only if no other load has succeeded in the meantime.
-      if (unsharedIn === undefined && successCountAtStart === this.#successCount)
-        this.#recordTimeout(targets[0]?.name ?? '')
+      if (isShared && successCountAtStart === this.#successCount) this.#recordTimeout(targets[0]?.name ?? '')
       const error = source.timeoutError(targets, unsharedIn)
       rejectLoad(error)
       controller.abort(error)
     })
 
     const callLoader = () => loader.run(targets, controller.signal)
-    const couldJoinTransaction = unsharedIn === undefined && ambientTransactions !== undefined
+    const couldJoinTransaction = isShared && ambientTransactions !== undefined
     const startLoad = () =>
       new Promise<Value[]>((resolve, fail) => {
         rejectLoad = fail
@@ -113,7 +114,8 @@ export class LoadRunner<Key extends CacheKey, Value> {
       if (this.#namesTimedOutSinceSuccess.size > 0) this.#namesTimedOutSinceSuccess.clear()
       return values
     } catch (error) {
-      source.stats[error instanceof Discarded ? 'discardedLoads' : 'failedLoads']++
+      if (error instanceof Discarded) source.stats.discardedLoads++
+      else source.stats.failedLoads++
       throw error
     } finally {
       timer.cancel()

@@ -16,6 +16,8 @@ const KNOWN_ENTRIES_MAX = 10_000
 const KNOWN_TAGS_MAX = 50_000
 /** Allows for different clocks when two processes compute a TTL from the current time. */
 const CLOCK_SKEW_MS = 1_000
+/** Stands in place of a TTL reduction. Test for it with `Number.isNaN`. */
+const COUNTS_AS_MISS = Number.NaN
 
 /** What the store returned for each name: the text of an entry, or the version of a tag. */
 type StoredTexts = ReadonlyMap<string, string | undefined>
@@ -121,26 +123,27 @@ export class EntryLookup<Key extends CacheKey, Value> {
   }
 
   /**
-   * Returns how much earlier the entry expires under this process's options. Returns NaN if it counts as a miss,
-   * because it lacks a tag that the `tags` option returns, or its TTL is unknown or longer than a fixed `ttlMs`.
+   * Returns how much earlier the entry expires under this process's options. It counts as a miss if it lacks a tag that
+   * the `tags` option returns, or if its TTL is unknown or longer than a fixed `ttlMs`.
    */
   #computeTtlReduction({ key }: Target<Key>, entry: CacheEntry, value: Value, storeNowMs: number): number {
     const source = this.#source
     if (source.options.tags !== undefined) {
       const storedTags = new Set(entry.tags)
-      if (source.computeTags(key, value).some((tag) => !storedTags.has(tag))) return Number.NaN
+      if (source.computeTags(key, value).some((tag) => !storedTags.has(tag))) return COUNTS_AS_MISS
     }
 
     const ttlMs = source.computeTtlMs(key, value)
     const excessMs = Math.max(0, entry.ttlMs - ttlMs)
-    if (!(excessMs > 0)) return excessMs
-    if (typeof source.options.ttlMs !== 'function') return Number.NaN
+    if (!(excessMs > 0)) return excessMs // 0, or `COUNTS_AS_MISS` if the stored TTL is unknown
+    if (typeof source.options.ttlMs !== 'function') return COUNTS_AS_MISS
 
     // A `ttlMs` function may return something else on each call, so the entry's TTL is only shortened to the result.
     // But a function such as `expiresAt - Date.now()` already returns less as the entry ages. So if the result covers
     // the entry's remaining time, it is counted from now rather than from the load.
     const remainingExcessMs = entry.freshUntilMs - storeNowMs - ttlMs
-    return ttlMs > 0 && remainingExcessMs <= CLOCK_SKEW_MS ? Math.max(0, remainingExcessMs) : excessMs
+    const coversRemainingTime = ttlMs > 0 && remainingExcessMs <= CLOCK_SKEW_MS
+    return coversRemainingTime ? Math.max(0, remainingExcessMs) : excessMs
   }
 
   /** Spares most hits a call of the application's functions. */

@@ -81,8 +81,9 @@ export class StoreReader<Key extends CacheKey, Value> {
     const { hits } = await this.#lookup.find(targets)
     return hits.map((hit, i) => {
       if (!isFresh(hit)) return undefined
-      const { freshUntilMs, payload, ttlMs } = hit.entry
-      const ageMs = (ttlMs || this.#source.computeTtlMs((targets[i] as Target<Key>).key, hit.value)) + hit.msSinceExpiry
+      const { freshUntilMs, payload, ttlMs: storedTtlMs } = hit.entry
+      const ttlMs = storedTtlMs || this.#source.computeTtlMs((targets[i] as Target<Key>).key, hit.value)
+      const ageMs = ttlMs + hit.msSinceExpiry
       return { version: freshUntilMs, payload, ageMs: Math.max(0, ageMs) }
     })
   }
@@ -162,10 +163,9 @@ export class StoreReader<Key extends CacheKey, Value> {
         hasStale: msSinceExpiry < staleIfErrorMs,
         unusable: identifyingPrefix(lookupResult?.texts.get(name)),
       }
-      if (
-        hit !== undefined &&
-        (msSinceExpiry < staleWhileRevalidateMs || (miss.hasStale && this.#failureTracker.decideToServeStale(miss)))
-      ) {
+      let servesStale = msSinceExpiry < staleWhileRevalidateMs
+      if (!servesStale && miss.hasStale) servesStale = this.#failureTracker.decideToServeStale(miss)
+      if (hit !== undefined && servesStale) {
         read.answers[index] = hit
         staleHits.push(miss)
       } else misses.push(miss)
@@ -187,11 +187,8 @@ export class StoreReader<Key extends CacheKey, Value> {
     for (const round of splitIntoConcurrentRounds(loader, misses)) {
       // Repeat for the keys whose flight was too old for this read. The next one begins after it, so the loop ends.
       read.isRetry = false
-      for (
-        let unanswered = round;
-        unanswered.length > 0;
-        unanswered = unanswered.filter(({ index }) => answers[index] === undefined)
-      ) {
+      let unanswered = round
+      while (unanswered.length > 0) {
         const outcomes = this.#flights.joinOrStart(unanswered, read)
         const pending = unanswered.map((miss, i, batch) =>
           this.#awaitFlight(outcomes[i] as Promise<FlightOutcome>, miss, loader.takesMany ? batch : [miss], read),
@@ -202,6 +199,7 @@ export class StoreReader<Key extends CacheKey, Value> {
           if (answer !== undefined) answers[index] = answer
         })
         read.isRetry = true
+        unanswered = unanswered.filter(({ index }) => answers[index] === undefined)
       }
     }
     return answers

@@ -18,8 +18,9 @@ const RECHECK_DELAY_MS = 10_000
 const FOLLOWER_LAG_MS_MAX = RECHECK_DELAY_MS / 2
 const PENDING_MAX = 1_000
 const KEYS_PER_LOAD_MAX = 100
-/** After a check that took this long, its keys cool down: they are not sampled for `RECHECK_DELAY_MS`. */
+/** After a check that took this long, its keys are not sampled for `COOLDOWN_MS`. */
 const SLOW_CHECK_MS = 100
+const COOLDOWN_MS = RECHECK_DELAY_MS
 
 /** A valid entry. Its `version` changes when the key is loaded again, even if the value stays the same. */
 export interface PeekedEntry {
@@ -96,7 +97,7 @@ export class Verifier<Key extends CacheKey, Value> {
         for (const { name } of finishedChecks) this.#pendingNames.delete(name)
       }
       if (time.now() - startedAtMs < SLOW_CHECK_MS) allowSamplingAgain()
-      else time.setBackgroundTimer(RECHECK_DELAY_MS, allowSamplingAgain)
+      else time.setBackgroundTimer(COOLDOWN_MS, allowSamplingAgain)
 
       if (suspects.length === 0) continue
       time.setBackgroundTimer(RECHECK_DELAY_MS, () => {
@@ -112,11 +113,13 @@ export class Verifier<Key extends CacheKey, Value> {
     if (this.#isPaused) return []
     const { loader, peek, invalidate } = this.#deps
 
-    // Skip the entries that are gone, and the suspects that have been replaced since their first check.
     const entriesBeforeLoad = await peek(checks)
     const candidates = checks.flatMap((check, i) => {
       const cached = entriesBeforeLoad[i]
-      return cached !== undefined && isSameEntry(check.suspect ?? cached, cached) ? [{ check, cached }] : []
+      if (cached === undefined) return []
+      const entryAtFirstCheck = check.suspect ?? cached
+      const wasReplaced = !isSameEntry(entryAtFirstCheck, cached)
+      return wasReplaced ? [] : [{ check, cached }]
     })
     if (candidates.length === 0) return []
 

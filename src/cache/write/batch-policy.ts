@@ -65,7 +65,8 @@ export function policyAfterFailure(
   saveTimeoutMs: number,
 ): BatchPolicy {
   const wasSlow = tookMs >= saveTimeoutMs / 2
-  return { ...policy, limit: Math.ceil(entryCount / 2), singleSavesLeft: entryCount > 1 && wasSlow ? entryCount : 0 }
+  const savesOneAtATime = entryCount > 1 && wasSlow
+  return { ...policy, limit: Math.ceil(entryCount / 2), singleSavesLeft: savesOneAtATime ? entryCount : 0 }
 }
 
 export const policyAfterEmptyJournal = (policy: BatchPolicy): BatchPolicy => ({ ...policy, singleSavesLeft: 0 })

@@ -139,8 +139,9 @@ export class JournalSaver<Key extends CacheKey, Value> {
   async #saveOrCheckBacklog(): Promise<number> {
     const { time } = this.#context
     const { everyMs } = this.#journal
+    const isBetweenRounds = everyMs > FIRST_BACKLOG_CHECK_MS && time.now() < this.#nextRoundAtMs
     // A failed check between rounds is not reported, because the next round reports the failure.
-    if (everyMs > FIRST_BACKLOG_CHECK_MS && time.now() < this.#nextRoundAtMs) await this.#checkBacklog().catch(() => {})
+    if (isBetweenRounds) await this.#checkBacklog().catch(() => {})
     else {
       await this.#runRound({ wait: false })
       const pauseMs = time.now() < this.#fastRoundsUntilMs ? Math.min(everyMs, FAST_ROUND_INTERVAL_MS) : everyMs
@@ -153,7 +154,8 @@ export class JournalSaver<Key extends CacheKey, Value> {
     const { time } = this.#context
     const backlog = await this.#withCloseDeadline(() => this.#journal.backlog(this.#scope))
     this.#oldestUnsavedAtMs = backlog.ageMs === undefined ? undefined : time.now() - backlog.ageMs
-    warnIfEntriesStranded(time.clock, this.#scope, backlog, this.#lastBacklog === undefined)
+    const isFirstCheck = this.#lastBacklog === undefined
+    warnIfEntriesStranded(time.clock, this.#scope, backlog, isFirstCheck)
 
     // `foreign` is the oldest entry that only another release can save.
     const hasOtherReleaseProgressed = backlog.foreign?.id !== this.#lastBacklog?.foreign?.id
@@ -235,11 +237,12 @@ export class JournalSaver<Key extends CacheKey, Value> {
     }
   }
 
-  /** Returns undefined, for the journal's brief default, unless this is the retry of one key after a lock conflict. */
+  /** Returns undefined for the journal's brief default. */
   #chooseRowLockTimeoutMs([first, ...others]: readonly JournalEntry[]): number | undefined {
     const conflictCount = this.#failedKeys.get(first?.name ?? '')?.lockConflictsInARow ?? 0
-    if (conflictCount === 0 || others.length > 0 || this.#context.time.now() < this.#lockWaitCooldownUntilMs)
-      return undefined
+    const isSingleRetryAfterConflict = conflictCount > 0 && others.length === 0
+    if (!isSingleRetryAfterConflict || this.#context.time.now() < this.#lockWaitCooldownUntilMs) return undefined
+
     const ms = ROW_LOCK_TIMEOUTS_MS[Math.min(conflictCount, ROW_LOCK_TIMEOUTS_MS.length) - 1] as number
     return Math.min(ms, Math.ceil(this.#journal.saveTimeoutMs / 2))
   }
@@ -275,15 +278,13 @@ export class JournalSaver<Key extends CacheKey, Value> {
     const nowMs = this.#context.time.now()
     const { failingSinceMs = nowMs, lockConflictsInARow = 0 } = this.#failedKeys.get(target.name) ?? {}
     const isLockConflict = this.#isLockConflict(cause)
-    const pauseMs = Math.max(
-      isLockConflict ? LOCK_CONFLICT_RETRY_MS : RETRY_DELAY_ROUNDS * this.#journal.everyMs,
-      RETRY_DELAY_FACTOR * tookMs,
-    )
+    const minPauseMs = isLockConflict ? LOCK_CONFLICT_RETRY_MS : RETRY_DELAY_ROUNDS * this.#journal.everyMs
+    const pauseMs = Math.max(minPauseMs, RETRY_DELAY_FACTOR * tookMs)
 
     this.#failedKeys.set(target.name, {
       ...target,
       cause,
-      failingSinceMs: failingSinceMs,
+      failingSinceMs,
       lockConflictsInARow: isLockConflict ? lockConflictsInARow + 1 : 0,
       retryAtMs: nowMs + pauseMs,
     })
@@ -300,9 +301,11 @@ export class JournalSaver<Key extends CacheKey, Value> {
     for (const [i, entry] of entries.entries()) {
       pairs.set(entry.name, [this.#decoder.decodeKey(entry), this.#decoder.decodeValue(entry)])
       const next = entries[i + 1]
-      if (next !== undefined && !pairs.has(next.name)) continue
-      await this.#journal.save(tx, [...pairs.values()])
-      pairs.clear()
+      const isLastOfCall = next === undefined || pairs.has(next.name)
+      if (isLastOfCall) {
+        await this.#journal.save(tx, [...pairs.values()])
+        pairs.clear()
+      }
     }
   }
 

@@ -149,7 +149,7 @@ export class TransactionScopes {
     const scope = this.#resolveScope()
     for (const { invalidation } of changes) scope?.tree.invalidated.add(invalidation.name)
 
-    if (scope !== undefined && scope === scope.ambient) this.#startOverdueTimer(scope)
+    if (scope !== undefined && isAmbient(scope)) this.#startOverdueTimer(scope)
     if (scope !== undefined) return bufferChanges(scope, changes)
     if (this.isCollecting) return bufferChanges(this.#collectBuffer.get() as InvalidationBuffer, changes)
     await this.#context.invalidator.send(changes)
@@ -173,7 +173,8 @@ export class TransactionScopes {
       for (const name of namesToAcquire) acquisitions.delete(name)
     })
 
-    return (await Promise.all(new Set(names.map((name) => acquisitions.get(name) ?? [])))).flat()
+    const distinctAcquisitions = new Set(names.map((name) => acquisitions.get(name) ?? []))
+    return (await Promise.all(distinctAcquisitions)).flat()
   }
 
   #resolveScope(): Scope | undefined {
@@ -189,8 +190,9 @@ export class TransactionScopes {
     }
 
     const ambientScope = this.#ambientScopes.get(transaction) ?? this.#openAmbientScope(transaction, explicitScope)
-    // An explicit scope that was opened inside this transaction is the inner one of the two.
-    return ambientScope.isOpen && explicitScope?.ambient !== ambientScope ? ambientScope : explicitScope
+    if (!ambientScope.isOpen) return explicitScope
+    const isExplicitScopeInnermost = explicitScope?.ambient === ambientScope
+    return isExplicitScopeInnermost ? explicitScope : ambientScope
   }
 
   #openScope(parent: Scope | undefined): Scope {
@@ -267,7 +269,8 @@ export class TransactionScopes {
     const outerScope = nearestOpenScope(scope.parent)
     if (outerScope !== undefined) bufferChanges(outerScope, changes)
     else if (tree.hasFailed) invalidator.repeatLater(changes)
-    if (outerScope !== undefined && outerScope === outerScope.ambient) this.#startOverdueTimer(outerScope)
+    if (outerScope !== undefined && isAmbient(outerScope)) this.#startOverdueTimer(outerScope)
+
     // The changes of this scope overtake those that `collect` is holding back, so they are sent again with those.
     const buffer = this.#collectBuffer.get()
     if (outerScope === undefined && buffer?.isOpen && buffer.changes.size > 0) bufferChanges(buffer, changes)
@@ -288,6 +291,8 @@ export class TransactionScopes {
     if (outerScope === undefined && scope.ambient === undefined) await invalidator.reload(changes)
   }
 }
+
+const isAmbient = (scope: Scope): boolean => scope === scope.ambient
 
 /** Code that was not awaited can outlive its scope. It then belongs to the nearest enclosing scope that is open. */
 function nearestOpenScope(scope: Scope | undefined): Scope | undefined {
