@@ -44,7 +44,8 @@ export async function closeClient(
   context.stopping = true
   if (finishingRuns !== undefined) {
     for (const lease of held.all()) if (lease.receivedMs < finishingRuns.sinceMs) lease.close()
-    await awaitStep(context, timeline.now() + FINISH_FRACTION_OF_DRAIN * drainMs, () => finishingRuns.ended)
+    const runsDeadlineMs = timeline.now() + FINISH_FRACTION_OF_DRAIN * drainMs
+    await awaitStep(context, runsDeadlineMs, () => finishingRuns.ended)
   }
 
   // From here on, nothing new is acquired.
@@ -56,10 +57,10 @@ export async function closeClient(
   for (const lease of overdueLeases) lease.lose('closing')
 
   // Wait for background writes, including withdrawals, which cancel abandoned requests in the store.
-  if (recordWrites.size > 0)
-    await awaitStep(context, Math.min(drainEndsAtMs, timeline.now() + RECORD_WRITES_WAIT_MS), () =>
-      Promise.all(recordWrites),
-    )
+  if (recordWrites.size > 0) {
+    const writesDeadlineMs = Math.min(drainEndsAtMs, timeline.now() + RECORD_WRITES_WAIT_MS)
+    await awaitStep(context, writesDeadlineMs, () => Promise.all(recordWrites))
+  }
   await awaitStep(context, drainEndsAtMs, () => withdrawals.settled())
 
   // From here on, nothing is retried.

@@ -10,6 +10,19 @@ import type { KeyHeldResult } from './waiter.js'
 /** Short, because the caller's `waitMs` is already over. After this timeout, the error is made without the details. */
 const INSPECT_TIMEOUT_MS = 250
 
+/** A schedule uses the key `NAME#last`. Partitions use `NAME#plan`, `NAME#members`, and `NAME#0` onwards. */
+const TASK_KEY = /^(.+)#(last|plan|members|0|[1-9]\d{0,3})$/su
+
+interface HolderDetails {
+  readonly heldMs?: number
+  /** The size of the semaphore, if the key is one and is full. */
+  readonly permits?: number
+  /** This client itself is the holder. */
+  readonly isOwn?: true
+  /** The store has ended this client's lease, but the client has not noticed yet. */
+  readonly hasEnded?: boolean
+}
+
 export class HeldErrorFactory {
   readonly #context: ClientContext
   /** By key, so that callers that give up together share one inspection. */
@@ -28,34 +41,33 @@ export class HeldErrorFactory {
     return new LeaseHeldError(refusal.key, { ...refusal, ...details, task }, refusal.waitedMs, storeHasNoClock)
   }
 
-  async #fetchHolderDetails(refusal: KeyHeldResult, limit: number): Promise<object> {
-    // `own` is set if this client itself holds the key. After little or no waiting, fail without asking the store.
-    if (refusal.own !== undefined && refusal.waitedMs < INSPECT_TIMEOUT_MS) return refusal.own
+  async #fetchHolderDetails(refusal: KeyHeldResult, limit: number): Promise<HolderDetails> {
+    const { own: ownLease } = refusal
+    const hasBarelyWaited = refusal.waitedMs < INSPECT_TIMEOUT_MS
+    if (ownLease !== undefined && hasBarelyWaited) return ownLease
 
     const record = await this.#tryInspect(refusal.key)
-    if (refusal.own === undefined) return describeOtherHolder(record, refusal, limit)
-
-    // The store may have ended this client's lease without the client having noticed yet.
-    const holders = record?.state === 'held' ? (record.holders ?? [record]) : []
-    return { ...refusal.own, hasEnded: record !== null && !holders.some(({ holder }) => holder === refusal.holder) }
+    if (ownLease === undefined) return describeOtherHolder(record, refusal, limit)
+    return { ...ownLease, hasEnded: record !== null && !isHeldBy(record, refusal.holder) }
   }
 
   /**
-   * Names the task that uses this key, if any. A schedule uses `NAME#last`, and a group of partitions uses `NAME#plan`,
-   * `NAME#members` and `NAME#0` onwards. But `order#42` may also be an ordinary key, so this method checks the task's
+   * Names the task that uses this key, if any. `order#42` may also be an ordinary key, so this method checks the task's
    * stored state: here, whether `order#plan` lists more than 42 partitions.
    */
   async #findOwningTask(key: string): Promise<string | undefined> {
-    const [, taskName, suffix] = /^(.+)#(last|plan|members|0|[1-9]\d{0,3})$/su.exec(key) ?? []
+    const [, taskName, suffix] = TASK_KEY.exec(key) ?? []
     if (taskName === undefined) return undefined
 
-    if (suffix === 'last')
-      return readTaskStateNumber(await this.#tryInspect(key), 'last') === undefined
-        ? undefined
-        : `the schedule "${taskName}"`
+    if (suffix === 'last') {
+      const lastRunTime = readTaskStateNumber(await this.#tryInspect(key), 'last')
+      return lastRunTime === undefined ? undefined : `the schedule "${taskName}"`
+    }
 
     const partitionCount = readTaskStateNumber(await this.#tryInspect(`${taskName}#plan`), 'count')
-    return partitionCount === undefined || Number(suffix) >= partitionCount ? undefined : `the partitions "${taskName}"`
+    if (partitionCount === undefined) return undefined
+    const isBeyondLastPartition = Number(suffix) >= partitionCount // false for `plan` and `members`, which give NaN
+    return isBeyondLastPartition ? undefined : `the partitions "${taskName}"`
   }
 
   #tryInspect(key: string): Promise<LeaseRecord | null> {
@@ -71,15 +83,18 @@ export class HeldErrorFactory {
   }
 }
 
-/** `permits` is set if the key is a full semaphore. Its size is the smallest `limit` of the caller or a holder. */
-function describeOtherHolder(
-  record: LeaseRecord | null,
-  refusal: KeyHeldResult,
-  limit: number,
-): { heldMs?: number; permits?: number } {
+function isHeldBy(record: LeaseRecord | null, holderName: string): boolean {
+  // Only a semaphore's record has `holders`. A plain lock's record describes its one holder itself.
+  const holders = record?.state === 'held' ? (record.holders ?? [record]) : []
+  return holders.some(({ holder }) => holder === holderName)
+}
+
+function describeOtherHolder(record: LeaseRecord | null, refusal: KeyHeldResult, limit: number): HolderDetails {
   if (record?.state !== 'held' || record.holder !== refusal.holder) return {}
 
   const holders = record.holders ?? []
   const permits = Math.min(limit, ...holders.map((holder) => holder.limit))
-  return { heldMs: record.heldMs, ...(permits > 1 && holders.length >= permits && { permits }) }
+  const { heldMs } = record
+  const isFullSemaphore = permits > 1 && holders.length >= permits
+  return isFullSemaphore ? { heldMs, permits } : { heldMs }
 }

@@ -92,8 +92,11 @@ export function exponential(
   return ({ attempt, random }) => (attempt >= maxAttempts ? null : backoffMs(attempt, { minMs, maxMs, jitter }, random))
 }
 
+const KEY_HELD_BACKOFF = { minMs: 25, maxMs: 1_000 }
+const STORE_ERROR_BACKOFF = { minMs: 50, maxMs: 2_000 }
+
 export const defaultRetry: RetryPolicy = ({ attempt, error, random }) =>
-  backoffMs(attempt, error === undefined ? { minMs: 25, maxMs: 1_000 } : { minMs: 50, maxMs: 2_000 }, random)
+  backoffMs(attempt, error === undefined ? KEY_HELD_BACKOFF : STORE_ERROR_BACKOFF, random)
 
 /**
  * The default policy while the store notifies a waiting client of every write to the key. The delays can be long,

@@ -35,7 +35,10 @@ export class TaskKinds {
     this.#tasksByName.set(name, registration)
     registration.count++
 
-    void ended.then(() => --registration.count === 0 && this.#tasksByName.delete(name))
+    void ended.then(() => {
+      registration.count--
+      if (registration.count === 0) this.#tasksByName.delete(name)
+    })
     this.onAdd?.()
   }
 

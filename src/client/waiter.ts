@@ -91,7 +91,8 @@ export class Waiter {
 
     // The client may ask the store before the policy's delay is over: when notified of a release, or to keep its place
     // in the store's queue. Such a request does not count as an attempt, so the rest of the delay is returned.
-    if (this.#nextAttemptAtMs - nowMs >= 1) return this.#nextAttemptAtMs - nowMs
+    const remainingDelayMs = this.#nextAttemptAtMs - nowMs
+    if (remainingDelayMs >= 1) return remainingDelayMs
 
     const heldRefusal = refusal.is === 'held' ? refusal : undefined
     const delayMs = callRetryPolicy('retry', this.settings.retry ?? defaultPolicy, {

@@ -131,8 +131,8 @@ export class Alarms {
 
     const nextAlarmAtMs = this.#heap[0]?.atMs ?? Number.POSITIVE_INFINITY
     const nextCheckAtMs = this.#clockCheckUserCount > 0 ? nowMs + this.#checkIntervalMs : Number.POSITIVE_INFINITY
-    if (Math.min(nextAlarmAtMs, nextCheckAtMs) < Number.POSITIVE_INFINITY)
-      this.#ensureTimerFiresBy(Math.min(nextAlarmAtMs, nextCheckAtMs))
+    const wakeAtMs = Math.min(nextAlarmAtMs, nextCheckAtMs)
+    if (wakeAtMs < Number.POSITIVE_INFINITY) this.#ensureTimerFiresBy(wakeAtMs)
   }
 
   /**

@@ -73,7 +73,8 @@ function isInRange(value: number, isWellFormed: boolean, range: NumberRange | un
 }
 
 function describeRange({ min = 0, max, maxText, allowsInfinity = false }: NumberRange = {}): string {
-  return `${max === undefined ? `, ${min} or more` : ` from ${min} to ${maxText ?? max}`}${allowsInfinity ? ' (Infinity is allowed)' : ''}`
+  const bounds = max === undefined ? `, ${min} or more` : ` from ${min} to ${maxText ?? max}`
+  return allowsInfinity ? `${bounds} (Infinity is allowed)` : bounds
 }
 
 /** Advice for passing a lease in place of `lease.grant`, an easy mistake because both have a key and a token. */

@@ -110,7 +110,10 @@ export class HedgedCall<T> {
           isWanted: () => !this.#isEnded,
           onLate: deliverOrKeep,
           // Once the store has failed the last request in flight, no late answer can arrive.
-          onFailure: (error) => --this.#requestsInFlight === 0 && this.#rejectLateWait?.(error),
+          onFailure: (error) => {
+            this.#requestsInFlight--
+            if (this.#requestsInFlight === 0) this.#rejectLateWait?.(error)
+          },
         })
         .then(deliverOrKeep, onAttemptFailed)
     })
@@ -123,8 +126,8 @@ export class HedgedCall<T> {
   waitForLateAnswer(timeoutError: unknown): Promise<TimedAnswer<T>> {
     const { alarms } = this.#context
     const { callTimeoutMs, lateMs } = this.#timeouts
-    if (this.#keptAnswer === undefined && (this.#requestsInFlight === 0 || lateMs === 0 || this.#isEnded))
-      return Promise.reject(timeoutError)
+    const hasNothingToWaitFor = this.#requestsInFlight === 0 || lateMs === 0 || this.#isEnded
+    if (this.#keptAnswer === undefined && hasNothingToWaitFor) return Promise.reject(timeoutError)
 
     const giveUpAlarm = alarms.set(this.#lastSentAtMs + callTimeoutMs + lateMs, () => this.#rejectLateWait?.())
     return new Promise<TimedAnswer<T>>((resolve, reject) => {

@@ -58,6 +58,8 @@ export const isWellFormed: (text: string) => boolean =
     ? (text) => (text as string & { isWellFormed(): boolean }).isWellFormed()
     : (text) => !LONE_SURROGATE.test(text)
 
+const isSurrogate = (unit: number): boolean => unit >= 0xd800 && unit < 0xe000
+
 /** Compares two strings by their UTF-8 bytes, which is the order of their code points. */
 export function compareUtf8(a: string, b: string): number {
   const length = Math.min(a.length, b.length)
@@ -66,7 +68,7 @@ export function compareUtf8(a: string, b: string): number {
     if (unitA === unitB) continue
 
     // A surrogate is part of a code point above U+FFFF, so it sorts after every unit that is not a surrogate.
-    const surrogateOrder = Number(unitA >= 0xd800 && unitA < 0xe000) - Number(unitB >= 0xd800 && unitB < 0xe000)
+    const surrogateOrder = Number(isSurrogate(unitA)) - Number(isSurrogate(unitB))
     return surrogateOrder === 0 ? unitA - unitB : surrogateOrder
   }
   return a.length - b.length

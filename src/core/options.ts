@@ -45,7 +45,8 @@ export function findSimilarName(name: string, knownNames: readonly string[]): st
   const [closest] = knownNames
     .map((other) => ({ other, distance: editDistance(stem, toStem(other)) }))
     .sort((a, b) => a.distance - b.distance)
-  return closest !== undefined && closest.distance <= Math.max(1, stem.length / 3) ? closest.other : undefined
+  const typosMax = Math.max(1, stem.length / 3)
+  return closest !== undefined && closest.distance <= typosMax ? closest.other : undefined
 }
 
 /** The Levenshtein distance. */
@@ -55,7 +56,9 @@ function editDistance(from: string, to: string): number {
     const row = [i + 1]
     for (let j = 1; j <= to.length; j++) {
       const replaceCost = (previousRow[j - 1] ?? 0) + (letter === to[j - 1] ? 0 : 1)
-      row.push(Math.min(replaceCost, (previousRow[j] ?? 0) + 1, (row[j - 1] ?? 0) + 1))
+      const deleteCost = (previousRow[j] ?? 0) + 1
+      const insertCost = (row[j - 1] ?? 0) + 1
+      row.push(Math.min(replaceCost, deleteCost, insertCost))
     }
     previousRow = row
   }

@@ -86,7 +86,8 @@ export class RequestLimiter {
   overdue({ timeoutMs }: LimitedRequest): void {
     this.#inFlight--
     const nowMs = this.#timeline.now()
-    if (nowMs - this.#lastAnswerAtMs < timeoutMs) this.#drainQueue(nowMs)
+    const isStoreResponsive = nowMs - this.#lastAnswerAtMs < timeoutMs
+    if (isStoreResponsive) this.#drainQueue(nowMs)
   }
 
   /** If the store has answered nothing for a whole timeout, this also rejects all queued requests. */

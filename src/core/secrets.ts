@@ -13,13 +13,17 @@ const SECRET_NAME = new RegExp(`${SECRET_WORDS}|(?:${SECRET_SUFFIXES})$`, 'i')
 const isSecret = (name: string, isNumber: boolean): boolean =>
   SECRET_NAME.test(name) || (/token/i.test(name) && !isNumber)
 
+/** `isSecret` decides whether a name that matches is really masked. */
 const CANDIDATE_NAME = String.raw`(?:${SECRET_WORDS}|token)[\w-]{0,32}|${SECRET_SUFFIXES}`
 const QUOTED_OR_BARE_VALUE = String.raw`"[^"]*"?|'[^']*'?|[^\s&;"']+`
-/** `name=value`, `name: value`, `"name":"value"` and `--name value`, but not an error's class, as in `TokenError: `. */
-const NAME_VALUE_PAIR = new RegExp(
-  String.raw`(${CANDIDATE_NAME})(?<!error)(=|: |["']: ?| (?<=\s--[\w-]{1,64} ))(${QUOTED_OR_BARE_VALUE})`,
-  'gi',
-)
+/** Excludes an error's class, as in `TokenError: expired`. */
+const NOT_AFTER_ERROR = '(?<!error)'
+const SPACE_AFTER_LONG_OPTION = String.raw` (?<=\s--[\w-]{1,64} )`
+/** As in `name=value`, `name: value`, `"name":"value"` and `--name value`. */
+const SEPARATOR = `=|: |["']: ?|${SPACE_AFTER_LONG_OPTION}`
+const NAME_VALUE_PAIR = new RegExp(`(${CANDIDATE_NAME})${NOT_AFTER_ERROR}(${SEPARATOR})(${QUOTED_OR_BARE_VALUE})`, 'gi')
+/** A bare value includes the punctuation after it, as in `42,` or `42}`. */
+const NUMERIC_VALUE = /^\d+\W*$/
 
 /** In each pattern, the first group is the context, which stays. The rest of the match is masked. */
 const CONTEXT_PATTERNS = [
@@ -48,21 +52,25 @@ const CONTEXT_PATTERNS = [
 
 /** Returns `text` with `***` in place of passwords, tokens and keys, in URLs, headers, JSON and command lines. */
 export function hideSecrets(text: string): string {
-  return CONTEXT_PATTERNS.reduce(
-    (maskedText, pattern) => maskedText.replace(pattern, '$1***'),
-    hidePasswords(text),
-  ).replace(NAME_VALUE_PAIR, (match, name: string, separator: string, value: string) =>
-    isSecret(name, /^\d+\W*$/.test(value)) ? `${name}${separator}***` : match,
-  )
+  let maskedText = hidePasswords(text)
+  for (const pattern of CONTEXT_PATTERNS) maskedText = maskedText.replace(pattern, '$1***')
+  return maskedText.replace(NAME_VALUE_PAIR, maskPairIfSecret)
+}
+
+function maskPairIfSecret(pair: string, name: string, separator: string, value: string): string {
+  return isSecret(name, NUMERIC_VALUE.test(value)) ? `${name}${separator}***` : pair
 }
 
 export function formatRedactedMeta(meta: unknown, indent?: number): string {
-  const redactField = (name: string, value: unknown): unknown => {
-    if (isSecret(name, typeof value === 'number')) return '***'
-    // Headers are often pairs of a name and a value.
-    if (Array.isArray(value) && value.length === 2 && typeof value[0] === 'string')
-      return [value[0], isSecret(value[0], typeof value[1] === 'number') ? '***' : value[1]]
-    return typeof value === 'string' ? hideSecrets(value) : value
-  }
   return JSON.stringify(meta, redactField, indent)
 }
+
+function redactField(name: string, value: unknown): unknown {
+  if (isSecret(name, typeof value === 'number')) return '***'
+  if (isNameValuePair(value)) return [value[0], isSecret(value[0], typeof value[1] === 'number') ? '***' : value[1]]
+  return typeof value === 'string' ? hideSecrets(value) : value
+}
+
+/** Headers often have this form: `['Authorization', 'Basic …']`. */
+const isNameValuePair = (value: unknown): value is [name: string, value: unknown] =>
+  Array.isArray(value) && value.length === 2 && typeof value[0] === 'string'

@@ -147,7 +147,8 @@ export function release(state: KeyState, claim: string, nowMs: number): KeyTrans
 }
 
 export function withdraw(state: KeyState, claim: string, nowMs: number, rules: StoreRules): KeyTransition<undefined> {
-  return freed(forget(state, claim, nowMs, rules, false), undefined, nowMs)
+  const revoked = false
+  return freed(forget(state, claim, nowMs, rules, revoked), undefined, nowMs)
 }
 
 /** Revokes all current holders. The answer says whether there were any. */
@@ -262,8 +263,8 @@ function passTurn(state: KeyState, nowMs: number): KeyState {
 
   const head = queue[0]
   if (head === undefined) return { ...state, queue, reservedUntilMs: 0 }
-  if (head === state.queue[0] && state.reservedUntilMs !== 0)
-    return queue.length === state.queue.length ? state : { ...state, queue }
+  const isReservedForHead = head === state.queue[0] && state.reservedUntilMs !== 0
+  if (isReservedForHead) return queue.length === state.queue.length ? state : { ...state, queue }
   return { ...state, queue, reservedUntilMs: nowMs + head.pollMs }
 }
 
