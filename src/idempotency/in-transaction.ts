@@ -158,8 +158,8 @@ function replayOrThrow<T>(response: Exclude<Begun, { is: 'run' }>, settings: Rec
 }
 
 /**
- * `lost` means that another run has taken over the key. An open transaction prevents that by keeping the record's row
- * locked, so `tx` cannot have been one.
+ * `lost` means that another run has taken over the key. That can happen only if `tx` is not an open transaction,
+ * because a transaction keeps the record's row locked.
  */
 function throwIfLost(response: 'recorded' | 'lost', key: string, token: number): void {
   if (response === 'lost') throw new LeaseLostError(key, token, 'taken')

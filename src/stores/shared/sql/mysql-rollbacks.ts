@@ -26,7 +26,10 @@ function parseAdapterErrno(error: unknown): number {
 const BEFORE_KEYWORD = /^(?:[\s(]|\/\*M?!\d*|\/\*[\s\S]*?\*\/|(?:--|#).*)*/
 const WRITE_KEYWORD =
   /^(?:insert|update|delete|replace|merge|call|execute|truncate|load|set\s+statement|begin\s+not\s+atomic)\b/i
-/** `FOR UPDATE` only locks, and `INSERT(` and `REPLACE(` are functions on strings. */
+/**
+ * Matches a WITH statement that contains a writing keyword. The lookarounds exclude `FOR UPDATE`, which only locks, and
+ * the string functions `INSERT(` and `REPLACE(`.
+ */
 const WRITING_CTE = /^with\b[\s\S]*\b(?:(?<!\bfor\s+)update|delete|merge|(?:insert|replace)(?!\s*\())\b/i
 
 export function isWriteStatement(sql: string): boolean {
