@@ -8,6 +8,8 @@ import { type Warning, warn } from '../core/warnings.js'
 const RESPONSE_TIMEOUT_MS = 10_000
 const WARN_AFTER_MS = 20_000
 const TICK_MS = 250
+/** One tick because the first can come immediately, and one to let Node read a response that has arrived in time. */
+const GRACE_MS = 2 * TICK_MS
 
 /** Tests pass their own clock under this key of a fence's options. The package does not export it. */
 export const RESPONSE_CLOCK_OPTION = Symbol('clock of the response limits')
@@ -62,9 +64,8 @@ export class ResponseTimer {
     for (const countdown of this.#countdowns) {
       if (countdown.isPaused?.()) continue
       countdown.remainingMs -= TICK_MS
-      // Allow two extra ticks: one because the first tick can come immediately, and one to let Node read a response
-      // that has arrived in time.
-      if (countdown.remainingMs > -2 * TICK_MS) continue
+      const hasTimeLeft = countdown.remainingMs > -GRACE_MS
+      if (hasTimeLeft) continue
       this.stop(countdown)
       countdown.expire()
     }

@@ -35,11 +35,12 @@ export class TableLockWaiter {
   async retryWhileLocked<T>(pool: object, grants: readonly Grant[], attempt: () => Promise<T>): Promise<T> {
     for (let pollCount = 1; ; pollCount++) {
       try {
-        if (this.#tryAdmitAttempt(pool)) return await attempt()
+        const isAdmitted = this.#tryAdmitAttempt(pool)
+        if (isAdmitted) return await attempt()
       } catch (error) {
         if (!(error instanceof TableLockedError)) {
-          if (error instanceof NoResponseError || this.#stateByPool.has(pool))
-            this.#stateByPool.set(pool, { is: 'unknown' })
+          const mayBeLocked = error instanceof NoResponseError || this.#stateByPool.has(pool)
+          if (mayBeLocked) this.#stateByPool.set(pool, { is: 'unknown' })
           throw error
         }
         this.#stateByPool.set(pool, { is: 'locked', nextTestMs: this.#clock.monoMs() + POLL_MS })

@@ -65,6 +65,7 @@ const REPORT_EVERY_MS = 5_000
 /** Longer than the default `deadlock_timeout` of Postgres, and shorter than Prisma's limit for a transaction. */
 const SHORT_SLICE_MS = 2_000
 const LONG_SLICE_MS = 20_000
+const SLICE_MS_MIN = 250
 const CONNECTIONS_IN_WARNING_MAX = 5
 
 const ADVICE_BY_REASON: Readonly<Record<BlockReason, string>> = {
@@ -162,12 +163,11 @@ export class LockWaitMonitor {
         const isFrozenHolder = blocker.token === 'lower' && this.#isIdleTooLong(blocker)
         const outcome = isFrozenHolder ? await lock.terminateBlocker(blocker) : undefined
         if (outcome === 'ended') this.#reportTermination(key, token, blocker)
-        else remainingBlockers.push(outcome === 'denied' ? { ...blocker, idleMs: undefined } : blocker)
+        else if (outcome === 'denied') remainingBlockers.push(asNotPermitted(blocker))
+        else remainingBlockers.push(blocker)
       }
 
-      // If the last blockers have just ended, they remain the cause of the wait until the next inspection.
-      const latestBlockers = foundBlockers.length > 0 ? foundBlockers : previousBlockers
-      const blamedBlockers = remainingBlockers.length > 0 ? remainingBlockers : latestBlockers
+      const blamedBlockers = chooseBlockersToBlame(remainingBlockers, foundBlockers, previousBlockers)
       previousBlockers = foundBlockers
       diagnosis.because = classifyBlockers(blamedBlockers)
       diagnosis.connections = blamedBlockers.map(({ connection }) => connection)
@@ -234,6 +234,19 @@ export class LockWaitMonitor {
   }
 }
 
+const asNotPermitted = (blocker: Blocker): Blocker => ({ ...blocker, idleMs: undefined })
+
+/** If the last blockers have just ended, they remain the cause of the wait until the next inspection. */
+function chooseBlockersToBlame(
+  remaining: readonly Blocker[],
+  justFound: readonly Blocker[],
+  previouslyFound: readonly Blocker[],
+): readonly Blocker[] {
+  if (remaining.length > 0) return remaining
+  if (justFound.length > 0) return justFound
+  return previouslyFound
+}
+
 function classifyBlockers(blockers: readonly Blocker[]): BlockReason {
   const hasToken = (token: Blocker['token']) => blockers.some((blocker) => blocker.token === token)
   if (blockers.some(({ token, idleMs }) => token === 'lower' && idleMs === undefined)) return 'not-permitted'
@@ -256,5 +269,5 @@ function nextSliceMs(blockers: readonly Blocker[], idleLimitMs: number): number 
   const recheckDelaysMs = earlierHolders.map(({ idleMs = 0 }) =>
     idleMs < idleLimitMs ? idleLimitMs - idleMs : REPORT_EVERY_MS,
   )
-  return Math.min(LONG_SLICE_MS, Math.max(250, Math.min(...recheckDelaysMs)))
+  return Math.min(LONG_SLICE_MS, Math.max(SLICE_MS_MIN, Math.min(...recheckDelaysMs)))
 }

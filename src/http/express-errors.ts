@@ -26,11 +26,18 @@ export function onRouteError(req: ExpressRequest & { route?: Route }, listener: 
   Object.defineProperty(req, 'route', { configurable: true, enumerable: true, get: () => currentRoute, set })
 }
 
-function appendErrorHandlerOnce(route: Route, requestMethod: string): void {
-  // Appending a handler for an HTTP method makes the route match that method. For example, `route.all(...)` would make
-  // a POST route match GET too. So the error handler is appended only for a method that the route already has.
+/**
+ * Appending a handler for an HTTP method makes the route match that method. For example, `route.all(...)` would make
+ * a POST route match GET too. So the error handler is appended only for a method that the route already has.
+ */
+function findMatchingMethod(route: Route, requestMethod: string): string | undefined {
   // Private API of express: route.methods._all, the only sign that a route matches every method.
-  const method = route.methods?._all ? 'all' : route.methods?.[requestMethod] ? requestMethod : undefined
+  if (route.methods?._all) return 'all'
+  return route.methods?.[requestMethod] ? requestMethod : undefined
+}
+
+function appendErrorHandlerOnce(route: Route, requestMethod: string): void {
+  const method = findMatchingMethod(route, requestMethod)
   const watched = watchedMethods.get(route) ?? new Set()
   if (method === undefined || watched.has(method)) return
 

@@ -17,6 +17,14 @@ import type { Grant } from '../protocol/contract.js'
 /** The default name of the header. */
 export const GRANT_HEADER = 'Fencing-Grant'
 
+/**
+ * Matches one `name="text"`, followed by the end or by a comma and more text. It captures the name, and then either the
+ * quoted text (printable ASCII without `"` and `\`) or an unquoted value, as in `n=5` or `flag=?1`, which is ignored.
+ */
+const DICTIONARY_MEMBER =
+  /^([a-z*][a-z0-9_.*-]*)=(?:"([\x20\x21\x23-\x5b\x5d-\x7e]*)"|(\?[01]|[\w.:/+-]+))[\t ]*(?:,[\t ]*(?=\S)|$)/
+const TOKEN_DIGITS = /^[1-9]\d{0,15}$/
+
 /** How the claim is sent: as its digest, or in full. */
 export type ClaimForm = 'digest' | 'full'
 
@@ -54,32 +62,33 @@ export function formatGrant(grant: Grant, claim: ClaimForm = 'digest'): string {
  * ```
  */
 export function parseGrant(value: string): Grant {
-  const members = new Map<string, string>()
-  let unparsed = value.trim()
-  while (unparsed !== '') {
-    // Matches one `name="text"` and its comma. Unquoted values, as in `n=5` or `flag=?1`, are accepted but ignored.
-    const member =
-      /^([a-z*][a-z0-9_.*-]*)=(?:"([\x20\x21\x23-\x5b\x5d-\x7e]*)"|(\?[01]|[\w.:/+-]+))[\t ]*(?:,[\t ]*(?=\S)|$)/.exec(
-        unparsed,
-      )
-    if (member === null) throw malformedGrantError(value)
-    const [matchedText, name = '', quotedText] = member
-    if (members.has(name)) throw malformedGrantError(value) // a repeated member is ambiguous
-    if (quotedText !== undefined) members.set(name, quotedText)
-    unparsed = unparsed.slice(matchedText.length)
-  }
-
+  const members = parseQuotedMembers(value)
   const token = members.get('token') ?? ''
   const grant = {
     key: percentDecodeOrThrow(members.get('key'), value),
     token: Number(token),
     claim: percentDecodeOrThrow(members.get('claim'), value),
   }
-  if (!/^[1-9]\d{0,15}$/.test(token)) throw malformedGrantError(value)
-  const claim = grant.claim.startsWith('full-') ? grant.claim.slice(5) : grant.claim
+  if (!TOKEN_DIGITS.test(token)) throw malformedGrantError(value)
+
+  const claim = grant.claim.startsWith('full-') ? grant.claim.slice('full-'.length) : grant.claim
   const received: Grant = { ...grant, claim, holder: '' }
   checkGrant(received)
   return received
+}
+
+function parseQuotedMembers(headerValue: string): Map<string, string> {
+  const members = new Map<string, string>()
+  let unparsed = headerValue.trim()
+  while (unparsed !== '') {
+    const member = DICTIONARY_MEMBER.exec(unparsed)
+    if (member === null) throw malformedGrantError(headerValue)
+    const [matchedText, name = '', quotedText] = member
+    if (members.has(name)) throw malformedGrantError(headerValue) // a repeated member is ambiguous
+    if (quotedText !== undefined) members.set(name, quotedText)
+    unparsed = unparsed.slice(matchedText.length)
+  }
+  return members
 }
 
 const malformedGrantError = (headerValue: string) =>

@@ -112,8 +112,8 @@ export async function peekWebBody(request: Request, bytesMax: number): Promise<U
   const clone = request.clone()
   if (request.body !== null) clonesByBody.set(request.body, clone)
   const { bytes, rest } = await readBounded(clone.body, bytesMax)
-  if ((bytes.length < contentLength || isBodyMissing(request, bytes)) && request.signal.aborted)
-    throw uploadAbortedError()
+  const isTruncated = bytes.length < contentLength || isBodyMissing(request, bytes)
+  if (isTruncated && request.signal.aborted) throw uploadAbortedError()
   if (rest === undefined) return bytes
 
   // Cancel the clone, which would otherwise buffer all that is read from the original. The upload itself continues.

@@ -46,7 +46,8 @@ function fingerprintOfBody(body: unknown, mediaType: string): string {
     if (body.length === 0) return ''
     const text = isJson ? tryDecodeUtf8(body) : undefined
     if (text !== undefined) return fingerprintOfJson(text)
-    const partDigests = /^multipart\/|urlencoded$/.test(mediaType) ? hashMultipartParts(body) : undefined
+    const isForm = /^multipart\/|urlencoded$/.test(mediaType)
+    const partDigests = isForm ? hashMultipartParts(body) : undefined
     return partDigests === undefined ? `bytes-${sha256(body)}` : fingerprintOf(partDigests)
   }
 
@@ -55,6 +56,7 @@ function fingerprintOfBody(body: unknown, mediaType: string): string {
 }
 
 const latin1 = new TextDecoder('latin1') // one character per byte, so text offsets are byte offsets
+const BOUNDARY_ON_FIRST_LINE = /^--[^\r\n]{1,70}(?=\r\n)/
 
 /**
  * Hashes each part of a multipart form, including the headers of the part. The boundary is left out, because a client
@@ -62,7 +64,7 @@ const latin1 = new TextDecoder('latin1') // one character per byte, so text offs
  */
 function hashMultipartParts(body: Uint8Array): string[] | undefined {
   const text = latin1.decode(body)
-  const boundary = /^--[^\r\n]{1,70}(?=\r\n)/.exec(text)?.[0]
+  const boundary = BOUNDARY_ON_FIRST_LINE.exec(text)?.[0]
   if (boundary === undefined) return undefined
 
   let nextPartOffset = 0
@@ -194,9 +196,10 @@ async function toHashableField(value: unknown): Promise<unknown> {
   if (typeof part?.toBuffer === 'function') {
     const bytes = await part.toBuffer()
     const size = part.file?.bytesRead ?? 0
-    return [part.filename ?? '', part.mimetype ?? '', bytes.length < size ? `size-${size}` : sha256(bytes)]
+    const isContentIncomplete = bytes.length < size
+    return [part.filename ?? '', part.mimetype ?? '', isContentIncomplete ? `size-${size}` : sha256(bytes)]
   }
 
-  // It wraps an ordinary field in an object too, of which only the value counts.
-  return part !== null && typeof part === 'object' && 'fieldname' in part && 'fields' in part ? part.value : value
+  const isFastifyField = part !== null && typeof part === 'object' && 'fieldname' in part && 'fields' in part
+  return isFastifyField ? part.value : value
 }

@@ -64,9 +64,13 @@ function areNumbersLossless(json: string): boolean {
     if (token === '"') isInString = !isInString
     if (isInString || mantissa === undefined) continue
 
-    const digits = mantissa.replace('.', '').replace(/^0+/, '')
+    const significantDigits = mantissa.replace('.', '').replace(/^0+/, '')
+    const isWrittenAsZero = significantDigits === ''
+    if (isWrittenAsZero) continue
+
     const value = Number(token)
-    if (digits !== '' && (digits.length > EXACT_DIGITS_MAX || !Number.isFinite(value) || value === 0)) return false
+    const isOutOfRange = !Number.isFinite(value) || value === 0
+    if (significantDigits.length > EXACT_DIGITS_MAX || isOutOfRange) return false
   }
   return true
 }

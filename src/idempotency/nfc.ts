@@ -39,6 +39,13 @@ const isSortable = (character: string): boolean =>
 /** Numbers marks in the order of their combining classes. Marks of one class get the same number. */
 function rankByCombiningClass(marks: string[]): Map<string, number> {
   marks.sort((a, b) => Number(hasHigherClass(a, b)) - Number(hasHigherClass(b, a)))
+
+  const ranks = new Map<string, number>()
   let rank = 0
-  return new Map(marks.map((mark, i) => [mark, hasHigherClass(mark, marks[i - 1] ?? mark) ? ++rank : rank]))
+  for (const [i, mark] of marks.entries()) {
+    const previousMark = marks[i - 1] ?? mark
+    if (hasHigherClass(mark, previousMark)) rank++
+    ranks.set(mark, rank)
+  }
+  return ranks
 }

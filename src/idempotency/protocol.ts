@@ -51,7 +51,7 @@ export function begin(
   nextToken: (previous: number) => number,
 ): RecordTransition<Begun> {
   const { key: _, takeOver, ttlMs, retentionMs, ...requester } = request
-  const startRun = (attempt: number, token: number, afterUnknown: boolean): RecordTransition<Begun> => ({
+  const startRun = (attempt: number, token: number, { afterUnknown = false } = {}): RecordTransition<Begun> => ({
     record: {
       ...requester,
       state: 'running',
@@ -66,13 +66,12 @@ export function begin(
   })
   const unchanged = (answer: Begun): RecordTransition<Begun> => ({ record: current, answer })
 
-  if (current === undefined || nowMs >= current.keepMs) return startRun(1, nextToken(current?.token ?? 0), false)
+  if (current === undefined || nowMs >= current.keepMs) return startRun(1, nextToken(current?.token ?? 0))
 
   const { state, token, attempt, holder } = current
   if (state === 'free') {
-    return current.claim === requester.claim
-      ? unchanged({ is: 'ended' })
-      : startRun(attempt + 1, nextToken(token), false)
+    if (current.claim === requester.claim) return unchanged({ is: 'ended' })
+    return startRun(attempt + 1, nextToken(token))
   }
 
   const hasRunExpired = state === 'running' && nowMs >= current.runEndsMs
@@ -80,9 +79,8 @@ export function begin(
     return unchanged({ is: 'reused', state: hasRunExpired ? 'unknown' : state })
   if (current.end !== null) return unchanged({ is: 'done', end: current.end, token, attempt })
   if (hasRunExpired) {
-    return takeOver
-      ? startRun(attempt + 1, nextToken(token), true)
-      : unchanged({ is: 'unknown', holder, token, attempt, forMs: nowMs - current.runEndsMs })
+    if (takeOver) return startRun(attempt + 1, nextToken(token), { afterUnknown: true })
+    return unchanged({ is: 'unknown', holder, token, attempt, forMs: nowMs - current.runEndsMs })
   }
   if (current.claim !== requester.claim)
     return unchanged({ is: 'running', holder, token, remainingMs: current.runEndsMs - nowMs })
@@ -163,7 +161,9 @@ export function withdraw(current: RecordState | undefined, claim: string, nowMs:
   }
 
   if (current.state !== 'running' || current.claim !== claim) return current
-  return current.afterUnknown ? { ...current, runEndsMs: Math.min(current.runEndsMs, nowMs) } : markFree(current, nowMs)
+  // This claim took over an unknown outcome. Expiring its run makes the key unknown again.
+  if (current.afterUnknown) return { ...current, runEndsMs: Math.min(current.runEndsMs, nowMs) }
+  return markFree(current, nowMs)
 }
 
 const EMPTY_RECORD: RecordState = {

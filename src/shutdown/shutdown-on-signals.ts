@@ -31,6 +31,7 @@ const STOP_WORK_FRACTION_MIN = 0.4
 /** In step 2, `leases.close()` also closes the store after `drainMs`, and gets this extra time for that. */
 const STORE_CLOSE_FRACTION_OF_RESERVE = 0.5
 
+/** Step 3 gets the lesser of these two. */
 const ABORTED_WORK_FRACTION_OF_RESERVE = 0.4
 const ABORTED_WORK_FRACTION_OF_REMAINING = 0.5
 
@@ -105,12 +106,14 @@ class Shutdown implements SignalHandler {
     })
 
     const minWaitMs = Math.min(STOP_WORK_MS_MIN, STOP_WORK_FRACTION_MIN * timeoutMs)
-    await this.#awaitPendingCloses(Math.max(timeoutMs - drainMs - this.#reserveMs, minWaitMs), 'the shutdown continues')
+    const availableMs = timeoutMs - drainMs - this.#reserveMs
+    await this.#awaitPendingCloses(Math.max(availableMs, minWaitMs), 'the shutdown continues')
   }
 
   async #closeLeases(): Promise<void> {
     const { leases, drainMs: configuredDrainMs } = this.#settings
-    const drainMs = Math.max(0, Math.min(configuredDrainMs, Math.floor(this.#remainingMs() - this.#reserveMs)))
+    const untilReserveMs = Math.floor(this.#remainingMs() - this.#reserveMs)
+    const drainMs = Math.max(0, Math.min(configuredDrainMs, untilReserveMs))
     const limitMs = drainMs + STORE_CLOSE_FRACTION_OF_RESERVE * this.#reserveMs
 
     const hasClosed = await this.#tryCallWithin(limitMs, 'leases.close()', () => leases?.close({ drainMs }))

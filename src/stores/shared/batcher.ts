@@ -124,9 +124,12 @@ export class Batcher<Op, Answer> {
     const seenKeys = new Set<string>()
     const { keyOf, groupOf, batchMax = BATCH_MAX } = this.#options
     for (const entry of pending) {
-      if (this.#rejectIfTimedOutOrAborted(entry, nowMonoMs)) continue
+      const wasRejected = this.#rejectIfTimedOutOrAborted(entry, nowMonoMs)
+      if (wasRejected) continue
+
       const key = keyOf(entry.op)
-      const isOtherGroup = groupOf?.(entry.op) !== groupOf?.((batch[0] ?? entry).op)
+      const firstInBatch = batch[0] ?? entry
+      const isOtherGroup = groupOf?.(entry.op) !== groupOf?.(firstInBatch.op)
       if (batch.length === batchMax || seenKeys.has(key) || isOtherGroup) postponed.push(entry)
       else batch.push(entry)
       // A postponed operation marks its key too, so that later operations on that key cannot overtake it.
@@ -200,7 +203,6 @@ export class Batcher<Op, Answer> {
     }
   }
 
-  /** While operations are queued, takes the slots away from statements that have become slow. */
   #scheduleSlowCheck(): void {
     if (this.#isSlowCheckScheduled) return
     this.#isSlowCheckScheduled = true
@@ -209,17 +211,26 @@ export class Batcher<Op, Answer> {
       this.#isSlowCheckScheduled = false
       if (this.#pending.length === 0) return
 
-      const nowMonoMs = this.#clock.monoMs()
-      const slowMax = this.#options.slowStatements ?? SLOW_STATEMENTS_MAX
-      for (const statement of this.#runningStatements) {
-        const isSlow = statement.holdsSlot && nowMonoMs - statement.sentMonoMs >= SLOW_AFTER_MS
-        if (!isSlow || [...this.#runningStatements].filter(({ holdsSlot }) => !holdsSlot).length >= slowMax) continue
-        statement.holdsSlot = false
-        this.#freeSlots++
-      }
+      this.#freeSlotsOfSlowStatements()
       this.#scheduleFlush()
     })
     timer.keepAlive(false)
+  }
+
+  #freeSlotsOfSlowStatements(): void {
+    const nowMonoMs = this.#clock.monoMs()
+    const slowMax = this.#options.slowStatements ?? SLOW_STATEMENTS_MAX
+    for (const statement of this.#runningStatements) {
+      const hasBecomeSlow = statement.holdsSlot && nowMonoMs - statement.sentMonoMs >= SLOW_AFTER_MS
+      if (hasBecomeSlow && this.#countStatementsWithoutSlot() < slowMax) {
+        statement.holdsSlot = false
+        this.#freeSlots++
+      }
+    }
+  }
+
+  #countStatementsWithoutSlot(): number {
+    return [...this.#runningStatements].filter(({ holdsSlot }) => !holdsSlot).length
   }
 }
 

@@ -105,9 +105,11 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
         return result
       } catch (error) {
         switch (chooseRecovery(this.#driver.classify(error), repairState)) {
-          case 'retry':
-            if (!(await this.#backOffAndCheckDeadline(deadlineMonoMs, attempt))) throw error
+          case 'retry': {
+            const hasTimeLeft = await this.#backOffAndCheckDeadline(deadlineMonoMs, attempt)
+            if (!hasTimeLeft) throw error
             break
+          }
           case 'repair':
             repairState = 'done'
             deadlineMonoMs = await this.#awaitRepair(this.#repairAndBlockCalls(), call, deadlineMonoMs, error)
@@ -213,8 +215,8 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
     const restoreWaitsBefore = this.#installer.restoreWaitCount
     await repairing
 
-    const newDeadlineMonoMs =
-      deadlineMonoMs + (this.#installer.restoreWaitCount > restoreWaitsBefore ? RESTORE_POLL_MS : 0)
+    const hasWaitedForRestore = this.#installer.restoreWaitCount > restoreWaitsBefore
+    const newDeadlineMonoMs = hasWaitedForRestore ? deadlineMonoMs + RESTORE_POLL_MS : deadlineMonoMs
     if (this.#options.clock.monoMs() >= newDeadlineMonoMs) throw installTimeoutError(call, cause)
     return newDeadlineMonoMs
   }

@@ -10,10 +10,12 @@ export const SINGLE_TRANSACTION_ADVICE =
 /** The error for a `tx` that is the ORM's main object, or whose statements do not share an open transaction. */
 export function notInOrmTransactionError(orm: OrmAdapter, tx: unknown): InvalidArgumentError {
   const { name, transactionExample, ambientTransactionHint: hint } = orm
+  const hintSuffix = hint ? ` (${hint})` : ''
+  const adviceSuffix = orm.isTransaction(tx) ? `. ${SINGLE_TRANSACTION_ADVICE}` : ''
   return new InvalidArgumentError(
     'tx',
     tx,
-    `must be an open transaction of ${name}, the tx of ${transactionExample}${hint ? ` (${hint})` : ''}: outside a transaction the check and your writes are separate steps, so the check protects nothing${orm.isTransaction(tx) ? `. ${SINGLE_TRANSACTION_ADVICE}` : ''}`,
+    `must be an open transaction of ${name}, the tx of ${transactionExample}${hintSuffix}: outside a transaction the check and your writes are separate steps, so the check protects nothing${adviceSuffix}`,
   )
 }
 

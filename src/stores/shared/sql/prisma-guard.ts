@@ -97,7 +97,8 @@ function guardTransaction(tx: Transaction): Transaction {
 
   /** A mutex for rule 1. Unlike `await`, a `then` chain would drop the application's frames from error stacks. */
   async function runExclusive<T>(step: () => Promise<T>): Promise<T> {
-    const [previous, finished] = [lastStepFinished, deferred()]
+    const previous = lastStepFinished
+    const finished = deferred()
     lastStepFinished = finished.promise
     await previous
     try {
@@ -166,7 +167,8 @@ function withOverrides<Original extends object>(original: Original, overrides: o
     get(_, name) {
       const owner = ownerOf(name)
       const member: unknown = Reflect.get(owner, name)
-      return owner === original && typeof member === 'function' && name !== 'constructor' ? member.bind(owner) : member
+      const isOriginalMethod = owner === original && typeof member === 'function' && name !== 'constructor'
+      return isOriginalMethod ? member.bind(owner) : member
     },
     // A tracer may patch an overridden method. If the patch were stored on `original`, it and the override would call
     // each other forever.

@@ -14,6 +14,7 @@ import type { FeatureSchema, SchemaUpdateResult } from './schema.js'
 
 /** The version that this library creates. It is part of the names of functions and procedures. */
 export const SCHEMA_VERSION = 2
+const LEGACY_VERSION = 1
 
 export interface VersionedSchema extends FeatureSchema {
   /** A query for the version in the meta table. */
@@ -92,7 +93,8 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
 
     const { clock, migrate } = this.#options
     const startMonoMs = clock.monoMs()
-    if ((await this.readStoredVersion(statementTimeoutMs(call), extraConnectMs(call))) === 1) {
+    const storedVersion = await this.readStoredVersion(statementTimeoutMs(call), extraConnectMs(call))
+    if (storedVersion === LEGACY_VERSION) {
       const advice = `limit needs version ${SCHEMA_VERSION} of the tables: run the SQL of ${this.#schema.api} as their owner`
       if (!migrate) throw new StoreError(advice, { outcome: 'none', permanent: true })
       await this.install().catch((cause: StoreError) => {
@@ -117,7 +119,9 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
     if (this.#activeVersion === SCHEMA_VERSION) return send()
     return send().then(async (outcome) => {
       const isTaken = 'reason' in outcome && outcome.reason === 'taken'
-      return isTaken && (await this.#resyncVersion(1, call?.timeoutMs)) ? send() : outcome
+      if (!isTaken) return outcome
+      const wasUpgraded = await this.#resyncVersion(LEGACY_VERSION, call?.timeoutMs)
+      return wasUpgraded ? send() : outcome
     })
   }
 
@@ -128,8 +132,9 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
   protected withVersionFallback<T>(timeoutMs: number | undefined, send: (version: number) => Promise<T>): Promise<T> {
     const version = this.#activeVersion
     return send(version).catch(async (error: unknown) => {
-      if (this.#schema.mayBeMissingRoutine(error) && (await this.#resyncVersion(version, timeoutMs)))
-        return send(this.#activeVersion)
+      if (!this.#schema.mayBeMissingRoutine(error)) throw error
+      const hasVersionChanged = await this.#resyncVersion(version, timeoutMs)
+      if (hasVersionChanged) return send(this.#activeVersion)
       throw error
     })
   }
@@ -144,7 +149,10 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
 
   async #updateAndPin(executor: Executor): Promise<SchemaUpdateResult> {
     const storedVersion = await readSchemaVersion(executor, this.#schema.versionSql, this.#driver.classify)
-    if (storedVersion === 1 || (await this.#schema.update?.(executor)) !== 'usable') return 'incomplete'
+    if (storedVersion === LEGACY_VERSION) return 'incomplete'
+    const updateResult = await this.#schema.update?.(executor)
+    if (updateResult !== 'usable') return 'incomplete'
+
     this.#pinLatestVersion()
     return 'usable'
   }
@@ -157,7 +165,8 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
   /** Sets the active version from the database, and returns whether it now differs from `usedVersion`. */
   async #resyncVersion(usedVersion: number, timeoutMs?: number): Promise<boolean> {
     const storedVersion = await this.readStoredVersion(timeoutMs)
-    this.#activeVersion = storedVersion === 1 && !this.#isPinned ? 1 : SCHEMA_VERSION
+    const fallsBack = storedVersion === LEGACY_VERSION && !this.#isPinned
+    this.#activeVersion = fallsBack ? LEGACY_VERSION : SCHEMA_VERSION
     return this.#activeVersion !== usedVersion
   }
 }

@@ -27,15 +27,18 @@ export function toKeyState(
   const { keptUntilMs = Number.POSITIVE_INFINITY } = record
   const { firstSeenAtMs, endedSeenAtMs } = heartbeats.observe(key, beat, record.ended)
   const retentionMs = Math.max(ENDED_RETENTION_MS, 2 * record.ttlMs)
+  const ttlEndMonoMs = firstSeenAtMs + record.ttlMs
+  const minHoldEndMonoMs = now.monoMs + keptUntilMs - now.wallMs
+  // For display only: the holder's wall clock may differ from ours.
+  const grantAgeMs = now.wallMs - record.grantedAtMs
 
   return {
     ...emptyKeyState(record.token),
     claim: record.claim,
     holder: record.holder,
     ttlMs: record.ttlMs,
-    // For display only: the holder's wall clock may differ from ours.
-    grantedMs: Math.min(firstSeenAtMs, firstSeenAtMs - (now.wallMs - record.grantedAtMs)),
-    expiresMs: record.claim === '' ? 0 : Math.min(firstSeenAtMs + record.ttlMs, now.monoMs + keptUntilMs - now.wallMs),
+    grantedMs: Math.min(firstSeenAtMs, firstSeenAtMs - grantAgeMs),
+    expiresMs: record.claim === '' ? 0 : Math.min(ttlEndMonoMs, minHoldEndMonoMs),
     revoked: record.revoked,
     changes: record.changes,
     meta: record.meta,
@@ -66,6 +69,8 @@ export function toStoredRecord(
   let keptUntilMs: number | undefined
   if (kind === 'last renewal') keptUntilMs = now.wallMs + remainingMs
   else if (!isHeartbeat) keptUntilMs = previous?.keptUntilMs
+  const hasHolder = state.claim !== ''
+  const minHoldField = hasHolder && keptUntilMs !== undefined ? { keptUntilMs } : {}
 
   return {
     claim: state.claim,
@@ -78,7 +83,7 @@ export function toStoredRecord(
     revoked: state.revoked,
     meta: state.meta,
     lastEnded: state.lastEnded,
-    ...(keptUntilMs === undefined || state.claim === '' ? {} : { keptUntilMs }),
+    ...minHoldField,
     ended: state.ended.slice(-ENDED_CLAIMS_MAX).map(({ claim, revoked }) => ({ claim, revoked })),
   }
 }

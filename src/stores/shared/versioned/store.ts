@@ -50,7 +50,7 @@ export function createVersionedStore<Snapshot extends RecordSnapshot>(
 ): VersionedStore<Snapshot> {
   const { name, capabilities, backend, clock = systemClock, random = systemRandom } = options
   const observer = new KeyObserver<Snapshot>(clock)
-  const context: UpdateContext<Snapshot> = { backend: backend, observer, clock, random }
+  const context: UpdateContext<Snapshot> = { backend, observer, clock, random }
   const watchScope = new WatchScope()
   const ttlResolutionMs = capabilities.ttlMsGrain
   const roundUpTtl = (ttlMs: number) => Math.ceil(ttlMs / ttlResolutionMs) * ttlResolutionMs
@@ -82,6 +82,22 @@ export function createVersionedStore<Snapshot extends RecordSnapshot>(
     return (await observer.looksAbandoned(key, snapshot, readTimeMs)) ? { ...record, looksAbandoned: true } : record
   }
 
+  const watch: NonNullable<LeaseStore['watch']> = (key, { claim, signal }) =>
+    watchScope.runUntilClosed(signal, (scopedSignal) =>
+      watchForWakeUps({
+        clock,
+        claim,
+        signal: scopedSignal,
+        watchRecord: (watchSignal) => backend.watch?.(key, watchSignal) ?? [],
+        read: () => backend.read(key),
+        availabilityOf: (snapshot: Snapshot | null) => {
+          const state = observer.observe(key, observer.remember(key, snapshot))
+          const nowMs = clock.monoMs()
+          return { mayBeFree: protocol.mayBeFree(state, claim, nowMs), remainingMs: state.expiresMs - nowMs }
+        },
+      }),
+    )
+
   return withOptionChecks({
     name,
     contract: 1,
@@ -96,11 +112,9 @@ export function createVersionedStore<Snapshot extends RecordSnapshot>(
       )
       // The backend chooses the fencing token when it writes, so the one in `answer` is only a placeholder.
       if (answer.is === 'granted') return { ...answer, token }
+      if (answer.because !== 'held' || !unchangedSnapshot) return answer
 
-      const looksAbandoned =
-        answer.because === 'held' &&
-        unchangedSnapshot &&
-        (await observer.looksAbandoned(key, unchangedSnapshot, readServerTimeMs))
+      const looksAbandoned = await observer.looksAbandoned(key, unchangedSnapshot, readServerTimeMs)
       return looksAbandoned ? { ...answer, looksAbandoned: true } : answer
     },
 
@@ -146,25 +160,7 @@ export function createVersionedStore<Snapshot extends RecordSnapshot>(
       return (await runUpdate(key, call, operations.revoke(key, force))).answer
     },
 
-    ...(backend.watch === undefined
-      ? {}
-      : {
-          watch: (key, { claim, signal }) =>
-            watchScope.runUntilClosed(signal, (scopedSignal) =>
-              watchForWakeUps({
-                clock,
-                claim,
-                signal: scopedSignal,
-                watchRecord: (watchSignal) => backend.watch?.(key, watchSignal) ?? [],
-                read: () => backend.read(key),
-                availabilityOf: (snapshot: Snapshot | null) => {
-                  const state = observer.observe(key, observer.remember(key, snapshot))
-                  const nowMs = clock.monoMs()
-                  return { mayBeFree: protocol.mayBeFree(state, claim, nowMs), remainingMs: state.expiresMs - nowMs }
-                },
-              }),
-            ),
-        }),
+    ...(backend.watch === undefined ? {} : { watch }),
 
     isForgettable: (key, snapshot) => protocol.isForgettable(observer.observe(key, snapshot), clock.monoMs()),
 

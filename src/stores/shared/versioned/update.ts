@@ -91,6 +91,7 @@ export class OptimisticUpdate<Snapshot extends RecordSnapshot, Answer> {
 
       observer.invalidate(this.#key)
       const isLastAttempt = attempt >= ATTEMPTS_MAX || this.#deadlineMonoMs - clock.monoMs() <= TIMER_SLACK_MS
+      // `unconfirmed` can occur only in the first attempt, and is always retried at once.
       if (result.is === 'unknown') {
         if (isLastAttempt) throw result.error
         this.#unknownWriteError = result.error
@@ -134,7 +135,7 @@ export class OptimisticUpdate<Snapshot extends RecordSnapshot, Answer> {
 
     if (written === undefined) return { is: 'conflict' }
     if (written instanceof GrantDelay) return this.#handleGrantDelay(written)
-    observer.observe(key, observer.remember(key, written))
+    observer.observe(key, observer.remember(key, written)) // a grant or renewal starts the countdown of its TTL
     return { is: 'done', answer, token: written.record.token }
   }
 
@@ -161,8 +162,9 @@ export class OptimisticUpdate<Snapshot extends RecordSnapshot, Answer> {
 
   /** Fails the call. After a write with an unknown outcome, the outcome of the whole call is unknown. */
   #throwCallError(error: unknown): never {
-    if (this.#unknownWriteError === undefined || (error instanceof StoreError && error.outcome === 'unknown'))
-      throw error
+    if (this.#unknownWriteError === undefined) throw error
+    const isAlreadyUnknown = error instanceof StoreError && error.outcome === 'unknown'
+    if (isAlreadyUnknown) throw error
     throw new StoreError(messageOf(this.#unknownWriteError), { outcome: 'unknown', cause: error })
   }
 }

@@ -44,8 +44,10 @@ export class PolledWatches {
 
   watch(key: string, claim: string, signal: AbortSignal): AsyncIterableIterator<void> {
     const watcher = this.#watchers.add(key, claim, signal)
-    // A watcher that is not in `all` has already ended.
-    if (!this.#watchers.all.has(watcher) || (this.#options.skipsStandbys && isLeaderClaim(claim))) return watcher
+    const hasEnded = !this.#watchers.all.has(watcher)
+    if (hasEnded) return watcher
+    const isSkippedStandby = this.#options.skipsStandbys && isLeaderClaim(claim)
+    if (isSkippedStandby) return watcher
 
     this.#polledWatchers.add(watcher)
     this.#dueWatchers.add(watcher)
@@ -100,8 +102,8 @@ export class PolledWatches {
 
   #takeDueBatch(): KeyWatcher[] {
     const version = this.#options.version?.()
-    if (version === undefined || version !== this.#lastVersion)
-      for (const watcher of this.#polledWatchers) this.#dueWatchers.add(watcher)
+    const mayHaveChanged = version === undefined || version !== this.#lastVersion
+    if (mayHaveChanged) for (const watcher of this.#polledWatchers) this.#dueWatchers.add(watcher)
     this.#lastVersion = version
 
     const batch = [...this.#dueWatchers].slice(0, this.#options.batchMax)

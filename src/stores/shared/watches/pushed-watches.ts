@@ -24,6 +24,9 @@ const PROBE_TIMEOUT_MS = 2_000
 const RESUBSCRIBE_BACKOFF: Backoff = { minMs: 50, maxMs: 2_000 }
 const EARLY_WAKE_UPS_MAX = 1_024
 const QUEUED_CLAIMS_MAX = 20_000
+const NOT_SUBSCRIBED = 0
+const CLAIM_MAY_ACQUIRE_PREFIX = '!'
+const KEY_IS_FREE_PREFIX = '*'
 
 export interface PushConnection {
   /** Resolves when the subscription is in place. Omit it if the connection has one fixed channel. */
@@ -67,11 +70,8 @@ export interface PushedWatchesOptions {
 
 class Channel {
   readonly watchers = new Set<KeyWatcher>()
-  /**
-   * The number of the channel's current subscription, or 0 if the channel is not subscribed. Subscriptions are numbered
-   * in the order in which they succeed, across all channels.
-   */
-  generation = 0
+  /** The number of the channel's subscription. Subscriptions are numbered from 1 as they succeed, across channels. */
+  generation = NOT_SUBSCRIBED
   isSubscribing = false
   failures = 0
   idleSinceMonoMs = 0
@@ -152,8 +152,9 @@ export class PushedWatches {
     }
 
     const hadEarlyWakeUp = this.#earlyWakeUps.delete(watcher.claim)
-    if (channel.generation === 0) void this.#subscribe(name, channel)
-    else if (hadEarlyWakeUp || (queuedAtGeneration ?? 0) < channel.generation) this.#catchUp(watcher)
+    const mayHaveMissedWakeUp = queuedAtGeneration === undefined || queuedAtGeneration < channel.generation
+    if (channel.generation === NOT_SUBSCRIBED) void this.#subscribe(name, channel)
+    else if (hadEarlyWakeUp || mayHaveMissedWakeUp) this.#catchUp(watcher)
   }
 
   #onWatcherEnded(watcher: KeyWatcher): void {
@@ -165,7 +166,7 @@ export class PushedWatches {
   }
 
   async #subscribe(name: string, channel: Channel): Promise<void> {
-    if (channel.isSubscribing || channel.generation !== 0 || channel.watchers.size === 0) return
+    if (channel.isSubscribing || channel.generation !== NOT_SUBSCRIBED || channel.watchers.size === 0) return
     channel.isSubscribing = true
 
     const connection = this.#connection ?? this.#connect()
@@ -204,12 +205,13 @@ export class PushedWatches {
   }
 
   #connect(): Promise<PushConnection> {
-    // The comparisons ignore late events from a connection that has since been replaced.
+    // A connection that has been replaced can still emit events.
+    const isCurrent = (): boolean => this.#connection === connection
     const connection: Promise<PushConnection> = this.#options.open({
-      onMessage: (message) => this.#connection === connection && this.#onMessage(message),
-      onLost: (reconnected) => this.#connection === connection && this.#onConnectionLost(reconnected),
+      onMessage: (message) => isCurrent() && this.#onMessage(message),
+      onLost: (reconnected) => isCurrent() && this.#onConnectionLost({ reconnected, halfOpen: false }),
     })
-    connection.catch(() => this.#connection === connection && this.#disconnect())
+    connection.catch(() => isCurrent() && this.#disconnect())
     this.#connection = connection
     this.#hasReceivedMessage = false
     return connection
@@ -221,13 +223,13 @@ export class PushedWatches {
     this.#pendingProbe = undefined
   }
 
-  #onConnectionLost(reconnected: boolean, halfOpen = false): void {
+  #onConnectionLost({ reconnected, halfOpen }: { reconnected: boolean; halfOpen: boolean }): void {
     if (!reconnected) this.#disconnect(halfOpen)
     this.#pendingProbe = undefined
     this.#earlyWakeUps.clear()
 
     for (const [name, channel] of this.#channels) {
-      channel.generation = 0
+      channel.generation = NOT_SUBSCRIBED
       if (reconnected || halfOpen) void this.#subscribe(name, channel)
       else this.#subscribeLater(name, channel)
     }
@@ -235,12 +237,15 @@ export class PushedWatches {
 
   #onMessage(message: string): void {
     this.#hasReceivedMessage = true
-    const keyOrClaim = message.slice(1)
-    if (message === this.#pendingProbe) this.#pendingProbe = undefined
-    else if (message.startsWith('*')) for (const watcher of this.#watchers.findByKey(keyOrClaim)) this.#catchUp(watcher)
-    else if (message.startsWith('!')) {
-      const watchers = this.#watchers.findByClaim(keyOrClaim)
-      if (watchers.length === 0) this.#earlyWakeUps.set(keyOrClaim, true)
+    if (message === this.#pendingProbe) {
+      this.#pendingProbe = undefined
+    } else if (message.startsWith(KEY_IS_FREE_PREFIX)) {
+      const key = message.slice(KEY_IS_FREE_PREFIX.length)
+      for (const watcher of this.#watchers.findByKey(key)) this.#catchUp(watcher)
+    } else if (message.startsWith(CLAIM_MAY_ACQUIRE_PREFIX)) {
+      const claim = message.slice(CLAIM_MAY_ACQUIRE_PREFIX.length)
+      const watchers = this.#watchers.findByClaim(claim)
+      if (watchers.length === 0) this.#earlyWakeUps.set(claim, true)
       for (const watcher of watchers) watcher.wake()
     }
   }
@@ -254,19 +259,21 @@ export class PushedWatches {
       this.#connection?.then((connection) => connection.unsubscribe?.(name)).catch(() => {})
     }
 
-    this.#maintenanceTimer =
-      this.#channels.size === 0
-        ? undefined
-        : this.#setBackgroundTimer(MAINTENANCE_INTERVAL_MS, () => this.#runMaintenance())
+    if (this.#channels.size === 0) {
+      this.#maintenanceTimer = undefined
+      this.#disconnect()
+      return
+    }
+
+    this.#maintenanceTimer = this.#setBackgroundTimer(MAINTENANCE_INTERVAL_MS, () => this.#runMaintenance())
     const sinceProbeMs = nowMonoMs - this.#lastProbeMonoMs
-    if (this.#channels.size === 0) this.#disconnect()
-    else if (this.#pendingProbe !== undefined && sinceProbeMs >= PROBE_TIMEOUT_MS) this.#onProbeTimeout()
+    if (this.#pendingProbe !== undefined && sinceProbeMs >= PROBE_TIMEOUT_MS) this.#onProbeTimeout()
     else if (sinceProbeMs >= PROBE_INTERVAL_MS) this.#sendProbe()
   }
 
   /** Probes the channels in turn, since they may be on different servers. */
   #sendProbe(): void {
-    const subscribed = [...this.#channels].filter(([, { generation }]) => generation !== 0)
+    const subscribed = [...this.#channels].filter(([, { generation }]) => generation !== NOT_SUBSCRIBED)
     const [name] = subscribed[this.#probeCount++ % subscribed.length] ?? []
     if (name === undefined) return
 
@@ -282,7 +289,7 @@ export class PushedWatches {
   #onProbeTimeout(): void {
     const error = this.#hasReceivedMessage ? undefined : this.#options.silenceError?.()
     if (error !== undefined) for (const watcher of this.#watchers.all) watcher.fail(error)
-    this.#onConnectionLost(false, true)
+    this.#onConnectionLost({ reconnected: false, halfOpen: true })
   }
 
   #setBackgroundTimer(delayMs: number, run: () => void): Timer {
