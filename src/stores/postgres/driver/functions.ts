@@ -16,6 +16,7 @@ export interface ShippedFunction extends FunctionDefinition {
 }
 
 const IDENTIFIER_PATTERN = String.raw`(?:"(?:[^"]|"")+"|\w+)`
+/** Captures the name without its schema, the header up to `as`, the dollar quote (such as `$body$`), and the body. */
 const CREATE_FUNCTION_PATTERN = new RegExp(
   String.raw`create or replace function\s+${IDENTIFIER_PATTERN}\.(${IDENTIFIER_PATTERN})(.*?)\sas\s+(\$\w*\$)(.*?)\3`,
   'gs',

@@ -59,7 +59,7 @@ class SharedConnection {
   readonly #subscribers = new Set<Subscriber>()
   readonly #connection: Promise<PgConnection>
   #lastQuery: Promise<unknown> = Promise.resolve()
-  #endConnection: ((abruptly: boolean) => void) | undefined
+  #endConnection: ((shouldDestroySocket: boolean) => void) | undefined
   #isClosed = false
 
   constructor(pool: PgPool) {
@@ -101,12 +101,12 @@ class SharedConnection {
     }
   }
 
-  #close(abruptly: boolean): void {
+  #close(shouldDestroySocket: boolean): void {
     this.#isClosed = true
     this.#unregister()
     const endConnection = this.#endConnection
     this.#endConnection = undefined
-    endConnection?.(abruptly)
+    endConnection?.(shouldDestroySocket)
   }
 
   /** Opens the connection outside the pool if possible, so that the application keeps all pooled connections. */
@@ -117,11 +117,11 @@ class SharedConnection {
     if (typeof Client === 'function') {
       const client = new Client(options)
       client.on('error', () => {})
-      this.#endConnection = (abruptly) => {
+      this.#endConnection = (shouldDestroySocket) => {
         // Private API of pg: connection.stream, to destroy the socket.
         const { stream } = client.connection ?? {}
         // An orderly end would wait for ever on a half-open connection.
-        if (abruptly && stream?.destroy !== undefined) stream.destroy()
+        if (shouldDestroySocket && stream?.destroy !== undefined) stream.destroy()
         else void client.end().catch(() => {})
       }
       await client.connect()

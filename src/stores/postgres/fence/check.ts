@@ -26,7 +26,7 @@ import {
   waitForLocksSql,
 } from './sql.js'
 
-export interface CheckRequest extends Pick<FastPathOptions, 'isConcurrent' | 'isOwn'> {
+export interface CheckRequest extends Pick<FastPathOptions, 'isConcurrent' | 'isOwnTransaction'> {
   readonly grant: Grant
   readonly resource: string
   readonly responses: ResponseTimeouts
@@ -51,7 +51,7 @@ interface LockAttempt {
    */
   readonly state: 'locked' | 'blocked' | 'row' | 'unsliced'
   readonly lock: FenceLockMode
-  readonly isSafe: unknown
+  readonly isGuardedText: unknown
   /** Whether the transaction keeps one snapshot, in which the fence has a lower token. */
   readonly isHandover: boolean
   /** Whether this statement or the fast path, which may have taken the snapshot, did not get the locks. */
@@ -109,7 +109,7 @@ export class FenceChecker {
         this.#compareAndRaiseToken(tx, request, transaction, lastAttempt.lock),
       )
 
-      if (rows.length > 0) warnIfUnguarded(firstAttempt.isSafe)
+      if (rows.length > 0) warnIfUnguarded(firstAttempt.isGuardedText)
       return { rows, lock: lastAttempt.lock, hasStaleSnapshot: firstAttempt.isHandover && firstAttempt.wasBlocked }
     })
   }
@@ -128,7 +128,7 @@ export class FenceChecker {
   ): Promise<CheckResult | undefined> {
     const { grant, resource } = request
     const wasOpen = tx.isOpen?.()
-    const sqlOptions = { ...request, isSafe: tx.isSafe, result: wasOpen ? "''" : TRANSACTION_ID_SQL }
+    const sqlOptions = { ...request, isGuardedSql: tx.isGuardedSql, resultSql: wasOpen ? "''" : TRANSACTION_ID_SQL }
     const sql =
       lock === 'shared' ? sharedFastPathSql(this.#table, sqlOptions) : exclusiveFastPathSql(this.#table, sqlOptions)
     const [admittedRow] = (await tx.query(sql, [resource, grant.token, grant.claim])).rows
@@ -148,13 +148,13 @@ export class FenceChecker {
 
   async #tryLocks(tx: GuardedExecutor, { grant, resource, isConcurrent }: CheckRequest): Promise<LockAttempt> {
     const values = [resource, grant.token, isConcurrent ? 'shared' : 'exclusive']
-    const row = (await tx.query(tryLocksSql(this.#table, tx.isSafe), values)).rows[0] ?? []
-    const [transaction, state, lock, isSafe, lockMs, statementMs, fastPathFailed] = row
+    const row = (await tx.query(tryLocksSql(this.#table, tx.isGuardedSql), values)).rows[0] ?? []
+    const [transaction, state, lock, isGuardedText, lockMs, statementMs, fastPathFailed] = row
     const isHandover = row.at(-1) === 'true'
 
     const wasBlocked = (fastPathFailed === 'true' && !tx.isPool) || mustWaitInSlices({ state } as LockAttempt)
     const limits = { lockMs: Number(lockMs) || Infinity, statementMs: Number(statementMs) || Infinity }
-    return { transaction, state, lock, isSafe, isHandover, wasBlocked, limits } as LockAttempt
+    return { transaction, state, lock, isGuardedText, isHandover, wasBlocked, limits } as LockAttempt
   }
 
   #enqueueWait(transaction: string, wait: () => Promise<void>): Promise<void> {

@@ -33,18 +33,18 @@ export const doBlockSql = (code: string): string => `do ${quoteLiteral(code)}`
 
 export interface FastPathOptions {
   /** An SQL condition: the connection is guarded, so its client sends nothing more if the session is terminated. */
-  readonly isSafe: string
+  readonly isGuardedSql: string
   /** Whether the lock is shared if the fence already has this token. */
   readonly isConcurrent: boolean
   /** Whether `fence.transaction` has opened the transaction. The statement then sets its idle limit. */
-  readonly isOwn: boolean
+  readonly isOwnTransaction: boolean
   /** The expression to return if the grant is admitted. Otherwise the statement returns no row. */
-  readonly result: string
+  readonly resultSql: string
 }
 
 /** A subquery with the resource's `id`. `offset 0` computes the id once. */
-function resourceIdSubquerySql(table: string, isOwn: boolean): string {
-  const idleLimit = isOwn ? `, ${SET_IDLE_LIMIT_SQL}` : ''
+function resourceIdSubquerySql(table: string, isOwnTransaction: boolean): string {
+  const idleLimit = isOwnTransaction ? `, ${SET_IDLE_LIMIT_SQL}` : ''
   return `(select ${resourceIdSql(table)} as id${idleLimit} offset 0) asked`
 }
 
@@ -66,12 +66,15 @@ function resourceIdSubquerySql(table: string, isOwn: boolean): string {
  * | the row is locked exclusively                       | advisory, marks      | no       |
  * | otherwise                                           | advisory, marks, row | yes      |
  */
-export const sharedFastPathSql = (table: string, { isSafe, isOwn, result }: FastPathOptions): string =>
-  `select ${result} as result from ${table} f, ${resourceIdSubquerySql(table, isOwn)}
+export const sharedFastPathSql = (
+  table: string,
+  { isGuardedSql, isOwnTransaction, resultSql }: FastPathOptions,
+): string =>
+  `select ${resultSql} as result from ${table} f, ${resourceIdSubquerySql(table, isOwnTransaction)}
 where resource = $1::text and case
   when token <> $2::bigint or claim <> $3::text then false
   when ${IS_AT_LOCK_LIMIT_OR_HELD_SQL} then false
-  when not (${isSafe}) then false
+  when not (${isGuardedSql}) then false
   when not ${isGateOpenSql('token')} then false
   when not pg_try_advisory_xact_lock_shared(id) then false
   when ${ADD_HELD_ID_SQL} is not null then ${SET_MARKS_SQL}
@@ -92,7 +95,10 @@ for share of f skip locked`
  * | above READ COMMITTED, or the connection is unguarded  | advisory, row         | unchanged                |
  * | otherwise                                             | advisory, row, marks  | written, unless stale    |
  */
-export function exclusiveFastPathSql(table: string, { isSafe, isConcurrent, isOwn, result }: FastPathOptions): string {
+export function exclusiveFastPathSql(
+  table: string,
+  { isGuardedSql, isConcurrent, isOwnTransaction, resultSql }: FastPathOptions,
+): string {
   // Null for a new resource, which has no row to lock.
   const needsSharedLocks = `(select ${isConcurrent ? 'token >= $2' : 'false'} from ${table} where resource = $1)`
   const tryLockRow = `exists (select from ${table} where resource = $1 for no key update skip locked)`
@@ -100,17 +106,17 @@ export function exclusiveFastPathSql(table: string, { isSafe, isConcurrent, isOw
     when true then false
     when false then case when pg_try_advisory_xact_lock(id) then ${tryLockRow} end
     else pg_try_advisory_xact_lock(id) end`
-  const marksIfAllowed = `case when ${IS_READ_COMMITTED_SQL} and ${isSafe} then ${SET_MARKS_SQL} end`
+  const marksIfAllowed = `case when ${IS_READ_COMMITTED_SQL} and ${isGuardedSql} then ${SET_MARKS_SQL} end`
 
   return `insert into ${table} as f (resource, token, claim)
-select $1::text, $2::bigint, $3::text from ${resourceIdSubquerySql(table, isOwn)}
+select $1::text, $2::bigint, $3::text from ${resourceIdSubquerySql(table, isOwnTransaction)}
 where case
   when ${IS_AT_LOCK_LIMIT_OR_HELD_SQL} then false
   when ${takesExclusiveLocks}
     then case when ${ADD_HELD_ID_SQL} is not null then ${marksIfAllowed} end
   end
 on conflict (resource) do update set token = $2, claim = $3 where f.token < $2 or f.token = $2 and f.claim = $3
-returning ${result} as result`
+returning ${resultSql} as result`
 }
 
 /** Shows whether the fast path ran in a transaction that is still open, if the client cannot tell. */
@@ -121,7 +127,9 @@ const settingInMsSql = (name: string): string =>
 
 /**
  * Parameters: resource, token, and `shared` for a concurrent check or else `exclusive`. Takes the locks that are free,
- * and never waits. The columns `marks`, `held` and `request` exist for their side effects.
+ * and never waits. The columns `marks`, `held` and `request` exist for their side effects. `is_held` means that this
+ * transaction already has the resource's advisory lock, and `has_room` that it may take another advisory lock.
+ * `#tryLocks` in check.ts reads the result by position.
  *
  * | situation                                       | `is_taken`: whether the advisory lock lets the check pass      |
  * | ----------------------------------------------- | -------------------------------------------------------------- |
@@ -137,7 +145,7 @@ const settingInMsSql = (name: string): string =>
  * | the row was free             | `locked`: the tokens can be compared              |
  * | the row is locked or missing | `row`, or `unsliced` for a role without PL/pgSQL  |
  */
-export function tryLocksSql(table: string, isSafe: string): string {
+export function tryLocksSql(table: string, isGuardedSql: string): string {
   const id = resourceIdSql(table)
   const selectRow = `select from ${table} where resource = $1::text`
   const tryLockRow = `case when is_shared then exists (${selectRow} for share skip locked)
@@ -148,7 +156,7 @@ export function tryLocksSql(table: string, isSafe: string): string {
   return `with asked as materialized (
   select ${id} as id,
     $2::bigint as token,
-    ${isSafe} as is_safe,
+    ${isGuardedSql} as is_safe,
     $3::text = 'shared' and exists (${selectRow} and token >= $2::bigint) as is_shared,
     ${id}::text = any(${HELD_IDS_SQL}) as is_held,
     ${IS_BELOW_LOCK_LIMIT_SQL} as has_room

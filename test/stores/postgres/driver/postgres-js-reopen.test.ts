@@ -63,7 +63,7 @@ function replaceConnections(sql: postgres.Sql): Promise<unknown> {
   const sinceMonoMs = systemClock.monoMs()
   return probeAndEvictStandbys(postgresJsAdapter(sql, systemClock), systemClock, {
     sinceMonoMs,
-    untilMonoMs: sinceMonoMs + HOUR_MS,
+    deadlineMonoMs: sinceMonoMs + HOUR_MS,
   })
 }
 

@@ -333,7 +333,13 @@ describe('a token that the fence object has admitted before', () => {
     { others: 10_000, statements: 3 },
   ])('after $others other resources, a repeated token takes $statements statements', async ({ others, statements }) => {
     const [grant, checks] = [await remembered(), new FenceChecker('holdfast_fence', new LockWaitMonitor())]
-    const check = { grant, resource: grant.key, isConcurrent: true, isOwn: false, responses: NO_RESPONSE_TIMEOUTS }
+    const check = {
+      grant,
+      resource: grant.key,
+      isConcurrent: true,
+      isOwnTransaction: false,
+      responses: NO_RESPONSE_TIMEOUTS,
+    }
     checks.rememberAdmission(check, 'shared')
     for (let i = 0; i < others; i++) checks.rememberAdmission({ ...check, resource: String(i) }, 'exclusive')
     const sent: string[] = []

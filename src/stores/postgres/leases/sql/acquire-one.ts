@@ -20,6 +20,7 @@ import { IS_HELD, IS_HELD_EXCLUSIVELY, IS_SHARED, msUntil } from './row.js'
 const NEW_EXPIRY = 'now_us + request_ttl_ms * 1000'
 const QUEUE_ENTRY_EXPIRY = `now_us + ${commentedNumber(2_000, 'two polls')} * request_poll_ms`
 
+/** Sets `key_row` to a copy of the locked row, and `now_us`. Changes to the copy last only if `write` stores them. */
 const LOCK_ROW = sql`
 key_row := {function:lock}(request_key, may_wait);
 if key_row.key is null then
@@ -51,6 +52,11 @@ then
 end if;
 `
 
+/**
+ * `replaces` is an earlier claim that the request's options name. Ends it in `key_row`, and sets `replaced` to 1 if it
+ * holds the key or was the last to release it, or else to 0. Later fragments test `replaced <> REPLACES_NOTHING` to
+ * learn that this step has run, so that `key_row` must be stored even after a refusal.
+ */
 const END_REPLACED_CLAIM = sql`
 -- endClaim: the request may replace an earlier claim. The answer says whether that claim held the key.
 if replaces is not null then
@@ -67,6 +73,7 @@ if replaces is not null then
 end if;
 `
 
+/** Returns from the function if the claim already holds the key. `own` is its row in the table of holders. */
 const HANDLE_REPEATED_ACQUIRE = sql`
 -- decide: if the claim already holds the key, it keeps its token, and its lease is never shortened.
 if (${IS_HELD}) and key_row.claim = request_claim then
@@ -101,6 +108,7 @@ if ${IS_SHARED} then
 end if;
 `
 
+/** Sets `head` to the first waiter, and `has_room` to whether the request may be granted now. */
 const CHECK_ROOM = sql`
 -- hasRoom: a free key goes to the head of the queue, or to any claim if the queue is empty. A limit may admit more.
 if key_row.more then
@@ -116,6 +124,11 @@ then
 end if;
 `
 
+/**
+ * Always returns. A waiter's `place` is its queue position, and `fresh_us` the expiry of its entry. `reserved_us` is
+ * when the free key's reservation for `head` ends. If it differs from `reserved_before_us`, this call has changed the
+ * reservation ("passed the turn").
+ */
 const REFUSE_AND_QUEUE = sql`
 answer := {function:refusal}(
   key_row,
@@ -162,6 +175,10 @@ end if;
 return answer;
 `
 
+/**
+ * Reads `head` and `replaced` from the fragments above. It first fills in `key_row` as for an exclusive lease. With a
+ * limit above 1, `share` (limit.ts) then turns that lease into one of several holders.
+ */
 const GRANT = sql`
 -- nextToken: the floor of the request or else the time, but always above the previous token.
 next_token := greatest(key_row.token + 1, case when token_floor > 0 then token_floor else now_us end);

@@ -12,6 +12,7 @@ import { FORCE_INDEX_JOINS, FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOC
 /** A token below this value can be raised and still be a safe integer in JavaScript. */
 const RAISABLE_TOKEN_LIMIT = commentedNumber(Number.MAX_SAFE_INTEGER - 1, '2^53 - 2')
 
+/** Turns the parallel JSON arrays in the variable `batch` into one row for each request. `ordinal` counts from 1. */
 const SELECT_REQUESTS = sql`
 select ordinal, key, claim, holder, ttl_text::bigint as ttl_ms
 from rows from (
@@ -24,6 +25,15 @@ from rows from (
 
 const HAS_NO_OPTIONS = `${OPTIONS}->(ordinal::int - 1) is null or ${OPTIONS}->(ordinal::int - 1) = 'null'`
 
+/**
+ * Reads the `request_` variables that `acquire` declares below. A fast path sets `plain` to `[token]`. Otherwise
+ * `plain` is `[null]`, and `rest` has the reply of `acquire_one`. A locked row is skipped, so it looks like a new key,
+ * but its insert then does nothing.
+ *
+ * Tokens must increase: each is the time in µs, but above the key's previous token. For a new row, it is above
+ * `pruned_token`, the highest token of any deleted key. The test of `last_ended` keeps a delayed request from
+ * reviving a claim that has ended.
+ */
 const ACQUIRE_SINGLE_KEY = sql`
 -- A single key has its own statements, which take a quarter less CPU time than those for batches.
 if ${OPTIONS} is null then

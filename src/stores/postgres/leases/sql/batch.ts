@@ -40,7 +40,10 @@ export const LAST_FLAGS = "batch->'l'"
  */
 export const SAME_KEY = 'lease.key = any(array[request.key])'
 
-/** Follows `renew_plain` or `release_plain`. Sets `may_wait`, and `codes` with null for each undecided request. */
+/**
+ * Reads `decided_ordinals`, the requests that `renew_plain` or `release_plain` has just applied, and returns if those
+ * are the whole batch. Otherwise sets `may_wait`, and `codes` with null for each undecided request.
+ */
 export const RETURN_IF_ALL_DECIDED = sql`
 if cardinality(decided_ordinals) = batch_size then
   plain := array_to_json(array_fill(${OK}, array[batch_size]));

@@ -5,6 +5,10 @@ import { LOST, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { IS_SHARED } from './row.js'
 
+/**
+ * `key_row` is the caller's copy of the locked row. `end_claim` and `forget` return it changed, for the caller to
+ * store. The head is the first waiter, for which a free key is reserved until `reserved_us`.
+ */
 export const CLAIM_FUNCTIONS = sql`
 -- endClaim of protocol.ts: removes a claim from the queue, and ends its lease if it has one.
 create or replace function {function:end_claim}(inout r {leases}, c text, us bigint)

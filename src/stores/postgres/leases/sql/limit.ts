@@ -8,7 +8,10 @@ import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { wakeWaiter } from './queue.js'
 import { IS_SHARED } from './row.js'
 
-/** Without holders, `smallest_limit` stays null, which `least` ignores. */
+/**
+ * Reads the enclosing function's `key_row` and `now_us`. Sets `places_taken` to the number of unexpired holders, and
+ * `smallest_limit` to the lowest limit that they requested. Without holders, that stays null, which `least` ignores.
+ */
 const COUNT_HOLDERS = sql`
 if ${IS_SHARED} then
   select count(*), min(max_holders) into places_taken, smallest_limit

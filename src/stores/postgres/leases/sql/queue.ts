@@ -9,10 +9,15 @@ import { sql } from '../../../shared/sql/routine-text.js'
 import { IS_HELD, IS_HELD_EXCLUSIVELY } from './row.js'
 import { FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
+/** A wake-up's payload is `!` and the claim of one waiter, or `*` and the key for all of its watchers. */
 export const wakeWaiter = (claim: string): string => `pg_notify({literal:channel}, '!' || ${claim})`
 
 const WAKE_WATCHERS = "pg_notify({literal:channel}, '*' || key_row.key)"
 
+/**
+ * `pass_turn` and `freed` take the caller's copy of the locked row, and return it changed, for the caller to store.
+ * Its `reserved_us` is when the head's reservation ends, or 0 if there is none.
+ */
 export const QUEUE_FUNCTIONS = sql`
 -- passTurn of protocol.ts: advances the queue while the key is free. Drops the waiters that have stopped polling, and
 -- the head if it has missed its reservation. Then reserves the key for the new head, for one poll interval.

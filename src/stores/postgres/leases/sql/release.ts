@@ -9,14 +9,16 @@ import { IS_HELD, IS_SHARED, LOCK_EXISTING_ROW } from './row.js'
 import { FORCE_INDEX_JOINS, FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
 /**
- * Whether the row's header shows no lock. This check is cheaper than locking the row, but another transaction may lock
- * the row just afterwards. The update then waits for the lock, and its reading of the clock becomes out of date.
+ * Whether the row's header shows no lock: no transaction has locked it (`xmax`), or only the one that wrote it
+ * (`xmin`). This check is cheaper than locking the row, but another transaction may lock the row just afterwards. The
+ * update then waits for the lock, and its reading of the clock becomes out of date.
  *
  * So only a release uses this check. With an outdated time, a renewal could revive a lease that has expired. An acquire
  * needs FOR UPDATE anyway, to respect `fence.whileHeld`.
  */
 const LOOKS_UNLOCKED = '(lease.xmax = 0 or lease.xmax = lease.xmin) /* the row header shows no lock */'
 
+/** Reads `request_key` and `request_claim`, which `release` declares below, and sets its result `plain` to `[code]`. */
 const RELEASE_SINGLE_KEY = sql`
 -- As in release_plain.
 now_us := ${NOW_US_SQL};

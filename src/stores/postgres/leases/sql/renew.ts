@@ -8,6 +8,10 @@ import { wakeWaiter } from './queue.js'
 import { IS_HELD, IS_SHARED, LOCK_EXISTING_ROW } from './row.js'
 import { FORCE_INDEX_JOINS, FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOCK_TIMEOUT } from './settings.js'
 
+/**
+ * `LOCK_EXISTING_ROW` sets `key_row` and `now_us`. `RETURN_IF_ALL_DECIDED` sets `may_wait` and `codes`, which is null
+ * for each request that `renew_plain` has not renewed. The result `plain` is the JSON array of all codes.
+ */
 export const RENEW_FUNCTIONS = sql`
 -- renew of protocol.ts. Returns ok, locked, or why the lease is lost.
 -- An exclusive lease is never shortened here: the store sends its last renewal as a plain UPDATE.

@@ -19,7 +19,10 @@ export const msUntil = (instantUs: string): string => `(${instantUs} - now_us + 
 /** The time since an instant, rounded down to whole milliseconds. */
 export const msSince = (instantUs: string): string => `greatest(0, now_us - ${instantUs}) / 1000`
 
-/** Begins a renewal or a release: sets `key_row` and `now_us`, or returns a code if the row is missing or locked. */
+/**
+ * Begins a renewal or a release. Reads the enclosing function's `request_key` and `may_wait`, and sets `key_row` and
+ * `now_us`. Returns a code instead if the row is missing, or if it is locked and `may_wait` is false.
+ */
 export const LOCK_EXISTING_ROW = sql`
 if may_wait then
   select * into key_row from {leases} where key = request_key for no key update;
