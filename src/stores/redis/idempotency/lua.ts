@@ -104,6 +104,7 @@ local function digits(number)
 end
 `
 
+/** Defines `write`, which stores a record at `key` until its `keepUs`. */
 const WRITE = `${DIGITS}
 local function write(new)
   local fields = struct.pack(FORMAT, MARK, new.state, new.runEndsUs, new.keepUs, new.token, new.attempt,
@@ -112,6 +113,7 @@ local function write(new)
 end
 `
 
+/** Defines `free`, and must follow `WRITE`. Inside the Lua text, `FREE` is the state code. */
 const FREE = `
 -- Frees the key, but remembers the run's token, attempt and claim.
 local function free(run)

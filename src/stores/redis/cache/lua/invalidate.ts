@@ -7,7 +7,12 @@ import { indentLua } from '../../leases/lua/render.js'
 import { COUNTERS, HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { ENTRY_LAYOUT, TAGS_LAYOUT, WRITES_LAYOUT } from './layout.js'
 
-/** The pattern parses the header after its format: `<epoch> <freshUntil> <tagVersions...> <version> <tags>`. */
+/**
+ * A stored value with a newer version stays. One with an older version is overwritten, if it has the offer's encoding
+ * (format and fingerprint) and tags, and is not fresh for longer than the offer's TTL. Any other value is deleted.
+ *
+ * The pattern parses the header after its format: `<epoch> <freshUntil> <tagVersions...> <version> <tags>`.
+ */
 const REPLACE = String.raw`
 -- Offers a newer value for an entry. The rules are those of Replacement in cache/backend/contract.ts.
 local function replace(entryKey, offer)

@@ -6,6 +6,7 @@
 import { HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { ENTRY_LAYOUT, TICKET_LAYOUT, WRITES_LAYOUT } from './layout.js'
 
+/** `pruneMarkers` (helpers.ts) returns true while a strongly consistent write to the entry is running. */
 export const CLAIM: string = `
 -- Requests a ticket for each entry.
 --
@@ -45,6 +46,10 @@ return answers
 /**
  * Processes may encode the same entry in different ways, called shapes. So that they do not overwrite each other, one
  * key can hold a bundle of several shapes. Keep this equivalent to `withOtherShapes` in cache/backend/entry.ts.
+ *
+ * The patterns parse these two forms:
+ *   entry   `<format> <epoch> <freshUntil> <tagVersions,ttl>[&fingerprint] ...`, with the format `1` or `2 <name>`
+ *   bundle  `BUNDLE_FORMAT`, and then `<expiresAt> <length> <entry>` for each shape
  */
 const WITH_OTHER_SHAPES = `
 -- Returns the format and the fingerprint of an entry. The fingerprint is nil if the text is not an entry.

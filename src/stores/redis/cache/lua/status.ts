@@ -7,6 +7,23 @@ import { COUNTERS, HELPERS } from './helpers.js'
 const DAY_MS = 86_400_000
 const NAMESPACE_EPOCH_TTL_MS = 30 * DAY_MS
 
+/**
+ * The script compares three views: `history` and `sequence` describe the servers now, `seenHistory` and `seenSequence`
+ * are from the caller's previous call ('' and 0 at first), and `storedHistory` was saved with the data. It deletes the
+ * cache's epoch on any of these signs:
+ *
+ *   callerHasMoved    The servers have changed since the caller's previous call.
+ *   dataHasMoved      The data was saved under another identity, as before a restart or a failover.
+ *   hasLostMessages   The sequence has gone backwards. A huge difference does not count, because `startCounter`
+ *                     recreates a missing counter at a distant value.
+ *   mayHaveRestarted  The caller was disconnected, and a server hides its identity. If `history` is '' for that
+ *                     reason, the first two signs are ignored.
+ *
+ * The epochs are read last, so that `epochAt` replaces a deleted one in the same call.
+ *
+ * helpers.ts defines `call` (`redis.call`), `digits` (an integer as text), `clockMs`, `uniqueHex` and `startCounter`.
+ * A "full server" has reached `maxmemory`.
+ */
 export const STATUS: string = `
 -- Reads the epochs, and creates the missing ones.
 --

@@ -63,6 +63,7 @@ export function renderBatchedScript({
   body,
 }: BatchedOperation): string {
   const operation = sectionHeading(`The operation: ${name}`, `${name}.ts`) + body
+  // `PEEK` reads up to `PEEK_BYTES` of the record at `key`, and sets `bytes` and `rangeRefused`.
   const batchLoop = `
 -- Each request first tries a fast path, which builds no tables. It handles only a simple record: one without waiters,
 -- ended claims, shared holders, meta, a revocation or a watcher. The general path handles every record.
@@ -119,6 +120,7 @@ return reply
   )
 }
 
+/** Runs inside `defineGeneralPath`, and assigns the batch loop's locals `unsaved` and `writeUnsaved`. */
 const WRITE_BUFFER = `${sectionHeading('The states of a batch', 'frame.ts')}
 -- The requests of a batch on one key share its state, which is written once at the end.
 unsaved = {}

@@ -8,6 +8,13 @@
 import { LIST_VARIABLES, STATE_VARIABLES } from './index-layout.js'
 import { indentLua, sectionHeading } from './render.js'
 
+/**
+ * `state` is the decoded record, and `list` one of `state.lists`. An offset counts from 0, as in Redis, and a position
+ * from 1, as in Lua. `STATE_VARIABLES` and `LIST_VARIABLES` expand to the directory's fields, such as `list.logStart`.
+ *
+ * Removing or renewing an entry leaves its old bucket and log item in place. So `lookUp` and `firstToExpire` check each
+ * hit against the cell itself.
+ */
 export const READ_INDEXED = `${sectionHeading('Reading an indexed record', 'index-read.ts')}
 function readRange(key, offset, size)
   rangesRead = rangesRead + 1

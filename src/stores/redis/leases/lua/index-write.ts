@@ -7,7 +7,14 @@
 import { LIST_VARIABLES, STATE_VARIABLES } from './index-layout.js'
 import { indentLua, sectionHeading } from './render.js'
 
-/** Defines `patch(state, fixed)`, where `state` is the decoded record and `fixed` its encoded fixed fields. */
+/**
+ * Defines `patch(state, fixed)`, where `state` is the decoded record and `fixed` its encoded fixed fields. Each list
+ * brings its new entries in `entries`, and its changed or removed ones in `changedCells`.
+ *
+ * The indexes point at offsets, so a patch never moves a cell. A changed entry must keep its size, new entries must fit
+ * between `cellsEnd` and `spareEnd`, and the log takes only `changesLeft` more items. The front is written last,
+ * because the other writes update the directory's fields (`LIST_VARIABLES`).
+ */
 export const PATCH_INDEXED = `${sectionHeading('Changing an indexed record in place', 'index-write.ts')}
 local function writeRange(key, offset, bytes)
   redis.call('SETRANGE', key, offset, bytes)
@@ -143,7 +150,10 @@ function patch(state, fixed)
 end
 `
 
-/** Defines `writeIndexed`, for a record that first gets indexes or cannot be patched. */
+/**
+ * Defines `writeIndexed`, for a record that first gets indexes or cannot be patched. `entryCount` is the total of all
+ * lists, and each list gets space for that many later changes. The caller sets the expiry in `state.keptUntilUs`.
+ */
 export const WRITE_INDEXED = `${sectionHeading('Replacing an indexed record', 'index-write.ts')}
 -- Places the entries from list.cellsStart on, and sets the list's directory fields. Returns the bytes of the cells, and
 -- those of the two indexes.

@@ -1,11 +1,26 @@
 // The record of a key has three lists: ended claims (request ids), waiters and shared holders. A small record is
 // decoded whole, whereas a large one is read lazily through indexes. This Lua gives both the same list operations. They
 // change only Lua tables, so a script that fails before `write` leaves the record unchanged.
-//
-// In an indexed list, a cell is the byte range of one entry, and the log is the index by expiry. index-layout.ts
-// explains the fields of such a list.
 import { sectionHeading } from './render.js'
 
+/**
+ * An entry is an array with its id at `CLAIM`. Its limit is the most holders that it allows on the key.
+ *
+ * An indexed entry is stored in a cell, a byte range of the record: `{ offset, size, entry, limit }`. Removing the
+ * entry leaves a gap, a cell without `entry`, so that no offset moves. Changes must keep these fields of a list true:
+ *
+ *   firstOffset, cellsEnd  all indexed entries lie between these offsets
+ *   indexedCount           the number of indexed entries
+ *   countByLimit           how many of them have each limit
+ *   wokenEnd, wokenCount   the waiters before this offset have been woken, and this is their number
+ *   soonestUs, latestUs    a lower and an upper bound for the stored expiries
+ *   cells                  the cells decoded so far, both by offset and by entry
+ *   cellByClaim            the results of earlier lookups: a cell, or false if the claim is absent
+ *   changedCells           the set of cells that the next write in place (a patch) must store
+ *
+ * Reads `nowUs`, the server's time, and calls the functions of indexes.ts. `cellAt` fetches a cell by offset, `lookUp`
+ * by claim, and `firstToExpire` reads the index by expiry (the log). These are undefined for a small record.
+ */
 export const LISTS = `${sectionHeading('Lists', 'lists.ts')}
 -- A list is its indexed entries, followed by list.entries. In a small record, indexedCount is 0, and list.entries has
 -- everything. In a large record, indexed entries stay in Redis until they are needed, and list.entries has the new

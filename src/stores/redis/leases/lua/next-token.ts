@@ -1,11 +1,30 @@
 // Lua that chooses the fencing token of a new grant (`nextToken` of protocol/state.ts). It must exceed all earlier
 // tokens of the key (G2 in docs/guarantees.md). The server's time in µs normally does, but clocks can step back.
-// So a separate Redis key, the floor (../token-floor.ts), stores a lower bound that outlives the key's record.
-//
-// A quorum (a store on several servers) proposes `askedToken`, and sets `restores` when it copies an existing lease.
+// The key's record (its stored lease) has the last token, but is deleted once it has been idle for `retentionMs`. So a
+// separate Redis key, the floor, stores a lower bound that outlives the record. Many keys share one floor.
 import { sectionHeading } from './render.js'
 
-/** Needs `floorKey`, `nowUs` and `retentionMs`. */
+/**
+ * Defines `nextToken`, which the acquire script calls for each grant in its batch of requests. That script provides
+ * `nowUs` (the server's time), `retentionMs`, `DOUBLE_FORMAT` and `floorKey` ('' to work without a floor).
+ *
+ * 1. Read the floor, in the first call only. `SET ... XX GET` overwrites an existing floor with `nowUs`, returning its
+ *    old value. A missing floor is created, unless its Cluster slot is migrating to this node: the migration would fail
+ *    if both nodes had the key. The `DEL` only tests for that.
+ *
+ * 2. Choose the token. A single store takes the clock, but at least `TOKEN_STEP` above the last token and the floor.
+ *    The skipped token is for a local handover, in which a holder passes its lease on within its own process.
+ *
+ *    A quorum (a store on several servers) needs the same token from each, so it proposes `askedToken`. The proposal is
+ *    raised only to exceed the first of these bounds that applies:
+ *    - `lastToken`, if the record exists, there is no floor, or the quorum is copying an existing lease (`restores`)
+ *    - the floor, if the clock is behind it
+ *    - the time `retentionMs` ago, because the record of any later token would still exist
+ *
+ * 3. Raise the stored floor, whose value is `writtenFloor`. It must not end up below its old value, as step 1 leaves it
+ *    if the clock is behind. It must also cover the new token, if that came from the clock or the floor and is at most
+ *    `NEAR_CLOCK_US` ahead of them (`isFromClock`).
+ */
 export const NEXT_TOKEN = `${sectionHeading('Tokens', 'next-token.ts')}
 -- A token is normally the server's time. The floor keeps tokens rising if a record is gone and the clock steps back
 -- (G2). It is a Redis string with one big-endian double. Acquires must work without it, so its errors are ignored.

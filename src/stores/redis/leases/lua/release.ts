@@ -16,7 +16,10 @@ local EXPIRES_OFFSET = '1' -- after the kind
 local ZERO_DOUBLE = '\0\0\0\0\0\0\0\0'
 `
 
-/** For an uncontended key, whose record (`bytes`) has only the fixed fields of layout.ts. */
+/**
+ * Sets `answer` if it releases the lease. The loop provides `key`, `claim`, the server's time `nowUs`, and the stored
+ * record in `bytes`. `isSimple` means that the record has only the fixed fields of layout.ts, so there is no waiter.
+ */
 const fastPath = `
 -- The fast path of release only sets the expiry to 0. The claim stays in place, and counts as lastEnded from then on.
 if isSimple then
@@ -31,7 +34,7 @@ if isSimple then
 end
 `
 
-/** The slow (general) path. */
+/** The slow (general) path. `freed` wakes the next waiters, and `allowWrites` lets the write succeed at `maxmemory`. */
 const body = `${WHY_LOST}
 local function release(key, claim, _place, bytes, rangeRefused)
   local state, foreignType = stateOf(key, bytes, rangeRefused)
