@@ -67,8 +67,9 @@ export class SharedTimeout {
 
   #extendOrTimeOut(extensionLeftMs: number): void {
     const tolerableFailures = (this.extension?.spareNodes ?? 0) - this.#failureCount
-    // Extend if a majority is still possible, but timing out the pending requests would rule it out.
-    if (extensionLeftMs > 0 && tolerableFailures >= 0 && this.#pendingCallbacks.size > tolerableFailures) {
+    const isMajorityPossible = tolerableFailures >= 0
+    const majorityNeedsPendingNodes = this.#pendingCallbacks.size > tolerableFailures
+    if (extensionLeftMs > 0 && isMajorityPossible && majorityNeedsPendingNodes) {
       const ms = Math.min(this.ms, extensionLeftMs)
       this.#timer = this.#clock.setTimer(ms, () => this.#extendOrTimeOut(extensionLeftMs - ms))
       this.#timer.keepAlive(false) // The client has timers of its own while it waits.
@@ -77,12 +78,14 @@ export class SharedTimeout {
 
     const timedOutCallbacks = [...this.#pendingCallbacks]
     this.#pendingCallbacks.clear()
-    for (const onTimeout of timedOutCallbacks) onTimeout(this.ms + (this.extension?.ms ?? 0) - extensionLeftMs)
+    const waitedMs = this.ms + (this.extension?.ms ?? 0) - extensionLeftMs
+    for (const onTimeout of timedOutCallbacks) onTimeout(waitedMs)
   }
 
   finishRequest(onTimeout: OnTimeout, hasFailed = false): void {
     if (hasFailed) this.#failureCount++
-    if (!this.#pendingCallbacks.delete(onTimeout) || this.#pendingCallbacks.size > 0) return
+    const wasPending = this.#pendingCallbacks.delete(onTimeout)
+    if (!wasPending || this.#pendingCallbacks.size > 0) return
     this.#timer?.cancel()
     this.#timer = undefined
   }
@@ -248,11 +251,10 @@ export class QuorumNode {
   /**
    * Called when a request has failed. After a failure, the node's address may lead to another server, so the server id
    * must be checked again. New requests wait for that check, so a hung node gets only one request at a time.
-   *
-   * If another check has finished since the failed request began, the id is recent enough and is not checked again.
    */
   #requireIdCheck(idChecksAtStart: number): void {
-    if (idChecksAtStart === this.#finishedIdChecks) this.#isIdChecked = this.store.serverId === undefined
+    const wasCheckedSinceRequestBegan = idChecksAtStart !== this.#finishedIdChecks
+    if (!wasCheckedSinceRequestBegan) this.#isIdChecked = this.store.serverId === undefined
   }
 
   /**

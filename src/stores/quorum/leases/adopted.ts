@@ -55,8 +55,10 @@ async function readMajorityRecord(quorum: Quorum, key: string, claim: string): P
       const [firstRecord] = claimRecords
       if (firstRecord !== undefined && claimRecords.length >= majority)
         return { ...firstRecord, token: Math.max(...claimRecords.map(({ token }) => token)) }
-      // Keep waiting (undefined) while the other nodes could still complete a majority.
-      return claimRecords.length + nodes.length - answers.length < majority ? null : undefined
+
+      const unansweredCount = nodes.length - answers.length
+      const isMajorityImpossible = claimRecords.length + unansweredCount < majority
+      return isMajorityImpossible ? null : undefined // undefined waits for more replies
     },
   })
 }

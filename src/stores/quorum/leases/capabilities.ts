@@ -9,11 +9,17 @@ const intersectAndAdd = <T extends string>(lists: readonly (readonly T[])[], ext
   return [...new Set([...intersection, ...extra])]
 }
 
+function bestWakeUpOfMajority(nodes: readonly StoreCapabilities[], majority: number): StoreCapabilities['wakeUp'] {
+  const countByWakeUp = (kinds: StoreCapabilities['wakeUp'][]) =>
+    nodes.filter(({ wakeUp }) => kinds.includes(wakeUp)).length
+  if (countByWakeUp(['push']) >= majority) return 'push'
+  if (countByWakeUp(['push', 'look']) >= majority) return 'look'
+  return 'poll'
+}
+
 export function quorumCapabilities(nodes: readonly StoreCapabilities[]): StoreCapabilities {
   const clocks = new Set(nodes.map(({ clock }) => clock))
   const [firstClock = 'server'] = clocks
-  const countByWakeUp = (kinds: StoreCapabilities['wakeUp'][]) =>
-    nodes.filter(({ wakeUp }) => kinds.includes(wakeUp)).length
   const majority = majorityOf(nodes.length)
   const hasSpareNode = majority < nodes.length
 
@@ -33,8 +39,7 @@ export function quorumCapabilities(nodes: readonly StoreCapabilities[]): StoreCa
     ).filter((failure) => failure !== 'data loss'),
     ttlMsMin: Math.max(...nodes.map(({ ttlMsMin }) => ttlMsMin)),
     ttlMsGrain: Math.max(...nodes.map(({ ttlMsGrain }) => ttlMsGrain)),
-    wakeUp:
-      countByWakeUp(['push']) >= majority ? 'push' : countByWakeUp(['push', 'look']) >= majority ? 'look' : 'poll',
+    wakeUp: bestWakeUpOfMajority(nodes, majority),
     // Each node has its own queue, and the queues would disagree about the order of the waiters.
     fair: false,
     // Nodes cannot count holders together: with a limit of 2 on three nodes, three claims could each get a majority.

@@ -20,21 +20,29 @@ import {
 } from './quorum.js'
 import { mergeLostReasons } from './vote.js'
 
+/** In place of a ttl that is not known here. A background withdrawal is then retried for its minimum period. */
+const UNKNOWN_TTL_MS = 0
+/** Makes `runRound` wait for more replies, or reject if there are none to come. */
+const UNDECIDED = undefined
+
 export async function release(quorum: Quorum, grant: Grant, call?: CallOptions): Promise<ReleaseOutcome> {
   checkCall(quorum, call, 'a release')
   const { key, claim } = grant
   const claimId = toClaimId(key, claim)
   const { attempts, claims, withdrawals, healing, nodes, majority } = quorum
-  const { inFlight, queuedOnNodes } = claims.get(claimId) ?? {}
+  // Read before `forget` discards the claim's state.
+  const { inFlight: acquiresInFlight, queuedOnNodes } = claims.get(claimId) ?? {}
   attempts.cancel(claimId)
   claims.forget(claimId)
 
   return runRound<ReleaseOutcome, ReleaseOutcome>(quorum, call, {
     label: 'a release',
     async send(store, options, nodeIndex) {
-      // The claim may be in this node's queue, after a split vote or an attempt to copy the lease there (healing). Only
-      // a withdrawal removes it from a queue.
-      if (healing.stop(nodeIndex, claimId) || queuedOnNodes?.has(nodeIndex) === true) {
+      // The claim can join a node's wait queue after a tie with a rival, or when its lease is being copied to that node
+      // (healing). Only a withdrawal removes it from the queue.
+      const hasSentCopy = healing.stop(nodeIndex, claimId)
+      const mayBeQueued = hasSentCopy || queuedOnNodes?.has(nodeIndex) === true
+      if (mayBeQueued) {
         await store.withdraw(key, claim, options)
         return { is: 'released' }
       }
@@ -42,23 +50,26 @@ export async function release(quorum: Quorum, grant: Grant, call?: CallOptions):
       // If the release overtook the acquire, the node would ignore the release and then grant the lease. So the release
       // waits for the acquire's answer. If the wait times out, the claim is withdrawn on that node, which then refuses
       // the late acquire.
-      if (inFlight?.has(nodeIndex) === true) {
-        await inFlight.waitForReplies(nodeIndex)
-        if (withdrawals.pendingNodes(claimId)?.has(nodeIndex) === true) return { is: 'released' }
+      if (acquiresInFlight?.has(nodeIndex) === true) {
+        await acquiresInFlight.waitForReplies(nodeIndex)
+        const isBeingWithdrawn = withdrawals.pendingNodes(claimId)?.has(nodeIndex) === true
+        if (isBeingWithdrawn) return { is: 'released' }
       }
       return store.release(grant, options)
     },
     decide(replies) {
       const answers = successfulAnswers(replies)
-      if (answers.filter(({ is }) => is === 'released').length >= majority) return { is: 'released' }
+      const releasedCount = answers.filter(({ is }) => is === 'released').length
+      if (releasedCount >= majority) return { is: 'released' }
+
       const lostReasons = answers.flatMap((answer) => (answer.is === 'lost' ? [answer.reason] : []))
-      if (lostReasons.length > nodes.length - majority) return { is: 'lost', reason: mergeLostReasons(lostReasons) }
-      return undefined
+      const isMajorityImpossible = lostReasons.length > nodes.length - majority
+      return isMajorityImpossible ? { is: 'lost', reason: mergeLostReasons(lostReasons) } : UNDECIDED
     },
-    // If the answers have decided the outcome (released or lost), the claim is withdrawn here from the nodes that
-    // failed. If too few nodes agreed, the release rejects, and the caller withdraws the claim from every node.
-    onAllReplied: (replies, decision) =>
-      decision !== undefined && withdrawals.enqueue(key, claim, failedNodeIndexes(replies), 0),
+    onAllReplied(replies, decision) {
+      if (decision === UNDECIDED) return // The release rejects, and its caller withdraws the claim from every node.
+      withdrawals.enqueue(key, claim, failedNodeIndexes(replies), UNKNOWN_TTL_MS)
+    },
   })
 }
 
@@ -73,8 +84,18 @@ export function withdraw(quorum: Quorum, key: string, claim: string, call?: Call
     const timeout = createRoundTimeout(quorum, call)
     const failures: { index: number; error: HoldfastError }[] = []
     let confirmedCount = 0
-    for (const { index } of nodes) withdrawals.markPending(claimId, index)
 
+    const retryFailedNodesOrReject = (): void => {
+      const failedIndexes = failures.map(({ index }) => index)
+      // `enqueue` skips nodes that are marked as pending, so clear those marks first.
+      for (const index of failedIndexes) withdrawals.markFinished(claimId, index)
+      const errors = failures.map(({ error }) => error)
+      if (confirmedCount >= majority) withdrawals.enqueue(key, claim, failedIndexes, UNKNOWN_TTL_MS)
+      else reject(noMajorityError(quorum, 'a withdrawal', errors, undefined, `${confirmedCount} confirmed`))
+    }
+
+    // While a node is marked as pending, a new acquire of this claim cannot count on its vote.
+    for (const { index } of nodes) withdrawals.markPending(claimId, index)
     for (const node of nodes) {
       node.send('a withdrawal', timeout, (store, options) => store.withdraw(key, claim, options), {
         onReply(reply) {
@@ -85,21 +106,18 @@ export function withdraw(quorum: Quorum, key: string, claim: string, call?: Call
           }
           // Once a majority refuses the claim, the remaining nodes are too few to grant it.
           if (confirmedCount === majority) resolve()
-          if (confirmedCount + failures.length < nodes.length) return
-
-          // Every node has replied. `enqueue` skips nodes that are marked as pending, so clear those marks first.
-          const failedIndexes = failures.map(({ index }) => index)
-          for (const index of failedIndexes) withdrawals.markFinished(claimId, index)
-          const errors = failures.map(({ error }) => error)
-          if (confirmedCount >= majority) withdrawals.enqueue(key, claim, failedIndexes, 0)
-          else reject(noMajorityError(quorum, 'a withdrawal', errors, undefined, `${confirmedCount} confirmed`))
+          const haveAllReplied = confirmedCount + failures.length >= nodes.length
+          if (haveAllReplied) retryFailedNodesOrReject()
         },
       })
     }
   })
 }
 
-/** A revocation names no claim. If it reaches a node late, it applies to the key's next holder on that node. */
+/**
+ * Returns the revoked lease, or null if the key was free. A revocation names no claim. If it reaches a node late, it
+ * applies to the key's next holder on that node.
+ */
 export async function revoke(
   quorum: Quorum,
   key: string,
@@ -115,9 +133,11 @@ export async function revoke(
       const answers = successfulAnswers(replies)
       const { claim, nodeCount } = findLeadingClaim(answers)
       const unansweredCount = nodes.length - answers.length
-      if (claim !== undefined && nodeCount >= majority)
-        return shouldWaitForAgreement(quorum, replies) ? undefined : mergeRecords(key, answers, majority)
-      return nodeCount + unansweredCount < majority ? null : undefined
+      const wasHeld = claim !== undefined && nodeCount >= majority
+      if (wasHeld) return shouldWaitForAgreement(quorum, replies) ? UNDECIDED : mergeRecords(key, answers, majority)
+
+      const wasCertainlyFree = nodeCount + unansweredCount < majority
+      return wasCertainlyFree ? null : UNDECIDED
     },
     onAllReplied(replies, record) {
       // A forced revocation also has to free the nodes that did not answer.

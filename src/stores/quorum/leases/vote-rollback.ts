@@ -70,10 +70,10 @@ export class VoteRollback {
     const claimId = toClaimId(this.#request.key, this.#request.claim)
     const deadlineMonoMs = clock.monoMs() + timeoutMs
     const hasResponded = (index: number) => this.#votes[index]?.is === 'granted' || this.#votes[index]?.is === 'held'
+    const isConfirmationPending = () => [...(withdrawals.pendingNodes(claimId) ?? [])].some(hasResponded)
 
     if (minMs > 0) await sleep(clock, minMs)
-    while (clock.monoMs() < deadlineMonoMs && [...(withdrawals.pendingNodes(claimId) ?? [])].some(hasResponded))
-      await sleep(clock, CONFIRMATION_POLL_INTERVAL_MS)
+    while (clock.monoMs() < deadlineMonoMs && isConfirmationPending()) await sleep(clock, CONFIRMATION_POLL_INTERVAL_MS)
   }
 
   #holdsLease(): boolean {

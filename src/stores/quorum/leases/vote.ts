@@ -35,7 +35,8 @@ export type AcquireDecision =
 export function decideAcquire(votes: readonly Vote[], majority: number): AcquireDecision {
   const pendingCount = countVotes(votes, 'pending')
   if (pendingCount + countVotes(votes, 'granted') < majority) {
-    const [refusalCount, blockingCount] = [countVotes(votes, 'held'), votes.length - majority + 1]
+    const refusalCount = countVotes(votes, 'held')
+    const blockingCount = votes.length - majority + 1 // the fewest refusals that rule out a majority
     // The claim cannot win. It remains to decide whether the caller gets a refusal or an error. A node that is
     // down often fails before the healthy nodes answer. So if the pending nodes can still show that the key is held,
     // the decision waits for them. Refusals in favour of different claims do not show that: a pending vote may be this
@@ -168,12 +169,14 @@ export function mergeRefusals(votes: readonly Vote[], majority: number): Refused
  * reported.
  */
 export function mergeReplaced(votes: readonly Vote[], majority: number): boolean | undefined {
-  const answers = votes.flatMap((vote) => {
-    const replaced = vote.is === 'granted' ? vote.granted.replaced : vote.is === 'held' ? vote.held.replaced : undefined
-    return replaced === undefined ? [] : [replaced]
-  })
+  const answers = votes.map(reportedReplaced).filter((replaced) => replaced !== undefined)
   if (answers.length === 0) return undefined
   return answers.filter((replaced) => !replaced).length <= votes.length - majority
+}
+
+function reportedReplaced(vote: Vote): boolean | undefined {
+  if (vote.is === 'granted') return vote.granted.replaced
+  return vote.is === 'held' ? vote.held.replaced : undefined
 }
 
 /** The answer of a node to a renewal; undefined while it is pending. */

@@ -63,9 +63,12 @@ export class WithdrawalQueue {
   }
 
   #startWithdrawal(nodeIndex: number, key: string, claim: string, ttlMs: number, grant: Grant | undefined): void {
-    if (this.#isClosed || !this.markPending(toClaimId(key, claim), nodeIndex)) return
+    if (this.#isClosed) return
+    const isNew = this.markPending(toClaimId(key, claim), nodeIndex)
+    if (!isNew) return
+
     const deadlineMonoMs = this.#clock.monoMs() + Math.max(RETRY_PERIOD_MS_MIN, 2 * ttlMs)
-    this.#enqueueAttempt(nodeIndex, { key, claim, deadlineMonoMs: deadlineMonoMs, grant, attempt: 0 })
+    this.#enqueueAttempt(nodeIndex, { key, claim, deadlineMonoMs, grant, attempt: 0 })
   }
 
   /** Returns false if the withdrawal was pending already. */
@@ -90,8 +93,8 @@ export class WithdrawalQueue {
       if (this.#isClosed) return
       // Give up without a request if any withdrawal has failed on this node since this one's deadline. On a hung node,
       // each attempt takes a whole timeout, so the queue would otherwise grow without limit.
-      if ((this.#lastFailureAtMsByNode[nodeIndex] ?? Number.NEGATIVE_INFINITY) >= withdrawal.deadlineMonoMs)
-        return this.markFinished(toClaimId(key, claim), nodeIndex)
+      const lastFailureAtMs = this.#lastFailureAtMsByNode[nodeIndex] ?? Number.NEGATIVE_INFINITY
+      if (lastFailureAtMs >= withdrawal.deadlineMonoMs) return this.markFinished(toClaimId(key, claim), nodeIndex)
 
       withdrawal.attempt++
       const reply = await this.#nodes[nodeIndex]?.sendInBackground<unknown>(

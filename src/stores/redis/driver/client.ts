@@ -21,25 +21,29 @@ export type RedisClient = IoredisClient | IoredisCluster | NodeRedisClient | Nod
 export const EXPECTED_CLIENT =
   'must be a client of ioredis 5 or 6 or iovalkey (new Redis, new Cluster), or of node-redis 4 to 6 (createClient, createCluster, createSentinel)'
 
+const isNodeRedisPool = (client: object): boolean => 'totalClients' in client
+
 /** `storeName` is the public function that received the client, and appears in error messages. */
 export function createDriver(client: unknown, storeName = 'redisStore'): RedisDriver {
   if (typeof client !== 'object' || client === null) throw new InvalidArgumentError('client', client, EXPECTED_CLIENT)
 
-  if (hasMethods(client, 'call', 'duplicate') && 'status' in client) {
+  const isIoredis = hasMethods(client, 'call', 'duplicate') && 'status' in client
+  if (isIoredis) {
     const { isCluster } = client as { isCluster?: unknown }
     return createIoredisDriver(client as IoredisClient | IoredisCluster, isCluster === true, storeName)
   }
 
-  if (hasMethods(client, 'sendCommand', 'connect') && 'isOpen' in client) {
+  const isNodeRedis = hasMethods(client, 'sendCommand', 'connect') && 'isOpen' in client
+  if (isNodeRedis) {
     if (hasMethods(client, 'nodeClient'))
       return createNodeRedisDriver({ kind: 'cluster', client: client as NodeRedisCluster }, storeName)
     if (hasMethods(client, 'getMasterNode', 'use')) {
       return createNodeRedisDriver({ kind: 'sentinel', client: client as NodeRedisSentinel }, storeName)
     }
-    if (hasMethods(client, 'subscribe', 'duplicate') && !('totalClients' in client)) {
+    if (hasMethods(client, 'subscribe', 'duplicate') && !isNodeRedisPool(client)) {
       return createNodeRedisDriver({ kind: 'client', client: client as NodeRedisClient }, storeName)
     }
-    if ('totalClients' in client) {
+    if (isNodeRedisPool(client)) {
       throw new InvalidArgumentError(
         'client',
         client,
@@ -48,7 +52,8 @@ export function createDriver(client: unknown, storeName = 'redisStore'): RedisDr
     }
   }
 
-  if (hasMethods(client, 'sendCommand', 'getSlotMaster')) {
+  const isOldNodeRedisCluster = hasMethods(client, 'sendCommand', 'getSlotMaster')
+  if (isOldNodeRedisCluster) {
     throw new InvalidArgumentError('client', client, 'must be of node-redis 4.6 or newer for a Cluster: upgrade redis')
   }
   if (hasMethods(client, 'multi', 'exec') && 'isPipeline' in client) {

@@ -64,13 +64,16 @@ const NOT_SENT_ERRORS: readonly (readonly [RegExp, string])[] = [
   ],
 ]
 
+/** Captures OOM in "OOM command not allowed...". */
+const LEADING_CODE_PATTERN = /^-?([A-Z][A-Z0-9]{2,}) /
+/** The same for an error that a script has rethrown: "ERR user_script:1: OOM command not allowed...". */
+const RETHROWN_CODE_PATTERN = /^ERR (?:Error running script|user_script:).*?: -?([A-Z][A-Z0-9]{2,}) /
+
 /** Returns the code at the start of a server's error, or undefined for a client's error. */
 export function errorCodeOf(error: unknown): string | undefined {
   const message = messageOf(error)
   if (isForbiddenInScript(message)) return 'NOPERM'
-  // If a script has rethrown the error, the code follows a prefix: "ERR user_script:1: OOM command not allowed...".
-  const rethrownMatch = /^ERR (?:Error running script|user_script:).*?: -?([A-Z][A-Z0-9]{2,}) /.exec(message)
-  return (rethrownMatch ?? /^-?([A-Z][A-Z0-9]{2,}) /.exec(message))?.[1]
+  return (RETHROWN_CODE_PATTERN.exec(message) ?? LEADING_CODE_PATTERN.exec(message))?.[1]
 }
 
 /**
@@ -162,7 +165,8 @@ export function toStoreError(
     const outcome = mayApplyPartly && isForbiddenInScript(message) ? 'unknown' : 'none'
     // A batch fails with NOPERM even if the ACL forbids only one of its keys. The operations on the other keys can
     // succeed in a retry, so NOPERM is not permanent for a batch.
-    const permanent = PERMANENT_CODES.has(code as string) && (!mayApplyPartly || code !== 'NOPERM')
+    const mayConcernOneKey = mayApplyPartly && code === 'NOPERM'
+    const permanent = PERMANENT_CODES.has(code as string) && !mayConcernOneKey
     return new StoreError(`Redis rejected ${label}: ${advice} (${message})`, { outcome, permanent, cause: error })
   }
 

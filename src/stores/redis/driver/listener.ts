@@ -78,9 +78,11 @@ class SharedConnection {
   }
 
   #removeMember(member: Member, halfOpen: boolean): void {
-    if (!this.#members.delete(member)) return
+    const wasMember = this.#members.delete(member)
+    if (!wasMember) return
 
-    if (this.#members.size === 0 || (halfOpen && member.lastUp === this.#subscriber)) {
+    const isCurrentConnectionHalfOpen = halfOpen && member.lastUp === this.#subscriber
+    if (this.#members.size === 0 || isCurrentConnectionHalfOpen) {
       this.#subscriber?.close()
       this.#subscriber = undefined
     } else {

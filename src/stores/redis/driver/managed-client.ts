@@ -31,6 +31,8 @@ type NodeRedis = Emitter & ClosableConnection & { readonly isOpen: boolean; conn
 
 type Lifecycle = Pick<ManagedClient, 'connect' | 'close'>
 
+const isIoredis = (client: Ioredis | NodeRedis): client is Ioredis => 'status' in client
+
 const managedClients = new WeakSet<object>()
 
 /** Takes over a new client. `events` are called until it is closed. */
@@ -41,8 +43,8 @@ export function manageClient(created: unknown, events: ClientEvents): ManagedCli
 
   const driver = createDriver(created)
   const client = created as Ioredis | NodeRedis
-  // Only ioredis has `status`. It begins to connect in its constructor, unless `lazyConnect` keeps it at 'wait'.
-  const isNew = 'status' in client ? client.status === 'wait' || client.status === 'connecting' : !client.isOpen
+  // ioredis begins to connect in its constructor, unless `lazyConnect` keeps it at 'wait'.
+  const isNew = isIoredis(client) ? client.status === 'wait' || client.status === 'connecting' : !client.isOpen
   if (!isNew || managedClients.has(client)) {
     const expected = 'must return a new client at each call, as () => new Redis(url) or () => createClient({ url }) do'
     throw new InvalidArgumentError('create', client, `${expected}, but this client is already in use`)
@@ -50,14 +52,19 @@ export function manageClient(created: unknown, events: ClientEvents): ManagedCli
   managedClients.add(client)
 
   let isClosed = false
-  const onError = (error: unknown): void => void (isClosed || events.onError(error))
-  const onReady = (): void => void (isClosed || events.onReady())
+  const onError = (error: unknown): void => {
+    if (!isClosed) events.onError(error)
+  }
+  const onReady = (): void => {
+    if (!isClosed) events.onReady()
+  }
   // With Sentinel or a Cluster, only the error events of individual servers say why a connection has failed.
   for (const event of ['error', 'node error', 'sentinelError', 'node-error']) client.on(event, onError)
   client.on('ready', onReady)
 
-  const { connect, close } =
-    'status' in client ? ioredisLifecycle(client) : nodeRedisLifecycle(client, { onError, onReady })
+  const { connect, close } = isIoredis(client)
+    ? ioredisLifecycle(client)
+    : nodeRedisLifecycle(client, { onError, onReady })
   return {
     client,
     driver,
@@ -78,7 +85,9 @@ function ioredisLifecycle(client: Ioredis): Lifecycle {
   connected.catch(() => {})
 
   // If the server rejects SELECT, ioredis only emits the error, and carries on in database 0.
-  client.on('error', ({ command }: { command?: { name: string } }) => command?.name === 'select' && client.disconnect())
+  client.on('error', ({ command }: { command?: { name: string } }) => {
+    if (command?.name === 'select') client.disconnect()
+  })
 
   return {
     connect() {
