@@ -37,23 +37,25 @@ interface PendingRenewal {
   readonly index: number
   /** The etcd lease, if this process created it. */
   readonly etcdLease: EtcdLease | undefined
-  /** The id of an etcd lease from another process, once it has been read. */
-  readonly id: string | undefined
+  /** Without `etcdLease`, the id of the key's etcd lease, once it has been read. */
+  readonly attachedId: string | undefined
 }
 
 type InPlaceRenewal = PendingRenewal & { readonly etcdLease: EtcdLease }
 
 interface KeyMove {
   readonly renewal: PendingRenewal
+  /** The id of the key's current etcd lease. */
   readonly from: string
 }
 
-/** The renewal must be retried. The key is attached to the etcd lease `id`. */
+/** The renewal must be retried. The key is attached to the etcd lease `attachedId`. */
 interface RetryNeeded {
   readonly is: 'again'
-  readonly id: string
+  readonly attachedId: string
 }
 
+/** Records a renewal's outcome, or queues the renewal for the next attempt. */
 type SettleRenewal = (renewal: PendingRenewal, result: RenewOutcome | RetryNeeded) => void
 
 export async function renew(
@@ -69,7 +71,7 @@ export async function renew(
     lease,
     index,
     etcdLease: context.heldClaims.get(lease.key, lease.claim)?.etcdLease,
-    id: undefined,
+    attachedId: undefined,
   }))
 
   // Several claims can share an etcd lease. If one claim has gone a whole ttl without a renewal, `isUsable` below
@@ -109,7 +111,9 @@ export async function renew(
       if (result.is !== 'again') outcomes[renewal.index] = result
       else
         toRetry.push(
-          renewal.etcdLease?.id === result.id ? renewal : { ...renewal, etcdLease: undefined, id: result.id },
+          renewal.etcdLease?.id === result.attachedId
+            ? renewal
+            : { ...renewal, etcdLease: undefined, attachedId: result.attachedId },
         )
     }
     await Promise.all([
@@ -155,7 +159,7 @@ async function renewInPlace(
         expiredLeases.has(etcdLease) ||
         !isExpiryReliable(etcdLease, holders[i]?.header)
       )
-        settle(renewal, { is: 'again', id: attachedId })
+        settle(renewal, { is: 'again', attachedId })
       else settle(renewal, renewedOutcome(lease, etcdLease, sentAtMs))
     })
   } catch (cause) {
@@ -194,17 +198,17 @@ async function moveBatch(
   const sentAtMs = context.timeline.now()
 
   // 1. Find the etcd lease to which each key is attached now.
-  const toLookUp = batch.filter(({ etcdLease, id }) => etcdLease === undefined && id === undefined)
+  const toLookUp = batch.filter(({ etcdLease, attachedId }) => etcdLease === undefined && attachedId === undefined)
   const holders = await readHolders(context, toLookUp, deadline)
   const attachedIds = new Map(
     toLookUp.map((renewal, i) => [renewal, attachedIdIfHeld(holders[i]?.kv, renewal.lease.claim)]),
   )
   const movesByKey = new Map<string, KeyMove>()
   for (const renewal of batch) {
-    const from = renewal.etcdLease?.id ?? renewal.id ?? attachedIds.get(renewal)
+    const from = renewal.etcdLease?.id ?? renewal.attachedId ?? attachedIds.get(renewal)
     if (from === undefined) settle(renewal, await readLostOutcome(context, renewal.lease, deadline))
     // etcd refuses a transaction that writes a key twice, so a second renewal of the key waits for the next attempt.
-    else if (movesByKey.has(renewal.lease.key)) settle(renewal, { is: 'again', id: from })
+    else if (movesByKey.has(renewal.lease.key)) settle(renewal, { is: 'again', attachedId: from })
     else movesByKey.set(renewal.lease.key, { renewal, from })
   }
   const moves = [...movesByKey.values()]
@@ -241,7 +245,7 @@ async function moveBatch(
         unregisterClaim(renewal.etcdLease, key, claim)
       context.heldClaims.set(key, claim, { etcdLease: target, ttlMs })
       if (isExpiryReliable(target, reply.header)) settle(renewal, renewedOutcome(renewal.lease, target, sentAtMs))
-      else settle({ ...renewal, etcdLease: target }, { is: 'again', id: target.id })
+      else settle({ ...renewal, etcdLease: target }, { is: 'again', attachedId: target.id })
       continue
     }
 
@@ -250,7 +254,7 @@ async function moveBatch(
     const [holderRead] = moveReply?.responses ?? []
     const attachedId = attachedIdIfHeld(holderRead?.response_range?.kvs?.[0], claim)
     if (attachedId === undefined) settle(renewal, await readLostOutcome(context, renewal.lease, deadline))
-    else settle(renewal, { is: 'again', id: attachedId })
+    else settle(renewal, { is: 'again', attachedId })
   }
 }
 

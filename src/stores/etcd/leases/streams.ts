@@ -65,7 +65,7 @@ class SharedStream {
   readonly subscribers = new Set<Subscriber>()
   readonly subscribersByLock = new SetMap<Subscriber>()
   /** Once the stream is open, it delivers the events after this revision. */
-  revision: bigint | undefined
+  openedAtRevision: bigint | undefined
 }
 
 export class SharedWatch {
@@ -108,16 +108,16 @@ export class SharedWatch {
 
   async *#eventsAfter(revision: string, stream: SharedStream, { buffered, watcher }: Subscriber): WatchEvents {
     const readRevision = BigInt(revision)
-    if (stream.revision === undefined) void this.#openAndDispatch(stream, revision)
+    if (stream.openedAtRevision === undefined) void this.#openAndDispatch(stream, revision)
     // The stream was opened at a later revision, so events are missing. Returning makes the caller read the lock again.
-    else if (readRevision < stream.revision) return
+    else if (readRevision < stream.openedAtRevision) return
 
     for await (const _ of watcher)
       yield* buffered.splice(0).filter(({ kv }) => BigInt(kv.mod_revision ?? 0) > readRevision)
   }
 
   async #openAndDispatch(stream: SharedStream, revision: string): Promise<void> {
-    stream.revision = BigInt(revision)
+    stream.openedAtRevision = BigInt(revision)
     const watchRequests = [{ ...this.#allLocksRange, start_revision: nextRevision(revision) }]
     try {
       for await (const event of openWatchStream(this.#gateway, this.#clock, watchRequests, stream.controller.signal)) {

@@ -25,6 +25,7 @@ export class SharedWatch {
   readonly #namespace: string
   readonly #clock: Clock
   readonly #listenersByName = new SetMap<LeaseListener>()
+  /** Set while a watch is opening or open. */
   #request: { abort(): void } | undefined
   /** Increases whenever a watch opens or closes, so that late callbacks of an earlier watch are ignored. */
   #generation = 0

@@ -179,13 +179,13 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
 
     async *list({ prefix = '', free: includeFree = false } = {}) {
       const $regex = `^${prefix.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&')}`
-      for (let afterKey = '', pageSize = KEYS_PER_PAGE; pageSize === KEYS_PER_PAGE; ) {
+      for (let afterKey = '', lastPageSize = KEYS_PER_PAGE; lastPageSize === KEYS_PER_PAGE; ) {
         const filter = { _id: { $gt: afterKey, $regex }, ...(!includeFree && { busy: true }) }
         const page = await documents.readAll(beginRequest('a listing'), filter, {
           sort: { _id: 1 },
           limit: KEYS_PER_PAGE,
         })
-        pageSize = page.size
+        lastPageSize = page.size
         for (const [key, { state, nowMs }] of page) {
           const record = protocol.record(key, state, nowMs)
           if (record !== null && (includeFree || record.state === 'held' || record.waiters.length > 0)) yield record
