@@ -21,7 +21,8 @@ export function createAdapter(client: unknown, clock: Clock, option?: string): C
 
 function checkClient(client: unknown, option = 'client'): asserts client is PostgresClient {
   checkPoolIsNotOrm(option, client, 'postgres')
-  if (typeof client === 'function' && hasMethods(client, 'unsafe', 'begin', 'listen')) return
+  const isPostgresJs = typeof client === 'function' && hasMethods(client, 'unsafe', 'begin', 'listen')
+  if (isPostgresJs) return
 
   if (typeof client === 'object' && client !== null && hasMethods(client, 'connect', 'query')) {
     // Private API of pg: connectionParameters, to tell a Client from a Pool.

@@ -22,10 +22,12 @@ const CREATE_FUNCTION_PATTERN = new RegExp(
   'gs',
 )
 
+const unquoteIdentifier = (name: string): string => name.replace(/^"(.*)"$/s, '$1').replaceAll('""', '"')
+
 export function parseFunctions(script: string): ShippedFunction[] {
   return [...script.matchAll(CREATE_FUNCTION_PATTERN)].map(([statement, name = '', header = '', , body = '']) => ({
     statement,
-    name: name.replace(/^"(.*)"$/s, '$1').replaceAll('""', '"'),
+    name: unquoteIdentifier(name),
     body,
     settings: parseSettings(header),
   }))

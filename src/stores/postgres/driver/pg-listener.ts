@@ -86,14 +86,18 @@ class SharedConnection {
 
   remove(subscriber: Subscriber): void {
     if (!this.#subscribers.delete(subscriber)) return
-    if (this.#subscribers.size === 0) this.#close(false)
-    else if (![...this.#subscribers].some(({ channel }) => channel === subscriber.channel))
+    if (this.#subscribers.size === 0) this.#close('gracefully')
+    else if (!this.#hasSubscriberOn(subscriber.channel))
       this.#enqueueQuery(`unlisten "${subscriber.channel}"`).catch(() => {})
+  }
+
+  #hasSubscriberOn(channel: string): boolean {
+    return [...this.#subscribers].some((subscriber) => subscriber.channel === channel)
   }
 
   /** Gives up a lost or unresponsive connection, and tells its subscribers, which have to subscribe again. */
   abandon(): void {
-    this.#close(true)
+    this.#close('abruptly')
     for (const subscriber of this.#subscribers) {
       if (!subscriber.isListening) continue // this subscriber learns of the loss from its rejected LISTEN
       this.#subscribers.delete(subscriber)
@@ -101,12 +105,12 @@ class SharedConnection {
     }
   }
 
-  #close(shouldDestroySocket: boolean): void {
+  #close(how: 'gracefully' | 'abruptly'): void {
     this.#isClosed = true
     this.#unregister()
     const endConnection = this.#endConnection
     this.#endConnection = undefined
-    endConnection?.(shouldDestroySocket)
+    endConnection?.(how === 'abruptly')
   }
 
   /** Opens the connection outside the pool if possible, so that the application keeps all pooled connections. */
@@ -129,7 +133,7 @@ class SharedConnection {
     } else {
       const pooled = await checkOutConnection(this.#pool)
       this.#endConnection = () => pooled.release(true)
-      if (this.#isClosed) this.#close(true) // all subscribers left while the pool had no free connection
+      if (this.#isClosed) this.#close('abruptly') // all subscribers left while the pool had no free connection
       connection = pooled
     }
 

@@ -13,7 +13,7 @@ import type { Blocker, ContendedLock, LockWaitMonitor } from '../../../fence/wai
 import type { Grant } from '../../../protocol/contract.js'
 import type { Executor, RowValues } from '../../shared/sql/driver.js'
 import { type GuardedExecutor, TRANSACTION_ID_SQL, warnIfUnguarded } from '../driver/application-transaction.js'
-import { errorCodeOf } from '../driver/failure.js'
+import { errorCodeOf, LOCK_NOT_AVAILABLE } from '../driver/failure.js'
 import { blockersSql, READ_TERMINATION_OUTCOME_SQL, terminateBackendSql } from './blockers-sql.js'
 import {
   compareTokenSql,
@@ -190,6 +190,17 @@ export class FenceChecker {
     /** When each backend was first seen waiting for the rest of a statement. */
     const stalledSinceMs = new Map<string, number>()
 
+    function measureIdleMs(stallId: string, state: unknown, stateAgeMs: unknown): number | undefined {
+      const nowMs = systemClock.monoMs()
+      if (state === 'hidden') return undefined
+      if (state === 'idle') return Number(stateAgeMs)
+      if (state !== 'stalled') return 0
+
+      const sinceMs = stalledSinceMs.get(stallId) ?? nowMs
+      stalledSinceMs.set(stallId, sinceMs)
+      return Math.round(nowMs - sinceMs)
+    }
+
     return {
       limitMs: Math.min(limits.lockMs, limits.statementMs),
 
@@ -207,22 +218,14 @@ export class FenceChecker {
       async findBlockers() {
         // Within a transaction, Postgres keeps showing the first contents of `pg_stat_activity`.
         await tx.query('select pg_stat_clear_snapshot()::text as cleared')
-        const blockers = (await tx.query(blockersSql(table), [request.resource])).rows.map(
-          ([pid, role, token, state, since, stateAgeMs]) => {
-            const nowMs = systemClock.monoMs()
-            const stallId = `${pid} ${since}`
-            if (state === 'stalled' && !stalledSinceMs.has(stallId)) stalledSinceMs.set(stallId, nowMs)
-            const stalledMs = state === 'stalled' ? Math.round(nowMs - (stalledSinceMs.get(stallId) ?? nowMs)) : 0
-            const idleMs = state === 'hidden' ? undefined : state === 'idle' ? Number(stateAgeMs) : stalledMs
-            return {
-              connection: Number(pid),
-              role,
-              token: compareBlockerToken(token, request.grant.token),
-              idleMs,
-              since: String(since),
-            }
-          },
-        )
+        const { rows } = await tx.query(blockersSql(table), [request.resource])
+        const blockers = rows.map(([pid, role, token, state, since, stateAgeMs]) => ({
+          connection: Number(pid),
+          role,
+          token: compareBlockerToken(token, request.grant.token),
+          idleMs: measureIdleMs(`${pid} ${since}`, state, stateAgeMs),
+          since: String(since),
+        }))
 
         // The other rows are only suspects, which use the table but may not be blocking this resource.
         const holders = blockers.filter(({ role }) => role === 'holder')
@@ -242,7 +245,7 @@ export class FenceChecker {
 export function isTableLocked(tx: Executor, table: string): Promise<boolean> {
   return tx.query(`lock table ${table} in row exclusive mode nowait`).then(
     () => false,
-    (error: unknown) => errorCodeOf(error) === '55P03' || Promise.reject(error),
+    (error: unknown) => errorCodeOf(error) === LOCK_NOT_AVAILABLE || Promise.reject(error),
   )
 }
 
@@ -253,5 +256,6 @@ interface BlockingBackend extends Blocker {
 
 function compareBlockerToken(blockerToken: unknown, ownToken: number): Blocker['token'] {
   if (blockerToken === null) return 'unknown'
-  return Number(blockerToken) < ownToken ? 'lower' : Number(blockerToken) === ownToken ? 'same' : 'higher'
+  if (Number(blockerToken) < ownToken) return 'lower'
+  return Number(blockerToken) === ownToken ? 'same' : 'higher'
 }

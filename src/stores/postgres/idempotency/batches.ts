@@ -50,14 +50,15 @@ export class RecordBatcher<Op, Outcome> {
    */
   async run(op: Op, call: CallOptions | undefined): Promise<Outcome> {
     const { clock, parseRow, runUnbatched } = this.#options
+    const isOnlyOperation = this.#operationsInFlight === 0
+    this.#operationsInFlight++
     try {
-      if (this.#operationsInFlight++ === 0) return await runUnbatched(op, call)
+      if (isOnlyOperation) return await runUnbatched(op, call)
 
       const startMonoMs = clock.monoMs()
       const row = await this.#batcher.run(op, call)
-      return (
-        (row && parseRow(row, op)) ?? (await runUnbatched(op, subtractFromTimeout(call, clock.monoMs() - startMonoMs)))
-      )
+      const batchOutcome = row && parseRow(row, op)
+      return batchOutcome ?? (await runUnbatched(op, subtractFromTimeout(call, clock.monoMs() - startMonoMs)))
     } finally {
       this.#operationsInFlight--
     }

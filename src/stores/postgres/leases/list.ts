@@ -5,10 +5,11 @@ import type { LeaseDatabase } from './database.js'
 import { parseLeaseRecord } from './reply.js'
 
 const ROWS_PER_PAGE = 200
+const LAST_PRINTABLE_ASCII_PATTERN = /[ -~][^ -~]*$/
 
 export async function* listLeases(
   database: LeaseDatabase,
-  { prefix = '', free = false }: ListOptions = {},
+  { prefix = '', free: includesFree = false }: ListOptions = {},
 ): AsyncGenerator<LeaseRecord> {
   const { leases, functionName } = database.names
   await database.refreshVersion()
@@ -16,8 +17,8 @@ export async function* listLeases(
   // The planner turns the LIKE pattern into the bounds of the index scan, except under row security, because LIKE is
   // not leakproof. So the query also has explicit bounds.
   const upperBound = prefixUpperBound(prefix)
-  const [inRangeSql, bounds] =
-    upperBound === undefined ? ['key >= $4', [prefix]] : ['key >= $4 and key < $5', [prefix, upperBound]]
+  const inRangeSql = upperBound === undefined ? 'key >= $4' : 'key >= $4 and key < $5'
+  const bounds = upperBound === undefined ? [prefix] : [prefix, upperBound]
   const pageSql = (
     version: number,
   ) => `select key, ${functionName('record', version)}(l, ${NOW_US_SQL}) as record from ${leases} l
@@ -28,13 +29,13 @@ export async function* listLeases(
 
   let afterKey = ''
   while (true) {
-    const values = [afterKey, likePattern, free, ...bounds]
+    const values = [afterKey, likePattern, includesFree, ...bounds]
     const rows = await database.select((version) => ({ text: pageSql(version), values }), { label: 'a listing' })
     for (const [keyText, recordText] of rows) {
       const key = String(keyText)
       if (!key.startsWith(prefix)) return
       const record = parseLeaseRecord(recordText)
-      if (record !== null && (free || record.state === 'held' || record.waiters.length > 0)) yield record
+      if (record !== null && (includesFree || record.state === 'held' || record.waiters.length > 0)) yield record
       afterKey = key
     }
     if (rows.length < ROWS_PER_PAGE) return
@@ -46,7 +47,7 @@ export async function* listLeases(
  * because the successor of any other character depends on the database's encoding.
  */
 function prefixUpperBound(prefix: string): string | undefined {
-  const lastAsciiIndex = prefix.search(/[ -~][^ -~]*$/)
+  const lastAsciiIndex = prefix.search(LAST_PRINTABLE_ASCII_PATTERN)
   return lastAsciiIndex < 0
     ? undefined
     : prefix.slice(0, lastAsciiIndex) + String.fromCharCode(prefix.charCodeAt(lastAsciiIndex) + 1)
