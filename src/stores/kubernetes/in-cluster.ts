@@ -231,7 +231,8 @@ class InClusterClient implements InClusterLeases {
       return await this.#sendOnce(method, path, callWithTimeout, readJson)
     } catch (error) {
       const hasNewToken = error instanceof ApiError && error.code === 401 && (await this.#account.reload())
-      if (!hasNewToken && !(method === 'GET' && error instanceof IdleConnectionClosed)) throw error
+      const isReadOnClosedConnection = method === 'GET' && error instanceof IdleConnectionClosed
+      if (!hasNewToken && !isReadOnClosedConnection) throw error
       return this.#sendOnce(method, path, callWithTimeout, readJson)
     }
   }
@@ -252,17 +253,7 @@ class InClusterClient implements InClusterLeases {
       ca,
       method,
       path,
-      headers: {
-        Accept: 'application/json',
-        Authorization: `Bearer ${token}`,
-        'User-Agent': 'holdfast',
-        ...(bodyJson === undefined
-          ? {}
-          : {
-              'Content-Type': 'application/json',
-              'Content-Length': String(new TextEncoder().encode(bodyJson).length),
-            }),
-      },
+      headers: buildHeaders(token, bodyJson),
       ...(call.signal === undefined ? {} : { signal: call.signal }),
       ...(call.timeoutMs === undefined ? {} : { timeout: call.timeoutMs }),
     }
@@ -309,6 +300,13 @@ interface HttpCall {
   readonly body?: unknown
   readonly signal?: AbortSignal | undefined
   readonly timeoutMs?: number
+}
+
+function buildHeaders(token: string, bodyJson: string | undefined): Record<string, string> {
+  const headers = { Accept: 'application/json', Authorization: `Bearer ${token}`, 'User-Agent': 'holdfast' }
+  if (bodyJson === undefined) return headers
+  const bodyBytes = new TextEncoder().encode(bodyJson).length
+  return { ...headers, 'Content-Type': 'application/json', 'Content-Length': String(bodyBytes) }
 }
 
 const buildLeasePath = (namespace: string, name?: string): string =>

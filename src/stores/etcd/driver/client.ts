@@ -67,6 +67,10 @@ export function resolveConnectionSettings({
   }
 }
 
+const HTTP_HOST_AND_PATH = /^https?:\/\/[^/?#@]+(\/[^?#]*)?$/
+/** The lookbehind lets a match start only at the first of several slashes. */
+const TRAILING_SLASHES = /(?<!\/)\/+$/
+
 /** Turns `http://host:2379/` into `http://host:2379/v3`. An endpoint that already ends with a version keeps it. */
 function toApiUrls(endpoints: unknown): readonly string[] {
   const requirement = 'must be a list of the client URLs of the members, such as ["http://127.0.0.1:2379"]'
@@ -75,11 +79,10 @@ function toApiUrls(endpoints: unknown): readonly string[] {
   }
 
   return endpoints.map((endpoint: unknown) => {
-    if (typeof endpoint !== 'string' || !/^https?:\/\/[^/?#@]+(\/[^?#]*)?$/.test(endpoint) || !URL.canParse(endpoint)) {
+    if (typeof endpoint !== 'string' || !HTTP_HOST_AND_PATH.test(endpoint) || !URL.canParse(endpoint)) {
       throw new InvalidArgumentError('endpoints', endpoint, `${requirement}, without credentials or a query string`)
     }
-    // Strip trailing slashes.
-    const baseUrl = endpoint.replace(/(?<!\/)\/+$/, '')
+    const baseUrl = endpoint.replace(TRAILING_SLASHES, '')
     return /\/v3(alpha|beta)?$/.test(baseUrl) ? baseUrl : `${baseUrl}/v3`
   })
 }

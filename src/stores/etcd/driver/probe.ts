@@ -32,6 +32,7 @@ export async function findResponsiveEndpoint(
   signal: AbortSignal,
 ): Promise<number | undefined> {
   const { urls } = connection
+  const staggerMs = (STAGGER_FRACTION * timeoutMs) / urls.length
   const controller = new AbortController()
   const timers: Timer[] = []
   const probedIndexes = new Set<number>()
@@ -41,7 +42,7 @@ export async function findResponsiveEndpoint(
     const probe = async (index: number): Promise<void> => {
       if (index === urls.length || probedIndexes.has(index) || controller.signal.aborted) return
       probedIndexes.add(index)
-      timers.push(clock.setTimer((STAGGER_FRACTION * timeoutMs) / urls.length, () => void probe(index + 1)))
+      timers.push(clock.setTimer(staggerMs, () => void probe(index + 1)))
 
       try {
         const response = await connection.fetch(`${urls[index]}/kv/range`, {
@@ -51,7 +52,8 @@ export async function findResponsiveEndpoint(
         await response.text()
         if (response.status < 500) return resolve(index)
       } catch {} // If no endpoint works, the real request that follows will fail and report the reason.
-      if (++failureCount === urls.length) resolve(undefined)
+      failureCount++
+      if (failureCount === urls.length) resolve(undefined)
       else void probe(index + 1)
     }
 

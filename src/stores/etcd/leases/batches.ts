@@ -59,8 +59,9 @@ export class TxnBatcher {
     if (deadline.signal !== undefined) return this.#trackInFlight(runTxn(this.#gateway, label, txn, deadline))
 
     return new Promise((resolve, reject) => {
-      // Only the first queued transaction schedules the flush.
-      if (this.#queue.push({ label: label, key, txn, deadline, resolve, reject }) > 1) return
+      this.#queue.push({ label, key, txn, deadline, resolve, reject })
+      const isFlushScheduled = this.#queue.length > 1
+      if (isFlushScheduled) return
       if (this.#requestsInFlight === 0) queueMicrotask(this.#flushQueue)
       else atEndOfTurn(this.#flushQueue)
     })
@@ -77,7 +78,8 @@ export class TxnBatcher {
       const deferred: PendingTxn[] = []
       const seenKeys = new Set<string>()
       for (const pending of unsent) {
-        if (pending.deadline.deadlineMonoMs <= nowMonoMs) void this.#runUnbatched(pending)
+        const isOverdue = pending.deadline.deadlineMonoMs <= nowMonoMs
+        if (isOverdue) void this.#runUnbatched(pending)
         else if (batch.length === this.#batchSizeLimit || seenKeys.has(pending.key)) deferred.push(pending)
         else batch.push(pending)
         seenKeys.add(pending.key)

@@ -16,7 +16,8 @@ import {
   toLeaseRecord,
 } from './snapshot.js'
 
-/** Each key needs three reads, and by default etcd allows 128 operations in a transaction. */
+const READS_PER_KEY = 3
+/** A page's reads share one transaction, in which etcd allows 128 operations by default. */
 const KEYS_PER_PAGE = 40
 const TTL_READ_CONCURRENCY = 16
 
@@ -46,7 +47,7 @@ async function* readPages(context: StoreContext, prefix: string): AsyncGenerator
       const reply = await runReadTxn(gateway, 'a list', reads, gateway.createDeadline(undefined))
       const responses = reply.responses ?? []
       yield records.map((record, i) => {
-        const [held, lastReleased, queue] = responses.slice(3 * i, 3 * (i + 1))
+        const [held, lastReleased, queue] = responses.slice(READS_PER_KEY * i, READS_PER_KEY * (i + 1))
         return {
           key: keys[i] ?? '',
           record,
@@ -94,13 +95,9 @@ export async function pruneLeases(context: StoreContext, olderThanMs: number): P
     for (const { key, snapshot, record } of page) {
       const latestGrant = snapshot.grant?.value
       const ageMs = clock.wallMs() - (latestGrant?.atMs ?? 0)
-      if (
-        snapshot.held !== undefined ||
-        snapshot.queue.length > 0 ||
-        snapshot.lastReleasedClaim !== '' ||
-        ageMs < olderThanMs
-      )
-        continue
+      const isInUse = snapshot.held !== undefined || snapshot.queue.length > 0
+      const wasRecentlyReleased = snapshot.lastReleasedClaim !== ''
+      if (isInUse || wasRecentlyReleased || ageMs < olderThanMs) continue
 
       // The conditions protect a key that has been acquired, or has gained a waiter, since the page was read.
       const names = buildNames(context.prefix, key)

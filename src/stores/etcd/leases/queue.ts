@@ -31,19 +31,18 @@ export async function joinQueue(
 ): Promise<'waiting' | 'again'> {
   const { key, claim, holder } = request
   const entryKey = names.queueEntry(claim)
+  const entryTtlMs = 2 * pollMs
   const { queueLeases, queuedClaims } = context
 
   const currentLease = queuedClaims.get(key, claim)?.etcdLease
-  if (
-    currentLease !== undefined &&
-    existingEntry?.kv.lease === currentLease.id &&
-    existingEntry.value.pollMs >= pollMs
-  ) {
-    if (await queueLeases.extend(currentLease, 2 * pollMs, key, claim, deadline)) return 'waiting'
+  const canKeepEtcdLease =
+    currentLease !== undefined && existingEntry?.kv.lease === currentLease.id && existingEntry.value.pollMs >= pollMs
+  if (canKeepEtcdLease) {
+    if (await queueLeases.extend(currentLease, entryTtlMs, key, claim, deadline)) return 'waiting'
   }
 
   // Create the entry, or move it to another etcd lease. A move keeps its create revision, and so its queue position.
-  const etcdLease = await queueLeases.take(2 * pollMs, key, claim, deadline)
+  const etcdLease = await queueLeases.take(entryTtlMs, key, claim, deadline)
   cancelQueueEntryExpiry(context, request)
   queuedClaims.set(key, claim, { etcdLease })
   const sinceMs = existingEntry?.value.sinceMs ?? context.clock.wallMs()
@@ -66,11 +65,13 @@ export async function joinQueue(
   if (currentLease !== undefined) unregisterClaim(currentLease, key, claim)
   // A concurrent request may have granted the key and unregistered the claim. The entry exists, so it must be tracked.
   queueLeases.recordRenewal(etcdLease, key, claim)
-  context.queueRevisions.set(key, claim, existingEntry?.kv.create_revision ?? reply.header?.revision ?? '0')
+  const queueRevision = existingEntry?.kv.create_revision ?? reply.header?.revision ?? '0'
+  context.queueRevisions.set(key, claim, queueRevision)
 
   const [, holderRead] = reply.responses ?? []
   const isHeld = (holderRead?.response_range?.kvs ?? []).length > 0
-  return isHeld || existingEntry !== undefined ? 'waiting' : 'again'
+  const hasJustJoinedFreeKey = !isHeld && existingEntry === undefined
+  return hasJustJoinedFreeKey ? 'again' : 'waiting'
 }
 
 /** Called when a poll begins. A poll can take seconds while etcd elects a leader, and the entry must survive that. */

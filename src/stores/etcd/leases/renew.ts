@@ -21,7 +21,15 @@ import { forgetClaim, type StoreContext, takeEtcdLease } from './context.js'
 import { type EtcdLease, earliestExpiryAtMs, isExpiryReliable, toTtlSeconds } from './lease-pool.js'
 import { buildNames } from './names.js'
 import { retireIfShared, type SharedLease, unregisterClaim } from './shared-leases.js'
-import { encodeHeldClaim, parseHolder, readSnapshot, runReadTxn, runTxn, whyLost } from './snapshot.js'
+import {
+  encodeHeldClaim,
+  FIRST_WAITER_ONLY,
+  parseHolder,
+  readSnapshot,
+  runReadTxn,
+  runTxn,
+  whyLost,
+} from './snapshot.js'
 
 /** As many operations as a transaction may have by default (--max-txn-ops). */
 const READS_PER_TXN_MAX = 128
@@ -74,47 +82,21 @@ export async function renew(
     attachedId: undefined,
   }))
 
-  // Several claims can share an etcd lease. If one claim has gone a whole ttl without a renewal, `isUsable` below
+  // Several claims can share an etcd lease. If one claim has gone a whole ttl without a renewal, `revalidate`
   // considers that claim abandoned and stops the keep-alives of the etcd lease. A claim in this batch may be late, but
-  // is not abandoned. So its renewal is recorded before `isUsable` runs.
+  // is not abandoned. So its renewal is recorded before `splitByRenewalMethod` calls `revalidate`.
   for (const { lease, etcdLease } of pending) {
     if (isShared(etcdLease) && lease.shares === true)
       context.sharedLeases.recordRenewal(etcdLease, lease.key, lease.claim)
   }
 
   for (let attempt = 1; pending.length > 0 && attempt <= ATTEMPTS_MAX; attempt++) {
-    const currentLeases = new Set(pending.map(({ etcdLease }) => etcdLease))
-    const isUsable = (etcdLease: EtcdLease) =>
-      isShared(etcdLease)
-        ? context.sharedLeases.revalidate(etcdLease)
-        : context.leasePool.isFromCurrentRaftTerm(etcdLease)
-    const usableLeases = new Set(
-      [...currentLeases].filter((etcdLease) => etcdLease !== undefined && isUsable(etcdLease)),
-    )
-
-    const toKeepAlive: InPlaceRenewal[] = []
-    const toMove: PendingRenewal[] = []
-    for (const renewal of pending) {
-      const { lease, etcdLease } = renewal
-      const canStay =
-        lease.last !== true &&
-        etcdLease !== undefined &&
-        usableLeases.has(etcdLease) &&
-        etcdLease.ttlSeconds * 1_000 >= lease.ttlMs &&
-        (etcdLease.sharedUsage === undefined || lease.shares === true)
-      if (canStay) toKeepAlive.push({ ...renewal, etcdLease })
-      else toMove.push(renewal)
-    }
-
+    const { toKeepAlive, toMove } = splitByRenewalMethod(context, pending)
     const toRetry: PendingRenewal[] = []
     const settle: SettleRenewal = (renewal, result) => {
       if (result.is !== 'again') outcomes[renewal.index] = result
-      else
-        toRetry.push(
-          renewal.etcdLease?.id === result.attachedId
-            ? renewal
-            : { ...renewal, etcdLease: undefined, attachedId: result.attachedId },
-        )
+      else if (renewal.etcdLease?.id === result.attachedId) toRetry.push(renewal)
+      else toRetry.push({ ...renewal, etcdLease: undefined, attachedId: result.attachedId })
     }
     await Promise.all([
       renewInPlace(context, toKeepAlive, deadline, settle),
@@ -127,6 +109,33 @@ export async function renew(
     if (outcomes[index]?.is === 'lost') forgetClaim(context, key, claim)
   }
   return outcomes
+}
+
+function splitByRenewalMethod(
+  context: StoreContext,
+  pending: readonly PendingRenewal[],
+): { toKeepAlive: InPlaceRenewal[]; toMove: PendingRenewal[] } {
+  const currentLeases = new Set(pending.map(({ etcdLease }) => etcdLease))
+  const isUsable = (etcdLease: EtcdLease) =>
+    isShared(etcdLease)
+      ? context.sharedLeases.revalidate(etcdLease)
+      : context.leasePool.isFromCurrentRaftTerm(etcdLease)
+  const usableLeases = new Set([...currentLeases].filter((etcdLease) => etcdLease !== undefined && isUsable(etcdLease)))
+
+  const toKeepAlive: InPlaceRenewal[] = []
+  const toMove: PendingRenewal[] = []
+  for (const renewal of pending) {
+    const { lease, etcdLease } = renewal
+    const canStay =
+      lease.last !== true &&
+      etcdLease !== undefined &&
+      usableLeases.has(etcdLease) &&
+      etcdLease.ttlSeconds * 1_000 >= lease.ttlMs &&
+      (etcdLease.sharedUsage === undefined || lease.shares === true)
+    if (canStay) toKeepAlive.push({ ...renewal, etcdLease })
+    else toMove.push(renewal)
+  }
+  return { toKeepAlive, toMove }
 }
 
 /**
@@ -321,6 +330,12 @@ async function readLostOutcome(
   { key, claim }: RenewRequest,
   deadline: Deadline,
 ): Promise<RenewOutcome> {
-  const snapshot = await readSnapshot(context.gateway, buildNames(context.prefix, key), claim, deadline, 1)
+  const snapshot = await readSnapshot(
+    context.gateway,
+    buildNames(context.prefix, key),
+    claim,
+    deadline,
+    FIRST_WAITER_ONLY,
+  )
   return { is: 'lost', reason: whyLost(snapshot, claim) }
 }

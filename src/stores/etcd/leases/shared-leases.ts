@@ -108,14 +108,15 @@ export class SharedLeases {
   revalidate(etcdLease: SharedLease): boolean {
     const { sharedUsage, ttlSeconds, createdAtMs } = etcdLease
     const nowMs = this.#timeline.now()
-    // The age limit is at least ten TTLs.
-    if (nowMs - createdAtMs > Math.max(REUSE_AGE_MS_MAX, 10_000 * ttlSeconds)) sharedUsage.isRetired = true
+    const ttlMs = ttlSeconds * 1_000
+    const ageLimitMs = Math.max(REUSE_AGE_MS_MAX, 10 * ttlMs)
+    if (nowMs - createdAtMs > ageLimitMs) sharedUsage.isRetired = true
     if (sharedUsage.isRetired || !this.#pool.isFromCurrentRaftTerm(etcdLease)) return false
 
     // If a claim has gone a whole ttl without a renewal, its holder has stopped, or its release may have failed. The
     // key may still be attached, and must be allowed to expire.
     for (const renewedAtMs of sharedUsage.renewedAtMsByClaim.values()) {
-      if (nowMs - renewedAtMs > ttlSeconds * 1_000) sharedUsage.isRetired = true
+      if (nowMs - renewedAtMs > ttlMs) sharedUsage.isRetired = true
     }
     return !sharedUsage.isRetired
   }

@@ -40,6 +40,9 @@ export interface KeySnapshot {
   readonly ownQueueEntry: QueueEntry | undefined
 }
 
+/** A value for `waitersMax`, the number of queue entries that a snapshot reads. */
+export const FIRST_WAITER_ONLY = 1
+
 /** `parseSnapshot` depends on the order of these reads. */
 export const buildSnapshotReads = (names: KeyNames, claim: string, waitersMax: number): TxnOp[] => [
   get({ key: names.held }),
@@ -75,7 +78,7 @@ export function parseSnapshot(replies: readonly OpResponse[], claim: string): Ke
 export function parseHolder(kv: KeyValue | undefined): KeySnapshot['held'] {
   if (kv === undefined) return undefined
   const value = fromBase64(kv.value)
-  return { claim: value.slice(1), revoked: value.startsWith(REVOKED_PREFIX), kv }
+  return { claim: value.slice(HELD_PREFIX.length), revoked: value.startsWith(REVOKED_PREFIX), kv }
 }
 
 export function parseGrant(kv: KeyValue | undefined): KeySnapshot['grant'] {
@@ -118,10 +121,12 @@ export function whyLost(snapshot: KeySnapshot, claim: string): StoreLostReason {
   if (snapshot.endedReason !== '') return snapshot.endedReason === 'revoked' ? 'revoked' : 'released'
   if (snapshot.lastReleasedClaim === claim) return 'released'
 
-  // The lease counts as `taken` only if another claim got the key, and is not known to have released it.
-  if (snapshot.held === undefined && (snapshot.grant === undefined || snapshot.grant.value.claim === claim))
-    return 'expired'
-  return snapshot.held === undefined && snapshot.grant?.value.claim === snapshot.lastReleasedClaim ? 'expired' : 'taken'
+  if (snapshot.held !== undefined) return 'taken'
+
+  // A free key counts as `taken` only if another claim got it, and is not known to have released it.
+  const { grant } = snapshot
+  if (grant === undefined || grant.value.claim === claim) return 'expired'
+  return grant.value.claim === snapshot.lastReleasedClaim ? 'expired' : 'taken'
 }
 
 /** Whether this claim was the last to release the key. */

@@ -158,7 +158,7 @@ export function etcdStore(options: EtcdStoreOptions): EtcdStore {
         claim,
         markerRetentionMs(context),
         gateway.createDeadline(call),
-        false,
+        { shouldLeaveQueue: false },
       )
       const snapshotIfNotHeld = await pendingRelease.catch((error) => {
         // The key may still be held. Stop the keep-alives of its shared etcd lease, so that it expires.

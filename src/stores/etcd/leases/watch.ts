@@ -50,8 +50,12 @@ export async function watchForWakeUps(options: KeyWatchOptions): Promise<void> {
       const openedAtMs = clock.monoMs()
       const events = sharedEventsAfter?.(position.revision) ?? openDedicatedStream(options, position, controller.signal)
       const hasChanged = await wakeUntilPositionChanges(options, position, events)
-      if (hasChanged || clock.monoMs() - openedAtMs > REOPEN_BACKOFF.maxMs) consecutiveFailures = 0
-      if (hasChanged) continue
+      if (hasChanged) {
+        consecutiveFailures = 0
+        continue
+      }
+      const hasStreamLasted = clock.monoMs() - openedAtMs > REOPEN_BACKOFF.maxMs
+      if (hasStreamLasted) consecutiveFailures = 0
     } catch (error) {
       if (signal.aborted || options.gateway.isClosed) return
       if (error instanceof StoreError && error.permanent) throw error
@@ -60,7 +64,8 @@ export async function watchForWakeUps(options: KeyWatchOptions): Promise<void> {
       abort()
     }
 
-    await sleep(clock, backoffMs(++consecutiveFailures, REOPEN_BACKOFF, random.unit()), { signal, keepAlive: false })
+    consecutiveFailures++
+    await sleep(clock, backoffMs(consecutiveFailures, REOPEN_BACKOFF, random.unit()), { signal, keepAlive: false })
   }
 }
 

@@ -93,10 +93,11 @@ export function createKubernetesBackend(
     ungrantedSeenAtMs.set(uid, seenAtMs)
 
     const grantableAtMs = seenAtMs + FIRST_GRANT_DELAY_MS
-    if (grantableAtMs - nowMs > (deadlineMonoMs - nowMs) / 2) return grantableAtMs - nowMs
+    const delayMs = grantableAtMs - nowMs
+    if (delayMs > (deadlineMonoMs - nowMs) / 2) return delayMs
 
     // A timer may fire a moment early.
-    for (let remainingMs = grantableAtMs - nowMs; remainingMs > 0; remainingMs = grantableAtMs - clock.monoMs())
+    for (let remainingMs = delayMs; remainingMs > 0; remainingMs = grantableAtMs - clock.monoMs())
       await sleep(clock, Math.ceil(remainingMs))
     return 0
   }
@@ -128,7 +129,8 @@ export function createKubernetesBackend(
       let current = expected
       if (current === null) {
         const isGrant = kind === 'grant'
-        const body = encodeLease(key, namespace, isGrant ? EMPTY_RECORD : record, null, 'other', clock.wallMs())
+        const initialRecord = isGrant ? EMPTY_RECORD : record
+        const body = encodeLease(key, namespace, initialRecord, null, 'other', clock.wallMs())
         const created = await requestLease('create', key, call, isConflict, (_, signal) =>
           api.createNamespacedLease({ namespace, body, signal }),
         )
@@ -136,9 +138,8 @@ export function createKubernetesBackend(
         current = created
       }
 
-      // `transitions` counts grants, so 0 means that this is the first.
-      const delayMs =
-        kind === 'grant' && current.transitions === 0 ? await awaitFirstGrantDelay(current, deadlineMonoMs) : 0
+      const isFirstGrant = kind === 'grant' && current.transitions === 0
+      const delayMs = isFirstGrant ? await awaitFirstGrantDelay(current, deadlineMonoMs) : 0
       if (delayMs > 0) return new GrantDelay(current, delayMs)
 
       const body = encodeLease(key, namespace, record, current, kind, clock.wallMs())

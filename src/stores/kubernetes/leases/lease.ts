@@ -110,19 +110,21 @@ export function parseLease(key: string, lease: KubernetesLease): LeaseSnapshot {
       PERMANENT,
     )
 
+  const isFree = claim === ''
+  const createdAtSeconds = Math.floor(createdUs / SECOND_US)
   return {
     lease,
     transitions,
     record: {
       claim,
-      holder: claim === '' ? (annotation.last ?? '') : holder,
+      holder: isFree ? (annotation.last ?? '') : holder,
       ttlMs: (spec.leaseDurationSeconds ?? DEFAULT_DURATION_SECONDS) * 1_000,
-      token: transitions === 0 ? 0 : Math.floor(createdUs / 1e6) * TOKENS_PER_SECOND + transitions,
+      token: transitions === 0 ? 0 : createdAtSeconds * TOKENS_PER_SECOND + transitions,
       // client-go leaves `leaseTransitions` at 0 when it creates a Lease for itself. That is a grant too.
-      changes: claim === '' ? transitions : Math.max(1, transitions),
+      changes: isFree ? transitions : Math.max(1, transitions),
       grantedAtMs: Math.floor((fromMicroTime(spec.acquireTime) ?? 0) / 1e3),
       beats: 0,
-      revoked: claim !== '' && annotation.revoked === identity,
+      revoked: !isFree && annotation.revoked === identity,
       meta: annotation.meta?.of === identity ? annotation.meta.value : null,
       lastEnded: annotation.lastEnded ?? '',
       ...(annotation.kept?.of === identity ? { keptUntilMs: annotation.kept.untilMs } : {}),
@@ -148,7 +150,8 @@ export function parseLease(key: string, lease: KubernetesLease): LeaseSnapshot {
  */
 function parseWrittenAtMs({ metadata, spec }: KubernetesLease): number {
   const managers: readonly { time?: unknown }[] = Array.isArray(metadata?.managedFields) ? metadata.managedFields : []
-  return Math.max(0, ...managers.map(({ time }) => toWholeMs(time) ?? 0)) || (toWholeMs(spec?.renewTime) ?? 0)
+  const serverNotedAtMs = Math.max(0, ...managers.map(({ time }) => toWholeMs(time) ?? 0))
+  return serverNotedAtMs || (toWholeMs(spec?.renewTime) ?? 0)
 }
 
 /**
@@ -206,15 +209,8 @@ export function encodeLease(
   const spec = encodeSpec(record, previous, kind, wallMs)
   const identity = spec.holderIdentity ?? ''
   const wouldOverflow = (spec.leaseTransitions ?? 0) > TRANSITIONS_MAX
-
-  const annotation: RecordAnnotation = {
-    ...(record.claim === '' && record.holder !== '' ? { last: record.holder } : {}),
-    ...(record.lastEnded === '' ? {} : { lastEnded: record.lastEnded }),
-    ...(record.ended.length === 0 ? {} : { ended: record.ended }),
-    ...(record.revoked ? { revoked: identity } : {}),
-    ...(record.meta === null ? {} : { meta: { of: identity, value: record.meta } }),
-    ...(record.keptUntilMs === undefined ? {} : { kept: { of: identity, untilMs: record.keptUntilMs } }),
-  }
+  const transitionsToCarry = (previous?.transitions ?? 0) + 1 - TRANSITIONS_AFTER_OVERFLOW
+  const annotation = buildAnnotation(record, identity)
 
   return {
     apiVersion: 'coordination.k8s.io/v1',
@@ -226,13 +222,23 @@ export function encodeLease(
       annotations: {
         ...previousMetadata.annotations,
         ...(name === key ? {} : { [KEY_ANNOTATION]: key }),
-        ...(wouldOverflow
-          ? { [CARRIED_ANNOTATION]: String((previous?.transitions ?? 0) + 1 - TRANSITIONS_AFTER_OVERFLOW) }
-          : {}),
+        ...(wouldOverflow ? { [CARRIED_ANNOTATION]: String(transitionsToCarry) } : {}),
         [RECORD_ANNOTATION]: JSON.stringify(annotation),
       },
     },
     spec: wouldOverflow ? { ...spec, leaseTransitions: TRANSITIONS_AFTER_OVERFLOW } : spec,
+  }
+}
+
+/** Leaves out the fields that are empty. */
+function buildAnnotation(record: StoredRecord, identity: string): RecordAnnotation {
+  return {
+    ...(record.claim === '' && record.holder !== '' ? { last: record.holder } : {}),
+    ...(record.lastEnded === '' ? {} : { lastEnded: record.lastEnded }),
+    ...(record.ended.length === 0 ? {} : { ended: record.ended }),
+    ...(record.revoked ? { revoked: identity } : {}),
+    ...(record.meta === null ? {} : { meta: { of: identity, value: record.meta } }),
+    ...(record.keptUntilMs === undefined ? {} : { kept: { of: identity, untilMs: record.keptUntilMs } }),
   }
 }
 

@@ -12,8 +12,10 @@ const WATCH_TIMEOUT_MS = 240_000
 const ABORT_GRACE_MS = 15_000
 const REOPEN_DELAY_MS = 1_000
 
-/** The new state of a Lease. Null means deleted. Undefined means unknown: the waiter must read the Lease. */
-type LeaseChange = KubernetesLease | null | undefined
+const DELETED = null
+/** The state of the Lease is unknown, so the waiter must read it. */
+const MUST_READ = undefined
+type LeaseChange = KubernetesLease | typeof DELETED | typeof MUST_READ
 
 interface LeaseListener {
   changed(change: LeaseChange): void
@@ -58,7 +60,7 @@ export class SharedWatch {
 
     this.#listenersByName.add(name, listener)
     signal.addEventListener('abort', onAbort)
-    if (this.#isOpen) pendingChanges.push(undefined)
+    if (this.#isOpen) pendingChanges.push(MUST_READ)
     else if (this.#request === undefined) this.#openWatch()
 
     try {
@@ -126,14 +128,14 @@ export class SharedWatch {
         if (isStale()) return request.abort()
         this.#request = request
         this.#isOpen = true
-        for (const listener of this.#allListeners()) listener.changed(undefined)
+        for (const listener of this.#allListeners()) listener.changed(MUST_READ)
       },
       (error) => onWatchEnded(error),
     )
   }
 
   #dispatchEvent(type: string, lease: KubernetesLease): void {
-    const change = type === 'DELETED' ? null : lease
+    const change = type === 'DELETED' ? DELETED : lease
     for (const listener of this.#listenersByName.get(lease.metadata?.name ?? '') ?? []) listener.changed(change)
   }
 

@@ -14,7 +14,8 @@ export function createPruneTrigger(
   let writesSincePrune = 0
   let pruneAtSize = ENTRIES_MIN
   return () => {
-    if (++writesSincePrune < writesMax && map.size < pruneAtSize) return
+    writesSincePrune++
+    if (writesSincePrune < writesMax && map.size < pruneAtSize) return
     prune()
     writesSincePrune = 0
     pruneAtSize = Math.max(ENTRIES_MIN, GROWTH_FACTOR * map.size)

@@ -10,6 +10,7 @@ import type { Db, Pool } from './client.js'
 
 export const DUPLICATE_KEY = 11_000
 export const WRITE_CONFLICT = 112
+const ILLEGAL_OPERATION = 20
 const MAX_TIME_EXPIRED = 50
 
 export const errorCodeOf = (error: unknown): unknown =>
@@ -41,6 +42,9 @@ const HALF_OPEN_ADVICE =
 /** The driver's errors after `waitQueueTimeoutMS` or `timeoutMS`. A bulk write keeps only their message. */
 const POOL_FULL_MESSAGE = /^Timed out (while checking out a connection|during connection checkout)/
 
+/** The end of an authorization error, which quotes the whole rejected command after "not authorized on DATABASE". */
+const QUOTED_COMMAND = /(?<=^not authorized on \S+) to execute command \{.*/s
+
 const OWN_COLLECTION_ADVICE = 'set `collection` to one that only Holdfast uses'
 
 /** The errors that last until a setting is changed, by code or by name. The server has applied nothing. */
@@ -68,8 +72,7 @@ export function toStoreError(error: unknown, label: string, isWrite: boolean): H
     ? fullPoolAdvice('MongoDB')
     : (permanentAdvice ?? failoverAdvice)
 
-  // An authorization error quotes the whole rejected command, which is cut off here.
-  const message = messageOf(error).replace(/(?<=^not authorized on \S+) to execute command \{.*/s, '')
+  const message = messageOf(error).replace(QUOTED_COMMAND, '')
   return new StoreError(`${label} failed in MongoDB: ${message}${advice === undefined ? '' : `; ${advice}`}`, {
     outcome: isWrite && permanentAdvice === undefined ? 'unknown' : 'none',
     permanent: permanentAdvice !== undefined,
@@ -97,19 +100,20 @@ export function timeoutError(db: Db, label: string, isWrite: boolean): StoreErro
   const serverError = servers.find(({ error }) => error)?.error
   const hasAdvisedTimeout = db.client?.options?.connectTimeoutMS === 5_000
 
-  const explanation = servers.some(({ isWritable }) => isWritable)
-    ? (explainFullPool(db) ??
-      `check that a majority of the members is running${hasAdvisedTimeout ? '' : `; ${HALF_OPEN_ADVICE}`}`)
+  const hasPrimary = servers.some(({ isWritable }) => isWritable)
+  const slowPrimaryAdvice = `check that a majority of the members is running${hasAdvisedTimeout ? '' : `; ${HALF_OPEN_ADVICE}`}`
+  const explanation = hasPrimary
+    ? (explainFullPool(db) ?? slowPrimaryAdvice)
     : `no primary is reachable${serverError === undefined ? '' : ` (${messageOf(serverError)})`}; check the servers and the connection string`
   return new StoreError(`MongoDB did not respond to ${label} in time: ${explanation}`, {
     outcome: isWrite ? 'unknown' : 'none',
   })
 }
 
-/** A standalone server rejects transactions (20, IllegalOperation). The driver wrongly advises `retryWrites=false`. */
+/** A standalone server rejects transactions. The driver wrongly advises `retryWrites=false`. */
 export function withStandaloneAdvice(error: unknown): unknown {
   // Private API of mongodb: error.originalError, to read the server's own code.
-  if (errorCodeOf(Object(error).originalError ?? error) !== 20) return error
+  if (errorCodeOf(Object(error).originalError ?? error) !== ILLEGAL_OPERATION) return error
   const message = 'a transaction needs a replica set, and this MongoDB server is standalone: start it with --replSet'
   return new StoreError(message, { outcome: 'none', permanent: true })
 }

@@ -31,11 +31,13 @@ interface UncontendedLease {
   readonly heldUntilMonoMs: number
 }
 
+const NEEDS_SLOW_PATH = null
+
 export class FastPath {
   readonly documents: VersionedDocuments<protocol.KeyState>
   readonly #random: Random
-  /** The keys that were in use when this process last saw them. Null means that the key needs the slow path. */
-  readonly #busyKeys = new BoundedMap<UncontendedLease | null>(10_000)
+  /** The keys that were in use when this process last saw them. */
+  readonly #busyKeys = new BoundedMap<UncontendedLease | typeof NEEDS_SLOW_PATH>(10_000)
 
   constructor(driver: MongodbDriver, random: Random) {
     this.documents = new VersionedDocuments(
@@ -140,10 +142,10 @@ export class FastPath {
     this.#busyKeys.delete(key)
     const { state, nowMs } = cachedLease.snapshot
     const transition = protocol.release(state, claim, nowMs)
-    if ((await this.documents.compareAndSwap(key, driverRequest, cachedLease.snapshot, transition.state)) === undefined)
-      return undefined
+    const newVersion = await this.documents.compareAndSwap(key, driverRequest, cachedLease.snapshot, transition.state)
+    if (newVersion === undefined) return undefined
 
-    if (!protocol.isForgettable(transition.state, nowMs)) this.#busyKeys.set(key, null)
+    if (!protocol.isForgettable(transition.state, nowMs)) this.#busyKeys.set(key, NEEDS_SLOW_PATH)
     return transition
   }
 
@@ -151,10 +153,9 @@ export class FastPath {
     const { state, nowMs } = snapshot
     const isUncontended = protocol.isHeldExclusively(state, nowMs) && state.queue.length === 0
     if (protocol.isForgettable(state, nowMs)) this.#busyKeys.delete(key)
-    else
-      this.#busyKeys.set(
-        key,
-        isUncontended ? { snapshot, heldUntilMonoMs: sentAtMs + (state.expiresMs - nowMs) / 2 } : null,
-      )
+    else if (isUncontended) {
+      const remainingMs = state.expiresMs - nowMs
+      this.#busyKeys.set(key, { snapshot, heldUntilMonoMs: sentAtMs + remainingMs / 2 })
+    } else this.#busyKeys.set(key, NEEDS_SLOW_PATH)
   }
 }

@@ -35,12 +35,7 @@ export class RenewalBatcher {
     renewOnSlowPath: (lease: RenewRequest) => Promise<RenewOutcome>,
   ): Promise<RenewOutcome[]> {
     const startDeadlineMonoMs = this.#clock.monoMs() + START_DEADLINE_FRACTION * (timeoutMs ?? Number.POSITIVE_INFINITY)
-    const enqueue = <T>(run: () => Promise<T>): Promise<T> =>
-      new Promise((resolve, reject) =>
-        this.#queue.add(async () =>
-          this.#clock.monoMs() > startDeadlineMonoMs ? reject(postponedError()) : run().then(resolve, reject),
-        ),
-      )
+    const enqueue = <T>(run: () => Promise<T>): Promise<T> => this.#enqueue(run, startDeadlineMonoMs)
 
     const batchOutcomesByLease = new Map<RenewRequest, Promise<Map<RenewRequest, RenewOutcome>>>()
     const fastPathLeases = leases.filter((lease) => this.#fastPath.canRenew(lease))
@@ -67,6 +62,15 @@ export class RenewalBatcher {
       // A lease has no outcome if the fast path found that its document had changed.
       return outcomes.get(lease) ?? enqueue(() => renewOnSlowPath(lease))
     })
+  }
+
+  #enqueue<T>(run: () => Promise<T>, startDeadlineMonoMs: number): Promise<T> {
+    return new Promise((resolve, reject) =>
+      this.#queue.add(async () => {
+        if (this.#clock.monoMs() > startDeadlineMonoMs) return reject(postponedError())
+        return run().then(resolve, reject)
+      }),
+    )
   }
 
   /**

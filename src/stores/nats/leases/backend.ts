@@ -18,6 +18,7 @@ import { fromBucketKey, toBucketKey } from './names.js'
 
 /** Marks a value as Holdfast's, and gives the version of its format. */
 const FORMAT_VERSION = 1
+const TOKEN_FROM_REVISION = 0
 
 interface BucketValue extends StoredRecord {
   readonly holdfast: typeof FORMAT_VERSION
@@ -42,7 +43,11 @@ export function createNatsBackend(kv: NatsKv, bucketChecker: BucketChecker, cloc
     read,
 
     async write(key, record, expected, kind) {
-      const value: BucketValue = { ...record, token: kind === 'grant' ? 0 : record.token, holdfast: FORMAT_VERSION }
+      const value: BucketValue = {
+        ...record,
+        token: kind === 'grant' ? TOKEN_FROM_REVISION : record.token,
+        holdfast: FORMAT_VERSION,
+      }
       let revision: number
       try {
         await bucketChecker.ensureChecked()
@@ -121,7 +126,8 @@ function parseEntry(entry: NatsEntry, key: string): RecordSnapshot {
 }
 
 function toSnapshot({ holdfast: _, ...record }: BucketValue, revision: number): RecordSnapshot {
-  const token = record.token === 0 && record.claim !== '' ? revision : record.token
+  const isGrantingWrite = record.token === TOKEN_FROM_REVISION && record.claim !== ''
+  const token = isGrantingWrite ? revision : record.token
   if (!Number.isSafeInteger(token))
     throw new StoreError(`the token ${token} exceeds 2^53 - 1: use a new bucket and new keys`, { outcome: 'none' })
 
