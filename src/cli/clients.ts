@@ -83,6 +83,7 @@ export async function importClient<Name extends keyof Packages>(
     )
   }
 
+  // Only packages can be installed: leave out built-in modules, and turn `mysql2/promise` into `mysql2`.
   const packages = names
     .filter((name) => !name.startsWith('node:'))
     .map((name) => name.replace(/(?<=\w)\/promise$/, ''))
