@@ -161,14 +161,14 @@ export class ChangeLogInstallation {
   /** Returns a hash of the columns and triggers, and `isBlind`: whether some changes currently go unrecorded. */
   async inspect(): Promise<TableInspection> {
     const plans = await this.#planTriggers('later')
-    const tableStructures = plans.map(({ table, installedTriggers: triggers }) => [
+    const tableStructures = plans.map(({ table, installedTriggers }) => [
       table.columns,
-      triggers.map(({ name, created, definer }) => [name, created, definer]),
+      installedTriggers.map(({ name, created, definer }) => [name, created, definer]),
     ])
     return {
       structure: digest(tableStructures),
       partitions: '',
-      isBlind: plans.some(({ recordsAllChanges: isRecorded }) => !isRecorded),
+      isBlind: plans.some(({ recordsAllChanges }) => !recordsAllChanges),
     }
   }
 
@@ -196,7 +196,7 @@ export class ChangeLogInstallation {
    */
   async #planAfterRestore(when: 'start' | 'later'): Promise<TriggerPlan[]> {
     const plans = await this.#planTriggers(when)
-    const unrecordedPlans = plans.filter(({ recordsAllChanges: isRecorded }) => !isRecorded)
+    const unrecordedPlans = plans.filter(({ recordsAllChanges }) => !recordsAllChanges)
     if (when === 'start' || unrecordedPlans.length === 0) return plans
 
     const lockProbes = unrecordedPlans.map(
@@ -282,7 +282,7 @@ export class ChangeLogInstallation {
     const recordsAllChanges = desiredTriggers.every(({ event }, eventIndex) =>
       triggers.some((trigger) => trigger.event === event && recordsChanges(trigger, eventIndex)),
     )
-    return { name, table, installedTriggers: triggers, statements, recordsAllChanges: recordsAllChanges }
+    return { name, table, installedTriggers: triggers, statements, recordsAllChanges }
   }
 
   async #readTable(name: string): Promise<FollowedTable | undefined> {

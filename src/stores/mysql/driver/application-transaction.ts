@@ -109,6 +109,7 @@ async function isCommitCountStable(connection: OrmConnection): Promise<boolean> 
     ),
   )
 
+  // Undefined if the statement runs on another connection.
   const readCommitCount = () =>
     queryLastColumn(`SHOW SESSION STATUS WHERE Variable_name = 'Com_commit' AND CONNECTION_ID() = ${connectionId}`)
   const firstCount = await readCommitCount()

@@ -46,8 +46,8 @@ interface FenceState {
 export class FenceChecker {
   readonly #fence: FenceState
 
-  constructor(table: string, waits: LockWaitMonitor) {
-    this.#fence = { table, waitMonitor: waits, latestAdmissions: new WeakMap(), mayMarkByUser: new Map() }
+  constructor(table: string, waitMonitor: LockWaitMonitor) {
+    this.#fence = { table, waitMonitor, latestAdmissions: new WeakMap(), mayMarkByUser: new Map() }
   }
 
   async run(

@@ -48,6 +48,7 @@ export class RaisedToken {
       if (this.#runningCheck === settledCheck) this.#runningCheck = undefined
     }
     const settledCheck: Promise<unknown> = checkResult.then(releaseMutex, releaseMutex)
+    // A check that has bypassed the mutex leaves it with its current owner.
     this.#runningCheck ??= settledCheck
 
     await checkResult

@@ -60,8 +60,7 @@ export function takeWriteLock(db: SqliteTransactionDatabase, quotedTable: string
 /** A table of Holdfast in the application's database. */
 interface ApplicationTable {
   readonly name: string
-  /** The CREATE TABLE statement. */
-  readonly create: string
+  readonly createSql: string
   /** The consequence of dropping the table, for the warning. */
   readonly loss: string
   readonly clock: Clock
@@ -73,7 +72,7 @@ type WithTable = <Result>(db: SqliteTransactionDatabase, run: () => Result) => R
  * Returns a wrapper for operations on the table. When an operation (`run`) fails because the table is missing, the
  * wrapper creates the table and repeats the operation.
  */
-export function createTableOnDemand({ name, create: createSql, loss, clock }: ApplicationTable): WithTable {
+export function createTableOnDemand({ name, createSql, loss, clock }: ApplicationTable): WithTable {
   /**
    * For each connection, SQLite's `schema_version` at a time when the table existed. The table can disappear in two
    * ways. If it is dropped, the version rises, and the user is warned of lost data. If the transaction that created the

@@ -150,7 +150,13 @@ export class WriteQueue {
     queueMicrotask(this.#flush) // deferred, so that jobs of the same tick share a transaction
   }
 
-  /** Writes one batch of jobs, and schedules another flush if any remain. */
+  /**
+   * Writes one batch of jobs. When the next flush runs depends on how this one ends:
+   * - Another process has the lock, or a retryable error occurs: after a random retry delay.
+   * - A long burst while other processes are writing: after `FAIRNESS_PAUSE_MS`.
+   * - Jobs remain, or this turn of the event loop has used up `BURST_MS_MAX`: after the turn.
+   * - The queue is empty: in a microtask after the next `write`.
+   */
   readonly #flush = (): void => {
     this.#flushScheduled = 'no'
     const nowMonoMs = this.#clock.monoMs()

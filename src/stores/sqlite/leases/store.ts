@@ -128,7 +128,7 @@ export function sqliteStore(options: SqliteStoreOptions): SqliteStore {
     }),
   }
 
-  const { path, connections, writes: writeQueue } = openFile(options, { synchronous, clock })
+  const { path, connections, writeQueue } = openFile(options, { synchronous, clock })
   const watches = createWatches(connections, clock)
   const pruner = new Pruner(prunableLeases(writeQueue, retentionMs), { clock, name: 'the leases in SQLite' })
 

@@ -47,6 +47,7 @@ THEN
 END IF;
 `
 
+/** Sets `v_next_token` for `GRANT`, or exits the procedure (`LEAVE step`). `<=>` is an `=` that never gives NULL. */
 const PREPARE_NEXT_TOKEN = sql`
 -- If the key may get a new holder, check that its token can be raised before anything is changed.
 IF NOT (${IS_HELD}) OR v_claim <=> p_replaces OR v_claim = '${SHARED_CLAIM}' THEN
@@ -66,6 +67,7 @@ IF NOT (${IS_HELD}) OR v_claim <=> p_replaces OR v_claim = '${SHARED_CLAIM}' THE
 END IF;
 `
 
+/** Sets `o_replaced`. It also updates the `v_` copy of the row, because the later steps do not read the row again. */
 const END_REPLACED_CLAIM = sql`
 -- endClaim: the request may replace an earlier claim. The answer says whether that claim held the key.
 IF p_replaces IS NOT NULL THEN
@@ -91,6 +93,7 @@ IF p_limit > 1 OR ${IS_SHARED} THEN
 END IF;
 `
 
+/** `v_reserved_us` is when the reservation for the first waiter ends. `v_reserved_before_us` is its value on entry. */
 const REFUSE_AND_QUEUE = sql`
 SET o_code = IF(${IS_HELD}, ${REFUSED.held}, ${REFUSED.reserved});
 ${DESCRIBE_REFUSAL}
@@ -130,6 +133,14 @@ UPDATE {leases} SET
 WHERE lease_key = p_key;
 `
 
+/**
+ * Sets `o_code` and `o_token`, from the row and these results of earlier steps:
+ * - `v_own_token`, `v_own_revoked` (`CHECK_LIMITS`): this claim's lease on a semaphore, or NULL.
+ * - `v_limits_have_room` (`CHECK_LIMITS`): whether the semaphore can take this claim and all waiters ahead of it.
+ * - `v_head_claim` (`pass_turn`): the first waiter, for whom the free key is reserved, or NULL.
+ *
+ * A new lease is granted only if the semaphore has room, or if the key is free and not reserved for another claim.
+ */
 const DECIDE = sql`
 -- decide: exactly one of these five cases applies.
 IF v_own_revoked OR (${IS_HELD} AND v_claim = p_claim AND v_revoked) THEN

@@ -19,7 +19,11 @@ import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transa
 
 const BULK_REQUESTS = requestsTable('key_hex', 'claim_hex', 'ttl_ms', 'holder_index', 'has_options')
 
-/** Inserts nothing: it updates through ON DUPLICATE KEY, because a plain UPDATE cannot skip locked rows. */
+/**
+ * Inserts nothing: it updates through ON DUPLICATE KEY, because a plain UPDATE cannot skip locked rows. Sets
+ * `v_first_holder` and `v_affected_rows` for the next steps. A granted row gets `v_now_us` as its token and
+ * `granted_us`, which is how the cursor `v_remaining` knows to skip its request.
+ */
 const GRANT_FREE_KEYS = sql`
 -- First the free keys without waiters or ended claims. Their token is the time.
 IF p_batch_size > 1 THEN
@@ -54,6 +58,7 @@ IF p_batch_size > 1 THEN
 END IF;
 `
 
+/** Adds to `v_affected_rows`. A new key's token must exceed `pruned_token`, the highest token of any deleted key. */
 const GRANT_NEW_KEYS = sql`
 -- Then the new keys. An empty table is left to acquire_one, since a restore may be loading it.
 IF p_batch_size > 1 AND ${HAS_REMAINING_REQUESTS} THEN
@@ -82,6 +87,7 @@ END IF;
 const optionalFieldSql = (fieldIndex: number): string =>
   `JSON_EXTRACT(p_requests, CONCAT('$[', v_ordinal - 1, '][${fieldIndex}]'))`
 
+/** Takes the request that the loop has fetched from `v_remaining`, and appends its outcome to `v_answers`. */
 const DECIDE_REQUEST = sql`
 SET v_holder = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_holders, CONCAT('$[', v_holder_index, ']'))));
 SET v_replaces = NULL, v_token_floor = 0, v_meta = NULL, v_limit = 1, v_wake = NULL;

@@ -65,7 +65,7 @@ END;
 /** The longest time that a bulk renewal or release may take. */
 export const BULK_SLACK_US = commentedNumber(250_000, 'slack')
 
-/** Runs the bulk statement of a renewal or release. */
+/** Runs the bulk statement of a renewal or release, and sets `v_affected_rows` for `HAS_REMAINING_REQUESTS`. */
 export const runBulkWithinSlack = (statement: string): string => sql`
 -- The bulk statement reads the clock before it locks the rows, and a lease could expire in between. So it skips
 -- the leases that expire within the slack, and is undone if it takes longer.
@@ -87,6 +87,7 @@ IF p_batch_size > 1 THEN
 END IF;
 `
 
+/** The procedure must declare the cursor `v_remaining`, and a NOT FOUND handler that sets `v_is_at_end`. */
 export const forEachRemainingRequest = (variables: string, body: string): string => sql`
 IF ${HAS_REMAINING_REQUESTS} THEN
   OPEN v_remaining;

@@ -14,9 +14,14 @@ export const wasReleased = (claim: string): string => sql`
 ))
 `
 
+/** `v_more` is 0 only if the key has no waiters and no rows in `{ended}`. */
 export const IS_LISTED_AS_ENDED =
   'v_more AND EXISTS (SELECT 1 FROM {ended} WHERE lease_key = p_key AND claim = p_claim)'
 
+/**
+ * Sets `o_code` for `p_claim`, whose renewal or release has failed. `v_claim` is the claim in the key's row: it stays
+ * there when its lease expires, and is empty after a release.
+ */
 export const ANSWER_WHY_LOST = sql`
 -- whyLost: the reason why the claim has no lease.
 IF v_claim = p_claim THEN

@@ -92,6 +92,10 @@ IF v_more THEN
 END IF;
 `
 
+/**
+ * If the claim is a holder, this updates both the key's row and its copy: `v_expires_us`, `v_last_ended`, `v_claim` and
+ * `v_revoked`. So the caller sees `v_claim = ''` if the last holder has left.
+ */
 export const removeSharedHolder = (claim: string): string => sql`
 -- endClaim, for a shared key: removes a holder, and notes it in v_last_ended.
 DELETE FROM {holders} WHERE lease_key = p_key AND claim = ${claim} AND v_now_us < expires_us;

@@ -7,6 +7,10 @@ import { IGNORE_NOT_FOUND } from './transaction.js'
 /** Two poll intervals from now. The factor also converts ms to µs. */
 const ENTRY_EXPIRY = `v_now_us + ${commentedNumber(2_000, 'two polls')} * p_poll_ms`
 
+/**
+ * Queues `p_claim`, or extends its entry. Runs in `acquire_one`, whose `p_` parameters describe the request. Sets the
+ * column `more`, without which later calls would ignore the queue, but does not update its copy `v_more`.
+ */
 export const JOIN_QUEUE = sql`
 -- joinQueue: a claim that is already queued keeps its place.
 IF p_limit > 1 THEN
@@ -41,6 +45,7 @@ UPDATE {leases} SET
 WHERE lease_key = p_key;
 `
 
+/** `p_reserved_us` is when the reservation ends, or 0 if there is none. `o_head_claim` is NULL for an empty queue. */
 export const PASS_TURN = sql`
 CREATE PROCEDURE {procedure:pass_turn}(
   IN p_key VARBINARY(512), IN p_now_us BIGINT, INOUT p_reserved_us BIGINT, OUT o_head_claim VARBINARY(255)

@@ -21,6 +21,10 @@ import { WRITE_QUEUE_STATE } from './queue.js'
 import { CHECK_IF_LOCKED, IS_SHARED, LOCK_ROW, ROW_VARIABLES } from './row.js'
 import { COMMIT_TRANSACTION, IGNORE_NOT_FOUND, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
+/**
+ * Removing the holder sets `v_last_ended`, from which `RELEASE_ONE` learns of the success. If no holder remains, it
+ * also empties `v_claim`. Then `o_wake` is set to the head, the first waiter.
+ */
 const RELEASE_SHARED_LEASE = sql`
 ${removeSharedHolder('p_claim')}
 -- freed: a free key is reserved for the head. If holders remain, the head may have room beside them.
@@ -79,7 +83,10 @@ step: BEGIN
 END
 `
 
-/** Inserts nothing: it updates through ON DUPLICATE KEY, because a plain UPDATE cannot skip locked rows. */
+/**
+ * Inserts nothing: it updates through ON DUPLICATE KEY, because a plain UPDATE cannot skip locked rows. The cursor
+ * `v_remaining` skips the rows with the values written here. If `v_now_us` is 0, this had no effect, and all remain.
+ */
 const RELEASE_KEYS_WITHOUT_WAITERS = sql`
 INSERT INTO {leases} (lease_key, expires_us)
 SELECT key_row.lease_key, v_now_us

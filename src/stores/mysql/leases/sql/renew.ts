@@ -29,6 +29,10 @@ UPDATE {leases} SET expires_us = GREATEST(v_expires_us, ${NEW_EXPIRY}), ttl_ms =
 WHERE lease_key = p_key;
 `
 
+/**
+ * `v_token` is NULL if the key's row is missing or locked. `READ_OWN_SHARED_LEASE` sets `v_own_token` and
+ * `v_own_revoked` if the claim is a holder of a semaphore.
+ */
 export const RENEW_ONE = sql`
 CREATE PROCEDURE {procedure:renew_one}(
   IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_ttl_ms BIGINT, IN p_is_last INT, OUT o_code INT
@@ -67,7 +71,10 @@ step: BEGIN
 END
 `
 
-/** Inserts nothing: it updates through ON DUPLICATE KEY, because a plain UPDATE cannot skip locked rows. */
+/**
+ * Inserts nothing: it updates through ON DUPLICATE KEY, because a plain UPDATE cannot skip locked rows. The cursor
+ * `v_remaining` skips the leases that now last their whole TTL. If `v_now_us` is 0, this had no effect, and all remain.
+ */
 const RENEW_EXCLUSIVE_LEASES = sql`
 INSERT INTO {leases} (lease_key, expires_us, ttl_ms)
 SELECT key_row.lease_key, GREATEST(key_row.expires_us, v_now_us + request.ttl_ms * 1000), request.ttl_ms

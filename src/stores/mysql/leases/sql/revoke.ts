@@ -12,6 +12,7 @@ import { COMMIT_TRANSACTION, IGNORE_NOT_FOUND, PREPARE_SESSION, START_TRANSACTIO
 const FORCE_END_CLAIM =
   'CALL {procedure:forget_one}(p_key, v_claim, p_ended_retention_ms, 1 /* revoked */, v_code, v_wake);'
 
+/** Reuses `v_claim` and `v_token` for the current holder. The last call leaves its answer in `v_code` and `v_wake`. */
 const FORCE_END_ALL_HOLDERS = sql`
 -- Go through the holders in the order of their tokens.
 SET v_token = 0;

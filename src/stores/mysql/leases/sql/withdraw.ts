@@ -8,6 +8,11 @@ import { WRITE_QUEUE_STATE } from './queue.js'
 import { CREATION_DECLARATIONS, IS_HELD, IS_SHARED, LOCK_OR_CREATE_ROW, ROW_VARIABLES } from './row.js'
 import { COMMIT_TRANSACTION, IGNORE_NOT_FOUND, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
+/**
+ * `LOCK_OR_CREATE_ROW` copies the key's row into `v_claim`, `v_ttl_ms` and so on. `end_claim` and `pass_turn` update
+ * `v_reserved_us`, the end of the reservation for the first waiter (the head), and `WRITE_QUEUE_STATE` stores it.
+ * `o_wake` is the claim to wake: '' for any, or NULL for none.
+ */
 export const FORGET_ONE = sql`
 CREATE PROCEDURE {procedure:forget_one}(
   IN p_key VARBINARY(512), IN p_claim VARBINARY(255), IN p_ended_retention_ms BIGINT, IN p_by_revocation INT,
