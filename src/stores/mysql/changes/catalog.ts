@@ -9,6 +9,8 @@ import type { ChangeLogTables } from './sql.js'
 
 /** Follows the change log's name, as in `holdfast_changes_0a1b2c3d4e5f_insert`. */
 const TRIGGER_SUFFIX = /^_[0-9a-f]{12}_(insert|update|delete)$/
+/** Captures `v2` in `v2: BEGIN …`. */
+const BLOCK_LABEL = /^(\w+):/
 
 export interface InstalledTrigger {
   readonly name: string
@@ -39,11 +41,11 @@ export async function readInstalledTriggers(executor: Executor, logName: string)
       CAST(UNIX_TIMESTAMP(created) AS CHAR) AS created, action_statement
     FROM information_schema.triggers WHERE event_object_schema = DATABASE() ORDER BY trigger_name LIMIT 1000000`,
   )
-  return rows.flatMap(([name = '', table = '', event = '', definer = '', created = '', body = '']) =>
-    isTriggerOfLog(logName, name)
-      ? [{ name, table, event, definer, created, body, label: /^(\w+):/.exec(body)?.[1] ?? '' }]
-      : [],
-  )
+  return rows.flatMap(([name = '', table = '', event = '', definer = '', created = '', body = '']) => {
+    if (!isTriggerOfLog(logName, name)) return []
+    const [, label = ''] = BLOCK_LABEL.exec(body) ?? []
+    return [{ name, table, event, definer, created, body, label }]
+  })
 }
 
 /** Returns all accounts as `user@host`, or undefined if this user may not list them. */

@@ -30,6 +30,7 @@ import {
 } from './sql.js'
 
 export const CHANGE_LOG_CALL = { label: 'a statement of the change log', timeoutMs: 30_000 }
+const FIRST_VERSION_LABEL = ''
 /**
  * How long a CREATE or DROP waits for a table's lock. The application's writes to that table are blocked during the
  * wait, so this is the lowest value that MySQL allows.
@@ -115,17 +116,7 @@ export class ChangeLogInstallation {
     const missingTable = this.#followedTables.find((name) => !plans.some((plan) => plan.name === name))
     if (when === 'start' && missingTable !== undefined) throw notATableError(missingTable)
 
-    for (const { name, table } of plans) {
-      const recordableColumns = table.columns
-        .filter(([, type = '']) => !UNRECORDED_TYPES.test(type))
-        .map(([column = '']) => column)
-      if (when === 'start') checkColumnsExist(name, this.#chosenColumns.get(name), recordableColumns)
-      this.recordedNames.set(name, table.name)
-      this.allColumns.set(
-        name,
-        table.columns.map(([column = '']) => column),
-      )
-    }
+    for (const plan of plans) this.#registerTable(plan, when)
 
     const triggerDdl = plans.flatMap(({ statements }) => statements)
     if ((await inspectChangeLog(this.#catalog, this.#logTables)).missing.length > 0) {
@@ -140,9 +131,9 @@ export class ChangeLogInstallation {
       const runDdl = (): Promise<void> => this.#driver.runDdl(CHANGE_LOG_CALL.label, statements, LOCK_WAIT_SECONDS)
       const updateTriggers = (): Promise<void> =>
         withGaleraMutex(this.database.executor(CHANGE_LOG_CALL), this.#logTables.log, runDdl)
-      await (when === 'start' ? retryWhileLocked(systemClock, isLockConflict, updateTriggers) : updateTriggers()).catch(
-        (error) => failures.push(error),
-      )
+      const pendingUpdate =
+        when === 'start' ? retryWhileLocked(systemClock, isLockConflict, updateTriggers) : updateTriggers()
+      await pendingUpdate.catch((error) => failures.push(error))
     }
 
     if (failures.length > 0) {
@@ -172,6 +163,17 @@ export class ChangeLogInstallation {
     }
   }
 
+  #registerTable({ name, table }: TriggerPlan, when: 'start' | 'later'): void {
+    const recordableColumns = table.columns
+      .filter(([, type = '']) => !UNRECORDED_TYPES.test(type))
+      .map(([column = '']) => column)
+    if (when === 'start') checkColumnsExist(name, this.#chosenColumns.get(name), recordableColumns)
+
+    this.recordedNames.set(name, table.name)
+    const columnNames = table.columns.map(([column = '']) => column)
+    this.allColumns.set(name, columnNames)
+  }
+
   /**
    * Tells the caches that changes were lost if the inbox was truncated. Its ids start at `FIRST_INBOX_ID`, and TRUNCATE
    * resets the next id to 1. The loss record gets the current time in µs as its id, which exceeds `FIRST_INBOX_ID`.
@@ -181,7 +183,8 @@ export class ChangeLogInstallation {
     const { inbox } = this.#logTables
     const { query } = this.#catalog
     const [[, definition = ''] = []] = await queryAsText(this.#catalog, `SHOW CREATE TABLE ${inbox}`)
-    if (Number(/ AUTO_INCREMENT=(\d+)/.exec(definition)?.[1]) >= FIRST_INBOX_ID) return
+    const [, nextId] = / AUTO_INCREMENT=(\d+)/.exec(definition) ?? []
+    if (Number(nextId) >= FIRST_INBOX_ID) return
 
     // With some values of sql_mode, SHOW CREATE TABLE omits AUTO_INCREMENT. To learn the next id for certain, insert a
     // dummy record that the caches ignore.
@@ -274,11 +277,11 @@ export class ChangeLogInstallation {
     )
     statements.push(...obsoleteTriggers.map((trigger) => dropTriggerSql(trigger.name)))
 
-    // The body has the table's name as a hex literal. An empty label denotes a trigger of the first version.
+    const tableNameLiteral = `'${Buffer.from(table.name).toString('hex')}'`
     const recordsChanges = ({ body, definer, label }: InstalledTrigger, eventIndex: number): boolean =>
-      body.includes(`'${Buffer.from(table.name).toString('hex')}'`) &&
+      body.includes(tableNameLiteral) &&
       !isDefinerDropped(definer) &&
-      ['', desiredTriggers[eventIndex]?.label, wholeRowTriggers[eventIndex]?.label].includes(label)
+      [FIRST_VERSION_LABEL, desiredTriggers[eventIndex]?.label, wholeRowTriggers[eventIndex]?.label].includes(label)
     const recordsAllChanges = desiredTriggers.every(({ event }, eventIndex) =>
       triggers.some((trigger) => trigger.event === event && recordsChanges(trigger, eventIndex)),
     )

@@ -64,8 +64,9 @@ export async function joinAsConnection(
 ): Promise<OrmConnection> {
   const orm = detectTransactionOrm(tx)
   const txHasMethod = (method: string): boolean => typeof tx === 'object' && tx !== null && hasMethods(tx, method)
-  // A pool has `getConnection`, and a connection of mysql2's callback API has `promise`.
-  if (orm === undefined && (!txHasMethod('query') || txHasMethod('getConnection') || txHasMethod('promise'))) {
+  const isPool = (): boolean => txHasMethod('getConnection')
+  const usesCallbackApi = (): boolean => txHasMethod('promise')
+  if (orm === undefined && (!txHasMethod('query') || isPool() || usesCallbackApi())) {
     throw new InvalidArgumentError('tx', tx, TX_REQUIREMENT)
   }
 
@@ -73,7 +74,8 @@ export async function joinAsConnection(
   const send = async (sql: string) => (await connection.query(toStatement(sql)))[0]
   const probeIsInTransaction = async (): Promise<boolean> => {
     // mysql2 itself reports the server's status. ORMs hide it, and a wrapper may open a transaction for each statement.
-    const status = orm === undefined && txHasMethod('beginTransaction') ? serverStatusOf(await send('DO 0')) : undefined
+    const isMysql2Connection = orm === undefined && txHasMethod('beginTransaction')
+    const status = isMysql2Connection ? serverStatusOf(await send('DO 0')) : undefined
     if (status !== undefined) return (status & STATUS_IN_TRANSACTION) !== 0
 
     try {

@@ -40,11 +40,11 @@ export async function findBlockers(
   }
 
   await collectMarked([...threads.keys()]).catch(fallbackUnlessRolledBack(undefined))
-  if (marked.every(({ isAtFence }) => isAtFence)) {
+  const hasFoundLockOwner = marked.some(({ isAtFence }) => !isAtFence)
+  if (!hasFoundLockOwner) {
     const nearbyIds = Array.from({ length: 2 * NEARBY_IDS }, (_, i) => session.connectionId - NEARBY_IDS + i)
-    await collectMarked(nearbyIds.filter((id) => id > 0 && id !== session.connectionId && !threads.has(id))).catch(
-      fallbackUnlessRolledBack(undefined),
-    )
+    const unlistedIds = nearbyIds.filter((id) => id > 0 && id !== session.connectionId && !threads.has(id))
+    await collectMarked(unlistedIds).catch(fallbackUnlessRolledBack(undefined))
   }
 
   const suspects = async (): Promise<MysqlBlocker[]> =>

@@ -67,11 +67,13 @@ export class FenceChecker {
       const lock = new ResourceRowLock(fence, session, check, mayMark, timeouts)
       await fence.waitMonitor.watch(check.resource, async (acquire) => {
         if (session.survivesLockTimeouts) await acquire(check.token, lock)
-        // A lock timeout would roll the transaction back, so the wait cannot be split into slices.
-        else
+        else {
+          // A lock timeout would roll the transaction back, so the whole wait is a single slice.
+          const isLastSlice = true
           await timeouts.withExtraTime(session.lockWaitTimeoutMs, () =>
-            lock.lockAndCompare(tx, session.lockWaitTimeoutMs, true),
+            lock.lockAndCompare(tx, session.lockWaitTimeoutMs, isLastSlice),
           )
+        }
       })
     }
   }
@@ -142,12 +144,15 @@ class ResourceRowLock implements ContendedLock<MysqlBlocker> {
   async lockAndCompare(tx: Queryable, waitMs: number, isLastSlice: boolean): Promise<boolean> {
     const check = this.#check
     const connection = this.#session.connectionId
-    const isConcurrent = check.lock === 'concurrent'
-    const hasChecked =
-      isConcurrent && (await this.#raisedToken.runCheck(connection, waitMs, (isShared) => check.compare(tx, isShared)))
+
+    let hasChecked = false
+    if (check.lock === 'concurrent') {
+      hasChecked = await this.#raisedToken.runCheck(connection, waitMs, (isShared) => check.compare(tx, isShared))
+      if (!hasChecked && !isLastSlice) return false
+    }
     if (!hasChecked) {
-      if (isConcurrent && !isLastSlice) return false
-      this.#raisedToken.recordAdmission(connection, await check.compare(tx, check.lock === 'shared'))
+      const hasRaised = await check.compare(tx, check.lock === 'shared')
+      this.#raisedToken.recordAdmission(connection, hasRaised)
     }
 
     this.#fence.latestAdmissions.set(this.#raisedToken, { connection, atMs: systemClock.monoMs() })
@@ -160,7 +165,7 @@ class ResourceRowLock implements ContendedLock<MysqlBlocker> {
     const ownBlocker = this.#assumedOwnBlocker()
     if (ownBlocker !== undefined) return [ownBlocker]
 
-    this.#hasBoundaryLocks ||= this.#mayMark && (await this.#tryLockBoundaries())
+    if (!this.#hasBoundaryLocks && this.#mayMark) this.#hasBoundaryLocks = await this.#tryLockBoundaries()
     const marks = this.#hasBoundaryLocks ? this.#marks : undefined
     const { marked, suspects } = await findBlockers(this.#session, marks, this.#check.token)
 

@@ -7,14 +7,16 @@
 // waiter tests the prefixes that a lower token can have. In decimal, token 418 would mark 4, 41 and 418. A waiter with
 // 423 would test 0 to 3, then 40 and 41, and so find a lower token.
 //
-// A key is `FF, hash of the resource, section, connection, number of digits, prefix`. Section 2 has the marks. Sections
-// 1 and 3 are boundaries around them, and 0 and 4 are outer boundaries.
+// A key is `FF, hash of the resource, section, connection, number of digits, prefix`.
 import { createHash } from 'node:crypto'
 import type { Blocker } from '../../../fence/wait-monitor.js'
 
 /** Six digits hold a token of 53 bits. */
 const DIGITS = 6
 const BASE = 512
+
+/** In the order of their keys: two pairs of boundaries enclose the marks. */
+const SECTION = { outerStart: 0, innerStart: 1, marks: 2, innerEnd: 3, outerEnd: 4 } as const
 
 /** Whether any of the keys is locked. */
 export type LockProbe = (keys: readonly Uint8Array[]) => Promise<boolean>
@@ -36,20 +38,20 @@ export class ResourceMarks {
    */
   markKeys(connection: number, token: number): Uint8Array[] {
     const prefixKeys = [0, ...PREFIX_LENGTHS].map((digits) =>
-      this.#buildKey(2, connection, digits, tokenPrefix(token, digits)),
+      this.#buildKey(SECTION.marks, connection, digits, tokenPrefix(token, digits)),
     )
-    return [...prefixKeys, this.#buildKey(1, connection), this.#buildKey(3, connection)]
+    return [...prefixKeys, this.#buildKey(SECTION.innerStart, connection), this.#buildKey(SECTION.innerEnd, connection)]
   }
 
   /** The outer boundaries, for a waiter that cannot set its marks because another waiter has locked their gaps. */
   boundaryKeys(connection: number): Uint8Array[] {
-    return [this.#buildKey(0, connection), this.#buildKey(4, connection)]
+    return [this.#buildKey(SECTION.outerStart, connection), this.#buildKey(SECTION.outerEnd, connection)]
   }
 
   /** Returns those of the connections that have a mark, by bisection. One probe tests at most `BASE` keys. */
   async findMarkedConnections(isAnyLocked: LockProbe, connections: readonly number[]): Promise<number[]> {
     if (connections.length === 0) return []
-    const emptyPrefixKeys = () => connections.map((connection) => this.#buildKey(2, connection))
+    const emptyPrefixKeys = () => connections.map((connection) => this.#buildKey(SECTION.marks, connection))
     if (connections.length <= BASE && !(await isAnyLocked(emptyPrefixKeys()))) return []
     if (connections.length === 1) return [...connections]
 
@@ -62,12 +64,13 @@ export class ResourceMarks {
 
   /** Compares the token of a marked connection with `token`. */
   async compareToken(isAnyLocked: LockProbe, connection: number, token: number): Promise<Blocker['token']> {
-    if (await isAnyLocked([this.#buildKey(2, connection, DIGITS, token)])) return 'same'
+    if (await isAnyLocked([this.#buildKey(SECTION.marks, connection, DIGITS, token)])) return 'same'
 
     for (const digits of PREFIX_LENGTHS) {
       const ownPrefix = tokenPrefix(token, digits)
-      const lowerPrefixKeys = Array.from({ length: ownPrefix % BASE }, (_, i) =>
-        this.#buildKey(2, connection, digits, ownPrefix - 1 - i),
+      const lastDigit = ownPrefix % BASE
+      const lowerPrefixKeys = Array.from({ length: lastDigit }, (_, i) =>
+        this.#buildKey(SECTION.marks, connection, digits, ownPrefix - 1 - i),
       )
       if (lowerPrefixKeys.length > 0 && (await isAnyLocked(lowerPrefixKeys))) return 'lower'
     }

@@ -61,7 +61,9 @@ export async function checkNotNested(session: FenceSession, checks: readonly Fen
     const blockedCheck = checks.find(
       (check) => connection !== session.connectionId && admitted.includes(buildCheckId(session, check)),
     )
-    if (blockedCheck === undefined || (await waitAtMost(systemClock, GRACE_MS, returned))) continue
+    if (blockedCheck === undefined) continue
+    const hasOuterReturned = await waitAtMost(systemClock, GRACE_MS, returned)
+    if (hasOuterReturned) continue
 
     throw new StoreError(
       `a fenced transaction for ${JSON.stringify(blockedCheck.resource)} was started inside another one. On Galera and in a group with several primaries, a holder's transactions run one at a time: use the tx of the outer transaction, or start this one after it`,

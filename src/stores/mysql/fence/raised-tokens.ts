@@ -41,9 +41,8 @@ export class RaisedToken {
       await waitAtMost(systemClock, remainingMs, this.#runningCheck)
     }
 
-    const checkResult = check(this.#isCommitted || this.#raisedByConnection !== undefined).then((hasRaised) =>
-      this.recordAdmission(connection, hasRaised),
-    )
+    const isShared = this.#isCommitted || this.#raisedByConnection !== undefined
+    const checkResult = check(isShared).then((hasRaised) => this.recordAdmission(connection, hasRaised))
     const releaseMutex = (): void => {
       if (this.#runningCheck === settledCheck) this.#runningCheck = undefined
     }

@@ -35,6 +35,7 @@ export const binaryRecordQuery = (from: string): RecordQuery => ({
 
 /** The prefix `x` keeps a client from taking the digits for a number. */
 const hexSql = (column: string): string => `CONCAT('x', HEX(${column}))`
+const parseHex = (cell = ''): string => Buffer.from(cell.slice('x'.length), 'hex').toString()
 
 /**
  * For the application's transaction. An ORM passes no options to mysql2, so the `typeCast` function of its pool could
@@ -46,8 +47,9 @@ export const hexRecordQuery = (from: string): RecordQuery => ({
   decode(cells) {
     if (cells === undefined) return NO_RECORD
     const row = toTextRow(cells)
-    for (const name of BINARY_COLUMNS) row[name] = Buffer.from(row[name]?.slice(1) ?? '', 'hex').toString()
-    return toSnapshot({ ...row, end_text: row.end_text || toText(cells[COLUMN_NAMES.length]) })
+    for (const name of BINARY_COLUMNS) row[name] = parseHex(row[name])
+    const longText = cells[COLUMN_NAMES.length]
+    return toSnapshot({ ...row, end_text: row.end_text || toText(longText) })
   },
 })
 

@@ -44,11 +44,11 @@ export function createPathRouter(context: PathRouterContext): Pick<LeaseStore, '
     const timeoutMs = call?.timeoutMs === undefined ? undefined : call.timeoutMs - (clock.monoMs() - startMonoMs)
     try {
       const reply = await callProcedure(timeoutMs === undefined ? call : { ...call, timeoutMs })
-      return fastResult === 'unknown' && reply.code === RESULT_CODE.ok
-        ? { ...reply, wake: reply.wake ?? defaultWake }
-        : reply
+      const mayLackWake = fastResult === 'unknown' && reply.code === RESULT_CODE.ok
+      return mayLackWake ? { ...reply, wake: reply.wake ?? defaultWake } : reply
     } catch (error) {
-      if (fastResult === 'no' || !(error instanceof StoreError) || error.outcome === 'unknown') throw error
+      const understatesOutcome = fastResult !== 'no' && error instanceof StoreError && error.outcome !== 'unknown'
+      if (!understatesOutcome) throw error
       throw new StoreError(`${error.message}; whether it was applied is unknown`, {
         outcome: 'unknown',
         permanent: error.permanent,

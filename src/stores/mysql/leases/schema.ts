@@ -56,16 +56,18 @@ export async function inspectLeaseTables(executor: Executor, names: StoreNames):
   const routines = await listObjectNames(executor, 'routines', database, `${table}_v`)
   const version = await readSchemaVersion(executor, versionSql(names), classifyError)
 
-  const suffixes = ['', '_waiter', '_ended', ...(version === 1 ? [] : ['_waiter_limit', '_holder'])]
+  const version1Suffixes = ['', '_waiter', '_ended']
+  const suffixes = version === 1 ? version1Suffixes : [...version1Suffixes, '_waiter_limit', '_holder']
   const missing = await findMissingTables(
     executor,
     database,
     suffixes.map((suffix) => table + suffix),
   )
 
+  const isAcquireProcedure = (name: string): boolean => /^_v\d+_acquire$/.test(name.slice(table.length))
   return {
     missing: version === undefined ? [...missing, `${table}_meta`] : missing,
-    wasInstalled: version !== undefined || routines.some((name) => /^_v\d+_acquire$/.test(name.slice(table.length))),
+    wasInstalled: version !== undefined || routines.some(isAcquireProcedure),
   }
 }
 

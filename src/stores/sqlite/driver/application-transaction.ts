@@ -53,8 +53,8 @@ export function checkInTransaction(db: SqliteTransactionDatabase, label: string)
  * application's later writes. So this takes the write lock beforehand, or throws BUSY, with a no-op DELETE in `exec`.
  */
 export function takeWriteLock(db: SqliteTransactionDatabase, quotedTable: string): void {
-  // Of the drivers, only libsql has `sync`. The others need not pay for the statement.
-  if ('sync' in db) db.exec(`DELETE FROM ${quotedTable} WHERE 0`)
+  const isLibsql = 'sync' in db // The other drivers need not pay for the statement.
+  if (isLibsql) db.exec(`DELETE FROM ${quotedTable} WHERE 0`)
 }
 
 /** A table of Holdfast in the application's database. */
@@ -90,7 +90,9 @@ export function createTableOnDemand({ name, createSql, loss, clock }: Applicatio
     } catch (error) {
       if (!isMissingTable(error)) throw error
 
-      const wasDropped = readSchemaVersion(db) > (versionWithTable.get(db) ?? Number.POSITIVE_INFINITY)
+      const currentVersion = readSchemaVersion(db)
+      const knownVersion = versionWithTable.get(db)
+      const wasDropped = knownVersion !== undefined && currentVersion > knownVersion
       db.exec(createSql)
       versionWithTable.set(db, readSchemaVersion(db))
       if (wasDropped) warn(clock, tablesRepairedWarning({ name: 'the table', loss }, [name]))

@@ -16,7 +16,9 @@ const CODE_BY_NUMBER = new Map<number, ResultCode>([
   [26, 'NOTADB'],
 ])
 
-/** Returns the primary code of a driver's error. For an extended code, such as BUSY_SNAPSHOT, that is its low byte. */
+/** The primary code is the low byte of an extended code, such as BUSY_SNAPSHOT. */
+const toPrimaryCode = (extendedCode: number): ResultCode => CODE_BY_NUMBER.get(extendedCode & 0xff) ?? 'OTHER'
+
 export function errorCodeOf(error: unknown): ResultCode {
   if (typeof error !== 'object' || error === null) return 'OTHER'
   const { code, errcode, rawCode, message } = error as {
@@ -27,7 +29,7 @@ export function errorCodeOf(error: unknown): ResultCode {
   }
 
   const numericCode = typeof errcode === 'number' ? errcode : rawCode // node:sqlite, libsql
-  if (typeof numericCode === 'number') return CODE_BY_NUMBER.get(numericCode & 0xff) ?? 'OTHER'
+  if (typeof numericCode === 'number') return toPrimaryCode(numericCode)
 
   if (typeof code === 'string' && code.startsWith('SQLITE_')) {
     const name = code.split('_')[1] ?? '' // better-sqlite3
@@ -35,8 +37,9 @@ export function errorCodeOf(error: unknown): ResultCode {
   }
 
   // libsql, when it cannot open: 'ConnectionFailed("... /path: 14")', without a code.
-  const openFailureMatch = typeof message === 'string' ? /^ConnectionFailed\(.*: (\d+)"\)$/.exec(message) : null
-  return openFailureMatch === null ? 'OTHER' : (CODE_BY_NUMBER.get(Number(openFailureMatch[1]) & 0xff) ?? 'OTHER')
+  if (typeof message !== 'string') return 'OTHER'
+  const [, codeInMessage] = /^ConnectionFailed\(.*: (\d+)"\)$/.exec(message) ?? []
+  return codeInMessage === undefined ? 'OTHER' : toPrimaryCode(Number(codeInMessage))
 }
 
 /** Whether another connection has the lock, so that a retry can succeed. */

@@ -40,12 +40,17 @@ function renewBatch(connection: FileConnection, leases: readonly RenewRequest[])
   for (const [index, lease] of leases.entries()) {
     const { key, claim, ttlMs, last } = lease
     // A `last` renewal can shorten the lease, which the fast path's UPDATE never does.
-    const fastOutcome =
-      last || slowPathLeasesByKey.has(key)
-        ? undefined
-        : connection.fastPath.renew(key, claim, ttlMs, connection.fastPathTime())
-    if (fastOutcome !== undefined) outcomes[index] = fastOutcome
-    else slowPathLeasesByKey.set(key, (slowPathLeasesByKey.get(key) ?? new Map()).set(index, lease))
+    const fitsFastPath = !last && !slowPathLeasesByKey.has(key)
+    const fastOutcome = fitsFastPath
+      ? connection.fastPath.renew(key, claim, ttlMs, connection.fastPathTime())
+      : undefined
+    if (fastOutcome !== undefined) {
+      outcomes[index] = fastOutcome
+    } else {
+      const leaseByIndex = slowPathLeasesByKey.get(key) ?? new Map<number, RenewRequest>()
+      leaseByIndex.set(index, lease)
+      slowPathLeasesByKey.set(key, leaseByIndex)
+    }
   }
 
   for (const [key, leaseByIndex] of slowPathLeasesByKey) {
