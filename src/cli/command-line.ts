@@ -86,8 +86,8 @@ export async function runAndExit(wrapperScriptUrl: string | undefined): Promise<
   try {
     await createProgram().parseAsync()
   } catch (error) {
-    process.exitCode =
-      error instanceof CommanderError ? (error.exitCode === 0 ? EXIT.ok : EXIT.usage) : logAndGetExitCode(error)
+    if (error instanceof CommanderError) process.exitCode = error.exitCode === 0 ? EXIT.ok : EXIT.usage
+    else process.exitCode = logAndGetExitCode(error)
   }
 
   // Flush and exit explicitly: after a refused login, some clients keep their socket open for a minute.

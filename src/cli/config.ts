@@ -6,6 +6,8 @@ import { homeDirectory } from './stores/sqlite/url.js'
 import { quote } from './text.js'
 
 const EXAMPLE = '{ "store": "postgres://user:password@host/database" }'
+/** A SQLite URL, alone or as a node of a quorum, whose path does not begin with "/", "~" or a drive letter. */
+const RELATIVE_SQLITE_URL = /(^|^quorum:|,)(sqlite|file):(?![/~]|[a-z]:)/i
 
 /** XDG_CONFIG_HOME is ignored: cron does not set it, and a cron job must find the same store as the user's shell. */
 export function configFiles(): string[] {
@@ -30,7 +32,7 @@ export function readConfig(files: readonly string[]): { url: string; file: strin
 
   const url = typeof store === 'string' ? store.trim() : ''
   if (url === '') throw usageError(`${file} has no "store" URL; expected ${EXAMPLE}`)
-  if (/(^|^quorum:|,)(sqlite|file):(?![/~]|[a-z]:)/i.test(url))
+  if (RELATIVE_SQLITE_URL.test(url))
     throw usageError(`${file} needs an absolute sqlite: path, because a relative one depends on the working directory`)
   return { url, file }
 }

@@ -24,12 +24,14 @@ export function chooseStore(
   env: NodeJS.ProcessEnv = process.env,
   files: readonly string[] = configFiles(),
 ): StoreChoice {
+  if (storeFlag !== undefined) return { url: storeFlag, isDefault: false }
+
   // Lines of env files can end with a space or a carriage return.
-  const url = storeFlag ?? env.HOLDFAST_STORE?.trim()
-  if (url !== undefined && (url !== '' || storeFlag !== undefined)) return { url, isDefault: false }
+  const envUrl = env.HOLDFAST_STORE?.trim()
+  if (envUrl) return { url: envUrl, isDefault: false }
 
   const configured = readConfig(files)
-  if (url === '') warnOfEmptyVariable(configured?.file)
+  if (envUrl === '') warnOfEmptyVariable(configured?.file)
   if (configured !== undefined) return { ...configured, isDefault: false }
   return { url: pathToSqliteUrl(defaultStorePath(env)), isDefault: true }
 }
@@ -59,7 +61,8 @@ export async function connect(
   })
 
   try {
-    if (!(forDoctor && connection.doctorWhenDown)) await connection.ready?.()
+    const doctorConnectsItself = forDoctor && connection.doctorWhenDown
+    if (!doctorConnectsItself) await connection.ready?.()
     return connection
   } catch (error) {
     await connection.store.close()

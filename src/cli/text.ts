@@ -24,14 +24,18 @@ const UNPRINTABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu
 export const escapeUnprintable = (text: string): string =>
   text.replace(UNPRINTABLE, (character) => `\\u{${(character.codePointAt(0) ?? 0).toString(16)}}`)
 
+const ERASE_LINE = '\r\x1b[K'
+const WRAP_OFF = '\x1b[?7l'
+const WRAP_ON = '\x1b[?7h'
+
 let isStatusShown = false
 
 /** Shows a temporary status line in the terminal, in place of the previous status. An empty text removes the line. */
 export function showStatus(text: string): void {
-  const erase = isStatusShown ? '\r\x1b[K' : ''
+  const erase = isStatusShown ? ERASE_LINE : ''
   isStatusShown = text !== ''
   // Line wrapping is turned off for the text, because only one row can be erased.
-  process.stderr.write(isStatusShown ? `${erase}\x1b[?7lholdfast: ${escapeUnprintable(text)}\x1b[?7h` : erase)
+  process.stderr.write(isStatusShown ? `${erase}${WRAP_OFF}holdfast: ${escapeUnprintable(text)}${WRAP_ON}` : erase)
 }
 
 /**

@@ -5,14 +5,16 @@ import { COLUMN_GAP, columnWidths } from './text.js'
 const INDENT = '  '
 /** A narrower column is harder to read than a line that overflows. */
 const WIDTH_MIN = 20
+/** The position after a space or a comma, unless a space follows. */
+const BREAK_POINT = /(?<=[ ,])(?! )/
 
 const terminalWidth = (): number => process.stdout.columns || Number.POSITIVE_INFINITY
 
-/** Breaks after spaces and commas. A longer word, such as a URL, stays whole. */
+/** A word that is longer than `width`, such as a URL, stays whole. */
 function wrapLines(text: string, width: number): string[] {
   const lines: string[] = []
   let line = ''
-  for (const word of text.split(/(?<=[ ,])(?! )/)) {
+  for (const word of text.split(BREAK_POINT)) {
     if (line !== '' && (line + word).trimEnd().length > Math.max(width, WIDTH_MIN)) {
       lines.push(line.trimEnd())
       line = ''
@@ -39,8 +41,9 @@ export function wrapColumn(
   const otherWidths = columnWidths(heading, rows).filter((_, i) => i !== column)
   const width = otherWidths.reduce((remaining, other) => remaining - other - COLUMN_GAP.length, terminalWidth())
   return rows.flatMap((row) =>
-    wrapLines(row[column] ?? '', width).map((line, lineIndex) =>
-      row.map((cell, i) => (i === column ? line : lineIndex === 0 ? cell : '')),
-    ),
+    wrapLines(row[column] ?? '', width).map((line, lineIndex) => {
+      const otherCells = lineIndex === 0 ? row : row.map(() => '')
+      return otherCells.map((cell, i) => (i === column ? line : cell))
+    }),
   )
 }

@@ -38,8 +38,8 @@ export function addCheck(program: Command): void {
     const problems = detectProblems(snapshot)
     const taskCount = snapshot.tasks.length
     const counts = `${formatCount(problems.length, 'problem').replace(/^0/, 'no')}, ${formatCount(taskCount, 'task')} seen`
-    const summary =
-      taskCount === 0 && snapshot.storeError === undefined && !snapshot.sets?.length ? `${counts}. ${NO_TASKS}` : counts
+    const looksEmpty = taskCount === 0 && snapshot.storeError === undefined && !snapshot.sets?.length
+    const summary = looksEmpty ? `${counts}. ${NO_TASKS}` : counts
     const details = problems.length === 0 ? '' : `${problemsTable(problems)}\n${formatNextSteps(problems)}\n`
     process.stdout.write(options.json ? formatJson({ problems, taskCount }) : `${details}${summary}\n`)
     if (problems.length > 0) process.exitCode = EXIT.unhealthy

@@ -23,6 +23,12 @@ Columns, in order:
   WAITING  the waiting clients, in queue order
   HELD     how long the holder has had the key`
 
+interface LsOptions extends StoreOptions {
+  prefix: string
+  all?: boolean
+  json?: boolean
+}
+
 export function addLs(program: Command): void {
   const command = program
     .command('ls')
@@ -32,33 +38,39 @@ export function addLs(program: Command): void {
     .option('--json', 'print JSON')
     .addHelpText('after', HELP)
 
-  addStoreOption(command).action(async (options: StoreOptions & { prefix: string; all?: boolean; json?: boolean }) => {
-    const { prefix, all = false } = options
-    const records: LeaseRecord[] = []
-    const snapshot = await withOpenStore(options, (_, store) =>
-      createHealthReader(store).read({
-        prefix,
-        free: all,
-        isPatient: true,
-        onRecord: (record) => records.push(record),
-      }),
-    )
-    const problems = detectProblems(snapshot)
+  addStoreOption(command).action(listKeys)
+}
 
-    // Registers are keys in which the library keeps its own state, such as a schedule's last run.
-    const listed: ListedKey[] = []
-    for await (const entry of withoutRegisters(records, prefix)) listed.push(entry)
-    const shown = listed.filter(({ isOfPartitions }) => options.all || !isOfPartitions)
+async function listKeys(options: LsOptions): Promise<void> {
+  const { prefix, all = false } = options
+  // One pass over the store yields both the health snapshot and, through `onRecord`, the lease records.
+  const records: LeaseRecord[] = []
+  const snapshot = await withOpenStore(options, (_, store) =>
+    createHealthReader(store).read({
+      prefix,
+      free: all,
+      isPatient: true,
+      onRecord: (record) => records.push(record),
+    }),
+  )
+  const problems = detectProblems(snapshot)
 
-    if (options.json) {
-      process.stdout.write(formatJson(shown.map((entry) => toJsonEntry(entry, problems))))
-      return
-    }
-    if (problems.length > 0) process.stdout.write(`${problemsTable(problems)}\n`)
-    process.stdout.write(leasesTable(shown.flatMap(({ record }) => record ?? [])) + schedulesTable(shown, snapshot))
-    if (listed.length === 0) log('no leases are held')
-    if (shown.length < listed.length) log(`--all shows ${listed.length - shown.length} more (partition keys)`)
-  })
+  // Registers are keys in which the library keeps its own state, such as a schedule's last run.
+  const allKeys: ListedKey[] = []
+  for await (const entry of withoutRegisters(records, prefix)) allKeys.push(entry)
+  const visibleKeys = all ? allKeys : allKeys.filter(({ isOfPartitions }) => !isOfPartitions)
+  const hiddenCount = allKeys.length - visibleKeys.length
+
+  if (options.json) {
+    process.stdout.write(formatJson(visibleKeys.map((entry) => toJsonEntry(entry, problems))))
+    return
+  }
+
+  if (problems.length > 0) process.stdout.write(`${problemsTable(problems)}\n`)
+  const visibleRecords = visibleKeys.flatMap(({ record }) => record ?? [])
+  process.stdout.write(leasesTable(visibleRecords) + schedulesTable(visibleKeys, snapshot))
+  if (allKeys.length === 0) log('no leases are held')
+  if (hiddenCount > 0) log(`--all shows ${hiddenCount} more (partition keys)`)
 }
 
 /**
@@ -90,9 +102,9 @@ function schedulesTable(listed: readonly ListedKey[], { tasks, nowMs }: HealthSn
   const rows = listed.flatMap(({ key, schedule }) =>
     schedule ? [[escapeName(key), ...scheduleCells(schedule, tasksByKey.get(key), nowMs)]] : [],
   )
-  return rows.length === 0
-    ? ''
-    : `\n${formatTable(['SCHEDULE', ...SCHEDULE_FIELDS.map((name) => name.toUpperCase())], rows)}`
+  if (rows.length === 0) return ''
+  const heading = ['SCHEDULE', ...SCHEDULE_FIELDS.map((name) => name.toUpperCase())]
+  return `\n${formatTable(heading, rows)}`
 }
 
 function leasesTable(records: readonly LeaseRecord[]): string {
@@ -107,20 +119,18 @@ function leasesTable(records: readonly LeaseRecord[]): string {
       formatWaiters(record),
       record.state === 'held' ? roughDuration(record.heldMs) : '-',
     ])
-  return formatTable(
-    ['KEY', 'HOLDER', 'TOKEN', 'LEFT', 'CHANGES', 'WAITING', 'HELD'],
-    rows,
-    new Set(['TOKEN', 'CHANGES']),
-  )
+  const rightAligned = new Set(['TOKEN', 'CHANGES'])
+  return formatTable(['KEY', 'HOLDER', 'TOKEN', 'LEFT', 'CHANGES', 'WAITING', 'HELD'], rows, rightAligned)
 }
 
 /**
  * Returns one row for each holder. Only the first row, that of the oldest holder, shows the waiters and `revoked`. A
  * store does not report `revoked` for the other holders.
  */
-const splitByHolder = (record: LeaseRecord): LeaseRecord[] =>
-  record.holders?.map((holder, index) => ({
-    ...record,
-    ...holder,
-    ...(index > 0 && { waiters: [], revoked: false }),
-  })) ?? [record]
+function splitByHolder(record: LeaseRecord): LeaseRecord[] {
+  if (!record.holders) return [record]
+  return record.holders.map((holder, index) => {
+    const row = { ...record, ...holder }
+    return index === 0 ? row : { ...row, waiters: [], revoked: false }
+  })
+}

@@ -21,51 +21,54 @@ export const addStoreOption = (command: Command): Command => command.option('--s
 const LONG_TIMEOUTS: CallOptions = { timeoutMs: 5_000, lateMs: 10_000 }
 
 /**
- * Runs `work` with an open store, without creating files or tables, and closes the store afterwards. The calls of
- * `store` have long timeouts. `rawStore` is for a lease client, which sets its own.
+ * Runs `work` with an open store, without creating files or tables, and closes the store afterwards. `work` gets two
+ * views of that store. In the first, `inspect` and `revoke` have long timeouts. `rawStore` is for a lease client, which
+ * sets its own timeouts.
  */
 export async function withOpenStore<Value>(
   options: StoreOptions,
-  work: (store: LeaseStore, rawStore: LeaseStore) => Promise<Value>,
+  work: (storeWithLongTimeouts: LeaseStore, rawStore: LeaseStore) => Promise<Value>,
 ): Promise<Value> {
-  const { store } = await connectAs(options, { reads: true })
+  const { store: rawStore } = await connectAs(options, { reads: true })
   try {
-    return await work(
-      {
-        ...store,
-        inspect: (key) => store.inspect(key, LONG_TIMEOUTS),
-        revoke: (key, revokeOptions) => store.revoke(key, revokeOptions, LONG_TIMEOUTS),
-      },
-      store,
-    )
+    const storeWithLongTimeouts: LeaseStore = {
+      ...rawStore,
+      inspect: (key) => rawStore.inspect(key, LONG_TIMEOUTS),
+      revoke: (key, revokeOptions) => rawStore.revoke(key, revokeOptions, LONG_TIMEOUTS),
+    }
+    return await work(storeWithLongTimeouts, rawStore)
   } finally {
-    await store.close()
+    await rawStore.close()
   }
 }
 
 export function asCliError(error: unknown): CliError {
   if (error instanceof CliError) return error
-  const errorOptions = { cause: error }
-  if (error instanceof InvalidArgumentError)
-    return new CliError(
-      EXIT.usage,
-      `${libraryOptionToFlag(error.option)} ${error.message.slice(error.option.length + 1)}`,
-      errorOptions,
-    )
-  if (error instanceof HoldfastError) {
-    const code = error.code === 'LEASE_HELD' ? EXIT.held : error.code === 'LEASE_LOST' ? EXIT.lost : EXIT.unavailable
-    return new CliError(error.code === 'INVARIANT' ? EXIT.internal : code, error.message, errorOptions)
-  }
-  return new CliError(EXIT.internal, messageOf(error), errorOptions)
+  if (error instanceof InvalidArgumentError) return new CliError(EXIT.usage, messageWithFlag(error), { cause: error })
+  if (error instanceof HoldfastError) return new CliError(toExitCode(error), error.message, { cause: error })
+  return new CliError(EXIT.internal, messageOf(error), { cause: error })
 }
 
-const libraryOptionToFlag = (option: string) =>
-  ({
-    key: 'KEY',
-    limit: '--limit',
-    holder: '--holder',
-    ttlMs: '--ttl',
-    waitMs: '--wait',
-    minHoldMs: '--min-hold',
-    scheduledFor: '--scheduled-for',
-  })[option] ?? option
+function toExitCode({ code }: HoldfastError): number {
+  if (code === 'LEASE_HELD') return EXIT.held
+  if (code === 'LEASE_LOST') return EXIT.lost
+  if (code === 'INVARIANT') return EXIT.internal
+  return EXIT.unavailable
+}
+
+/** The library's message begins with the option's name and a space: "ttlMs must be …" becomes "--ttl must be …". */
+function messageWithFlag({ option, message }: InvalidArgumentError): string {
+  const flag = FLAG_BY_LIBRARY_OPTION[option] ?? option
+  const rule = message.slice(option.length + 1)
+  return `${flag} ${rule}`
+}
+
+const FLAG_BY_LIBRARY_OPTION: Readonly<Record<string, string>> = {
+  key: 'KEY',
+  limit: '--limit',
+  holder: '--holder',
+  ttlMs: '--ttl',
+  waitMs: '--wait',
+  minHoldMs: '--min-hold',
+  scheduledFor: '--scheduled-for',
+}

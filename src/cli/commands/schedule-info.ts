@@ -56,13 +56,15 @@ function formatNextRun(
 export function runsTable(runs: readonly RecordedRun[]): string {
   const rows = runs.map((run) => {
     const [time, ...cells] = runCells(run)
-    return [
-      `${time}${run.retry ? ' (retry)' : run.requested ? ' (requested)' : ''}${run.attempt ? ` (attempt ${run.attempt})` : ''}`,
-      ...cells,
-      escapeUnprintable(run.error ?? ''),
-    ]
+    const attemptNote = run.attempt ? ` (attempt ${run.attempt})` : ''
+    return [`${time}${manualRunNote(run)}${attemptNote}`, ...cells, escapeUnprintable(run.error ?? '')]
   })
   return formatTable(['RUN', 'OUTCOME', 'STARTED', 'TOOK', 'RAN ON', 'ERROR'], rows)
+}
+
+function manualRunNote(run: RecordedRun): string {
+  if (run.retry) return ' (retry)'
+  return run.requested ? ' (requested)' : ''
 }
 
 /** Lists the commands that repeat a missed run, and each recorded run that has still not succeeded. Can return ''. */

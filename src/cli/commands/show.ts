@@ -69,8 +69,8 @@ async function readKeyDetails(store: LeaseStore, key: string) {
   // Finding a schedule set means listing keys, which can be slow on a large store. Skip that if KEY is known to be
   // something else and has no set record.
   const isOtherKind = task !== undefined || owners !== undefined || getRecord(key)?.state === 'held'
-  const set =
-    !isOtherKind || buildScheduleSetStatus(key, getRecord) ? await readScheduleSet(store, key, getRecord) : undefined
+  const mayBeSet = !isOtherKind || Boolean(buildScheduleSetStatus(key, getRecord))
+  const set = mayBeSet ? await readScheduleSet(store, key, getRecord) : undefined
   return { getRecord, owners, task, set, nowMs }
 }
 

@@ -1,6 +1,9 @@
 // The process `db` of the demo. It keeps a lease store, and two values, called registers, that the demo's client
 // processes write. The store has a simulated clock, so every run of the demo behaves the same. The demo freezes one
 // client with SIGSTOP, and a frozen client cannot exit by itself. So if the main process dies, `db` kills the clients.
+//
+// The main process sends instructions over IPC: `open`, then `supervise` for each client, and finally `clear`. Calls
+// to the store and the registers arrive separately, as RPC on the socket that `open` creates.
 
 import { rmSync } from 'node:fs'
 import { createServer } from 'node:net'
@@ -19,7 +22,8 @@ const CLEANUP_TIMEOUT_MS = 3_000
 
 const clientPids: number[] = []
 let registers: DemoRegisters = memoryRegisters()
-let folder: string | undefined
+/** Contains the socket. Known from `open` on. */
+let temporaryFolder: string | undefined
 let simulatedNowMs = 0
 const store = memoryStore({
   clock: {
@@ -29,7 +33,7 @@ const store = memoryStore({
   },
 })
 
-const operations: RpcHandlers = {
+const rpcHandlers: RpcHandlers = {
   ...storeOperations(store),
   capabilities: async () => store.capabilities,
   advance: async (ms: number) => {
@@ -43,20 +47,23 @@ const operations: RpcHandlers = {
 for (const signal of ['SIGINT', 'SIGTERM', 'SIGHUP'] as const) process.on(signal, () => {})
 
 followInstructions(handleInstruction)
+process.on('disconnect', cleanUpAndExit)
 
 async function handleInstruction(instruction: DatabaseInstruction): Promise<Reply | undefined> {
   switch (instruction.do) {
     case 'open': {
-      folder = dirname(instruction.socket)
-      if (instruction.storeUrl !== null) registers = await openRegisters(instruction.storeUrl, instruction.name, folder)
-      const server = createServer((connection) => serveRpc(connection, operations))
-      await new Promise<void>((resolve) => server.listen(instruction.socket, resolve))
+      const { socket: socketPath, storeUrl, name } = instruction
+      temporaryFolder = dirname(socketPath)
+      if (storeUrl !== null) registers = await openRegisters(storeUrl, name, temporaryFolder)
+      const server = createServer((connection) => serveRpc(connection, rpcHandlers))
+      await new Promise<void>((resolve) => server.listen(socketPath, resolve))
       return { is: 'done' }
     }
     case 'supervise':
       clientPids.push(instruction.pid)
-      return undefined
+      return undefined // no reply
     case 'clear': {
+      // Once the registers are replaced, `cleanUpAndExit` cannot close them a second time.
       const oldRegisters = registers
       registers = memoryRegisters()
       await oldRegisters.close()
@@ -84,7 +91,14 @@ async function openRegisters(url: string, name: string, folder: string): Promise
   }
 }
 
-process.on('disconnect', async () => {
+async function cleanUpAndExit(): Promise<void> {
+  killClients()
+  setTimeout(removeFolderAndExit, CLEANUP_TIMEOUT_MS)
+  await registers.close().catch(() => {})
+  removeFolderAndExit()
+}
+
+function killClients(): void {
   for (const pid of clientPids) {
     try {
       process.kill(pid, 'SIGKILL')
@@ -92,13 +106,10 @@ process.on('disconnect', async () => {
       // The process has already exited.
     }
   }
+}
 
-  // The main process normally removes the folder, but it may have been killed.
-  const removeFolderAndExit = () => {
-    if (folder !== undefined) rmSync(folder, { recursive: true, force: true })
-    process.exit()
-  }
-  setTimeout(removeFolderAndExit, CLEANUP_TIMEOUT_MS)
-  await registers.close().catch(() => {})
-  removeFolderAndExit()
-})
+/** The main process normally removes the folder, but it may have been killed. */
+function removeFolderAndExit(): void {
+  if (temporaryFolder !== undefined) rmSync(temporaryFolder, { recursive: true, force: true })
+  process.exit()
+}

@@ -147,12 +147,14 @@ function superviseJob(): void {
     killSession(watchedJob.pgid)
   }
 
-  const nextSignalAt = ending === null ? watchedJob.deadline : ending.killAt
+  checkTimer = setTimeout(superviseJob, nextCheckDelayMs(watchedJob))
+}
+
+function nextCheckDelayMs({ deadline, ending, exit }: WatchedJob): number {
+  if (ending?.killed) return GROUP_POLL_INTERVAL_MS
+  const nextSignalAt = ending === null ? deadline : ending.killAt
   const intervalMs = exit === null ? DEADLINE_CHECK_INTERVAL_MS : GROUP_POLL_INTERVAL_MS
-  checkTimer = setTimeout(
-    superviseJob,
-    ending?.killed ? GROUP_POLL_INTERVAL_MS : Math.max(0, Math.min(intervalMs, msUntil(nextSignalAt, now()))),
-  )
+  return Math.max(0, Math.min(intervalMs, msUntil(nextSignalAt, now())))
 }
 
 /** Lists all groups before it signals any, so that a clean-up step which a signal handler starts is left to run. */

@@ -71,11 +71,15 @@ function chooseMode(query: ServerUrl['query'], urlMode: SslMode | undefined, ca:
   return urlMode ?? 'verify-full'
 }
 
+const findModeParameter = (query: ServerUrl['query']): string | undefined =>
+  MODE_PARAMETERS.find((candidate) => candidate in query)
+
+/** The URL's own spelling of the mode, in lower case. Empty if the URL sets no mode. */
 export const sslModeAsWritten = (query: ServerUrl['query']): string =>
-  query[MODE_PARAMETERS.find((candidate) => candidate in query) ?? '']?.toLowerCase() ?? ''
+  query[findModeParameter(query) ?? '']?.toLowerCase() ?? ''
 
 function parseMode({ scheme, query }: UrlQuery): SslMode | undefined {
-  const name = MODE_PARAMETERS.find((candidate) => candidate in query)
+  const name = findModeParameter(query)
   if (name === undefined) return undefined
   const modes = Object.keys(MODE_SPELLINGS) as SslMode[]
   const mode = modes.find((candidate) => MODE_SPELLINGS[candidate].includes(sslModeAsWritten(query)))

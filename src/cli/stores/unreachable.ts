@@ -23,10 +23,15 @@ const NETWORK_ADVICE: readonly ErrorAdvice[] = [
 
 /** Builds the error for a failed first connection. The first matching entry of `advice` is used. */
 export function unreachableError(displayUrl: string, cause: unknown, advice: readonly ErrorAdvice[] = []): CliError {
-  const reason = extractReason(cause)
-  const [, help, instead] = [...advice, ...NETWORK_ADVICE].find(([pattern]) => pattern.test(reason)) ?? []
-  const why = help === undefined ? reason : instead === undefined ? `${reason}; ${help}` : help
+  const why = addAdvice(extractReason(cause), [...advice, ...NETWORK_ADVICE])
   return new CliError(EXIT.unavailable, `cannot reach ${displayUrl}: ${why}`, { cause })
+}
+
+function addAdvice(reason: string, advice: readonly ErrorAdvice[]): string {
+  const match = advice.find(([pattern]) => pattern.test(reason))
+  if (match === undefined) return reason
+  const [, help, instead] = match
+  return instead ? help : `${reason}; ${help}`
 }
 
 export async function awaitFirstConnection(
@@ -43,5 +48,6 @@ export async function awaitFirstConnection(
 function extractReason(error: unknown): string {
   const { message, code, cause, errors } = Object(error) as Partial<AggregateError & { code: unknown }>
   if (message === 'fetch failed' && cause !== undefined) return extractReason(cause)
-  return message === '' && errors === undefined && code !== undefined ? String(code) : messageOf(error)
+  const hasOnlyCode = message === '' && errors === undefined && code !== undefined
+  return hasOnlyCode ? String(code) : messageOf(error)
 }

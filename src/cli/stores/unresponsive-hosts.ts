@@ -35,7 +35,10 @@ export async function findUnresponsiveHosts(
     if (pending.size === 0) return resolve()
     timers.push(setTimeout(resolve, PROBE_TIMEOUT_MS))
     for (const host of pending) {
-      const finishProbe = () => pending.delete(host) && pending.size === 0 && resolve()
+      const finishProbe = (): void => {
+        const wasPending = pending.delete(host)
+        if (wasPending && pending.size === 0) resolve()
+      }
       const socket = tls === undefined ? connect(host) : connectTls({ ...tls, ...host })
       sockets.push(socket.on('error', finishProbe).on('end', finishProbe))
       socket.once('data', () => {

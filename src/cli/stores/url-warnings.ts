@@ -26,7 +26,9 @@ export function warnAboutUrlTypos(url: string): void {
   const consequence =
     'or the CLI may use different locks from your application. That can move its locks, so first stop the jobs that use this URL'
   // A "?" before an "@" belongs to a password.
-  if (/\?.*\?[\w.-]+=[^@]*$/s.test(url.replace(/\/\/[^/]*@/, ''))) {
+  const urlWithoutLogin = url.replace(/\/\/[^/]*@/, '')
+  const hasSecondQuery = /\?.*\?[\w.-]+=[^@]*$/s.test(urlWithoutLogin)
+  if (hasSecondQuery) {
     warnAboutUrl({
       key: 'second ?',
       summary: 'the store URL has a second "?", so the parameter after it is read as part of the previous value',
@@ -98,7 +100,8 @@ export function readLocationParameter(
 ): string | undefined {
   const confirmed = query[`holdfast.${name}`]
   const value = query[name]
-  if (confirmed !== undefined || value === undefined || value === defaultValue) return confirmed ?? value
+  if (confirmed !== undefined) return confirmed
+  if (value === undefined || value === defaultValue) return value
 
   warnAboutUrl({
     key: name,

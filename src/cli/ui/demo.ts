@@ -44,9 +44,11 @@ export class Demo {
     })
     this.#children.add(child)
     // A child sends a message only when it has become the leader.
-    child.once('message', () =>
-      setTimeout(() => child.kill('SIGKILL'), this.#leaderCount++ ? LATER_TERM_MS : FIRST_TERM_MS),
-    )
+    child.once('message', () => {
+      const termMs = this.#leaderCount === 0 ? FIRST_TERM_MS : LATER_TERM_MS
+      this.#leaderCount++
+      setTimeout(() => child.kill('SIGKILL'), termMs)
+    })
     child.once('exit', () => {
       this.#children.delete(child)
       setTimeout(() => this.#startAndKeepRunning(name), RESTART_DELAY_MS)

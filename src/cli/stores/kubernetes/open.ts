@@ -42,7 +42,8 @@ async function checkReachable(cluster: ClusterClient, displayUrl: string): Promi
   try {
     await withTimeLimit(systemClock, { ms: CONNECT_TIMEOUT_MS, timedOut }, () => cluster.version())
   } catch (cause) {
-    if (typeof (cause as { code?: unknown }).code === 'number') return
+    const hasHttpStatus = typeof (cause as { code?: unknown }).code === 'number'
+    if (hasHttpStatus) return
     throw unreachableError(displayUrl, cause)
   }
 }

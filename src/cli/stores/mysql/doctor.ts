@@ -1,6 +1,7 @@
 // `doctor` on MySQL and MariaDB: checks the settings that a session of this user gets, and the user's privileges.
 //
-// A `finding` gets the first rating that applies. docs/guarantees.md defines ids such as G1.
+// `finding(name, value, guarantees, ...ratings)` builds one row of the report. The row gets the first rating that is
+// not `false`, and is otherwise ok. docs/guarantees.md defines the guarantees' ids, such as G1 and holdSurvives.
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { inspectChangeLog } from '../../../stores/mysql/changes/catalog.js'
@@ -23,13 +24,17 @@ import { proceduresFinding } from './doctor-routines.js'
 /** Server variables by name. */
 type Settings = ReadonlyMap<string, string>
 
+const WAIT_TIMEOUT_SECONDS_MIN = 30
+const STATEMENT_TIMEOUT_SECONDS_MIN = 1
+
 export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlNames): Promise<Finding[]> {
   const settings = await readVariables(pool, 'SHOW VARIABLES')
   const status = await readVariables(pool, 'SHOW GLOBAL STATUS')
   const clock = await measureMysqlClock(pool)
   const isReadOnly = settings.get('read_only') === 'ON'
   const catalog = createCatalogExecutor(new MysqlDriver(pool, systemClock))
-  const { tables, isComplete } = await inspectTables(catalog, names)
+  const { tables, hasLeaseTables } = await inspectTables(catalog, names)
+  const clientProgram = isMariaDB(settings) ? 'mariadb' : 'mysql'
 
   return [
     versionFinding(settings),
@@ -40,9 +45,9 @@ export async function diagnoseMysql(pool: Pool, store: MysqlStore, names: MysqlN
       isReadOnly && problem('only the primary can grant leases: connect to it'),
     ),
     tables,
-    isComplete ? await proceduresFinding(catalog, names, isMariaDB(settings) ? 'mariadb' : 'mysql') : undefined,
+    hasLeaseTables ? await proceduresFinding(catalog, names, clientProgram) : undefined,
     await changeLogFinding(pool),
-    isReadOnly ? undefined : await privilegesFinding(pool, store, names, isComplete),
+    isReadOnly ? undefined : await privilegesFinding(pool, store, names, hasLeaseTables),
     isolationFinding(settings),
     finding('sql_mode', settings.get('sql_mode') || 'none'),
     finding('time_zone', `${settings.get('time_zone')} (${settings.get('system_time_zone')})`),
@@ -87,7 +92,10 @@ function versionFinding(settings: Settings): Finding {
  * Looks for missing tables, and repairs nothing. The lease tables are looked up under the names in `names`. The tables
  * of idempotency records, the fence and the change log are looked up only under their default names.
  */
-async function inspectTables(catalog: Executor, names: MysqlNames): Promise<{ tables: Finding; isComplete: boolean }> {
+async function inspectTables(
+  catalog: Executor,
+  names: MysqlNames,
+): Promise<{ tables: Finding; hasLeaseTables: boolean }> {
   const leases = await inspectLeaseTables(catalog, buildNames(names))
   const others = await Promise.allSettled([
     inspectTableAndMarker(catalog, names.database, 'holdfast_record'),
@@ -97,25 +105,26 @@ async function inspectTables(catalog: Executor, names: MysqlNames): Promise<{ ta
   // This user may lack the rights to inspect the tables of other features, so those failures are ignored.
   const otherStatuses = others.flatMap((other) => (other.status === 'fulfilled' ? [other.value] : []))
   const advice = 'Holdfast recreates them on next use; with migrate: false, run the SQL from `holdfast schema mysql`'
-  return { tables: tablesFinding(leases, otherStatuses, advice), isComplete: leases.missing.length === 0 }
+  return { tables: tablesFinding(leases, otherStatuses, advice), hasLeaseTables: leases.missing.length === 0 }
 }
 
+/** Tests the privileges by acquiring a lease on a temporary key, and then deletes that key's rows. */
 async function privilegesFinding(
   pool: Pool,
   store: MysqlStore,
   names: MysqlNames,
-  hasTables: boolean,
+  hasLeaseTables: boolean,
 ): Promise<Finding> {
   const name = 'rights of this user'
   // MySQL cannot roll back CREATE TABLE, so `doctor` does not try it.
-  if (!hasTables) {
+  if (!hasLeaseTables) {
     const neededPrivileges =
       'SELECT, INSERT, UPDATE, DELETE and EXECUTE on the database, plus CREATE, INDEX and CREATE ROUTINE to create the tables on first use'
     // Only a warning, because EXECUTE can still be granted on each procedure. By default, its creator gets it.
     const advice = `grant ${neededPrivileges}. Ignore this if the user will get EXECUTE on each procedure, from a migration or by calling install()`
-    return (await isExecuteDenied(pool, names))
-      ? finding(name, 'insufficient: EXECUTE is missing', ['G1'], warning(advice))
-      : finding(name, 'unknown: there are no tables yet', ['G1'], note(`this user needs ${neededPrivileges}`))
+    const lacksExecute = await isExecuteDenied(pool, names)
+    if (lacksExecute) return finding(name, 'insufficient: EXECUTE is missing', ['G1'], warning(advice))
+    return finding(name, 'unknown: there are no tables yet', ['G1'], note(`this user needs ${neededPrivileges}`))
   }
 
   return permissionsFinding(name, async () => {
@@ -125,7 +134,10 @@ async function privilegesFinding(
   })
 }
 
-/** The server checks EXECUTE even for a missing procedure. An existing one does not run, because it needs arguments. */
+/**
+ * Calls a procedure only to see which error comes back. The server checks EXECUTE even if the procedure is missing. If
+ * the procedure exists, it does not run, because the call lacks its arguments.
+ */
 const isExecuteDenied = (pool: Pool, names: MysqlNames): Promise<boolean> =>
   pool.query(`CALL ${buildNames(names).procedureName('acquire')}()`).then(
     () => false,
@@ -145,13 +157,16 @@ function isolationFinding(settings: Settings): Finding {
 function commitFinding(settings: Settings): Finding {
   const name = 'innodb_flush_log_at_trx_commit'
   const value = settings.get(name) ?? 'unknown'
-  const advice = `a ${value === '2' ? 'machine' : 'server'} crash can lose the latest leases, though fences still reject stale writes: set it to 1`
-  return finding(name, value, ['A3', 'holdSurvives'], value !== '1' && warning(advice))
+  const syncsEachCommit = value === '1'
+  const survivesServerCrash = value === '2'
+  const advice = `a ${survivesServerCrash ? 'machine' : 'server'} crash can lose the latest leases, though fences still reject stale writes: set it to 1`
+  return finding(name, value, ['A3', 'holdSurvives'], !syncsEachCommit && warning(advice))
 }
 
 function binaryLogFindings(settings: Settings): Finding[] {
   if (settings.get('log_bin') !== 'ON') return []
-  const [format = 'unknown', sync = 'unknown'] = [settings.get('binlog_format'), settings.get('sync_binlog')]
+  const format = settings.get('binlog_format') ?? 'unknown'
+  const sync = settings.get('sync_binlog') ?? 'unknown'
   const formatProblem = problem("the server rejects the store's READ COMMITTED transactions: set it to ROW or MIXED")
   const syncWarning = warning('after a machine crash the replicas can be missing the latest leases: set it to 1')
   return [
@@ -165,15 +180,16 @@ function timeoutFindings(settings: Settings): Finding[] {
   const shortWaitWarning = warning(
     "calls can hit connections that the server has closed: keep it above the pool's idleTimeout",
   )
-  const findings = [finding('wait_timeout', `${waitSeconds} s`, ['G13'], waitSeconds < 30 && shortWaitWarning)]
+  const isWaitShort = waitSeconds < WAIT_TIMEOUT_SECONDS_MIN
+  const findings = [finding('wait_timeout', `${waitSeconds} s`, ['G13'], isWaitShort && shortWaitWarning)]
 
   const statementSeconds = Number(settings.get('max_statement_time') ?? 0)
   if (statementSeconds > 0) {
     const advice = 'under load, calls can be cancelled with an unknown outcome: raise it'
-    findings.push(
-      finding('max_statement_time', `${statementSeconds} s`, ['G13'], statementSeconds < 1 && warning(advice)),
-    )
+    const isShort = statementSeconds < STATEMENT_TIMEOUT_SECONDS_MIN
+    findings.push(finding('max_statement_time', `${statementSeconds} s`, ['G13'], isShort && warning(advice)))
   }
+
   if (settings.get('innodb_rollback_on_timeout') === 'ON')
     findings.push(finding('innodb_rollback_on_timeout', 'ON', [], note('one locked row makes the whole batch retry')))
   return findings

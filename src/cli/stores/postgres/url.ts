@@ -28,6 +28,14 @@ export interface PostgresTarget {
 }
 
 const DEFAULT_PORT = 5_432
+const CONNECT_TIMEOUT_SECONDS_MAX = 3_600
+
+/** Has two groups: `scheme://user:password@`, and the list of hosts that follows it. */
+const START_AND_HOSTS = /^([^:]*:\/\/(?:[^/?]*@)?)([^/?@]*)(?=[/?]|$)/su
+/** The colons in `a:,b:`. */
+const COLON_WITHOUT_PORT = /:(?=,|$)/g
+/** The position before `:5432`, if that is the whole list of hosts. */
+const MISSING_HOST = /^(?=:\d+$)/
 
 const PARAMETERS = [
   ...locationParameterNames('schema', 'table'),
@@ -57,9 +65,9 @@ function fromSocketUrl(url: string): string {
 
 /** libpq lets a URL leave out the port after a colon, and the host before a port. Rewrites both in the usual form. */
 const withoutEmptyParts = (url: string): string =>
-  url.replace(/^([^:]*:\/\/(?:[^/?]*@)?)([^/?@]*)(?=[/?]|$)/su, (_, start: string, hosts: string) => {
+  url.replace(START_AND_HOSTS, (_, start: string, hosts: string) => {
     const defaultHost = encodeURIComponent(process.env.PGHOST || 'localhost')
-    return start + hosts.replaceAll(/:(?=,|$)/g, '').replace(/^(?=:\d+$)/, defaultHost)
+    return start + hosts.replaceAll(COLON_WITHOUT_PORT, '').replace(MISSING_HOST, defaultHost)
   })
 
 /** `shown` is the URL without secrets. */
@@ -95,6 +103,7 @@ export function parsePostgresUrl(url: string): {
   const isTlsDirect = query.sslnegotiation === 'direct'
   const tls = readSqlTls(isTlsDirect ? { scheme, query: { ssl: 'true', ...query } } : parsed)
   const path = `/${encodeURIComponent(database ?? '')}`
+  const connectSeconds = Math.min(readIntegerParameter(parsed, 'connect_timeout') ?? 0, CONNECT_TIMEOUT_SECONDS_MAX)
   return {
     target: {
       hosts,
@@ -104,7 +113,7 @@ export function parsePostgresUrl(url: string): {
       tls: isSocket ? undefined : tls,
       isTlsDirect,
       bindsChannel: channel_binding !== 'disable',
-      connectMs: Math.min(readIntegerParameter(parsed, 'connect_timeout') ?? 0, 3_600) * 1_000 || undefined,
+      connectMs: connectSeconds === 0 ? undefined : connectSeconds * 1_000,
     },
     options: {
       ...omitUndefined({
