@@ -6,7 +6,7 @@ it.each([
   ['test/core/fifo.test.ts', 'unit'],
   ['test/cli/run/signals.test.ts', 'processes'],
   ['test/core/warnings.test.ts', 'unit-isolated'],
-  ['test/stores/kubernetes/driver/refusals.test.ts', 'unit'],
+  ['test/stores/kubernetes/driver/auth-failures.test.ts', 'unit'],
   ['test/tasks/schedule/cron.test.ts', 'unit-isolated'],
   ['test/tasks/schedule/cron-search.test.ts', 'unit-isolated'],
   ['test/stores/redis/leases/conformance.test.ts', 'essentials'],

@@ -52,7 +52,7 @@ export class Address {
     })
   }
 
-  /** Closes the silent connections, as the operating system does after many minutes. */
+  /** Closes the half-open connections, as the operating system does after many minutes. */
   closeSilent(): void {
     for (const socket of this.#sockets) if (!this.#peers.has(socket)) socket.destroy()
   }

@@ -1,4 +1,4 @@
-// `--timeout`, the end of a scheduled run at a shutdown, and the troubles that the command prints.
+// `--timeout`, the end of a scheduled run at a shutdown, and the warnings that the command prints.
 import { writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { type Place, place, waitUntil } from '../harness.js'

@@ -147,7 +147,7 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
       test.onTestFinished(async () => void (await Promise.all([proxy.close(), server.stop()])))
       const url = server.url.replace(String(server.port), String(proxy.port))
       const { runsAgain } = await scheduleWith(client, url, test)
-      // Silent connections stay in the pool of postgres.js, and it opens others until it is full.
+      // Half-open connections stay in the pool of postgres.js, and it opens others until it is full.
       for (const _ of [1, 2, 3]) {
         proxy.halfOpen('server')
         await runsAgain()

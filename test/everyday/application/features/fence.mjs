@@ -33,7 +33,7 @@ function writerOf(app) {
   return async () => {
     if (earlier === undefined) await fence.install()
     const stale = earlier
-    // A commit on a silent connection has no time limit.
+    // A commit on a half-open connection has no time limit.
     await app.leases.hold('ledger', { waitMs: 60_000, maxHoldMs: 60_000 }, ({ grant }) => {
       earlier = grant
       return write('done', grant)
