@@ -34,7 +34,10 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
   const runAction = (action: Action, token?: number) => {
     if (action === 'forget') onResult('Checking that no process is using it. This can take 30 seconds.')
     void postAction(action, key, token)
-      .then((isDone) => RESULT_MESSAGES[action][isDone ? 0 : 1], describeRequestError)
+      .then((isDone) => {
+        const [doneMessage, nothingToDoMessage] = RESULT_MESSAGES[action]
+        return isDone ? doneMessage : nothingToDoMessage
+      }, describeRequestError)
       .then(onResult)
   }
   const button = (text: string, onClick: () => void, { isDisabled = false, isBad = false } = {}) => (
@@ -44,6 +47,7 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
   )
 
   const isInUse = holders.length > 0 || (partitions?.owners.length ?? 0) > 0
+  const isPaused = schedule?.pausedMs !== undefined
   const isRunRequested = schedule?.requestedMs !== undefined
   const holder = holders.map(({ holder }) => holder).join(', ')
   const dialogProps = { name: key, onClose: () => setConfirmation(undefined) }
@@ -59,10 +63,7 @@ export function Actions({ view: { row, lease }, nowMs, onResult }: ActionsProps)
           },
         )}
       {schedule && button('Run now', () => runAction('runNow'), { isDisabled: isRunRequested })}
-      {schedule &&
-        (schedule.pausedMs === undefined
-          ? button('Pause', () => runAction('pause'))
-          : button('Resume', () => runAction('resume')))}
+      {schedule && (isPaused ? button('Resume', () => runAction('resume')) : button('Pause', () => runAction('pause')))}
       {kind !== 'partition' && (
         <>
           {button('Ask to stop', () => lease && runAction('stop', lease.token), { isDisabled: !lease })}

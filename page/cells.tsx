@@ -7,6 +7,9 @@ import { escapeUnprintable, formatTimestamp } from './format.js'
 import { ProcessLabel } from './frame.js'
 
 const OWNERS_SHOWN = 4
+/** Until then, a past time shows as "due", because the polls may not have seen its run yet. */
+const OVERDUE_AFTER_MS = 10_000
+const COUNTDOWN_MS_MIN = 500
 
 export const OUTCOME_LABELS: Record<RunStatus['outcome'], string> = {
   running: 'running',
@@ -31,18 +34,19 @@ export function LastRunText({ run, nowMs }: { run: RunStatus | undefined; nowMs:
   )
 }
 
-export function OutcomeTag({ run: { outcome, isShutdown } }: { run: RunStatus }) {
-  const colour = outcome === 'ok' || outcome === 'running' ? 'is-good' : isShutdown ? '' : 'is-bad'
-  return <span class={`tag ${colour}`}>{OUTCOME_LABELS[outcome]}</span>
+export function OutcomeTag({ run }: { run: RunStatus }) {
+  return <span class={`tag ${outcomeColourClass(run)}`}>{OUTCOME_LABELS[run.outcome]}</span>
+}
+
+function outcomeColourClass({ outcome, isShutdown }: RunStatus): string {
+  if (outcome === 'ok' || outcome === 'running') return 'is-good'
+  return isShutdown ? '' : 'is-bad'
 }
 
 export function formatRunDuration(run: RunStatus | undefined, nowMs: number): string {
-  const durationMs = run?.outcome === 'running' ? nowMs - run.startMs : run?.durationMs
-  return durationMs === undefined
-    ? ''
-    : durationMs < 1_000 && run?.outcome !== 'running'
-      ? `${Math.round(durationMs)} ms`
-      : formatRoughDuration(durationMs)
+  if (run?.outcome === 'running') return formatRoughDuration(nowMs - run.startMs)
+  if (run?.durationMs === undefined) return ''
+  return run.durationMs < 1_000 ? `${Math.round(run.durationMs)} ms` : formatRoughDuration(run.durationMs)
 }
 
 export function NextRunText({ schedule, nowMs }: { schedule: ScheduleView; nowMs: number }) {
@@ -60,10 +64,10 @@ export function NextRunText({ schedule, nowMs }: { schedule: ScheduleView; nowMs
     <span class="tag">paused since {formatTimestamp(pausedAtMs, nowMs)}</span>
   )
   if (requestedAtMs !== undefined) {
+    const requestLabel = retryMs === undefined ? 'requested' : 'retry requested'
     return (
       <>
-        <span class="tag">{`${retryMs === undefined ? 'requested' : 'retry requested'} ${formatRoughDuration(nowMs - requestedAtMs)} ago`}</span>{' '}
-        {pausedTag}
+        <span class="tag">{`${requestLabel} ${formatRoughDuration(nowMs - requestedAtMs)} ago`}</span> {pausedTag}
         {waitingRun === 'request' && <div class="quiet">waiting for a concurrency slot</div>}
       </>
     )
@@ -79,10 +83,9 @@ export function NextRunText({ schedule, nowMs }: { schedule: ScheduleView; nowMs
   )
 }
 
-/** A time that has only just passed shows as "due", because the polls may not have seen its run yet. */
 export function DueText({ dueMs, schedule, nowMs }: { dueMs: number; schedule: ScheduleView; nowMs: number }) {
   const isPaused = schedule.pausedMs !== undefined
-  if (nowMs - dueMs > 10_000 && !isPaused) {
+  if (nowMs - dueMs > OVERDUE_AFTER_MS && !isPaused) {
     return (
       <>
         due since {formatTimestamp(dueMs, nowMs)}{' '}
@@ -91,7 +94,7 @@ export function DueText({ dueMs, schedule, nowMs }: { dueMs: number; schedule: S
     )
   }
 
-  const countdown = dueMs - nowMs >= 500 ? `in ${formatRoughDuration(dueMs - nowMs)}` : 'due'
+  const countdown = dueMs - nowMs >= COUNTDOWN_MS_MIN ? `in ${formatRoughDuration(dueMs - nowMs)}` : 'due'
   return (
     <>
       {formatTimestamp(dueMs, nowMs)} <span class="quiet">{isPaused ? 'paused' : countdown}</span>

@@ -57,27 +57,27 @@ export function Problems(props: ProblemsProps) {
 }
 
 function ProblemLines({ problems, nowMs, count = 0, isOfKey = false }: ProblemsProps) {
-  const omittedCount = problems.reduce((remaining, { fold }) => remaining - (fold?.count ?? 1), count)
+  const shownCount = problems.reduce((sum, { fold }) => sum + (fold?.count ?? 1), 0)
+  const omittedCount = count - shownCount
+
+  const renderLine = (problem: ProblemLine) => {
+    const { name, key, fold } = problem
+    if (fold) return <FoldedProblems problem={problem} fold={fold} nowMs={nowMs} />
+    if (isOfKey || key === '') return <ProblemWithAdvice problem={problem} nowMs={nowMs} />
+    return (
+      <a class="problem" href={linkTo(key)}>
+        <strong class="warning">{name}</strong>
+        <span class="key">{escapeUnprintable(key)}</span>
+        <span>{formatDetail(problem, nowMs)}</span>
+      </a>
+    )
+  }
+
   return (
     <ul>
-      {problems.map((problem) => {
-        const { name, key, fold } = problem
-        return (
-          <li key={name + (fold?.prefix ?? key)}>
-            {fold ? (
-              <FoldedProblems problem={problem} fold={fold} nowMs={nowMs} />
-            ) : isOfKey || key === '' ? (
-              <ProblemWithAdvice problem={problem} nowMs={nowMs} />
-            ) : (
-              <a class="problem" href={linkTo(key)}>
-                <strong class="warning">{name}</strong>
-                <span class="key">{escapeUnprintable(key)}</span>
-                <span>{formatDetail(problem, nowMs)}</span>
-              </a>
-            )}
-          </li>
-        )
-      })}
+      {problems.map((problem) => (
+        <li key={problem.name + (problem.fold?.prefix ?? problem.key)}>{renderLine(problem)}</li>
+      ))}
       {omittedCount > 0 && <li class="problem">and {withCommas(omittedCount)} more</li>}
     </ul>
   )

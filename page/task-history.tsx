@@ -43,11 +43,19 @@ function buildHistoryRows(task: TaskStatus, nowMs: number): HistoryRow[] {
     }))
   }
 
-  return task.terms.map(({ ending, endMs = ending === undefined ? nowMs : undefined, ...term }) => {
-    const colour = ending === undefined ? 'is-good' : ending === 'stopped' || ending === 'returned' ? '' : 'is-bad'
-    const outcome = <span class={`tag ${colour}`}>{ending === undefined ? 'current' : ENDING_LABELS[ending]}</span>
+  return task.terms.map(({ ending, endMs: recordedEndMs, ...term }) => {
+    const isCurrent = ending === undefined
+    const endMs = isCurrent && recordedEndMs === undefined ? nowMs : recordedEndMs
+    const outcome = (
+      <span class={`tag ${endingColourClass(ending)}`}>{isCurrent ? 'current' : ENDING_LABELS[ending]}</span>
+    )
     return { ...term, duration: endMs === undefined ? '' : formatRoughDuration(endMs - term.startMs), outcome }
   })
+}
+
+function endingColourClass(ending: TermEnding | undefined): string {
+  if (ending === undefined) return 'is-good'
+  return ending === 'stopped' || ending === 'returned' ? '' : 'is-bad'
 }
 
 export function TaskHistory({ task, nowMs }: { task: TaskStatus; nowMs: number }) {

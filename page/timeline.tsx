@@ -6,8 +6,10 @@ import { escapeUnprintable, formatTimeOfDay, processColourClass } from './format
 import { ProcessLabel } from './frame.js'
 
 const LANES_MAX = 5
+const LANE_OVERLAP_MS_MAX = 600
 const PROCESSES_MAX = 20
 const TICK_COUNT = 6
+const AXIS_MARGIN_PERCENT = 6
 /** Partitions that a process gets or loses within this time have moved together. */
 const MOVED_TOGETHER_MS = 1_500
 
@@ -63,11 +65,11 @@ export function groupPartitionTerms(terms: readonly Term[]): TermGroup[] {
   return groups
 }
 
-/** One strip of bars. Each term takes the first free lane, where an overlap of up to 600 ms still counts as free. */
+/** One strip of bars. Each term takes the first free lane. */
 export function Track({ terms, range }: { terms: readonly Term[]; range: TimeRange }) {
   const laneEndTimesMs: number[] = []
   const bars = terms.map((term) => {
-    const freeLane = laneEndTimesMs.findIndex((endMs) => endMs <= term.startMs + 600)
+    const freeLane = laneEndTimesMs.findIndex((endMs) => endMs <= term.startMs + LANE_OVERLAP_MS_MAX)
     const lane = freeLane < 0 ? laneEndTimesMs.length : freeLane
     laneEndTimesMs[lane] = term.end?.atMs ?? Number.POSITIVE_INFINITY
     return { term, lane: lane % LANES_MAX }
@@ -103,10 +105,13 @@ export function Track({ terms, range }: { terms: readonly Term[]; range: TimeRan
 export function Timeline({ terms, range }: { terms: readonly Term[]; range: TimeRange }) {
   const holders = [...new Set(terms.map(({ holder }) => holder))].slice(-PROCESSES_MAX)
 
-  // Ticks fall on whole minutes or seconds. Those within 6 % of either edge are not drawn.
+  // Ticks fall on whole minutes or seconds.
   const unitMs = range.rangeMs > 60_000 ? 60_000 : 1_000
   const stepMs = Math.ceil(range.rangeMs / TICK_COUNT / unitMs) * unitMs
   const tickTimesMs = Array.from({ length: TICK_COUNT }, (_, i) => (Math.floor(range.nowMs / stepMs) - i) * stepMs)
+  const isWithinMargins = (ms: number): boolean => Math.abs(toPercent(range, ms) - 50) < 50 - AXIS_MARGIN_PERCENT
+  const isOddTick = (ms: number): boolean => Boolean((ms / stepMs) % 2)
+  const labelLength = stepMs < 60_000 ? 'hh:mm:ss'.length : 'hh:mm'.length
 
   return (
     <div class="timeline" aria-hidden="true">
@@ -119,13 +124,11 @@ export function Timeline({ terms, range }: { terms: readonly Term[]; range: Time
       <div class="line">
         <span />
         <div class="axis">
-          {tickTimesMs
-            .filter((ms) => Math.abs(toPercent(range, ms) - 50) < 44)
-            .map((ms) => (
-              <span key={ms} class={(ms / stepMs) % 2 ? 'is-minor' : ''} style={{ left: `${toPercent(range, ms)}%` }}>
-                {formatTimeOfDay(ms).slice(0, stepMs < 60_000 ? 8 : 5)}
-              </span>
-            ))}
+          {tickTimesMs.filter(isWithinMargins).map((ms) => (
+            <span key={ms} class={isOddTick(ms) ? 'is-minor' : ''} style={{ left: `${toPercent(range, ms)}%` }}>
+              {formatTimeOfDay(ms).slice(0, labelLength)}
+            </span>
+          ))}
         </div>
       </div>
     </div>

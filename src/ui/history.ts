@@ -77,21 +77,24 @@ export class KeyHistory {
     const openTermsByToken = new Map(this.openTerms.map((term) => [term.token, term]))
     const newHolders = holders.filter(({ token }) => !openTermsByToken.has(token))
 
-    // Only a semaphore has `record.holders`. On other keys, the old term must have ended before the new one began.
-    const nextStartMs = record?.holders === undefined && newHolders[0] ? atMs - newHolders[0].heldMs : atMs
+    // Unless the key is a semaphore, the old term must have ended before the new one began.
+    const isSemaphore = record?.holders !== undefined
+    const successor = isSemaphore ? undefined : newHolders[0]
+    const nextStartMs = successor ? atMs - successor.heldMs : atMs
     for (const term of openTermsByToken.values())
       if (!heldTokens.has(term.token)) term.end = this.#inferTermEnd(term, atMs, nextStartMs)
 
     if (record?.state === 'held') {
       const { ttlMs, changes: grantCount } = record
       // Grants that the new holders do not account for went to holders that came and went between two polls.
-      let unseen = Math.max(0, grantCount - (this.#lastGrantCount ?? grantCount) - newHolders.length)
+      const grantsSinceLastPoll = this.#lastGrantCount === undefined ? 0 : grantCount - this.#lastGrantCount
+      let unseen = Math.max(0, grantsSinceLastPoll - newHolders.length)
       for (const { holder, token, heldMs, remainingMs } of holders) {
         let term = openTermsByToken.get(token)
         if (term === undefined) {
           const leaseState = { remainingMs, ttlMs, isRenewed: false, isRevoked: false }
           term = this.#beginTerm({ holder, token, startMs: atMs - heldMs, unseen, end: undefined, ...leaseState })
-          unseen = 0
+          unseen = 0 // Only the first new term counts them.
         }
         updateLeaseState(term, record, heldMs, remainingMs)
       }
@@ -114,9 +117,10 @@ export class KeyHistory {
    */
   #beginTerm(term: ObservedTerm): ObservedTerm {
     this.terms = [...this.terms.filter(({ token }) => token !== term.token), term]
-    const oldestEndedIndex =
-      this.terms.length > TERMS_PER_KEY_MAX ? this.terms.findIndex(({ end }) => end !== undefined) : -1
-    if (oldestEndedIndex >= 0) this.terms.splice(oldestEndedIndex, 1)
+    if (this.terms.length > TERMS_PER_KEY_MAX) {
+      const oldestEndedIndex = this.terms.findIndex(({ end }) => end !== undefined)
+      if (oldestEndedIndex >= 0) this.terms.splice(oldestEndedIndex, 1)
+    }
     return term
   }
 
@@ -138,7 +142,7 @@ export class KeyHistory {
     if (waiters.length > 0) {
       const longestMs = waiters.reduce((longest, { waitedMs }) => Math.max(longest, waitedMs), 0)
       this.#waiting = { sinceMs: Math.min(this.#waiting?.sinceMs ?? atMs, atMs - longestMs), seenMs: atMs }
-    } else if (atMs - (this.#waiting?.seenMs ?? atMs) >= WAIT_GAP_MS_MAX) this.#waiting = undefined
+    } else if (this.#waiting !== undefined && atMs - this.#waiting.seenMs >= WAIT_GAP_MS_MAX) this.#waiting = undefined
   }
 }
 
@@ -161,7 +165,8 @@ export function findRunForTerm(term: Term, runs: readonly RunStatus[]): Term['ru
   const startDistanceMs = ({ startMs }: Pick<RunStatus, 'startMs'>): number => Math.abs(startMs - term.startMs)
   let { run } = term
   for (const { holder, startMs, outcome } of runs) {
-    const isCloser = startDistanceMs({ startMs }) <= (run === undefined ? RUN_START_TOLERANCE_MS : startDistanceMs(run))
+    const distanceToBeatMs = run === undefined ? RUN_START_TOLERANCE_MS : startDistanceMs(run)
+    const isCloser = startDistanceMs({ startMs }) <= distanceToBeatMs
     if (holder === term.holder && isCloser) run = { startMs, outcome }
   }
   return run
@@ -175,7 +180,8 @@ export const isBeingRenewed = ({ remainingMs, ttlMs, isRenewed, isRevoked }: Obs
 function inferEnding({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm, gapMs: number): LeaseEnding {
   if (isRevoked) return 'revoked'
   const isOverdue = remainingMs < ttlMs * OVERDUE_TTL_FRACTION
-  if (isOverdue && remainingMs <= gapMs + EXPIRY_ERROR_MS) return isRenewed ? 'stopped-renewing' : 'expired'
+  const mayHaveExpired = remainingMs <= gapMs + EXPIRY_ERROR_MS
+  if (isOverdue && mayHaveExpired) return isRenewed ? 'stopped-renewing' : 'expired'
   return remainingMs > gapMs ? 'released' : 'unknown'
 }
 
@@ -201,10 +207,8 @@ export class StoreHistory {
     }
 
     const excessTerms = Math.min(termCount - TERMS_MAX, endTimesMs.length)
-    const cutoffAtMs = Math.max(
-      listedAtMs - RETENTION_MS,
-      excessTerms > 0 ? (Float64Array.from(endTimesMs).sort()[excessTerms - 1] as number) : 0,
-    )
+    const lastExcessEndMs = excessTerms > 0 ? nthSmallest(endTimesMs, excessTerms) : 0
+    const cutoffAtMs = Math.max(listedAtMs - RETENTION_MS, lastExcessEndMs)
     const isDropped = ({ end }: Term): boolean => end !== undefined && end.atMs <= cutoffAtMs
     for (const [key, history] of this.keys) {
       if (history.terms.some(isDropped)) history.terms = history.terms.filter((term) => !isDropped(term))
@@ -212,3 +216,7 @@ export class StoreHistory {
     }
   }
 }
+
+/** `n` is from 1 to `numbers.length`. Unlike a plain array, a typed array sorts numerically. */
+const nthSmallest = (numbers: readonly number[], n: number): number =>
+  Float64Array.from(numbers).sort()[n - 1] as number

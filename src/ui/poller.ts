@@ -19,6 +19,8 @@ const IDLE_AFTER_MS = 10_000
  * its time on listings.
  */
 const PAUSE_FACTOR = 19
+const LISTING_FRESH_MS = 2 * POLL_INTERVAL_MS
+const INSPECTION_REUSE_MS = 1_000
 const INSPECT_TIMEOUT_MS = 5_000
 /** A browser's request waits at most this long for the store. After that, it is answered with the data read so far. */
 const REQUEST_WAIT_MS_MAX = 2_000
@@ -27,6 +29,7 @@ const REQUEST_WAIT_MS_MAX = 2_000
  * The listing continues in the background.
  */
 const EARLY_RESPONSE_KEY_COUNT = 1_000
+const KEEPS_PROCESS_ALIVE = false
 
 export class Poller {
   readonly history = new StoreHistory()
@@ -47,10 +50,7 @@ export class Poller {
   #lastVisitAtMs = Number.NEGATIVE_INFINITY
   #pollDueAtMs = Number.NEGATIVE_INFINITY
   #nextPollAlarm: Alarm | undefined
-  /**
-   * The latest `inspect` call of each key. Browser requests for the same key share that call while it runs, and for one
-   * second afterwards.
-   */
+  /** The latest `inspect` call of each key. Requests share it while it runs, and for `INSPECTION_REUSE_MS` more. */
   readonly #inspections = new Map<string, Promise<LeaseRecord | undefined>>()
   /** Resolves when the first poll has ended, or has read enough keys to show. */
   readonly #firstDataReady = deferred()
@@ -74,11 +74,8 @@ export class Poller {
     if (this.#lastVisitAtMs < this.#pollDueAtMs) return
 
     const poll = this.#pollAndReschedule().then(this.#firstDataReady.resolve)
-    await waitAtMost(
-      this.#context.alarms,
-      REQUEST_WAIT_MS_MAX,
-      this.polledMs === undefined ? this.#firstDataReady.promise : poll,
-    )
+    const dataReady = this.polledMs === undefined ? this.#firstDataReady.promise : poll
+    await waitAtMost(this.#context.alarms, REQUEST_WAIT_MS_MAX, dataReady)
   }
 
   /**
@@ -87,15 +84,17 @@ export class Poller {
    * - The latest listing is old, which is common with a large store.
    */
   async inspectIfNeeded(key: string): Promise<LeaseRecord | undefined> {
-    if (this.history.keys.get(key)?.terms.length && this.now() - (this.polledMs ?? 0) < 2 * POLL_INTERVAL_MS)
-      return undefined
+    const hasKnownHolder = Boolean(this.history.keys.get(key)?.terms.length)
+    if (hasKnownHolder && this.now() - (this.polledMs ?? 0) < LISTING_FRESH_MS) return undefined
 
     const { alarms, timeline } = this.#context
+    const forgetLater = () =>
+      alarms.set(timeline.now() + INSPECTION_REUSE_MS, () => this.#inspections.delete(key), KEEPS_PROCESS_ALIVE)
     const inspection =
       this.#inspections.get(key) ??
       this.inspect(key)
         .catch(() => undefined) // The next listing reports a failing store.
-        .finally(() => alarms.set(timeline.now() + POLL_INTERVAL_MS, () => this.#inspections.delete(key), false))
+        .finally(forgetLater)
     this.#inspections.set(key, inspection)
     return await waitAtMost(alarms, REQUEST_WAIT_MS_MAX, inspection)
   }
@@ -124,15 +123,14 @@ export class Poller {
     // timeout, so its duration is not recorded.
     if (this.health.storeError === undefined)
       this.#listingDurationsMs = [...this.#listingDurationsMs.slice(1), endedAtMs - startedAtMs]
-    this.#pollDueAtMs = endedAtMs + Math.max(POLL_INTERVAL_MS, PAUSE_FACTOR * Math.min(...this.#listingDurationsMs))
+    const pauseMs = Math.max(POLL_INTERVAL_MS, PAUSE_FACTOR * Math.min(...this.#listingDurationsMs))
+    this.#pollDueAtMs = endedAtMs + pauseMs
 
     const sinceLastVisitMs = endedAtMs - this.#lastVisitAtMs
     if (sinceLastVisitMs > this.#lingerMs) return
-    const nextPollAtMs = Math.max(
-      this.#pollDueAtMs,
-      sinceLastVisitMs > IDLE_AFTER_MS ? endedAtMs + IDLE_POLL_INTERVAL_MS : 0,
-    )
-    this.#nextPollAlarm = alarms.set(nextPollAtMs, () => void this.#pollAndReschedule(), false)
+    const isIdle = sinceLastVisitMs > IDLE_AFTER_MS
+    const nextPollAtMs = Math.max(this.#pollDueAtMs, isIdle ? endedAtMs + IDLE_POLL_INTERVAL_MS : 0)
+    this.#nextPollAlarm = alarms.set(nextPollAtMs, () => void this.#pollAndReschedule(), KEEPS_PROCESS_ALIVE)
   })
 
   async #listAllKeys(): Promise<HealthSnapshot> {

@@ -35,8 +35,8 @@ export function buildAllRows(snapshot: PollSnapshot): { readonly current: Row[];
   const ended: string[] = []
   for (const name of rowNames) {
     const record = history.keys.get(name)?.record
-    if (record?.state === 'held' || record?.waiters.length || findTaskStatus(snapshot, name) !== undefined)
-      current.push(buildRow(snapshot, name))
+    const isInUse = record?.state === 'held' || Boolean(record?.waiters.length)
+    if (isInUse || findTaskStatus(snapshot, name) !== undefined) current.push(buildRow(snapshot, name))
     else if (history.keys.has(name)) ended.push(name)
   }
 
@@ -44,7 +44,7 @@ export function buildAllRows(snapshot: PollSnapshot): { readonly current: Row[];
     (a, b) =>
       urgencyRank(a.problems[0]) - urgencyRank(b.problems[0]) ||
       KIND_ORDER.indexOf(a.kind) - KIND_ORDER.indexOf(b.kind) ||
-      Number(Boolean(b.waiting?.count)) - Number(Boolean(a.waiting?.count)) ||
+      waitersFirstRank(a) - waitersFirstRank(b) ||
       (a.key < b.key ? -1 : 1),
   )
   return { current, ended }
@@ -52,6 +52,8 @@ export function buildAllRows(snapshot: PollSnapshot): { readonly current: Row[];
 
 const urgencyRank = (problem: Problem | undefined): number =>
   problem === undefined ? PROBLEM_NAMES.length : PROBLEM_NAMES.indexOf(problem.name)
+
+const waitersFirstRank = ({ waiting }: Row): number => (waiting?.count ? 0 : 1)
 
 /** Returns undefined for a lock. */
 export const findTaskStatus = ({ history, nowMs }: PollSnapshot, key: string): TaskStatus | undefined =>
