@@ -76,36 +76,44 @@ export class MetricCollector {
       for (const reading of source?.readings() ?? []) this.#addReading(reading)
 
       const store = source?.storeReading?.()
-      // Stores with the same name share a point, which stays 1 only if all of them are up.
-      if (store !== undefined)
-        this.totals.getOrCreate('storeUp', { 'holdfast.store': store.name }).value *= Number(store.isUp)
+      if (store !== undefined) {
+        // Stores with the same name share a point, which stays 1 only if all of them are up.
+        const storeUp = this.totals.getOrCreate('storeUp', { 'holdfast.store': store.name })
+        if (!store.isUp) storeUp.value = 0
+      }
     }
     return this.totals.all()
   }
 
   #addReading(reading: MetricReading): void {
-    const { totals } = this
     if (reading.is === 'stats') this.#addCacheStats(reading.name, reading.stats, reading.runningLoads ?? 0)
     else if (reading.is === 'health') this.#addHealth(reading)
     else if ('ms' in reading) {
       const name = reading.is === 'follow-lag' ? 'followLag' : 'unsavedAge'
-      totals.recordMax(name, this.#groups.cacheAttributes(reading.name), reading.ms / 1_000)
-    } else {
-      // The reading is of a held lease, or of an active task (an election, a schedule or a partitioned job).
-      const { is, name, kind } = reading
-      const attributes = this.#groups.leaseAttributes(name, kind)
-      // The processes that divide a set of partitions among themselves each hold a lease on the key `<name>#members`,
-      // to announce their presence. That lease is not a partition, so it is not counted.
-      const isMembership = kind === 'partition' && name.endsWith('#members')
-      totals.getOrCreate('held', attributes).value += is === 'held' && !isMembership && !isPermit(name, kind) ? 1 : 0
-      if (is === 'task') totals.getOrCreate('active', attributes).value++
-      else if (kind === 'lease') totals.recordMax('oldestAge', attributes, (reading.ageMs ?? 0) / 1_000)
+      this.totals.recordMax(name, this.#groups.cacheAttributes(reading.name), reading.ms / 1_000)
+    } else this.#addLeaseOrTask(reading)
+  }
 
-      if (kind !== 'schedule') return
-      for (const skipReason of ['too-late', 'still-running', 'store-failed'])
-        totals.getOrCreate('skips', { ...attributes, 'error.type': skipReason })
-      if (telemetry.sets?.includes(attributes['holdfast.group'])) totals.getOrCreate('permitSkips', attributes)
-    }
+  /** Adds a held lease, or an active task (an election, a schedule or a partitioned job). */
+  #addLeaseOrTask(reading: Extract<MetricReading, { is: 'held' | 'task' }>): void {
+    const { totals } = this
+    const { is, name, kind } = reading
+    const attributes = this.#groups.leaseAttributes(name, kind)
+
+    // The processes that divide a set of partitions among themselves each hold a lease on the key `<name>#members`,
+    // to announce their presence. That lease is not a partition, so it is not counted.
+    const isMembership = kind === 'partition' && name.endsWith('#members')
+    const heldCount = totals.getOrCreate('held', attributes)
+    if (is === 'held' && !isMembership && !isPermit(name, kind)) heldCount.value++
+
+    if (is === 'task') totals.getOrCreate('active', attributes).value++
+    else if (kind === 'lease') totals.recordMax('oldestAge', attributes, (reading.ageMs ?? 0) / 1_000)
+
+    if (kind !== 'schedule') return
+    for (const skipReason of ['too-late', 'still-running', 'store-failed'])
+      totals.getOrCreate('skips', { ...attributes, 'error.type': skipReason })
+    const isScheduleSet = telemetry.sets?.includes(attributes['holdfast.group'])
+    if (isScheduleSet) totals.getOrCreate('permitSkips', attributes)
   }
 
   #addHealth({ name, kind, problems, partitions, lastSuccessMs, failuresInARow, isPaused }: HealthReading): void {

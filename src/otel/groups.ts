@@ -18,6 +18,10 @@ const SAME_FIRST_WORD_MAX = 10
  * letters; or at the digits that end a word. Names such as `s3`, `2fa`, `i18n` and `oauth2` contain no match.
  */
 const ID_START = /(?<![a-z\d])(\d+(?![a-z\d])|[a-f\d]{8}|(?=[a-z]*\d+[a-z])[a-z\d]{8})|\d{2,}(?![a-z\d])/i
+const AFTER_FIRST_WORD = /(?<=.)[-_.\s=#].*/s
+/** An email address can contain separators itself, so of `signup-ann-lee@example.com` this matches only `signup`. */
+const WORD_BEFORE_EMAIL = /^[^-_\s=#@]*(?=[-_\s=#])/
+const TRAILING_SEPARATORS = /[-_.\s=#]+$/
 
 export type LeaseAttributes = { readonly 'holdfast.group': string; readonly 'holdfast.kind': LeaseKind }
 
@@ -49,20 +53,21 @@ export class MetricGroups {
   }
 
   #chooseLockGroup(key: string): string {
-    // The prefix ends at the first `:` or `/` after the first character. `prefixEnd` is 0 if there is none.
+    // The prefix ends at the first `:` or `/` after the first character.
     const prefixEnd = key.search(/.[:/]/) + 1
-    const prefix = prefixEnd > 0 ? key.slice(0, prefixEnd) : key
+    const hasPrefix = prefixEnd > 0
+    const prefix = hasPrefix ? key.slice(0, prefixEnd) : key
     const lockGroups = this.#getGroups('lease')
     if (lockGroups.has(prefix)) return prefix
 
     const name = withoutId(prefix)
     if (name === '') return 'other'
-    if (prefixEnd > 0 || lockGroups.has(name)) return this.#admitGroup('lease', name)
+    if (hasPrefix || lockGroups.has(name)) return this.#admitGroup('lease', name)
 
     // This is a new name without a prefix. It may still contain an id, so stricter limits apply.
-    const firstWord = name.replace(/(?<=.)[-_.\s=#].*/s, '')
-    if (this.#unprefixedFirstWords.filter((other) => other === firstWord).length >= SAME_FIRST_WORD_MAX)
-      return this.#admitGroup('lease', firstWord)
+    const firstWord = name.replace(AFTER_FIRST_WORD, '')
+    const similarGroupCount = this.#unprefixedFirstWords.filter((other) => other === firstWord).length
+    if (similarGroupCount >= SAME_FIRST_WORD_MAX) return this.#admitGroup('lease', firstWord)
     if (this.#unprefixedFirstWords.length >= UNPREFIXED_GROUPS_MAX) return this.#fallBackToOther('lease')
     this.#unprefixedFirstWords.push(firstWord)
     return this.#admitGroup('lease', name)
@@ -105,8 +110,7 @@ export const isPermit = (key: string, kind: LeaseKind): boolean => kind === 'sch
 
 /** Cuts off an id and all that follows it: `invoice-42-pdf` becomes `invoice`, and `42` becomes an empty string. */
 function withoutId(prefix: string): string {
-  // An email address can contain separators itself, so `signup-ann-lee@example.com` keeps only its first word.
-  const text = prefix.includes('@') ? (/^[^-_\s=#@]*(?=[-_\s=#])/.exec(prefix)?.[0] ?? '') : prefix
+  const text = prefix.includes('@') ? (WORD_BEFORE_EMAIL.exec(prefix)?.[0] ?? '') : prefix
   const idIndex = text.search(ID_START)
-  return idIndex < 0 ? text : text.slice(0, idIndex).replace(/[-_.\s=#]+$/, '')
+  return idIndex < 0 ? text : text.slice(0, idIndex).replace(TRAILING_SEPARATORS, '')
 }
