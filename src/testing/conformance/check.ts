@@ -1,6 +1,8 @@
 // Assertions that need no test runner: they throw, and say what was expected of the store.
 import { StoreError } from '../../core/errors.js'
 
+const FORMATTED_LENGTH_MAX = 300
+
 /** The error of a case whose requirement the store did not meet. */
 export class ConformanceFailure extends Error {
   override readonly name = 'ConformanceFailure'
@@ -63,7 +65,8 @@ export function formatValue(value: unknown): string {
   if (typeof value === 'bigint') return `${value}n`
   try {
     const text = JSON.stringify(value, (_, part: unknown) => (typeof part === 'bigint' ? `${part}n` : part))
-    return text === undefined ? String(value) : text.length > 300 ? `${text.slice(0, 300)}...` : text
+    if (text === undefined) return String(value)
+    return text.length > FORMATTED_LENGTH_MAX ? `${text.slice(0, FORMATTED_LENGTH_MAX)}...` : text
   } catch {
     return String(value)
   }

@@ -9,6 +9,7 @@ import { Client } from '../../client/client.js'
 import type { Lease, LeaseSet } from '../../client/lease.js'
 import type { AcquireOptions } from '../../client/options.js'
 import { ClosedError, LeaseHeldError, LeaseLostError, StoreError } from '../../core/errors.js'
+import type { LeaseEvent } from '../../core/events.js'
 import { mixedHash } from '../../core/hash.js'
 import type { Grant, LeaseStore } from '../../protocol/contract.js'
 import { seededRandom } from '../random.js'
@@ -36,6 +37,10 @@ export interface SimulationContext {
 
 class WorkFailed extends Error {}
 
+/** The outcomes of a call whose work did not run here. Any other outcome is the id of the call whose work ran. */
+const REFUSED = 'held'
+const PASSED_TO_ADOPTER = ''
+
 type HeldTask = { readonly lease: Lease; readonly task: Task; readonly call: string }
 
 export class AppInstance {
@@ -60,7 +65,7 @@ export class AppInstance {
       random: seededRandom(mixedHash(`${world.seed} ${process.name}`)),
       holder: process.name,
       onEvent: (event) => {
-        const about = 'reason' in event ? event.reason : 'attempt' in event ? String(event.attempt) : ''
+        const about = describeEvent(event)
         const atMs = world.now()
         if (event.type === 'callback-failed')
           world.record({ is: 'failure', atMs, process: process.name, about: `${event.callback}: ${event.cause}` })
@@ -122,18 +127,16 @@ export class AppInstance {
       let outcome: string
       if (program === 'tryHold') {
         const run = await this.leases.tryHold(key, tryHoldOptions, work)
-        outcome = run.held ? run.value : 'held'
+        outcome = run.held ? run.value : REFUSED
       } else if (keys !== undefined)
         outcome = await this.leases.hold(keys, options, (set) => this.#workOnSet(task, callId, set))
       else if (program === 'hold') outcome = await this.leases.hold(key, options, work)
       else if (program === 'coalesce') outcome = await this.leases.coalesce(key, options, work)
       else outcome = await this.#acquireAndWork(task, callId, options)
-      this.#recordSettled(
-        key,
-        callId,
-        outcome === 'held' ? 'held' : 'done',
-        outcome === 'held' || outcome === '' ? '' : `returned ${outcome}`,
-      )
+
+      if (outcome === REFUSED) this.#recordSettled(key, callId, 'held', '')
+      else if (outcome === PASSED_TO_ADOPTER) this.#recordSettled(key, callId, 'done', '')
+      else this.#recordSettled(key, callId, 'done', `returned ${outcome}`)
     } catch (error) {
       this.#recordSettled(key, callId, ...this.#classifyError(error, abortController?.signal))
     }
@@ -146,7 +149,7 @@ export class AppInstance {
       const grant = lease.detach()
       this.#record({ is: 'passed', ...this.#leaseFields(lease) })
       adopter.adopt(task, callId, grant)
-      return '' // The adopting process does the work and releases the lease.
+      return PASSED_TO_ADOPTER // The adopting process does the work and releases the lease.
     }
 
     try {
@@ -259,8 +262,10 @@ export class AppInstance {
     if (lease !== undefined && !lease.held) this.#record({ is: 'renewed-late', ...this.#leaseFields(lease), key })
   }
 
-  /** Returns the `ending`, `outcome` and `waitedMs` for `#recordSettled`. */
-  #classifyError(error: unknown, signal: AbortSignal | undefined): [Ending, string, number?] {
+  #classifyError(
+    error: unknown,
+    signal: AbortSignal | undefined,
+  ): [ending: Ending, outcome: string, waitedMs?: number] {
     if (error instanceof LeaseLostError) {
       const { outcome } = error
       if (outcome?.is === 'returned') return ['lost', `returned ${outcome.value}`]
@@ -298,6 +303,11 @@ export class AppInstance {
   #record(fact: Fact): void {
     this.#world.record(fact)
   }
+}
+
+function describeEvent(event: LeaseEvent): string {
+  if ('reason' in event) return event.reason
+  return 'attempt' in event ? String(event.attempt) : ''
 }
 
 const describeAbortReason = (reason: unknown) => (reason instanceof LeaseLostError ? reason.reason : 'aborted')

@@ -32,6 +32,9 @@ export interface NetworkFaults {
 
 export const NO_NETWORK_FAULTS: NetworkFaults = { lost: 0, replyLost: 0, twice: 0, late: 0, replyLate: 0, lateMsMax: 0 }
 
+const RESET_PROBABILITY = 0.4
+const RESET_DELAY_MS = 1
+
 /** The delays of one request, of its duplicate and of its reply. Undefined means that this message never arrives. */
 interface Delivery {
   readonly requestMs: number | undefined
@@ -158,8 +161,10 @@ export class SimulatedNetwork {
     const delivery = this.#drawDelivery(process, `write-${register}`, grant.key)
     const arriveAtServer = (copy: boolean) => () =>
       this.#server.write(register, grant, { process: process.name, copy, sent: 0 })
-    if (delivery.requestMs !== undefined) this.#eventQueue.after(delivery.requestMs, arriveAtServer(false), true)
-    if (delivery.copyMs !== undefined) this.#eventQueue.after(delivery.copyMs, arriveAtServer(true), true)
+    const skipsMicrotaskWait = true
+    if (delivery.requestMs !== undefined)
+      this.#eventQueue.after(delivery.requestMs, arriveAtServer(false), skipsMicrotaskWait)
+    if (delivery.copyMs !== undefined) this.#eventQueue.after(delivery.copyMs, arriveAtServer(true), skipsMicrotaskWait)
   }
 
   /** Runs `serve` when the request arrives. If a message is lost without a reset, the promise never settles. */
@@ -175,25 +180,29 @@ export class SimulatedNetwork {
     return new Promise<Answer>((resolve, reject) => {
       const deliverOnce = (settle: () => void) => {
         // A reply and a reset can both be in flight. Only the first one reaches the process.
-        if (!this.#connectionResets.delete(reset)) return
+        const wasUnanswered = this.#connectionResets.delete(reset)
+        if (!wasUnanswered) return
         process.deliver('message', settle)
       }
-      const reset = (error: StoreError) => this.#eventQueue.after(1, () => deliverOnce(() => reject(error)))
+      const reset = (error: StoreError) =>
+        this.#eventQueue.after(RESET_DELAY_MS, () => deliverOnce(() => reject(error)))
       this.#connectionResets.add(reset)
+
+      const resetOrHang = (reason: string, outcome: 'none' | 'unknown') => {
+        if (delivery.resets) reset(new StoreError(`${operation}: ${reason}`, { outcome }))
+        else this.#connectionResets.delete(reset)
+      }
 
       const sendReply = (settle: () => void) => {
         const areRepliesDropped = (this.repliesDroppedUntilMs.get(process.slot) ?? 0) > this.#eventQueue.nowMs
         const replyDelayMs = areRepliesDropped ? undefined : this.#applyPartition(process, delivery.replyMs)
         if (replyDelayMs !== undefined) this.#eventQueue.after(replyDelayMs, () => deliverOnce(settle))
-        else if (delivery.resets)
-          reset(new StoreError(`${operation}: the connection broke before the reply`, { outcome: 'unknown' }))
-        else this.#connectionResets.delete(reset)
+        else resetOrHang('the connection broke before the reply', 'unknown')
       }
 
       const arriveAtServer = () => {
         if (!this.#server.isUp) {
-          if (delivery.resets) reset(new StoreError(`${operation}: connection refused`, { outcome: 'none' }))
-          else this.#connectionResets.delete(reset)
+          resetOrHang('connection refused', 'none')
           return
         }
         serve({ ...sender, copy: false }).then(
@@ -203,8 +212,7 @@ export class SimulatedNetwork {
       }
 
       if (delivery.requestMs !== undefined) this.#eventQueue.after(delivery.requestMs, arriveAtServer)
-      else if (delivery.resets) reset(new StoreError(`${operation}: could not connect`, { outcome: 'none' }))
-      else this.#connectionResets.delete(reset)
+      else resetOrHang('could not connect', 'none')
       if (delivery.copyMs !== undefined)
         this.#eventQueue.after(delivery.copyMs, () => {
           if (this.#server.isUp) serve({ ...sender, copy: true }).catch(() => {})
@@ -232,7 +240,7 @@ export class SimulatedNetwork {
     const reset = (error: StoreError) => {
       subscription.abort(null)
       this.#connectionResets.delete(reset)
-      this.#eventQueue.after(1, () =>
+      this.#eventQueue.after(RESET_DELAY_MS, () =>
         process.deliver('message', () => {
           connectionError = error
           resume()
@@ -251,7 +259,9 @@ export class SimulatedNetwork {
 
     const { requestMs } = this.#drawDelivery(process, 'watch', key)
     if (requestMs !== undefined)
-      this.#eventQueue.after(requestMs, () => !subscription.signal.aborted && void subscribe())
+      this.#eventQueue.after(requestMs, () => {
+        if (!subscription.signal.aborted) void subscribe()
+      })
     this.#connectionResets.add(reset)
     signal.addEventListener('abort', resume)
 
@@ -284,14 +294,15 @@ export class SimulatedNetwork {
 
     const { lost, replyLost, twice, late, replyLate, lateMsMax } = this.faults
     const recordFault = (what: string) => this.#recordFault(process, what, `${operation} ${count} of ${key}`)
+    const drawExtraDelayMs = () => random.unit() * random.unit() * lateMsMax
     const drawDelayMs = (isLate: boolean) => {
       const delayMs = this.#drawLatencyMs(random)
       if (!isLate) return delayMs
       recordFault('late')
-      return delayMs + random.unit() * random.unit() * lateMsMax
+      return delayMs + drawExtraDelayMs()
     }
 
-    const resets = random.chance(0.4)
+    const resets = random.chance(RESET_PROBABILITY)
     if (random.chance(lost)) {
       recordFault('lost')
       return { requestMs: undefined, copyMs: undefined, replyMs: undefined, resets }
@@ -304,15 +315,15 @@ export class SimulatedNetwork {
     if (isDuplicated) recordFault('twice')
     return {
       requestMs,
-      copyMs: isDuplicated ? requestMs + drawDelayMs(false) + random.unit() * random.unit() * lateMsMax : undefined,
+      copyMs: isDuplicated ? requestMs + this.#drawLatencyMs(random) + drawExtraDelayMs() : undefined,
       replyMs: isReplyLost ? undefined : drawDelayMs(random.chance(replyLate)),
       resets,
     }
   }
 
   #drawLatencyMs(random: RandomStream): number {
-    const quantile = random.unit()
-    return quantile < 0.9 ? 0.2 + 2 * random.unit() : 2 + 40 * random.unit()
+    const isFast = random.chance(0.9)
+    return isFast ? 0.2 + 2 * random.unit() : 2 + 40 * random.unit()
   }
 
   /**

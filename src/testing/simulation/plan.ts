@@ -139,7 +139,7 @@ export function generatePlan(seed: number, name: ScenarioName): Plan {
   const safetyMs = random.between(...scenario.safetyMs)
   const ttls = Object.fromEntries(keys.map((key) => [key, random.pick(scenario.ttls)]))
 
-  const context: PlanContext = { random: random, scenario, slots: slots.length, keys, ttls, safetyMs }
+  const context: PlanContext = { random, scenario, slots: slots.length, keys, ttls, safetyMs }
   const tasks = Array.from({ length: scenario.tasks }, (_, i) => drawTask(context, `t${i + 1}`))
   const faults = Object.entries(scenario.blows).flatMap(([kind, maxCount]) =>
     Array.from({ length: random.integerBetween(Math.ceil(maxCount / 2), maxCount) }, (_, i) =>
@@ -189,12 +189,7 @@ function drawTask({ random: draws, scenario, slots, keys, ttls, safetyMs }: Plan
     slot: draws.integerBetween(0, slots - 1),
     program,
     key,
-    callers:
-      program === 'coalesce'
-        ? draws.integerBetween(1, 4)
-        : draws.chance(scenario.crowds)
-          ? draws.integerBetween(2, 5)
-          : 1,
+    callers: drawCallerCount(draws, scenario, program),
     ttlMs,
     // A holder with a slow clock reaches its deadline late: by about 5 % of the ttl if the clock is 5 % slow. The
     // margin must cover that delay, so scenarios with drift always use the larger margin.
@@ -215,6 +210,11 @@ function drawTask({ random: draws, scenario, slots, keys, ttls, safetyMs }: Plan
     abortAfterMs: draws.chance(scenario.aborts) ? draws.pick([1, 5, 30, 300, 3_000]) * draws.between(0.5, 1.5) : 0,
     ...(scenario.limits === undefined ? {} : { limit: draws.pick(scenario.limits) }),
   }
+}
+
+function drawCallerCount(random: RandomStream, scenario: Scenario, program: Program): number {
+  if (program === 'coalesce') return random.integerBetween(1, 4)
+  return random.chance(scenario.crowds) ? random.integerBetween(2, 5) : 1
 }
 
 function drawFault(

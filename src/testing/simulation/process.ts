@@ -7,7 +7,7 @@
 // - Dead: the process has crashed, and never receives a timer or a message again.
 import type { Clock, Timer } from '../../core/clock.js'
 import { sleep } from '../../core/sleep.js'
-import type { EventQueue } from './event-queue.js'
+import type { EventQueue, ScheduledEvent } from './event-queue.js'
 import type { RandomStream } from './random-stream.js'
 
 /**
@@ -58,8 +58,8 @@ export class SimulatedProcess {
     this.#wallMs = Date.UTC(2026, 0, 1) + (rates.wallsDiffer ? aheadMs : 0)
     this.#clocksUpdatedAtMs = eventQueue.nowMs
     this.clock = {
-      monoMs: () => this.#updateClocks()[0],
-      wallMs: () => this.#updateClocks()[1],
+      monoMs: () => this.#updateClocks().monoMs,
+      wallMs: () => this.#updateClocks().wallMs,
       setTimer: (delayMs, fn) => this.#setTimer(delayMs, fn),
     }
   }
@@ -106,10 +106,9 @@ export class SimulatedProcess {
     const firstKind = this.#random.chance(0.5) ? 'timer' : 'message'
     const backlog = this.#backlog
     this.#backlog = []
-    for (const { kind, run } of [
-      ...backlog.filter((due) => due.kind === firstKind),
-      ...backlog.filter((due) => due.kind !== firstKind),
-    ])
+    const firstCallbacks = backlog.filter((due) => due.kind === firstKind)
+    const otherCallbacks = backlog.filter((due) => due.kind !== firstKind)
+    for (const { kind, run } of [...firstCallbacks, ...otherCallbacks])
       this.#eventQueue.after(0, () => this.deliver(kind, run))
   }
 
@@ -124,27 +123,28 @@ export class SimulatedProcess {
     if (this.state !== 'dead') this.state = state
   }
 
-  #updateClocks(): [monoMs: number, wallMs: number] {
+  #updateClocks(): { monoMs: number; wallMs: number } {
     const elapsedMs = this.#eventQueue.nowMs - this.#clocksUpdatedAtMs
     if (elapsedMs > 0) {
       this.#clocksUpdatedAtMs = this.#eventQueue.nowMs
       this.#wallMs += elapsedMs * this.#rates.wall
       if (this.state !== 'asleep') this.#monoMs += elapsedMs * this.#rates.mono
     }
-    return [this.#monoMs, this.#wallMs]
+    return { monoMs: this.#monoMs, wallMs: this.#wallMs }
   }
 
   #setTimer(delayMs: number, fn: () => void): Timer {
     if (Number.isNaN(delayMs)) throw new TypeError('delayMs of a timer is NaN')
     const handle = { alive: true }
     this.#timers.add(handle)
-    const dueAtMonoMs = this.#updateClocks()[0] + Math.max(0, delayMs)
+    const dueAtMonoMs = this.#updateClocks().monoMs + Math.max(0, delayMs)
+    let scheduledEvent: ScheduledEvent | undefined
 
     // The monotonic clock stops while the machine sleeps. After a sleep, `fire` may therefore run before the timer is
     // due by that clock. In that case `fire` schedules itself again for the remaining time.
     const fire = () => {
       if (!this.#timers.has(handle)) return
-      const remainingMs = dueAtMonoMs - this.#updateClocks()[0]
+      const remainingMs = dueAtMonoMs - this.#updateClocks().monoMs
       if (remainingMs > 0) return arm(remainingMs)
       this.#timers.delete(handle)
       fn()
@@ -152,7 +152,6 @@ export class SimulatedProcess {
     const arm = (remainingMs: number) => {
       scheduledEvent = this.#eventQueue.after(remainingMs / this.#rates.mono + 1e-6, () => this.deliver('timer', fire))
     }
-    let scheduledEvent: ReturnType<EventQueue['after']> | undefined
     arm(Math.max(0, delayMs))
 
     return {

@@ -20,9 +20,9 @@ function toCounterNames(fact: Fact): string[] {
       const answer = fact.answer as { is?: string; because?: string; reason?: string } | null | undefined
       const detail = answer?.because ?? answer?.reason
       if (fact.told === true) return ['store: succession']
-      return [
-        `store: ${fact.verb}${answer?.is === undefined ? '' : ` ${answer.is}`}${detail === undefined ? '' : ` (${detail})`}`,
-      ]
+      const answerText = answer?.is === undefined ? '' : ` ${answer.is}`
+      const detailText = detail === undefined ? '' : ` (${detail})`
+      return [`store: ${fact.verb}${answerText}${detailText}`]
     }
     case 'fault':
       return ['faults', `fault: ${fact.fault}`]
@@ -60,15 +60,16 @@ export function describeFact(fact: Fact): string {
  * identify the process, and the last ones tell the claims of that process apart.
  */
 function formatBriefly(value: unknown): string {
-  if (typeof value === 'object' && value !== null)
-    return Object.entries(value)
-      .filter(([name]) => name !== 'is')
-      .reduce((text, [name, part]) => `${text} ${name}=${formatBriefly(part)}`, 'is' in value ? String(value.is) : '')
-      .trim()
+  if (typeof value === 'object' && value !== null) {
+    const fields = Object.entries(value).filter(([name]) => name !== 'is')
+    const kind = 'is' in value ? String(value.is) : ''
+    return [kind, ...fields.map(([name, part]) => `${name}=${formatBriefly(part)}`)].join(' ').trim()
+  }
 
   if (typeof value === 'number') return Number.isInteger(value) ? String(value) : value.toFixed(3)
   const text = String(value)
-  return text.length > 28 && !text.includes(' ') ? `${text.slice(0, 4)}…${text.slice(-6)}` : text
+  const looksLikeClaim = text.length > 28 && !text.includes(' ')
+  return looksLikeClaim ? `${text.slice(0, 4)}…${text.slice(-6)}` : text
 }
 
 /** A hash of a history. The same seed gives the same hash, on every machine and every version of Node. */

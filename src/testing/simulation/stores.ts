@@ -45,7 +45,8 @@ export class SimulatedStores {
     this.#seed = seed
     this.#scenario = scenario
     const { nodes, nodeDrift, observed, successors } = scenario
-    this.decides = observed ? 'observers' : nodes === 1 ? 'store' : 'majority'
+    if (observed) this.decides = 'observers'
+    else this.decides = nodes === 1 ? 'store' : 'majority'
 
     if (nodes === 1) {
       const server = new SimulatedServer(eventQueue, record, successors)
@@ -127,11 +128,12 @@ export class SimulatedStores {
     if (this.#scenario.minorityDown !== true) return
 
     const random = new RandomStream(this.#seed, 'minority')
+    const largestMinority = this.all.length - majorityOf(this.all.length)
+    const downCount = random.integerBetween(1, largestMinority)
     // Take down the last nodes. The first node must stay up, because it also hosts the resource that holders write to.
-    for (const { server, network } of this.all.slice(
-      -random.integerBetween(1, this.all.length - majorityOf(this.all.length)),
-    )) {
-      if (random.chance(0.3)) server.isUp = false
+    for (const { server, network } of this.all.slice(-downCount)) {
+      const isStopped = random.chance(0.3)
+      if (isStopped) server.isUp = false
       else for (let slot = 0; slot < processCount; slot++) network.partitions.set(slot, { untilMs, vanish: false })
     }
   }

@@ -112,9 +112,10 @@ class World implements SimulationContext {
     await this.#eventQueue.runUntil(safetyMs + lateMs)
     const listOpenCalls = () =>
       this.#instances.flatMap((instance) => (isAlive(instance) ? [...instance.openCalls] : []))
-    await this.#eventQueue.runUntil(this.now() + this.#livenessTimeoutMs(listOpenCalls().map(([, task]) => task)), () =>
-      this.#instances.every((instance) => instance.openCalls.size === 0 || !isAlive(instance)),
-    )
+    const livenessDeadlineMs = this.now() + this.#livenessTimeoutMs(listOpenCalls().map(([, task]) => task))
+    const haveAllCallsEnded = () =>
+      this.#instances.every((instance) => instance.openCalls.size === 0 || !isAlive(instance))
+    await this.#eventQueue.runUntil(livenessDeadlineMs, haveAllCallsEnded)
     for (const [call, task] of listOpenCalls())
       this.#recordLeftover('G8', task.key, `${call} has not ended (${task.program})`)
 
@@ -128,9 +129,8 @@ class World implements SimulationContext {
     this.#recordPhase('closing')
     const alive = this.#instances.filter(isAlive)
     for (const instance of alive) if (instance.closing === 'no') void instance.close(2_000)
-    await this.#eventQueue.runUntil(this.now() + WITHDRAWAL_SETTLE_MS, () =>
-      alive.every(({ closing }) => closing === 'done'),
-    )
+    const haveAllClosed = () => alive.every(({ closing }) => closing === 'done')
+    await this.#eventQueue.runUntil(this.now() + WITHDRAWAL_SETTLE_MS, haveAllClosed)
     for (const instance of alive)
       if (instance.closing !== 'done')
         this.#recordLeftover('G12', '', `close() of ${instance.process.name} has not ended`)
@@ -141,8 +141,9 @@ class World implements SimulationContext {
     if (this.#isHealed) return
     for (const trigger of this.#triggeredFaults) {
       const { fault } = trigger
-      if (fault.slot !== instance.process.slot || fault.after?.moment !== moment || --trigger.left !== 0) continue
-      this.#eventQueue.after(0, () => this.#injectFault(fault))
+      if (fault.slot !== instance.process.slot || fault.after?.moment !== moment) continue
+      trigger.left--
+      if (trigger.left === 0) this.#eventQueue.after(0, () => this.#injectFault(fault))
     }
   }
 
@@ -321,8 +322,8 @@ class World implements SimulationContext {
         network.repliesDroppedUntilMs.set(fault.slot, this.now() + fault.ms)
       return `${Math.round(fault.ms)} ms`
     },
-    revoke: ({ key }, instance) => this.#revoke(key, instance, false),
-    force: ({ key }, instance) => this.#revoke(key, instance, true),
+    revoke: ({ key }, instance) => this.#revoke(key, instance, { force: false }),
+    force: ({ key }, instance) => this.#revoke(key, instance, { force: true }),
     prune: (fault) => {
       this.stores.pickNodeForFault(fault).server.prune(fault.ms)
       return `what was last used ${Math.round(fault.ms)} ms ago`
@@ -347,7 +348,7 @@ class World implements SimulationContext {
     if (checksLeasesFirst) instance?.checkLeases()
   }
 
-  #revoke(key: string, instance: AppInstance, force: boolean): string | undefined {
+  #revoke(key: string, instance: AppInstance, { force }: { force: boolean }): string | undefined {
     if (instance.process.state !== 'running') return undefined
     instance.store.revoke(key, { force }).catch(() => {})
     return key

@@ -77,11 +77,9 @@ const CHECKERS_FOR_EVERY_RUN: readonly (keyof typeof checkers)[] = [
 /** Returns the first violation of each checker that applies to the history. */
 export function findViolations(history: History): Violation[] {
   return Object.entries(ALL_CHECKERS).flatMap(([name, checker]) => {
-    if (
-      (history.decides !== 'store' || history.shared === true) &&
-      !(CHECKERS_FOR_EVERY_RUN as readonly string[]).includes(name)
-    )
-      return []
+    const usesAllCheckers = history.decides === 'store' && history.shared !== true
+    const applies = usesAllCheckers || (CHECKERS_FOR_EVERY_RUN as readonly string[]).includes(name)
+    if (!applies) return []
     return (checker as (history: History) => Violation | undefined)(history) ?? []
   })
 }

@@ -26,7 +26,10 @@ export function limits({ facts, shared }: History): Violation | undefined {
     const model = getOrInsert(modelByKey, fact.key, () => new KeyModel())
     const previousGrant = model.lastGrant
     const broken = model.apply(fact)
-    if (broken !== undefined) return { guarantee: broken[0], what: broken[1], first: previousGrant, second: fact }
+    if (broken !== undefined) {
+      const [guarantee, what] = broken
+      return { guarantee, what, first: previousGrant, second: fact }
+    }
   }
   return undefined
 }
@@ -80,7 +83,8 @@ class KeyModel {
   #applyGrant(fact: Served, token: number): BrokenGuarantee {
     const { key, claim, atMs, ttlMs = 0 } = fact
     if (token <= this.#highestToken) return ['G2', `token ${token} is granted after ${this.#highestToken}`]
-    if (atMs < (this.#withdrawnAtMs.get(claim) ?? Number.NEGATIVE_INFINITY) + ENDED_RETENTION_MS)
+    const withdrawnAtMs = this.#withdrawnAtMs.get(claim)
+    if (withdrawnAtMs !== undefined && atMs < withdrawnAtMs + ENDED_RETENTION_MS)
       return ['G6', 'a withdrawn claim is granted']
 
     this.#highestToken = token
@@ -92,7 +96,8 @@ class KeyModel {
 
     // A new request must not take a permit that a waiter needs. The check is skipped if the grant went to a waiter,
     // because this checker does not know which other waiters were ahead in the queue.
-    if (this.#waiters.delete(claim)) return undefined
+    const wasWaiting = this.#waiters.delete(claim)
+    if (wasWaiting) return undefined
     const waitersAhead = [...this.#waiters.values()].filter((waiter) => isWaiting(waiter, atMs))
     return areWithinAllLimits([...holders, ...waitersAhead])
       ? undefined

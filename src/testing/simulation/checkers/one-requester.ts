@@ -8,14 +8,20 @@ export function oneRequester({ facts }: History): Violation | undefined {
   const firstAcquires = new Map<string, Served>()
   const lastAcquires = new Map<string, Served>()
   for (const fact of facts) {
-    if (fact.is !== 'served' || fact.verb !== 'acquire' || fact.copy || fact.told === true) continue
+    if (fact.is !== 'served' || fact.verb !== 'acquire') continue
+    const { copy: isNetworkDuplicate, told: isLocalHandover, sent: sequenceNumber } = fact
+    if (isNetworkDuplicate || isLocalHandover === true) continue
+
     const claimId = `${fact.process} ${fact.key} ${fact.claim}`
-    if (fact.sent <= (firstAcquires.get(claimId)?.sent ?? Number.POSITIVE_INFINITY)) firstAcquires.set(claimId, fact)
-    if (fact.sent >= (lastAcquires.get(claimId)?.sent ?? 0)) lastAcquires.set(claimId, fact)
+    const first = firstAcquires.get(claimId)
+    const last = lastAcquires.get(claimId)
+    if (first === undefined || sequenceNumber <= first.sent) firstAcquires.set(claimId, fact)
+    if (sequenceNumber >= (last?.sent ?? 0)) lastAcquires.set(claimId, fact)
   }
 
   const latestByProcessAndKey = new Map<string, Served>()
-  for (const [claimId, firstAcquire] of [...firstAcquires].sort(([, a], [, b]) => a.sent - b.sent)) {
+  const claimsInSendingOrder = [...firstAcquires].sort(([, a], [, b]) => a.sent - b.sent)
+  for (const [claimId, firstAcquire] of claimsInSendingOrder) {
     const processAndKey = `${firstAcquire.process} ${firstAcquire.key}`
     const previousAcquire = latestByProcessAndKey.get(processAndKey)
     if (previousAcquire !== undefined && previousAcquire.sent > firstAcquire.sent)

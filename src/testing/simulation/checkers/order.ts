@@ -10,14 +10,19 @@ type AskedFact = Extract<Fact, { is: 'asked' }>
  * caller left. The length of its wait does, once it is converted from the clocks of its process to true time.
  */
 function hasGivenUp(asked: AskedFact, facts: readonly Fact[], atMs: number): boolean {
-  const end = facts.find(
-    (fact) =>
-      (fact.is === 'settled' && fact.call === asked.call) ||
-      (fact.is === 'fault' && fact.fault === 'crash' && fact.process === asked.process),
-  )
-  const waitedMs = end?.is === 'fault' ? asked.waitMs : end?.is === 'settled' ? end.waitedMs : undefined
+  const waitedMs = findWaitedMs(asked, facts)
   if (waitedMs === undefined) return false
-  return asked.atMs + (waitedMs - jumpedForwardMs(asked, facts, atMs)) / (asked.clockRate ?? 1) <= atMs
+  const trueWaitedMs = (waitedMs - jumpedForwardMs(asked, facts, atMs)) / (asked.clockRate ?? 1)
+  return asked.atMs + trueWaitedMs <= atMs
+}
+
+/** Returns the wait that the call's LeaseHeldError reported, or its whole `waitMs` if its process crashed first. */
+function findWaitedMs(asked: AskedFact, facts: readonly Fact[]): number | undefined {
+  for (const fact of facts) {
+    if (fact.is === 'settled' && fact.call === asked.call) return fact.waitedMs
+    if (fact.is === 'fault' && fact.fault === 'crash' && fact.process === asked.process) return asked.waitMs
+  }
+  return undefined
 }
 
 /** A client counts a forward jump of its wall clock as time that it has waited, although no time has passed. */

@@ -15,6 +15,7 @@ import { findInHistory, isGrant, type StoreView, type TrackedLease } from './sto
  * one call, plus some slack.
  */
 export const WITHDRAWAL_SETTLE_MS = 8_000
+const SLOW_CLOCK_FACTOR = 1.5
 
 export function orphans({ facts, allows }: History): Violation | undefined {
   const usedUntilMsByClaim = findClaimUseEnds(facts)
@@ -32,31 +33,7 @@ export function orphans({ facts, allows }: History): Violation | undefined {
   const isAcquiring = ({ process, key, claim }: TrackedLease) =>
     newestClaims.get(`${process} ${key}`) === claim && (openCalls.get(`${process} ${key}`)?.size ?? 0) > 0
 
-  const checkLease = (lease: TrackedLease | undefined, endMs: number, currentFact: Fact): Violation | undefined => {
-    if (lease === undefined || lease.byCopy || exemptProcesses.has(lease.process) || allows.ghostsStay === true)
-      return undefined
-    // A grant whose reply has not reached the waiting caller yet is not an orphan, unless the store has told the caller
-    // that it was revoked. The caller then switches to a new claim, and the old claim must be withdrawn.
-    if (!usedUntilMsByClaim.has(lease.claim) && isAcquiring(lease) && !claimsReportedRevoked.has(lease.claim))
-      return undefined
-
-    const abandonedAtMs = Math.max(
-      faultsStoppedAtMs,
-      usedUntilMsByClaim.get(lease.claim) ??
-        Math.max(lease.extended.atMs, acquiringUntilMsByClaim.get(lease.claim) ?? 0),
-    )
-    if (endMs - abandonedAtMs <= WITHDRAWAL_SETTLE_MS) return undefined
-    return {
-      guarantee: 'G6',
-      what: `an abandoned claim of ${lease.process} holds ${lease.key} for ${Math.round(endMs - abandonedAtMs)} ms`,
-      first: lease.extended,
-      second: currentFact,
-    }
-  }
-
-  const leaseByKey = new Map<string, TrackedLease>()
-  return findInHistory(facts, (fact, view) => {
-    // Track which claims are still being acquired.
+  const trackAcquiringClaims = (fact: Fact): void => {
     if (fact.is === 'asked') getOrInsert(openCalls, `${fact.process} ${fact.key}`, () => new Set()).add(fact.call)
     if (fact.is === 'settled') {
       const processAndKey = `${fact.process} ${fact.key}`
@@ -73,6 +50,30 @@ export function orphans({ facts, allows }: History): Violation | undefined {
         acquiringUntilMsByClaim.set(previousClaim, fact.atMs)
       newestClaims.set(processAndKey, fact.claim)
     }
+  }
+
+  const checkLease = (lease: TrackedLease, endMs: number, currentFact: Fact): Violation | undefined => {
+    if (lease.byCopy || exemptProcesses.has(lease.process) || allows.ghostsStay === true) return undefined
+    // A grant whose reply has not reached the waiting caller yet is not an orphan, unless the store has told the caller
+    // that it was revoked. The caller then switches to a new claim, and the old claim must be withdrawn.
+    if (!usedUntilMsByClaim.has(lease.claim) && isAcquiring(lease) && !claimsReportedRevoked.has(lease.claim))
+      return undefined
+
+    const lastRequestedAtMs = Math.max(lease.extended.atMs, acquiringUntilMsByClaim.get(lease.claim) ?? 0)
+    const neededUntilMs = usedUntilMsByClaim.get(lease.claim) ?? lastRequestedAtMs
+    const abandonedAtMs = Math.max(faultsStoppedAtMs, neededUntilMs)
+    if (endMs - abandonedAtMs <= WITHDRAWAL_SETTLE_MS) return undefined
+    return {
+      guarantee: 'G6',
+      what: `an abandoned claim of ${lease.process} holds ${lease.key} for ${Math.round(endMs - abandonedAtMs)} ms`,
+      first: lease.extended,
+      second: currentFact,
+    }
+  }
+
+  const leaseByKey = new Map<string, TrackedLease>()
+  return findInHistory(facts, (fact, view) => {
+    trackAcquiringClaims(fact)
 
     if (fact.is === 'phase' && fact.phase === 'end') return checkFinalLeases(leaseByKey, view, fact, checkLease)
     if (fact.is !== 'served') return undefined
@@ -97,12 +98,12 @@ function checkFinalLeases(
   leaseByKey: ReadonlyMap<string, TrackedLease>,
   view: StoreView,
   endOfRun: Fact,
-  checkLease: (lease: TrackedLease | undefined, endMs: number, currentFact: Fact) => Violation | undefined,
+  checkLease: (lease: TrackedLease, endMs: number, currentFact: Fact) => Violation | undefined,
 ): Violation | undefined {
   for (const key of leaseByKey.keys()) {
     const lease = view.latestLease(key)
-    const violation =
-      lease?.ended === undefined ? checkLease(lease, Math.min(lease?.untilMs ?? 0, endOfRun.atMs), endOfRun) : undefined
+    if (lease === undefined || lease.ended !== undefined) continue
+    const violation = checkLease(lease, Math.min(lease.untilMs, endOfRun.atMs), endOfRun)
     if (violation !== undefined) return violation
   }
   return undefined
@@ -118,11 +119,13 @@ function findClaimUseEnds(facts: readonly Fact[]): Map<string, number> {
   const claimByCall = new Map<string, string>()
   for (const fact of facts) {
     // After `detach()`, the lease belongs to another process, so the process that acquired it must not withdraw it.
-    if (fact.is === 'passed') minHoldUntilMs.set(fact.claim, Number.POSITIVE_INFINITY)
-    // The factor 1.5 allows for a process whose clock runs slow.
-    if (fact.is === 'holds')
-      minHoldUntilMs.set(fact.claim, Math.max(minHoldUntilMs.get(fact.claim) ?? 0, fact.atMs + fact.minHoldMs * 1.5))
+    if (fact.is === 'passed') {
+      minHoldUntilMs.set(fact.claim, Number.POSITIVE_INFINITY)
+      usedUntilMs.set(fact.claim, Number.POSITIVE_INFINITY)
+    }
     if (fact.is === 'holds') {
+      const minHoldEndMs = fact.atMs + fact.minHoldMs * SLOW_CLOCK_FACTOR
+      minHoldUntilMs.set(fact.claim, Math.max(minHoldUntilMs.get(fact.claim) ?? 0, minHoldEndMs))
       usedUntilMs.set(fact.claim, Number.POSITIVE_INFINITY)
       claimByCall.set(fact.call, fact.claim)
     }
@@ -132,7 +135,6 @@ function findClaimUseEnds(facts: readonly Fact[]): Map<string, number> {
     // ends.
     const claim = fact.is === 'settled' ? claimByCall.get(fact.call) : undefined
     if (claim !== undefined) usedUntilMs.set(claim, Math.max(fact.atMs, usedUntilMs.get(claim) ?? 0))
-    if (fact.is === 'passed') usedUntilMs.set(fact.claim, Number.POSITIVE_INFINITY)
   }
   return usedUntilMs
 }

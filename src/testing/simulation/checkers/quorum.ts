@@ -55,13 +55,12 @@ export function progress({ facts, nodeRates, gapMsMax, minorityDown }: History):
   for (const fact of facts) {
     if (fact.is === 'phase' && fact.phase === 'liveness') checkFromMs = Math.min(checkFromMs, fact.atMs)
     if ('node' in fact && fact.node !== undefined) nodeViews[fact.node]?.apply(fact)
-    if (fact.is === 'fault' && fact.fault === 'crash')
-      for (const { waiting } of demandByKey.values())
-        for (const [call, process] of waiting) if (process === fact.process) waiting.delete(call)
+    if (fact.is === 'fault' && fact.fault === 'crash') removeWaitingCalls(demandByKey.values(), fact.process)
 
     if (!('key' in fact)) continue
     const demand = getOrInsert(demandByKey, fact.key, () => ({ waiting: new Map(), since: fact, heldUntilMs: 0 }))
-    const gapMs = fact.atMs - Math.max(checkFromMs, demand.since.atMs, demand.heldUntilMs)
+    const gapStartMs = Math.max(checkFromMs, demand.since.atMs, demand.heldUntilMs)
+    const gapMs = fact.atMs - gapStartMs
     if (demand.waiting.size > 0 && gapMs > gapMsMax) {
       const what = `${fact.key} had no holder for ${Math.round(gapMs)} ms although callers waited for it`
       return { guarantee: 'G8', what, first: demand.since, second: fact }
@@ -71,9 +70,11 @@ export function progress({ facts, nodeRates, gapMsMax, minorityDown }: History):
     // A caller of `coalesce` waits for the shared work to end, not for the key.
     if (fact.is === 'asked' && fact.waits && fact.program !== 'coalesce') demand.waiting.set(fact.call, fact.process)
     if (fact.is === 'holds' || fact.is === 'settled') demand.waiting.delete(fact.call)
-    if (fact.is === 'served')
-      demand.heldUntilMs =
-        findMajorityExpiryMs(nodeViews, nodeRates, fact.key) ?? Math.min(demand.heldUntilMs, fact.atMs)
+    if (fact.is === 'served') {
+      const majorityExpiryMs = findMajorityExpiryMs(nodeViews, nodeRates, fact.key)
+      // Without a majority, the last lease has ended by now at the latest.
+      demand.heldUntilMs = majorityExpiryMs ?? Math.min(demand.heldUntilMs, fact.atMs)
+    }
   }
   return undefined
 }
@@ -85,6 +86,11 @@ interface KeyDemand {
   since: Fact
   /** The end of the last lease that had a majority, in true time. */
   heldUntilMs: number
+}
+
+function removeWaitingCalls(demands: Iterable<KeyDemand>, crashedProcess: string): void {
+  for (const { waiting } of demands)
+    for (const [call, process] of waiting) if (process === crashedProcess) waiting.delete(call)
 }
 
 /**
@@ -117,7 +123,8 @@ export function turns({ facts, allows, decides }: History): Violation | undefine
   const latestHolderByKey = new Map<string, HolderFact>()
   const successorByClaim = new Map<string, HolderFact>()
   for (const fact of facts) {
-    if (fact.is !== 'holds' && !(fact.is === 'looked' && fact.held)) continue
+    const considersItselfHolder = fact.is === 'holds' || (fact.is === 'looked' && fact.held)
+    if (!considersItselfHolder) continue
     const successor = successorByClaim.get(fact.claim)
     if (successor !== undefined)
       return {

@@ -1,7 +1,7 @@
 // Checks that `lease.signal` aborts in time. In a running process, it aborts before the lease can expire at the store.
 // After the process was frozen or its machine slept, the signal aborts when the client next reads the clock.
 import type { Fact, History, Violation } from '../history.js'
-import { findInHistory } from './store-view.js'
+import { findInHistory, type TrackedLease } from './store-view.js'
 
 /**
  * The client reads its clocks periodically to notice a missed deadline. This is the longest interval between two
@@ -35,16 +35,23 @@ export function signals({ facts, allows }: History): Violation | undefined {
 
     for (const holder of listeningHolders.values()) {
       const lease = view.latestLeaseForClaim(holder.key, holder.claim)
-      const leaseEndMs = lease?.claim === holder.claim ? (lease.ended?.atMs ?? lease.untilMs) : (lease?.since.atMs ?? 0)
-      if (fact.atMs <= Math.max(leaseEndMs, frozenUntilMs.get(holder.process) ?? 0) + clockCheckIntervalMs(holder))
-        continue
-      return {
-        guarantee: 'G5',
-        what: `${holder.process} got no abort although its lease on ${holder.key} (token ${holder.token}) had ended`,
-        first: lease?.ended ?? lease?.extended,
-        second: fact,
-      }
+      const noticeableAtMs = Math.max(findLeaseEndMs(holder.claim, lease), frozenUntilMs.get(holder.process) ?? 0)
+      const abortDeadlineMs = noticeableAtMs + clockCheckIntervalMs(holder)
+      if (fact.atMs > abortDeadlineMs)
+        return {
+          guarantee: 'G5',
+          what: `${holder.process} got no abort although its lease on ${holder.key} (token ${holder.token}) had ended`,
+          first: lease?.ended ?? lease?.extended,
+          second: fact,
+        }
     }
     return undefined
   })
+}
+
+function findLeaseEndMs(claim: string, latestLease: TrackedLease | undefined): number {
+  if (latestLease === undefined) return 0
+  const isTakenOver = latestLease.claim !== claim
+  if (isTakenOver) return latestLease.since.atMs
+  return latestLease.ended?.atMs ?? latestLease.untilMs
 }

@@ -112,15 +112,25 @@ export class StoreView {
 
     const { token } = fact.answer as { token: number }
     this.#trackToken(fact, token)
-    if (this.validLeaseAt(fact.key, fact.storeMs)?.claim === fact.claim) {
+    const isRepeatByHolder = this.validLeaseAt(fact.key, fact.storeMs)?.claim === fact.claim
+    if (isRepeatByHolder) {
       this.#extendLease(fact)
       return
     }
 
     const { key, claim, process, copy, storeMs, ttlMs = 0 } = fact
     this.#leaseByKey.set(key, {
-      ...{ key, claim, process, token, since: fact, extended: fact },
-      ...{ untilMs: storeMs + ttlMs, revoked: false, byCopy: copy, ended: undefined, expired: false },
+      key,
+      claim,
+      process,
+      token,
+      since: fact,
+      extended: fact,
+      untilMs: storeMs + ttlMs,
+      revoked: false,
+      byCopy: copy,
+      ended: undefined,
+      expired: false,
     })
   }
 
@@ -132,8 +142,10 @@ export class StoreView {
   #extendLease(fact: Served): void {
     const lease = this.#leaseByKey.get(fact.key)
     const untilMs = fact.storeMs + (fact.ttlMs ?? 0)
+    if (lease?.claim !== fact.claim) return
     // Only a claim's final renewal (`last`) can shorten its lease.
-    if (lease?.claim !== fact.claim || (untilMs <= lease.untilMs && fact.last !== true)) return
+    if (untilMs <= lease.untilMs && fact.last !== true) return
+
     this.#leaseByKey.set(fact.key, {
       ...lease,
       untilMs,

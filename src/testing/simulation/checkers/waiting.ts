@@ -6,7 +6,7 @@
 
 import { defaultLateMs } from '../../../core/hedged-call.js'
 import { getOrInsert } from '../../../core/maps.js'
-import type { History, Violation } from '../history.js'
+import type { Fact, History, Violation } from '../history.js'
 import { findInHistory, isGrant } from './store-view.js'
 
 /** How long a release or a single attempt waits for an answer that a fault has dropped. */
@@ -26,16 +26,15 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
   const unblockedAtMs = new Map<string, number>()
   const leaveQueue = (key: string, call: string) => queues.get(key)?.delete(call)
 
-  return findInHistory(facts, (fact, view) => {
-    if (fact.is === 'phase' && fact.phase === 'liveness') faultsStoppedAtMs = fact.atMs
+  const trackWaitingCalls = (fact: Fact): void => {
     // A caller of `coalesce` waits for the shared work to end, not for the key.
     if (fact.is === 'asked' && fact.waits && fact.program !== 'coalesce') {
       const queue = getOrInsert(queues, fact.key, () => new Map())
       queue.set(fact.call, { process: fact.process, sinceMs: fact.atMs })
     }
 
-    if ((fact.is === 'worked' || (fact.is === 'asked' && !fact.waits)) && fact.atMs < faultsStoppedAtMs)
-      blockingCalls.add(fact.call)
+    const beginsReleaseOrSingleAttempt = fact.is === 'worked' || (fact.is === 'asked' && !fact.waits)
+    if (beginsReleaseOrSingleAttempt && fact.atMs < faultsStoppedAtMs) blockingCalls.add(fact.call)
     if (fact.is === 'settled' && blockingCalls.has(fact.call))
       unblockedAtMs.set(`${fact.process} ${fact.key}`, Math.min(fact.atMs, faultsStoppedAtMs + REPLY_TIMEOUT_MS))
 
@@ -44,6 +43,11 @@ export function waiting({ facts, gapMsMax }: History): Violation | undefined {
     if (fact.is === 'fault' && fact.fault === 'crash')
       for (const queue of queues.values())
         for (const [call, { process }] of queue) if (process === fact.process) queue.delete(call)
+  }
+
+  return findInHistory(facts, (fact, view) => {
+    if (fact.is === 'phase' && fact.phase === 'liveness') faultsStoppedAtMs = fact.atMs
+    trackWaitingCalls(fact)
     if (fact.is !== 'served' || !isGrant(fact)) return undefined
 
     const previousLease = view.latestLease(fact.key)
