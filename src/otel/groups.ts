@@ -14,8 +14,13 @@ const UNPREFIXED_GROUPS_MAX = 50
 const SAME_FIRST_WORD_MAX = 10
 
 /**
- * Matches where an id begins: at a word that is a number, is hexadecimal, or is long and has digits between its
- * letters; or at the digits that end a word. Names such as `s3`, `2fa`, `i18n` and `oauth2` contain no match.
+ * Matches where an id begins. The lookarounds with `[a-z\d]` are word boundaries. The alternatives are, in order:
+ * - a word that is a number (`42`)
+ * - a word that starts with eight hexadecimal digits (`deadbeef`)
+ * - a word of eight or more characters, whose first digits are followed by a letter (`xk7qz9wm`)
+ * - two or more digits that end a word (the `42` of `user42`)
+ *
+ * Names such as `s3`, `2fa`, `i18n` and `oauth2` contain no match.
  */
 const ID_START = /(?<![a-z\d])(\d+(?![a-z\d])|[a-f\d]{8}|(?=[a-z]*\d+[a-z])[a-z\d]{8})|\d{2,}(?![a-z\d])/i
 const AFTER_FIRST_WORD = /(?<=.)[-_.\s=#].*/s

@@ -48,6 +48,7 @@ export class Poller {
    */
   #listingDurationsMs = [0, 0, 0]
   #lastVisitAtMs = Number.NEGATIVE_INFINITY
+  /** The earliest time for the next poll. An idle poller sets its alarm for later, but a visit polls from then on. */
   #pollDueAtMs = Number.NEGATIVE_INFINITY
   #nextPollAlarm: Alarm | undefined
   /** The latest `inspect` call of each key. Requests share it while it runs, and for `INSPECTION_REUSE_MS` more. */

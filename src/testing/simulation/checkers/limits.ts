@@ -57,6 +57,7 @@ class KeyModel {
     if (fact.verb === 'renew') return this.#applyRenewal(fact)
     if (fact.verb === 'revoke') for (const holder of this.#holders.values()) holder.revoked = true
     if (fact.verb === 'withdraw') this.#withdrawnAtMs.set(fact.claim, fact.atMs)
+    // A release or a withdrawal ends its claim. The claim of a `revoke` is empty, so that removes nothing.
     this.#removeClaim(fact.claim)
     return undefined
   }
