@@ -47,7 +47,10 @@ THEN
 END IF;
 `
 
-/** Sets `v_next_token` for `GRANT`, or exits the procedure (`LEAVE step`). `<=>` is an `=` that never gives NULL. */
+/**
+ * If the key may get a new holder, this sets `v_next_token` for `GRANT`, or exits the procedure (`LEAVE step`).
+ * `<=>` is an `=` that never gives NULL.
+ */
 const PREPARE_NEXT_TOKEN = sql`
 -- If the key may get a new holder, check that its token can be raised before anything is changed.
 IF NOT (${IS_HELD}) OR v_claim <=> p_replaces OR v_claim = '${SHARED_CLAIM}' THEN
