@@ -96,7 +96,7 @@ export function kubernetesStore(api: KubernetesLeases, options: KubernetesStoreO
   const { isForgettable: _, ...store } = createVersionedStore({
     name: 'kubernetes',
     capabilities: { ...kubernetesCapabilities, wakeUp: sharedWatch === undefined ? 'poll' : 'push' },
-    backend: backend,
+    backend,
     clock,
     random,
   })

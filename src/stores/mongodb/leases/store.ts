@@ -11,7 +11,7 @@ import { type Clock, systemClock } from '../../../core/clock.js'
 import { KEY_BYTES_MAX } from '../../../core/keys.js'
 import { checkOptions } from '../../../core/options.js'
 import { type Random, systemRandom } from '../../../core/random.js'
-import { setTimeoutReason } from '../../../core/store-call.js'
+import { explainTimeout } from '../../../core/store-call.js'
 import type { CallOptions, LeaseStore, StoreCapabilities, WatchOptions } from '../../../protocol/contract.js'
 import * as protocol from '../../../protocol/protocol.js'
 import { withOptionChecks } from '../../shared/call-options.js'
@@ -154,7 +154,7 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
     },
 
     async renew(leases, call) {
-      setTimeoutReason(call, () => explainFullPool(driver.db))
+      explainTimeout(call, () => explainFullPool(driver.db))
       const driverRequest = beginRequest('a renewal', call)
       return renewalBatcher.send(leases, driverRequest, call?.timeoutMs, (lease) =>
         runStep(lease.key, driverRequest, (state, nowMs) => protocol.renew(state, lease, nowMs)),
