@@ -3,7 +3,7 @@ import { HoldfastError, registerError } from '../core/errors.js'
 import { describeCacheKey, describeValuePath } from './names.js'
 import type { CacheKey } from './types.js'
 
-/** The advice in a `LoadTimeoutError`, by where the load spent its time. */
+// The advice in a `LoadTimeoutError`, by where the load spent its time.
 const ADVICE = {
   loader:
     'check that the database responds and that the loader does not read its own key from the cache, or raise loadTimeoutMs',
