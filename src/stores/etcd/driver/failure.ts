@@ -103,7 +103,6 @@ const GATEWAY_CONNECT_FAILURE =
 const TLS_OR_URL_FAILURE =
   /^(ERR_TLS.*|ERR_SSL.*|CERT_.*|DEPTH_ZERO.*|SELF_SIGNED.*|UNABLE_TO_.*): |before secure TLS connection|bad port|Invalid URL/
 
-/** An error that etcd returned, with its original message. */
 export class EtcdError extends StoreError {
   override name = 'EtcdError'
   readonly serverMessage: string
@@ -119,7 +118,7 @@ export class SetupError extends StoreError {
   override name = 'SetupError'
 }
 
-/** The error for an unsuccessful HTTP response. `label` names the operation, such as "an acquire". */
+/** `label` names the operation, such as "an acquire". */
 export function responseError(body: string, status: number, label: string, endpoint: string): StoreError {
   const { serverMessage, code } = parseErrorBody(body)
   const knownError = KNOWN_ERRORS.find((candidate) => candidate.serverMessage.test(serverMessage))

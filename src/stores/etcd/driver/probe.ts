@@ -5,10 +5,7 @@
 import type { Clock, Timer } from '../../../core/clock.js'
 import type { ConnectionSettings } from './client.js'
 
-/**
- * Even if no endpoint responds, all probes start within this fraction of `timeoutMs`. With the default timeouts and
- * three endpoints, they start 250 ms apart.
- */
+/** Even if no endpoint responds, all probes start within this fraction of `timeoutMs`. */
 const STAGGER_FRACTION = 0.1
 
 /**

@@ -7,7 +7,6 @@ import type { StoreError } from '../../../core/errors.js'
 import type { Deadline } from './deadline.js'
 
 export class SharedCall<Value> {
-  /** The result, once the call has succeeded. */
   value: Value | undefined
   /** The call has failed or a caller has waited too long for it, so later callers must start a new one. */
   hasFailed = false
@@ -26,7 +25,6 @@ export class SharedCall<Value> {
     )
   }
 
-  /** Waits for the result. Rejects with `timeoutError()` at the caller's deadline or when its signal aborts. */
   waitUntil(
     { deadlineMonoMs, failOverAfterMs, signal }: Deadline,
     clock: Clock,

@@ -5,6 +5,8 @@
 // revision that serves as a fencing token is converted to a number.
 import { StoreError } from '../../../core/errors.js'
 
+// Encoding and parsing
+
 const encoder = new TextEncoder()
 const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 
@@ -34,7 +36,6 @@ export function parseJsonResponse<Reply>(text: string, label: string): Reply {
   }
 }
 
-/** Parses a value that Holdfast stores as a JSON object. Throws StoreError for anything else. */
 export function parseStoredValue<Value extends object>({ key, value }: KeyValue): Value {
   let parsedValue: unknown
   try {
@@ -47,6 +48,8 @@ export function parseStoredValue<Value extends object>({ key, value }: KeyValue)
     { outcome: 'none', permanent: true },
   )
 }
+
+// Message types
 
 /** A key with its value, as etcd returns it. Fields that are zero or empty are left out. */
 export interface KeyValue {
@@ -85,7 +88,6 @@ export interface TxnResponse {
 
 /** One condition of a transaction. Without `result` it tests for equality. */
 export type Compare = Readonly<Record<string, string>>
-/** One step of a transaction. */
 export type TxnOp = Readonly<Record<string, unknown>>
 
 /** etcd atomically runs `success` if all comparisons hold, and `failure` otherwise. */
@@ -100,6 +102,8 @@ export interface KeyRange {
   readonly key: string
   readonly range_end?: string
 }
+
+// Transaction builders
 
 /**
  * True for a missing key or an empty range. The comparison has no target, operator or value, so etcd uses its defaults
@@ -137,14 +141,14 @@ export const get = (range: KeyRange, options: Readonly<Record<string, unknown>> 
 export const del = (range: KeyRange): TxnOp => ({ request_delete_range: range })
 export const nestedTxn = (txn: Txn): TxnOp => ({ request_txn: txn })
 
-/** Options for `get` that sort keys by their create revision. */
 export const OLDEST_FIRST = { sort_order: 'ASCEND', sort_target: 'CREATE' } as const
 export const NEWEST_FIRST = { sort_order: 'DESCEND', sort_target: 'CREATE' } as const
+
+// Revisions
 
 export const previousRevision = (revision: string): string => String(BigInt(revision) - 1n)
 export const nextRevision = (revision: string): string => String(BigInt(revision) + 1n)
 
-/** Converts a revision to a token. Throws StoreError if the number would be rounded. */
 export function parseToken(revision: string | undefined): number {
   const token = Number(revision ?? '0')
   if (Number.isSafeInteger(token)) return token

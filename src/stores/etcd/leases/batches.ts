@@ -147,7 +147,7 @@ export class TxnBatcher {
 
   /**
    * The request runs until the latest deadline in its batch, so the other transactions need a timer to time out at
-   * their own deadlines. Returns a function that cancels the timer.
+   * their own deadlines.
    */
   #startTxnTimeouts(stillWaiting: Set<PendingTxn>, latestMonoMs: number): () => void {
     const endpoint = this.#gateway.endpoint

@@ -1,5 +1,6 @@
-// The state that the operations of one etcd store share. The caches in this state exist only to avoid reads. A stale
-// entry is harmless, because every transaction checks its conditions in etcd.
+// The state that the operations of one etcd store share. Its caches save reads, and hold the etcd leases and timers
+// that are cleaned up when a claim ends. A stale entry cannot cause a wrong grant, because every transaction checks its
+// conditions in etcd.
 //
 // - A claim is the id of one request for a lease. It holds a key, or waits in the key's queue.
 // - An etcd lease is the server's own TTL object. When it expires, etcd deletes the keys attached to it.
@@ -21,13 +22,11 @@ export interface StoreContext {
   readonly leasePool: LeasePool
   /** The etcd leases that held keys share. */
   readonly sharedLeases: SharedLeases
-  /** The etcd leases of queue entries. */
   readonly queueLeases: SharedLeases
   readonly prefix: string
   readonly clock: Clock
   /** Measures elapsed time, including the sleep of the machine. */
   readonly timeline: Timeline
-  /** The configured minimum lifetime of a marker. */
   readonly endedRetentionMs: number
   readonly heldClaims: ClaimCache<{ readonly etcdLease: EtcdLease; readonly ttlMs: number }>
   /** The create revision of each waiting claim's queue entry. */
@@ -36,7 +35,6 @@ export interface StoreContext {
   readonly queuedClaims: ClaimCache<{ readonly etcdLease: SharedLease; readonly expiry?: Timer }>
   /** Keys whose last acquire was refused, so that the next probably will be too. Stored under the empty claim. */
   readonly contendedKeys: ClaimCache<true>
-  /** The longest ttl requested through this store. */
   longestTtlMs: number
 }
 
@@ -86,10 +84,6 @@ export function retireClaimLeases({ heldClaims, queuedClaims }: StoreContext, ke
 /** Markers take space in etcd, and no network delays a request for longer than these 12 hours. */
 const MARKER_RETENTION_MS_MAX = 43_200_000
 
-/**
- * How long etcd must keep a marker: twice the longest TTL (capped at 12 hours), but at least `endedRetentionMs`. This
- * is long in a process that runs schedules or elections.
- */
 export function markerRetentionMs(context: StoreContext, ttlMs = 0): number {
   return Math.max(
     context.endedRetentionMs,

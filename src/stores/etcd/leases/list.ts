@@ -87,7 +87,6 @@ export async function* listLeases(
   }
 }
 
-/** Deletes the records of free keys whose last grant is older than `olderThanMs`, and returns their number. */
 export async function pruneLeases(context: StoreContext, olderThanMs: number): Promise<number> {
   const { gateway, clock } = context
   let deletedCount = 0

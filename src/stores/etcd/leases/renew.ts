@@ -39,7 +39,6 @@ const MOVES_PER_TXN_MAX = 64
 /** A renewal starts over if, for example, its key has moved to another etcd lease. */
 const ATTEMPTS_MAX = 4
 
-/** An unfinished renewal, with the etcd lease to which its key was last known to be attached. */
 interface PendingRenewal {
   readonly lease: RenewRequest
   readonly index: number
@@ -57,7 +56,6 @@ interface KeyMove {
   readonly from: string
 }
 
-/** The renewal must be retried. The key is attached to the etcd lease `attachedId`. */
 interface RetryNeeded {
   readonly is: 'again'
   readonly attachedId: string
@@ -303,13 +301,11 @@ export async function renewOne(context: StoreContext, lease: RenewRequest, deadl
   return outcome as RenewOutcome
 }
 
-/** The id of the key's etcd lease, if this claim holds the key and is not revoked. */
 function attachedIdIfHeld(kv: KeyValue | undefined, claim: string): string | undefined {
   const held = parseHolder(kv)
   return held?.claim === claim && !held.revoked ? held.kv.lease : undefined
 }
 
-/** Reads the holder's entry of each key, with the header of the response that contained it. */
 async function readHolders(
   context: StoreContext,
   pending: readonly PendingRenewal[],

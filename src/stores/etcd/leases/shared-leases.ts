@@ -28,9 +28,7 @@ export interface SharedLease extends EtcdLease {
 /** Limits how many keys the server must delete in one step when the etcd lease expires. */
 const CLAIMS_PER_LEASE_MAX = 1_000
 
-/** The timing of one kind of shared etcd lease. */
 export interface SharingPolicy {
-  /** The length of a new etcd lease for a ttl of `seconds`. */
   etcdLeaseSeconds(seconds: number): number
   /** Whether the etcd lease can serve a renewal without a keep-alive. */
   isFresh(etcdLease: EtcdLease, ttlMs: number, nowMs: number): boolean
@@ -154,7 +152,7 @@ export class SharedLeases {
   }
 }
 
-/** Unregisters a claim from the etcd lease. The caller must be sure that the key is not attached and never will be. */
+/** The caller must be sure that the key is not attached and never will be. */
 export function unregisterClaim({ sharedUsage }: EtcdLease, key: string, claim: string): void {
   sharedUsage?.renewedAtMsByClaim.delete(`${key}\0${claim}`)
 }

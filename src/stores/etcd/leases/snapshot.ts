@@ -28,7 +28,6 @@ export interface QueueEntry {
 
 /** The state of a key, read on behalf of one claim (the id of one request for a lease). */
 export interface KeySnapshot {
-  /** The current holder. Undefined if the key is free. */
   readonly held: { readonly claim: string; readonly revoked: boolean; readonly kv: KeyValue } | undefined
   /** The latest grant, which remains after its lease has ended. `changes` counts the key's grants. */
   readonly grant: { readonly value: GrantValue; readonly token: number; readonly changes: number } | undefined
@@ -53,7 +52,6 @@ export const buildSnapshotReads = (names: KeyNames, claim: string, waitersMax: n
   get(names.queue, { ...OLDEST_FIRST, limit: String(waitersMax) }),
 ]
 
-/** Reads the newest queue entry. If `revision` is given, entries created after that revision are ignored. */
 export const buildNewestWaiterRead = (names: KeyNames, revision: string | undefined): TxnOp =>
   get(names.queue, {
     ...NEWEST_FIRST,
@@ -129,7 +127,6 @@ export function whyLost(snapshot: KeySnapshot, claim: string): StoreLostReason {
   return grant.value.claim === snapshot.lastReleasedClaim ? 'expired' : 'taken'
 }
 
-/** Whether this claim was the last to release the key. */
 export const wasReleasedBy = (snapshot: KeySnapshot, claim: string): boolean =>
   snapshot.lastReleasedClaim === claim && snapshot.endedReason !== 'revoked'
 
@@ -149,7 +146,6 @@ function reportedTtlMs({ held, grant }: KeySnapshot, holderTtl: EtcdLeaseTtl | u
   return matchesGrant ? grantedMs : holderTtl.ttlMs
 }
 
-/** The record that `inspect` returns. Null if the key has neither a grant nor waiters. */
 export function toLeaseRecord(
   key: string,
   snapshot: KeySnapshot,
@@ -181,6 +177,5 @@ export function toLeaseRecord(
   }
 }
 
-/** The two forms of the value that `parseHolder` reads. */
 export const encodeHeldClaim = (claim: string) => HELD_PREFIX + claim
 export const encodeRevokedClaim = (claim: string) => REVOKED_PREFIX + claim

@@ -31,7 +31,6 @@ export interface KeyWatchOptions {
 
 const REOPEN_BACKOFF: Backoff = { minMs: 50, maxMs: 2_000 }
 
-/** Runs until the signal aborts. Rejects on a permanent error, such as a missing permission. */
 export async function watchForWakeUps(options: KeyWatchOptions): Promise<void> {
   const { signal, random, clock } = options
   let consecutiveFailures = 0

@@ -10,7 +10,6 @@ import { HoldfastError, InvalidArgumentError, StoreError } from '../../../core/e
 import { getTimeoutReason } from '../../../core/store-call.js'
 import type { CallOptions, LeaseStore } from '../../../protocol/contract.js'
 
-/** The answer of a node, or its error. The outcome of a StoreError says whether the request may have been applied. */
 export type NodeReply<T> =
   | { readonly is: 'answer'; readonly answer: T }
   | { readonly is: 'failed'; readonly error: HoldfastError }
@@ -49,7 +48,6 @@ export class SharedTimeout {
   #timer: Timer | undefined
   #failureCount = 0
 
-  /** With `keepAlive`, the timer keeps the process alive. */
   constructor(clock: Clock, ms: number, keepAlive = true, extension?: TimeoutExtension) {
     this.ms = ms
     this.extension = extension
@@ -57,7 +55,6 @@ export class SharedTimeout {
     this.#keepAlive = keepAlive
   }
 
-  /** Calls `onTimeout` at the timeout, unless `finishRequest` is called first. */
   addRequest(onTimeout: OnTimeout): void {
     this.#pendingCallbacks.add(onTimeout)
     if (this.#timer !== undefined) return
@@ -96,7 +93,6 @@ export class ServerIdRegistry {
   /** Set when two nodes turn out to be one server. All further calls fail with this error. */
   duplicateError: InvalidArgumentError | undefined
 
-  /** Records the server id of a node. Throws if another node has the same id, since that server would vote twice. */
   register(index: number, id: string): void {
     const isFirstCheck = !this.#serverIdByNode.has(index)
     const duplicateIndex = [...this.#serverIdByNode].find(
@@ -249,8 +245,8 @@ export class QuorumNode {
   }
 
   /**
-   * Called when a request has failed. After a failure, the node's address may lead to another server, so the server id
-   * must be checked again. New requests wait for that check, so a hung node gets only one request at a time.
+   * After a failure, the node's address may lead to another server, so the server id must be checked again. New
+   * requests wait for that check, so a hung node gets only one request at a time.
    */
   #requireIdCheck(idChecksAtStart: number): void {
     const wasCheckedSinceRequestBegan = idChecksAtStart !== this.#finishedIdChecks

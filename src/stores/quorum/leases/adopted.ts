@@ -8,10 +8,7 @@ import type { LeaseRecord, RenewRequest } from '../../../protocol/contract.js'
 import { toClaimId } from './claims.js'
 import { type Quorum, runRound, successfulAnswers } from './quorum.js'
 
-/**
- * Reads the state of a claim that a majority has just renewed. Calls `onRead` if the read succeeds and the claim still
- * holds the key.
- */
+/** Reads the state of a claim that a majority has just renewed. */
 export function loadAdoptedClaim(
   quorum: Quorum,
   { key, claim }: RenewRequest,

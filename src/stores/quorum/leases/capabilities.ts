@@ -3,7 +3,6 @@
 import type { StoreCapabilities } from '../../../protocol/contract.js'
 import { majorityOf } from './vote.js'
 
-/** Returns the values that occur in every list, plus `extra`. */
 const intersectAndAdd = <T extends string>(lists: readonly (readonly T[])[], extra: readonly T[]): T[] => {
   const intersection = (lists[0] ?? []).filter((value) => lists.every((list) => list.includes(value)))
   return [...new Set([...intersection, ...extra])]

@@ -35,7 +35,6 @@ export interface ClaimState {
   readonly queuedOnNodes: Set<number>
 }
 
-/** Counts the acquires of one claim that may still reach each node. */
 export class InFlightAcquires {
   readonly #countByNode: number[]
   readonly #waitersByNode: (() => void)[][]
@@ -49,7 +48,7 @@ export class InFlightAcquires {
     this.#countByNode[nodeIndex] = (this.#countByNode[nodeIndex] ?? 0) + 1
   }
 
-  /** Records the node's reply to one acquire. After an unknown outcome, the acquire may still be on its way. */
+  /** After an unknown outcome, the acquire may still be on its way. */
   recordReply(nodeIndex: number, reply: NodeReply<unknown>): void {
     if (reply.is === 'failed' && hasUnknownOutcome(reply.error)) return
     this.#countByNode[nodeIndex] = (this.#countByNode[nodeIndex] ?? 1) - 1
@@ -65,7 +64,7 @@ export class InFlightAcquires {
     return this.#countByNode.every((count) => count === 0)
   }
 
-  /** Resolves when the node has answered its acquires in flight. Call it only if `has(nodeIndex)` is true. */
+  /** Call it only if `has(nodeIndex)` is true. */
   waitForReplies(nodeIndex: number): Promise<void> {
     return new Promise((resolve) => this.#waitersByNode[nodeIndex]?.push(resolve))
   }

@@ -41,6 +41,8 @@ export interface Quorum {
   readonly attempts: AttemptRegistry
 }
 
+// Timeouts
+
 /** The timeout of one request to a node, short enough that `rounds` requests in a row fit into the call. */
 export function timeoutPerRoundMs(quorum: Quorum, call: CallOptions | undefined, rounds: number): number {
   const roundBudgetMs = (call?.timeoutMs ?? Number.POSITIVE_INFINITY) / (rounds + 0.1)
@@ -58,6 +60,8 @@ export function buildTimeoutExtension(quorum: Quorum, call: CallOptions | undefi
 
 export const createRoundTimeout = (quorum: Quorum, call: CallOptions | undefined): SharedTimeout =>
   new SharedTimeout(quorum.clock, timeoutPerRoundMs(quorum, call, 1), true, buildTimeoutExtension(quorum, call))
+
+// Rounds
 
 /** The replies so far, by node index. Undefined while a node's reply is pending. */
 export type NodeReplies<Answer> = readonly (NodeReply<Answer> | undefined)[]
@@ -108,8 +112,8 @@ const collectReplyErrors = <Answer>(replies: NodeReplies<Answer>): HoldfastError
   replies.flatMap((reply) => (reply?.is === 'failed' ? [reply.error] : []))
 
 /**
- * Returns the error for a round that ended without a decision. If a node rejected the request itself, for example
- * because of an invalid key, that node's error is returned unchanged.
+ * If a node rejected the request itself, for example because of an invalid key, that node's error is returned
+ * unchanged.
  */
 export function noMajorityError(
   quorum: Quorum,
@@ -122,7 +126,6 @@ export function noMajorityError(
   if (invalidRequestError !== undefined) return invalidRequestError
 
   const reasons = [...(detail === '' ? [] : [detail]), ...errors.map(({ message }) => message)].join('; ')
-  // The error is permanent if so many nodes have permanent errors that the others cannot form a majority.
   const permanentErrorCount = errors.filter((error) => error instanceof StoreError && error.permanent).length
   return new StoreError(
     `no majority for ${label}, which needs ${quorum.majority} of ${quorum.nodes.length} nodes: ${reasons}`,
@@ -163,7 +166,6 @@ export async function readUptimeMsIfTooShort(
   return uptimeMs >= waitAfterLossMs ? undefined : uptimeMs
 }
 
-/** The error that stands for the answer of a recently restarted node. */
 export const recentRestartError = (uptimeMs: number): StoreError =>
   new StoreError(
     `a node has no vote yet: it restarted ${Math.round(uptimeMs)} ms ago, so try again after waitAfterLossMs`,

@@ -54,7 +54,6 @@ export interface QuorumStoreOptions {
 }
 
 const DEFAULT_NODE_TIMEOUT_MS = 500
-/** The longest time that `close` waits for slow nodes. */
 const CLOSE_TIMEOUT_MS = 1_000
 
 /**
@@ -158,7 +157,6 @@ async function waitForNodes(nodes: readonly QuorumNode[], clock: Clock, timeoutM
   await waitAtMost(clock, timeoutMs, Promise.all(nodes.map((node) => node.waitUntilIdle())))
 }
 
-/** Closes every store, even if one of them fails. */
 async function closeAll(stores: readonly LeaseStore[]): Promise<void> {
   const results = await Promise.allSettled(stores.map((store) => store.close()))
   for (const result of results) if (result.status === 'rejected') throw result.reason

@@ -48,10 +48,6 @@ export class VoteRollback {
     this.#endClaimOnNode(nodeIndex)
   }
 
-  /**
-   * Ends the claim on every node that has not refused it. If this same claim already holds the lease through another
-   * attempt, this method does nothing and returns false.
-   */
   undoAllVotes(): boolean {
     if (this.#holdsLease()) return false
     this.#claimState.hasEndedOnSomeNode = true

@@ -7,10 +7,10 @@
 import { type HoldfastError, StoreError } from '../../../core/errors.js'
 import type { Granted, Refused, RenewOutcome, StoreLostReason } from '../../../protocol/contract.js'
 
-/** More than half, for even numbers too: 1 of 1, 2 of 2, 2 of 3, 3 of 4, 3 of 5. */
 export const majorityOf = (nodeCount: number): number => Math.floor(nodeCount / 2) + 1
 
-/** The answer of a node to an acquire. */
+// Acquires
+
 export type Vote =
   | { readonly is: 'pending' }
   | { readonly is: 'granted'; readonly granted: Granted }
@@ -115,7 +115,6 @@ export function winsSplitVote(votes: readonly Vote[], majority: number): boolean
   return votes[tokens.indexOf(Math.min(...tokens))]?.is === 'granted'
 }
 
-/** The token of the claim that has a node's vote. Infinity if no claim is known to have it. */
 function votedToken(vote: Vote): number {
   if (vote.is === 'granted') return vote.granted.token
   return vote.is === 'held' && isRival(vote.held) ? vote.held.token : Number.POSITIVE_INFINITY
@@ -179,10 +178,11 @@ function reportedReplaced(vote: Vote): boolean | undefined {
   return vote.is === 'held' ? vote.held.replaced : undefined
 }
 
+// Renewals
+
 /** The answer of a node to a renewal; undefined while it is pending. */
 export type RenewVote = RenewOutcome | undefined
 
-/** Returns `renewed` once a majority has renewed, `lost` once a majority is out of reach, and undefined before. */
 export function decideRenewal(votes: readonly RenewVote[], majority: number): RenewOutcome | undefined {
   const renewedTtlsMs = votes.flatMap((vote) => (vote?.is === 'renewed' ? [vote.ttlMs] : []))
   if (renewedTtlsMs.length >= majority) return { is: 'renewed', ttlMs: Math.min(...renewedTtlsMs) }
@@ -198,6 +198,8 @@ export const mergeLostReasons = (reasons: readonly StoreLostReason[]): StoreLost
   mostFrequent([...reasons].sort((a, b) => MOST_SPECIFIC_FIRST.indexOf(a) - MOST_SPECIFIC_FIRST.indexOf(b))) ??
   'expired'
 
+// Counting
+
 export function countVotes(votes: readonly Vote[], kind: Vote['is']): number {
   let count = 0
   for (const vote of votes) if (vote.is === kind) count++
@@ -207,7 +209,7 @@ export function countVotes(votes: readonly Vote[], kind: Vote['is']): number {
 export const countRefusals = (votes: readonly Vote[], because: Refused['because']): number =>
   votes.filter((vote) => vote.is === 'held' && vote.held.because === because).length
 
-/** The most frequent value. A tie goes to the first value. */
+/** A tie goes to the first value. */
 export function mostFrequent<T>(values: readonly T[]): T | undefined {
   const counts = new Map<T, number>()
   for (const value of values) counts.set(value, (counts.get(value) ?? 0) + 1)

@@ -14,10 +14,7 @@ import { BACKGROUND_CONCURRENCY, type QuorumNode } from '../driver/node.js'
 import { toClaimId } from './claims.js'
 
 const RETRY_BACKOFF = { minMs: 100, maxMs: 5_000 }
-/**
- * The minimum time for which a failed withdrawal is retried. If all retries fail, the orphaned lease stays on the node
- * until the lease expires.
- */
+/** If all retries fail, the orphaned lease stays on the node until the lease expires. */
 const RETRY_PERIOD_MS_MIN = 60_000
 
 interface Withdrawal {
@@ -47,12 +44,10 @@ export class WithdrawalQueue {
     this.#jobQueueByNode = nodes.map(() => new JobQueue(BACKGROUND_CONCURRENCY))
   }
 
-  /** The indexes of the nodes that have yet to confirm the claim's withdrawal. */
   pendingNodes(claimId: string): ReadonlySet<number> | undefined {
     return this.#pendingNodesByClaimId.get(claimId)
   }
 
-  /** Withdraws a claim on these nodes, and retries for at least two ttls. */
   enqueue(key: string, claim: string, nodeIndexes: readonly number[], ttlMs: number): void {
     for (const nodeIndex of nodeIndexes) this.#startWithdrawal(nodeIndex, key, claim, ttlMs, undefined)
   }
@@ -78,7 +73,6 @@ export class WithdrawalQueue {
     return true
   }
 
-  /** Marks a withdrawal as finished: the node has confirmed it, or the retries have run out. */
   markFinished(claimId: string, nodeIndex: number): void {
     this.#pendingNodesByClaimId.remove(claimId, nodeIndex)
   }

@@ -1,7 +1,6 @@
 // The Lua scripts of the cache. `CacheBackend` in cache/backend/contract.ts specifies each operation.
 //
 // To review them, read lua/layout.ts for the stored keys, and then the file of an operation.
-// test/stores/redis/rendered/cache has each script as the server receives it.
 import { buildScript, type Script } from '../driver/script.js'
 import { withConstantsInlined } from '../leases/lua/render.js'
 import { INVALIDATE, INVALIDATE_ONE } from './lua/invalidate.js'

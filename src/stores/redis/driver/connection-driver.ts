@@ -70,7 +70,6 @@ export class ConnectionDriver extends ReplacingDriver<ManagedClient> {
     this.#connectWait?.end(this.#closedError())
   }
 
-  /** Resolves when the first client or a replacement has connected. */
   #waitUntilConnected(): Promise<void> {
     if (this.unusable() !== undefined) return Promise.reject(this.#closedError())
     if (this.#connectWait !== undefined) return this.#connectWait.connected

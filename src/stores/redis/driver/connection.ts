@@ -51,10 +51,8 @@ export function redisConnection(create: () => RedisClient): RedisConnection {
   return Object.defineProperty(connection, DRIVER_PROPERTY, { get: () => driver })
 }
 
-/** The driver of a result of `redisConnection`. Undefined for any other value. */
 export const getConnectionDriver = (value: unknown): ConnectionDriver | undefined => Object(value)[DRIVER_PROPERTY]
 
-/** `storeName` is the public function to name in errors. */
 export function resolveStoreDriver(client: unknown, storeName?: string): RedisDriver {
   if (typeof client === 'function' || typeof client === 'string') {
     throw new InvalidArgumentError('client', client, `${EXPECTED_CLIENT}, or redisConnection(() => new Redis(url))`)

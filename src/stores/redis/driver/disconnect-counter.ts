@@ -11,9 +11,8 @@ interface Emitter {
 }
 
 /**
- * Returns the client's counter. Counting begins when this function is first called for the client. `event` is the event
- * that the client emits when a connection breaks. To count two clients together, pass the first client's `counter` in
- * the call for the second client.
+ * Counting begins when this function is first called for the client. To count two clients together, pass the first
+ * client's `counter` in the call for the second client.
  */
 export const getDisconnectCounter = (
   client: object,

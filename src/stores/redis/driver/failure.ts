@@ -12,6 +12,8 @@ import { AUTO_RECONNECT_ADVICE, type ReconnectAdvice } from './reconnect-advice.
  */
 export const RAN_BEFORE_CODE = 'RANBEFORE'
 
+// Advice
+
 /** A Cluster client can also return MOVED or ASK, while slots move between nodes. */
 const REDIRECTION_ADVICE =
   'if this client talks to one node of a Cluster, use new Cluster(...) or createCluster(...); with a Cluster client, try again after the resharding or failover'
@@ -47,7 +49,6 @@ function adviceFor(code: string | undefined, { afterFailover }: ReconnectAdvice)
 /** Permanent errors: a retry fails until a permission, a password or a setting is changed. */
 const PERMANENT_CODES: ReadonlySet<string> = new Set(['NOAUTH', 'WRONGPASS', 'NOPERM', 'DENIED'])
 
-/** The errors with which a client rejects a command before sending it, each with its advice. */
 const NOT_SENT_ERRORS: readonly (readonly [RegExp, string])[] = [
   [
     /(subscriber|monitoring) mode|in this context/i,
@@ -63,6 +64,8 @@ const NOT_SENT_ERRORS: readonly (readonly [RegExp, string])[] = [
     'the client has too many commands waiting: raise commandsQueueMaxLength, or send fewer concurrent commands',
   ],
 ]
+
+// Recognizing errors
 
 /** Captures OOM in "OOM command not allowed...". */
 const LEADING_CODE_PATTERN = /^-?([A-Z][A-Z0-9]{2,}) /
@@ -92,8 +95,8 @@ export function parseRedirection(error: unknown): { readonly asks: boolean; read
 }
 
 /**
- * Says whether an error comes from the client itself, from a replica, or from any other server. A Cluster's replica
- * responds with MOVED. A Cluster client follows that redirection, but an ordinary client stays with the replica.
+ * A Cluster's replica responds with MOVED. A Cluster client follows that redirection, but an ordinary client stays with
+ * the replica.
  */
 export function classifyError(error: unknown, isClusterClient: boolean): ErrorOrigin {
   const code = errorCodeOf(error)
@@ -121,7 +124,6 @@ const isForbiddenInScript = (message: string) =>
 
 export const isNoScript = (error: unknown): boolean => messageOf(error).startsWith('NOSCRIPT')
 
-/** Whether the user lacks a permission, or has not logged in. */
 export const isForbidden = (error: unknown): boolean =>
   ['NOPERM', 'NOAUTH', 'WRONGPASS'].includes(errorCodeOf(error) ?? '')
 
@@ -130,8 +132,8 @@ export const isGenericConnectError = (error: unknown): boolean =>
   /^(All sentinels|Failed to refresh|Connection is closed|None of startup|All the root nodes)/.test(messageOf(error))
 
 /**
- * Converts an error for the caller. `label` names the command, such as "an acquire". `mayApplyPartly` says that the
- * command can fail after some of its writes, as a batch or an application's script can.
+ * `label` names the command, such as "an acquire". `mayApplyPartly` says that the command can fail after some of its
+ * writes, as a batch or an application's script can.
  */
 export function toStoreError(
   error: unknown,

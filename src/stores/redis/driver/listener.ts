@@ -25,7 +25,6 @@ interface Member {
   readonly channels: Set<string>
 }
 
-/** Adds a store to the shared connection of `client`. `open` is called for the first store. */
 export const listenOnSharedConnection = (
   client: object,
   open: (events: SubscriberEvents) => Subscriber,

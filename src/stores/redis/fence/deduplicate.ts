@@ -18,7 +18,7 @@ let randomProcessId = ''
 let createdKeyCount = 0
 let lastNumber = 0
 
-/** Takes a call key and a number. Call `endCall` after the answer or failure, to free the key. */
+/** Call `endCall` after the answer or failure, to free the key. */
 export function beginCall(prefix: string): DeduplicatedCall {
   // The number is based on the clock. Suppose that it were a plain counter, and a virtual machine were restored from a
   // snapshot. The process would use the same call keys and numbers again, and the server would mistake its new calls

@@ -1,6 +1,6 @@
 // The Lua scripts of the fence, which rejects writes from a previous lock holder by comparing fencing tokens. The
 // application's script is wrapped in two layers: `RUN_ONCE` filters out resent commands, and calls `CHECK_TOKEN`, which
-// calls the script. test/stores/redis/rendered/fence has the scripts as the server receives them.
+// calls the script.
 //
 // The fence stores three kinds of strings. Processes of other versions share them, so their layouts must not change:
 //
@@ -16,6 +16,9 @@
 //                | number    | reply   |  call, and its reply as MessagePack. The reply is missing if it was too large,
 //                | 16 digits |         |  or if the script failed.
 //                +-----------+ - - - - +
+//
+// The tokens of etcd, NATS and Kubernetes are counters, which would always look older than the birth
+// mark. So they are not compared with a mark that ends in `.0`.
 //
 // Every script of the application is sent with its own copy of the check, so long comments stay outside the Lua text.
 import { TIMESTAMP_TOKEN_MIN } from '../../../fence/prune.js'
@@ -143,8 +146,7 @@ return replyOrError
 `)
 
 /**
- * Wraps an application's script, so that it runs only if the token is admitted, and only once for each call. The
- * application's text comes first, so that it sees none of the fence's variables, and its errors name nearby lines.
+ * The application's text comes first, so that it sees none of the fence's variables, and its errors name nearby lines.
  */
 export const buildFencedScript = (applicationLua: string): Script =>
   buildScript(`local function checkAndWrite()
@@ -154,12 +156,10 @@ end -- of write
 ${CHECK_TOKEN}end -- of checkAndWrite
 ${RUN_ONCE}`)
 
-/** The application's script of `fence.set`. */
 export const SET_LUA = `local key, value = KEYS[1], ARGV[1]
 redis.call('SET', key, value, unpack(ARGV, 2)) -- any further arguments are options of SET
 return 1`
 
-/** The application's script of `fence.del`. */
 export const DEL_LUA = `local keysPerCommand = 1000 -- unpack is limited to a few thousand values
 local deleted = 0
 for first = 1, #KEYS, keysPerCommand do
@@ -183,6 +183,7 @@ local nowMs = time[1] * 1000 + math.floor(time[2] / 1000)
 return math.floor(birthUs / 1000) == nowMs and 1 or 0
 `)
 
+/** A "full server" has reached `maxmemory`: it refuses commands that add data, but still allows GET and DEL. */
 export const PRUNE_SCRIPT: Script = buildScript(
   withConstantsInlined(`
 -- Deletes the token keys whose token is a time before the cutoff. It only reads and deletes, so a full server runs it.

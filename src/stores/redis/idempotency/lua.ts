@@ -8,8 +8,6 @@
 //
 // `extend` postpones the run's expiry. If it expires anyway, as after a crash, its outcome is unknown. A run that is
 // withdrawn (cancelled) or forgotten (it had no effect) normally leaves the record FREE.
-//
-// test/stores/redis/rendered/records has each script as the server receives it.
 import { ENDED_RETENTION_MS } from '../../../idempotency/protocol.js'
 import { RESULT_CODE } from '../../shared/result-codes.js'
 import { buildScript, type Script } from '../driver/script.js'
@@ -104,7 +102,6 @@ local function digits(number)
 end
 `
 
-/** Defines `write`, which stores a record at `key` until its `keepUs`. */
 const WRITE = `${DIGITS}
 local function write(new)
   local fields = struct.pack(FORMAT, MARK, new.state, new.runEndsUs, new.keepUs, new.token, new.attempt,
@@ -362,7 +359,6 @@ return { state, record.fingerprint, record.holder, digits(record.token), record.
 
 interface Operation {
   readonly name: string
-  /** A Lua comment with the script's purpose, arguments and reply. */
   readonly header: string
   /** Runs once for the batch, and names the arguments that its requests share. They come first in ARGV. */
   readonly setUp?: string
@@ -372,7 +368,6 @@ interface Operation {
   readonly body: string
 }
 
-/** Builds a script that runs the operation once for each key. */
 function buildBatchedScript({ name, header, setUp = '', parameters, body }: Operation): Script {
   const requestArgsLua = parameters.map((_, n) => `, ARGV[argumentsBefore + ${n + 1}]`).join('')
   return buildScript(

@@ -64,7 +64,6 @@ export class LeaseScriptCalls {
     return call
   }
 
-  /** The shared arguments of a renewal are the ttl of the lease, and the ttl of the Redis key that stores it. */
   renew(ttlMs: number): ScriptCall {
     return { id: `renew ${ttlMs}`, label: 'a renewal', script: 'renew', args: this.#encodeTtls(ttlMs), confirm: true }
   }

@@ -2,7 +2,6 @@
 // data, such as SET, but only as the first write of a script. So the script first runs a write command that changes
 // nothing and is always accepted.
 
-/** Defines `allowWrites(key)`, for the scripts of leases and of idempotency records. */
 export const ALLOW_WRITES = `
 -- Lets the script write to any key, even if the server has reached maxmemory. Such a server checks only a script's
 -- first write, so this function runs a write that changes nothing and is always accepted.

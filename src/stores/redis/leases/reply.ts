@@ -65,7 +65,6 @@ export function parseReleaseAfterDisconnect(reply: unknown, grant: Grant): Relea
   )
 }
 
-/** The record of a key; null when the script found none. */
 export function parseLeaseRecord(reply: unknown, key: string): LeaseRecord | null {
   if (!Array.isArray(reply)) return null
   checkNotForeignValue(reply, key)

@@ -9,10 +9,7 @@
 // floor. A node that imports the slot must not create the floor, because the migration fails if a key is on both nodes.
 import { hashSlot, hashTagForSlot } from '../driver/slot.js'
 
-/**
- * Returns the Redis key of the floor that applies to a record. No lease can collide with it, because lease keys
- * cannot contain NUL.
- */
+/** No lease can collide with the floor's key, because lease keys cannot contain NUL. */
 export function tokenFloorKey(prefix: string, recordKey: string, isClustered: boolean): string {
   if (!isClustered) return `${prefix}\0floor`
 

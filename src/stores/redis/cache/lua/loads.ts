@@ -6,7 +6,6 @@
 import { HELPERS, PRUNE_MARKERS } from './helpers.js'
 import { ENTRY_LAYOUT, TICKET_LAYOUT, WRITES_LAYOUT } from './layout.js'
 
-/** `pruneMarkers` (helpers.ts) returns true while a strongly consistent write to the entry is running. */
 export const CLAIM: string = `
 -- Requests a ticket for each entry.
 --

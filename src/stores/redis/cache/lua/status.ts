@@ -20,9 +20,6 @@ const NAMESPACE_EPOCH_TTL_MS = 30 * DAY_MS
  *                     reason, the first two signs are ignored.
  *
  * The epochs are read last, so that `epochAt` replaces a deleted one in the same call.
- *
- * helpers.ts defines `call` (`redis.call`), `digits` (an integer as text), `clockMs`, `uniqueHex` and `startCounter`.
- * A "full server" has reached `maxmemory`.
  */
 export const STATUS: string = `
 -- Reads the epochs, and creates the missing ones.

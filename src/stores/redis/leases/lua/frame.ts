@@ -27,7 +27,6 @@ const SHARED_FUNCTIONS = RECORD + ALLOW_WRITES + HOLDERS + QUEUE
 interface Operation {
   /** The name of the script, and of its file. */
   readonly name: string
-  /** A Lua comment with the script's purpose, arguments and reply. */
   readonly header: string
   readonly body: string
 }
@@ -53,7 +52,6 @@ interface BatchedOperation extends Operation {
   readonly body: string
 }
 
-/** Renders a script that handles one request per element of KEYS. */
 export function renderBatchedScript({
   name,
   header,

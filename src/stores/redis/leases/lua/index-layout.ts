@@ -6,7 +6,6 @@
 // MessagePack array called the tail. The indexes hide in places that those versions ignore, and drop when they write.
 import { sectionHeading } from './render.js'
 
-/** The sizes of the `struct` types: an unsigned integer and a double. */
 const BYTES_BY_TYPE = { I4: 4, d: 8 } as const
 
 type DirectoryField = readonly [name: string, type: keyof typeof BYTES_BY_TYPE, meaning: string]

@@ -1,5 +1,6 @@
 // Lua that fetches single entries from the lists of a large lease record, such as its queue of waiters. index-layout.ts
 // draws these parts:
+// - The tail is the MessagePack array after the record's fixed fields. The "tail head" is its part before the lists.
 // - The directory has the offsets of all other parts, so `readDirectory` must run first.
 // - A cell has one entry of a list, or a gap where one was removed.
 // - The buckets are a hash table of the cells by claim (request id), and the log lists them by expiry.
@@ -9,8 +10,11 @@ import { LIST_VARIABLES, STATE_VARIABLES } from './index-layout.js'
 import { indentLua, sectionHeading } from './render.js'
 
 /**
- * `state` is the decoded record, and `list` one of `state.lists`. An offset counts from 0, as in Redis, and a position
- * from 1, as in Lua. `STATE_VARIABLES` and `LIST_VARIABLES` expand to the directory's fields, such as `list.logStart`.
+ * `state` is the decoded record, and `list` one of `state.lists`. `STATE_VARIABLES` and `LIST_VARIABLES` expand to the
+ * directory's fields, such as `list.logStart`.
+ *
+ * GETRANGE and `cmsgpack` take an offset, which counts from 0, whereas `string.sub` and `struct.unpack` take a
+ * position, which counts from 1.
  *
  * Removing or renewing an entry leaves its old bucket and log item in place. So `lookUp` and `firstToExpire` check each
  * hit against the cell itself.

@@ -151,8 +151,8 @@ end
 `
 
 /**
- * Defines `writeIndexed`, for a record that first gets indexes or cannot be patched. `entryCount` is the total of all
- * lists, and each list gets space for that many later changes. The caller sets the expiry in `state.keptUntilUs`.
+ * Defines `writeIndexed`, for a record that first gets indexes or cannot be patched. The caller sets the expiry in
+ * `state.keptUntilUs`.
  */
 export const WRITE_INDEXED = `${sectionHeading('Replacing an indexed record', 'index-write.ts')}
 -- Places the entries from list.cellsStart on, and sets the list's directory fields. Returns the bytes of the cells, and

@@ -1,8 +1,7 @@
-// Text helpers for assembling Lua scripts from fragments. test/stores/redis/rendered has the results.
+// Text helpers for assembling Lua scripts from fragments.
 
 const DIVIDER = `-- ${'='.repeat(100)}`
 
-/** The heading of a section of a script. `file` is its source in this folder. */
 export const sectionHeading = (title: string, file: string): string =>
   `\n${DIVIDER}\n-- ${title} (lua/${file})\n${DIVIDER}\n`
 
