@@ -64,7 +64,6 @@ export function checkGrant(grant: unknown): asserts grant is Grant {
   }
 }
 
-/** The name under which the fence stores the token. */
 export function resolveResource(grant: Grant, options: AdmitOptions = {}): string {
   checkOptions(options, ['resource'])
   const { resource = grant.key } = options

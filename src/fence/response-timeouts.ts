@@ -11,7 +11,7 @@ const TICK_MS = 250
 /** One tick because the first can come immediately, and one to let Node read a response that has arrived in time. */
 const GRACE_MS = 2 * TICK_MS
 
-/** Tests pass their own clock under this key of a fence's options. The package does not export it. */
+/** Tests pass their own clock under this key of a fence's options. */
 export const RESPONSE_CLOCK_OPTION = Symbol('clock of the response limits')
 
 /** The outcome is `none` because no commit was sent, so the transaction can be retried on another connection. */
@@ -72,7 +72,6 @@ export class ResponseTimer {
   }
 }
 
-/** Waits for the responses on the connection of one transaction. */
 export interface ResponseTimeouts {
   /**
    * Sends a statement, and rejects with NoResponseError at its timeout. After that, it rejects all statements without
@@ -81,9 +80,9 @@ export interface ResponseTimeouts {
   withTimeout<T>(send: () => PromiseLike<T>, isPaused?: () => boolean): Promise<T>
   /** Extends the timeout of each statement that `run` sends, because it may wait `extraMs` for a lock. */
   withExtraTime<T>(extraMs: number, run: () => Promise<T>): Promise<T>
-  /** Waits without a timeout for a `begin` that is probably queued in a proxy. Prints a warning if it takes long. */
+  /** Waits without a timeout for a `begin` that is probably queued in a proxy. */
   awaitQueuedBegin<T>(response: Promise<T>): Promise<T>
-  /** Waits without a timeout, because an abandoned commit can still succeed. Prints a warning if it takes long. */
+  /** Waits without a timeout, because an abandoned commit can still succeed. */
   awaitCommit<T>(response: Promise<T>): Promise<T>
 }
 

@@ -58,7 +58,7 @@ export class TableLockWaiter {
     this.#stateByPool.delete(pool)
   }
 
-  /** Returns whether an attempt may start. While the table is locked, that uses up the one test of this second. */
+  /** While the table is locked, an admission uses up the one test of this second. */
   #tryAdmitAttempt(pool: object): boolean {
     const state = this.#stateByPool.get(pool)
     if (state?.is !== 'locked') return true

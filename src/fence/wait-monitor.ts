@@ -59,7 +59,7 @@ export interface ContendedLock<EngineBlocker extends Blocker = Blocker> {
   terminateBlocker(blocker: EngineBlocker): Promise<'ended' | 'changed' | 'denied'>
 }
 
-/** Tests pass a shorter idle limit under this key of a fence's options. The package does not export it. */
+/** Tests pass a shorter idle limit under this key of a fence's options. */
 export const IDLE_LIMIT_OPTION = Symbol('idle limit in ms')
 const REPORT_EVERY_MS = 5_000
 /** Longer than the default `deadlock_timeout` of Postgres, and shorter than Prisma's limit for a transaction. */
@@ -80,7 +80,6 @@ const ADVICE_BY_REASON: Readonly<Record<BlockReason, string>> = {
 const LOCKED_TABLE_ADVICE =
   "The fence's whole table is locked, as by a migration or a backup. The call waits until that lock is released"
 
-/** What a waiter last learned about its blockers. */
 interface WaitDiagnosis {
   because: BlockReason
   connections: readonly number[]

@@ -1,7 +1,7 @@
 // Lets the idempotency middleware detect that an Express handler has thrown. The middleware comes before the handler,
 // and Express passes an error only to the error handlers that come after the handler. The middleware would see just a
 // 500, and could not tell it from a 500 that the handler sent on purpose. So this file appends an error handler to the
-// route. That error handler notifies the middleware and passes the error on.
+// route, which notifies the middleware.
 import type { ExpressRequest } from './express-types.js'
 import { hasHttpStatus } from './node-request.js'
 

@@ -94,7 +94,6 @@ function parseQuotedMembers(headerValue: string): Map<string, string> {
 const malformedGrantError = (headerValue: string) =>
   new InvalidArgumentError('grant', headerValue, 'must have the form token="7", key="invoice%3A42", claim="sha256-..."')
 
-/** Percent-encodes everything except letters, digits and -._~ */
 const percentEncode = (text: string): string =>
   encodeURIComponent(text).replaceAll(/[!'()*]/g, (char) => `%${char.charCodeAt(0).toString(16).toUpperCase()}`)
 

@@ -9,7 +9,6 @@ const ESCAPED_CHARACTER = /\\(["\\])/g
 /** Printable ASCII without spaces, double quotes, commas or semicolons. */
 const UNQUOTED_KEY = /^[\x21\x23-\x2b\x2d-\x3a\x3c-\x7e]+$/
 
-/** The key in the header's value; undefined when it is malformed. */
 export function parseIdempotencyKey(value: string): string | undefined {
   const key = extractKey(value.trim())
   const isMalformed = key === undefined || key === '' || key.length > KEY_LENGTH_MAX

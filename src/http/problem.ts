@@ -9,7 +9,6 @@ export interface PlainResponse {
 
 export interface ProblemDetails {
   readonly status: number
-  /** The machine-readable name of the problem, such as `KEY_MISSING`. The document's `type` is derived from it. */
   readonly code: string
   readonly title: string
   readonly detail: string

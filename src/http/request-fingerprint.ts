@@ -38,6 +38,8 @@ export async function fingerprintOfRequest(
   })
 }
 
+// Bodies
+
 function fingerprintOfBody(body: unknown, mediaType: string): string {
   const isJson = /^application\/(.+\+)?json$/.test(mediaType)
   if (body === undefined || body === null) return ''
@@ -126,6 +128,8 @@ function tryDecodeUtf8(bytes: Uint8Array): string | undefined {
   }
 }
 
+// Uploaded files
+
 /** A file as multer, express-fileupload, formidable and @fastify/multipart describe it. */
 export interface UploadedFile {
   readonly fieldname?: string
@@ -165,7 +169,6 @@ async function describeFile(file: UploadedFile): Promise<unknown> {
   return [file.fieldname ?? '', name, file.mimetype ?? '', digest ?? `size-${file.size}`]
 }
 
-/** A form part as @fastify/multipart represents it. */
 interface FastifyFormPart {
   readonly fieldname: string
   readonly value?: unknown

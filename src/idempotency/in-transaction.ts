@@ -72,7 +72,6 @@ export function onceInTransaction<Transaction, T>(
   return runInAsyncTransaction(tx, records as TransactionRecords<Transaction>, options, work)
 }
 
-/** The same steps as `runInAsyncTransaction`, for synchronous SQLite drivers. */
 function runInSyncTransaction<Transaction, T>(
   tx: Transaction,
   { inSyncTransaction }: SyncTransactionRecords<Transaction>,

@@ -1,5 +1,4 @@
-// The options of `once`, which runs a function (the work) once per idempotency key and records its outcome. One
-// execution of the work is a run.
+// The options of `once`, which runs a function (the work) once per idempotency key and records its outcome.
 
 import { resolveHolderName } from '../client/options.js'
 import { checkDuration, checkFunction, checkInteger, checkMethods } from '../core/checks.js'
@@ -100,8 +99,8 @@ export interface OnceOptions<T> extends RecordOptions<T> {
 }
 
 /**
- * The allowed option names. `onceInTransaction` ignores the options that only `once` uses, so that an application can
- * pass the same options object to both functions.
+ * `onceInTransaction` ignores the options that only `once` uses, so that an application can pass the same options
+ * object to both functions.
  */
 const ONCE_OPTION_NAMES = [
   'key',
@@ -121,7 +120,6 @@ const ONCE_OPTION_NAMES = [
   'random',
 ] as const
 
-/** The checked options of `once`, with defaults filled in. */
 export interface OnceSettings<T> extends RecordSettings<T> {
   readonly waitMs: number
   readonly signal: AbortSignal | undefined

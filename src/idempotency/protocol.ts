@@ -12,7 +12,7 @@
 // `unknown` is stored as a `running` record whose `runEndsMs` has passed, so a late `finish` still applies.
 import type { BeginRequest, Begun, End, RecordView, StoredEnd } from './contract.js'
 
-/** The record of one key. Times are ms of the store's clock. */
+/** Times are ms of the store's clock. */
 export interface RecordState {
   readonly state: 'free' | 'running' | 'done'
   readonly fingerprint: string
@@ -25,7 +25,6 @@ export interface RecordState {
   readonly afterUnknown: boolean
   /** When the run expires; 0 unless the state is `running`. */
   readonly runEndsMs: number
-  /** When the record expires. */
   readonly keepMs: number
   /** The outcome to replay; null unless the state is `done`. */
   readonly end: StoredEnd | null
@@ -43,7 +42,7 @@ export interface RecordTransition<Answer> {
   readonly answer: Answer
 }
 
-/** Starts a run, or says why the claim must not run. `nextToken` returns a token above its argument. */
+/** `nextToken` returns a token above its argument. */
 export function begin(
   current: RecordState | undefined,
   request: BeginRequest,
@@ -108,7 +107,7 @@ export function extend(
   return { record: { ...current, runEndsMs, keepMs: runEndsMs + retentionMs }, answer: 'extended' }
 }
 
-/** Records an outcome. Repeating the request is harmless, and a recorded outcome never changes. */
+/** Repeating the request is harmless, and a recorded outcome never changes. */
 export function finish(
   current: RecordState | undefined,
   claim: string,
@@ -179,7 +178,6 @@ const EMPTY_RECORD: RecordState = {
   end: null,
 }
 
-/** The record as `inspect` returns it. Null if it has expired or never had a run. */
 export function toRecordView(key: string, record: RecordState | undefined, nowMs: number): RecordView | null {
   if (record === undefined || nowMs >= record.keepMs || record.attempt === 0) return null
 

@@ -14,13 +14,12 @@ const { process } = globalThis as {
   }
 }
 
-/** The digest of a text's UTF-8, or of bytes, in hexadecimal. */
 export function sha256(data: string | Uint8Array): string {
   const nodeCrypto = process?.getBuiltinModule?.('node:crypto')
   return nodeCrypto === undefined ? portableSha256(data) : nodeCrypto.createHash('sha256').update(data).digest('hex')
 }
 
-/** Streams a file and returns its digest. Returns undefined if the file is missing, or the platform is not Node. */
+/** Returns undefined if the file is missing, or the platform is not Node. */
 export async function sha256OfFile(path: string): Promise<string | undefined> {
   const hash = process?.getBuiltinModule?.('node:crypto')?.createHash('sha256')
   const chunks = process?.getBuiltinModule?.('node:fs')?.createReadStream(path)
@@ -50,7 +49,6 @@ const ROUND_CONSTANTS = Uint32Array.from(firstPrimes(64), (prime) => fractionBit
 const INITIAL_HASH = Uint32Array.from(firstPrimes(8), (prime) => fractionBits(Math.sqrt(prime)))
 const encoder = new TextEncoder()
 
-/** `sha256` in plain JavaScript. A test compares the two on random input. */
 export function portableSha256(data: string | Uint8Array): string {
   const bytes = typeof data === 'string' ? encoder.encode(data) : data
 
@@ -71,7 +69,7 @@ export function portableSha256(data: string | Uint8Array): string {
 
 const rotateRight = (word: number, bits: number) => (word >>> bits) | (word << (32 - bits))
 
-/** Mixes one 64-byte block into `state`. The one-letter names follow section 6.2.2 of the standard. */
+/** The one-letter names follow section 6.2.2 of the standard. */
 function compressBlock(state: Uint32Array, w: Uint32Array, view: DataView, offset: number): void {
   for (let i = 0; i < 16; i++) w[i] = view.getUint32(offset + 4 * i)
   for (let i = 16; i < 64; i++) {

@@ -24,7 +24,6 @@ export function encodeResult<T>(
   return text
 }
 
-/** Returns the stored result of an earlier run, or throws its stored error. */
 export function replayOutcome<T>(outcome: StoredEnd, codecs: { codec: Codec<T>; failureCodec: Codec<unknown> }): T {
   let recordedError: unknown
   try {

@@ -31,7 +31,6 @@ const STOP_WORK_FRACTION_MIN = 0.4
 /** In step 2, `leases.close()` also closes the store after `drainMs`, and gets this extra time for that. */
 const STORE_CLOSE_FRACTION_OF_RESERVE = 0.5
 
-/** Step 3 gets the lesser of these two. */
 const ABORTED_WORK_FRACTION_OF_RESERVE = 0.4
 const ABORTED_WORK_FRACTION_OF_REMAINING = 0.5
 

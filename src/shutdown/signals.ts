@@ -12,7 +12,6 @@ interface Registration {
   remove(): void
 }
 
-/** The members of Node's `process` that a shutdown uses. */
 export interface NodeProcess {
   prependListener(event: string, listener: (value: unknown) => void): unknown
   removeListener(event: string, listener: (value: unknown) => void): unknown

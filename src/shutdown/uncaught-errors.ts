@@ -8,7 +8,6 @@ const EVENT = 'uncaughtException'
 /** Prevents an endless loop: if stderr is closed, each report causes another uncaught error. */
 const REPORTS_MAX = 10
 
-/** Passes the first uncaught errors to `report` until `work` has settled, and ignores further ones. */
 export async function surviveUncaughtErrors(
   process: NodeProcess,
   report: (error: unknown) => void,

@@ -67,7 +67,7 @@ export async function inspectWithSchedule(
   return { ...toLeaseInfo(context, key, records.get(key) ?? null), ...schedule }
 }
 
-/** A key of a listing. `record` is null for a schedule that is not running. */
+/** `record` is null for a schedule that is not running. */
 export interface ListedKey {
   readonly key: string
   readonly record: LeaseRecord | null

@@ -56,7 +56,7 @@ export class HealthReader {
     this.#scheduleClock = new ScheduleClock(context)
   }
 
-  /** Lists the store once. Rejects if the store fails, and within seconds if it does not respond. */
+  /** Rejects if the store fails, and within seconds if it does not respond. */
   async read(options: HealthReadOptions = {}): Promise<HealthSnapshot> {
     const readEnded = new AbortController()
     const records = new Map<string, LeaseRecord>()

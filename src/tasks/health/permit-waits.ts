@@ -14,7 +14,7 @@ type ScheduleState = Pick<
 
 export type WaitingRunKind = 'restart' | 'request' | 'scheduled' | 'attempt'
 
-/** Returns undefined if no run waits for a permit. A pause holds back every run except a manual one. */
+/** A pause holds back every run except a manual one. */
 export function inferRunAwaitingPermit(state: ScheduleState, nowMs: number): WaitingRunKind | undefined {
   const { requestedMs = nowMs, nextMs = nowMs, nextAttemptMs = nowMs } = state
   if (!state.mayWaitForPermit || state.isRemoved) return undefined

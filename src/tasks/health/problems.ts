@@ -21,9 +21,7 @@ import type {
 import { HISTORY_ENTRIES_MAX } from './stored-text.js'
 
 export interface ProblemThresholds {
-  /** A key is stuck if it has had no new holder for this long, and a caller waits. */
   readonly stuckMs: number
-  /** How long an election or a partition may be without a working holder. */
   readonly noLeaderMs: number
   readonly missedMs: number
 }
@@ -126,11 +124,12 @@ function applyScheduleRules(
   }
 }
 
-/** The end of the run, or its start if no end was recorded. */
 const lastKnownActiveAtMs = (run: RunStatus): number => run.startMs + (run.durationMs ?? 0)
 
 const withError = (sentence: string, error: string | undefined): string =>
   error === undefined ? `${sentence}.` : `${sentence}: ${error}`
+
+// Locks and leaders
 
 function detectStuckKey({ holder, heldMs, waiters }: LockStatus, { stuckMs }: ProblemThresholds): string | undefined {
   if (waiters === 0 || heldMs < stuckMs) return undefined
@@ -175,6 +174,8 @@ function detectLeaderFlapping({ terms }: ElectionStatus, nowMs: number): string 
   return `At least ${recentChanges.length} changes in the last ${formatRoughDuration(LEADER_CHANGES_WINDOW_MS)}. ${describeLastEnding(recentChanges)}`
 }
 
+// Partitions
+
 function detectNoOwner(
   status: PartitionGroupStatus,
   nowMs: number,
@@ -191,6 +192,8 @@ function detectNoOwner(
   const failure = withError(`Partition ${failing.partition} failed on ${failing.holder}`, failing.error)
   return `No owner for ${formatRoughDuration(nowMs - failing.sinceMs)}: ${shareText}. ${failure}`
 }
+
+// Schedules
 
 /** Drops the scheduled times, other than the latest, that an operator has since made up for with a manual run. */
 function withoutCatchUps(runs: readonly RunStatus[]): RunStatus[] {

@@ -34,6 +34,8 @@ const COLON_AFTER_FIRST_CHARACTER = /(?<=.):/gs
 export const recordIfHeld = (record: LeaseRecord | null | undefined): LeaseRecord | undefined =>
   record?.state === 'held' && record.looksAbandoned !== true ? record : undefined
 
+// Recognizing keys
+
 /** An application can use a key such as `job#last` for an ordinary lock, so the record's content decides. */
 export function isTaskRegister(key: string, record: LeaseRecord | null | undefined): boolean {
   if (isTombstone(record)) return /#(last|ctrl|terms|plan)$/.test(key)
@@ -62,6 +64,8 @@ export function partitionCount(name: string, getRecord: RecordLookup): number {
   const count = readTaskStateNumber(recordIfHeld(getRecord(`${name}#plan`)), 'count') ?? 0
   return Number.isInteger(count) ? Math.min(count, PARTITIONS_MAX) : 0
 }
+
+// Building statuses
 
 /**
  * Returns undefined unless `name` is a task. `partitions` are the partitions whose records were read; the default is

@@ -12,6 +12,6 @@ export const encodeListProblem = (detail: string): Json => ({
   listProblem: truncateForStorage(detail, DETAIL_BYTES_MAX),
 })
 
-/** The stored problem. Undefined for any other record, such as an application's lock of the same key. */
+/** Undefined for an unrelated record, such as an application's lock of the same key. */
 export const parseListProblem = (key: string, record: LeaseRecord | null | undefined): string | undefined =>
   key.endsWith(HEALTH_SUFFIX) ? stringOrUndefined(Object(record?.meta).listProblem) : undefined

@@ -56,7 +56,7 @@ export interface RunStatus {
   readonly isRequested: boolean
   /** This is a manual run that repeats an unsuccessful one. */
   readonly isRetry: boolean
-  /** A shutdown interrupted this run. Such a run does not count as a failure. */
+  /** A run that a shutdown interrupted does not count as a failure. */
   readonly isShutdown: boolean
   /** With `retryFailed`, the number of the attempt, if an earlier start of this run has failed or crashed. */
   readonly attempt?: number | undefined
@@ -103,7 +103,6 @@ export interface ScheduleStatus extends BaseStatus {
  */
 export type TermEnding = 'stopped' | 'returned' | 'failed' | 'revoked' | 'lost' | 'died'
 
-/** A term is one uninterrupted period as leader. */
 export interface TermStatus {
   readonly holder: string
   readonly token: number

@@ -1,5 +1,6 @@
 // Tasks store their history, including the application's errors, in the `meta` field of a lease record. That field
 // holds only 4 KiB of JSON, and some stores reject certain characters, so text is truncated and sanitized first.
+// This file also fits whole records into that limit, and checks their fields when they are read back.
 import { describeCauses, messageOf, NO_MESSAGE } from '../../core/causes.js'
 import { utf8ByteLength } from '../../core/keys.js'
 import { formatRedactedMeta, hideSecrets } from '../../core/secrets.js'
@@ -17,6 +18,8 @@ const ERROR_END_BYTES = 100
 const DATABASE_ERROR_CODE = /^([\dA-Z]{5}$|ER_|SQLITE_)/
 // biome-ignore lint/suspicious/noControlCharactersInRegex: a terminal's colour codes start with ESC
 const ANSI_COLOUR = /\x1b\[[\d;]*m/g
+
+// Truncation
 
 /** For a string, this includes its two quotes. */
 const jsonBytes = (value: unknown): number => utf8ByteLength(JSON.stringify(value))
@@ -42,6 +45,8 @@ function takeWhileFits(characters: readonly string[], bytesMax: number): string[
     return bytes <= bytesMax
   })
 }
+
+// Error summaries
 
 /** The class of anything thrown, and the first line of it and of each cause, without secrets. Never throws. */
 export function summarizeError(thrown: unknown): string {
@@ -91,6 +96,9 @@ export function withAsciiErrors(record: Json): Json | undefined {
   return text === JSON.stringify(record) ? undefined : JSON.parse(text)
 }
 
+// Whole records
+
+/** Drops entries from the end until the record fits. With no entries left, it is returned even if it is too large. */
 export function buildRecordThatFits<Entry, Value>(
   entries: readonly Entry[],
   build: (kept: readonly Entry[]) => Value,

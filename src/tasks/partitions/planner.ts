@@ -18,7 +18,6 @@ const configuredCount = (member: Holder | undefined): unknown => Object(member?.
 export class Planner {
   /** The tokens of the members that use the same `count` as this process, oldest first. Set by `refresh`. */
   memberTokens: readonly number[] = []
-  /** All members by their tokens, whatever their `count`. */
   holdersByToken: ReadonlyMap<number, Holder> = new Map()
   readonly #group: PartitionGroup
   #membersChangedAtMs = 0

@@ -33,7 +33,6 @@ export class TermLease implements PartitionLease {
     return this.#controller.signal
   }
 
-  /** Aborts the signal. The lease stays held. */
   end(): void {
     this.#realLease.signal.removeEventListener('abort', this.#forwardAbort)
     if (!this.signal.aborted)

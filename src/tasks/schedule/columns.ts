@@ -21,7 +21,7 @@ export function cronFromColumns({ cron, timezone }: TimingColumns): CronSchedule
   return cron === null || cron === undefined ? undefined : { cron, timezone: timezone ?? undefined }
 }
 
-/** Returns undefined unless `value` is a valid `Date`. Avoids `instanceof`, which fails across realms. */
+/** Avoids `instanceof`, which fails across realms. */
 export function validDateToMs(value: unknown): number | undefined {
   const time: unknown = typeof Object(value).getTime === 'function' ? Object(value).getTime() : undefined
   return Number.isFinite(time) ? Number(time) : undefined

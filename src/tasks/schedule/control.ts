@@ -9,7 +9,6 @@ import { timestampOrUndefined } from '../health/stored-text.js'
 
 /** No longer than `#last`, the suffix for which schedule names must leave room. */
 export const CONTROL_SUFFIX = '#ctrl'
-/** How often each process reads the record between scheduled times. */
 export const CONTROL_POLL_MS = 25_000
 /** How long a deletion waits for objections (see `askedAt`). A process cannot object while its run is in progress. */
 export const DELETION_GRACE_MS = CONTROL_POLL_MS + 5_000

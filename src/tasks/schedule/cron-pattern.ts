@@ -45,7 +45,6 @@ const AWS_ADVICE =
 const DAY_AND_WEEKDAY_ADVICE =
   'both the day and the weekday to match, but Holdfast requires only one. Put + before the weekday'
 
-/** Returns six fields, with the seconds first, or undefined if the pattern has neither five nor six. */
 function splitIntoSixFields(pattern: string): string[] | undefined {
   const fields = pattern.trim().toLowerCase().split(/\s+/)
   if (fields.length === 5) return ['0', ...fields]
@@ -63,7 +62,9 @@ function isFromAws(pattern: string): boolean {
   return fields.length === 6 && (fields[2] === '?' || fields[4] === '?')
 }
 
-/** Describes a syntax error. The result is the second half of an error message: "must have…" or "is invalid…". */
+// Syntax problems
+
+/** The result is the second half of an error message: "must have…" or "is invalid…". */
 export function findSyntaxProblem(pattern: string): string | undefined {
   if (NICKNAMES.test(pattern)) return undefined
   const invisibleCharProblem = findInvisibleCharProblem(pattern)
@@ -119,6 +120,8 @@ function tryParseCron(fields: readonly string[]): Cron | undefined {
   }
 }
 
+// Ambiguities and mistakes
+
 export const findAmbiguityOrMistake = (pattern: string): string | undefined =>
   findDialectAmbiguity(pattern) ?? findLikelyMistakes(pattern)[0]
 
@@ -162,6 +165,5 @@ function findDayAndWeekdayMistake(pattern: string): string | undefined {
     : undefined
 }
 
-/** Whether a date matches if either its day or its weekday does. */
 const matchesDayOrWeekday = (day: string, weekday: string): boolean =>
   [day, weekday].every((field) => !/^[*?]$/.test(field)) && !weekday.startsWith('+')

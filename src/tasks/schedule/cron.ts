@@ -48,7 +48,6 @@ export function compileCron(when: string | CronSchedule): CompiledCron {
   }))
 }
 
-/** Throws if the pattern is invalid, if it matches no date, or if other dialects of cron read it differently. */
 export function parseCron(when: string | CronSchedule): ParsedCron {
   const parsed = parseCronSyntax(when)
   const problem = findDialectAmbiguity(parsed.pattern)

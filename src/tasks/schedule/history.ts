@@ -33,7 +33,8 @@ export function historyWithLatestRun({
   }
   if (isShutdown(run)) return { ...past, runs, shutdowns: (past.shutdowns ?? 0) + 1 }
 
-  // All attempts at one run count as a single failure.
+  // All attempts at one run count as a single failure. A run with `attempt` follows a start that has failed or crashed,
+  // so it adds a failure only if none is counted yet.
   const isNewFailure = run.outcome !== undefined && (run.attempt === undefined || past.failures === 0)
   return { ...past, runs, failures: past.failures + Number(isNewFailure) }
 }
@@ -90,14 +91,17 @@ export const toRunStatus = (run: PastRun): RunStatus & { readonly isRetry: boole
   attempt: Number.isSafeInteger(run.attempt) ? run.attempt : undefined,
 })
 
-/** The time of the latest run that ended without success, and that no later run has completed or is repeating. */
+/** The time of the latest unsuccessful run that no later run has completed. Undefined while it is being repeated. */
 export function findRetryableTime(runs: readonly RunStatus[]): number | undefined {
   const latestOutcomeFor = (time: number) => runs.find(({ scheduledMs }) => scheduledMs === time)?.outcome
   const run = runs.find(({ outcome, scheduledMs }) => outcome !== 'running' && latestOutcomeFor(scheduledMs) !== 'ok')
   return run && latestOutcomeFor(run.scheduledMs) !== 'running' ? run.scheduledMs : undefined
 }
 
-/** Returns three timestamps: when the pending request was made, the run it retries, and the run a retry would pick. */
+/**
+ * `requestedAt` is the scheduled time of the pending manual run. For a past run, the time of the request itself is in
+ * `repeatedAt` if that run had succeeded, and otherwise in `retriedAt`.
+ */
 export const buildManualRunStatus = (
   { requestedAt, retriedAt, repeatedAt }: ControlRecord,
   runs: readonly RunStatus[],

@@ -41,7 +41,6 @@ export interface JobSnapshot {
 /** What a process remembers between reads. The past runs are left out, because they take the most memory. */
 interface LastSeenRecords {
   readonly progress: Omit<ProgressRecord, 'past'>
-  /** The version of the progress record. */
   readonly claim: string
   readonly control: ControlRecord
 }
@@ -100,8 +99,8 @@ export class JobRecords {
   }
 
   /**
-   * Writes the progress. Returns undefined if another process has written since `previous`, or has deleted the records.
-   * Store failures are retried only if a lease is given.
+   * Returns undefined if another process has written since `previous`, or has deleted the records. Store failures are
+   * retried only if a lease is given.
    */
   async write(
     lease: Lease | undefined,
@@ -123,7 +122,7 @@ export class JobRecords {
     })
   }
 
-  /** Removes the request for a manual run at `time`. Returns false if it is already gone. */
+  /** Returns false if the request is already gone. */
   async removeRunRequest(lease: Lease, time: number): Promise<boolean> {
     const written = await this.#controlRegister.update((record) => {
       const control = this.#decodeControl(record)
@@ -140,7 +139,7 @@ export class JobRecords {
     )
   }
 
-  /** Polls the records. Resolves when one differs from the latest `read`, or when the signal aborts. */
+  /** Resolves when a record differs from the latest `read`, or when the signal aborts. */
   async waitForChange(signal: AbortSignal): Promise<void> {
     const { alarms, timeline } = this.#host.context
     for (;;) {

@@ -43,7 +43,6 @@ export class JobReporter {
   readonly #prefix: string
   readonly #key: string
   readonly #quotedName: string
-  /** The id of the job's row, if `scheduleEach` created the job. */
   readonly #entryId: string | undefined
   #skipsReportedUntilMs = Number.NEGATIVE_INFINITY
 

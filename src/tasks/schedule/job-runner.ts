@@ -132,7 +132,6 @@ export class JobRunner {
     return mayHaveMoreWork || this.hasUnrecordedRun || lease.signal.aborted ? 'check-again' : 'settled'
   }
 
-  /** Returns undefined if another process has written since `snapshot`. */
   async #recordStart(
     lease: LeaseHandle,
     start: RunStart,

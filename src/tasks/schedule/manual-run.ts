@@ -19,7 +19,7 @@ export interface RunNowOptions {
   scheduledFor?: Date | string | undefined
 }
 
-/** Which run the operator wants. A number is a past scheduled time, in milliseconds since 1970. */
+/** A number is a past scheduled time, in milliseconds since 1970. */
 export type RunTarget = 'now' | 'latest-failure' | number
 
 /** ISO 8601 with a zone, also as Postgres and `date` print it: `2026-03-01T03:00Z` or `2026-03-01 04:00:00+01`. */

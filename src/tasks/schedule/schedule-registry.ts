@@ -61,7 +61,6 @@ export class ScheduleRegistry {
     return task
   }
 
-  /** Starts a schedule whose arguments have been checked. `entry` is given if it belongs to a set. */
   start(
     name: string,
     timing: ScheduleTiming,

@@ -35,7 +35,7 @@ export function checkScheduleName(
   checkKey('key', prefix + name, maxKeyBytes(store) - PROGRESS_SUFFIX.length)
 }
 
-/** Rejects a time zone among the options, with `advice` on where it belongs, which `checkOptions` would not give. */
+/** `checkOptions` would reject a `timezone` option too, but its error would not say where the time zone belongs. */
 export function rejectTimezoneOption(options: unknown, advice: string): void {
   for (const [name, value] of Object.entries(options ?? {})) {
     if (/^(timezone|tz)$/i.test(name)) throw new InvalidArgumentError(name, value, `is not an option here: ${advice}`)

@@ -19,7 +19,6 @@ export function isLocalTime(value: unknown): value is LocalTime {
   return timestampOrUndefined(time) !== undefined && typeof timezone === 'string' && typeof offsetMs === 'number'
 }
 
-/** Adds this process's offset to `time`. Returns undefined for UTC, and for a schedule without a known zone. */
 export function toLocalTime(time: number, timezone: string | undefined): LocalTime | undefined {
   if (timezone === 'UTC' || !isTimezone(timezone)) return undefined
   return { time, timezone, offsetMs: offsetAt(timezone, time) }

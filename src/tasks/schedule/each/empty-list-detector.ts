@@ -21,7 +21,6 @@ export class EmptyListDetector {
     this.#timeouts = timeouts
   }
 
-  /** Call it after each successful read of the list. It does not wait for the store. */
   onListRead(rowCount: number): void {
     const previousRowCount = this.#rowCount
     this.#rowCount = rowCount

@@ -13,7 +13,7 @@ const REASON_END_BYTES = 100
 /** Maps a row's schedule name (`<setName>:<id>`) to why it is invalid. Rows without an id use the set's name. */
 export type InvalidRows = ReadonlyMap<string, string>
 
-/** Gives the count, the first `idsMax` ids, and the first distinct reasons. `invalidRows` must not be empty. */
+/** `invalidRows` must not be empty. */
 export function describeInvalidRows(setName: string, invalidRows: InvalidRows, idsMax: number): string {
   const quoteId = (name: string): string =>
     JSON.stringify(truncateForStorage(name.slice(setName.length + 1), ID_BYTES_MAX))

@@ -16,14 +16,17 @@ const normalizeName = (name: string): string => name.replaceAll('_', '').toLower
 const COLUMNS_BY_NORMALIZED_NAME = new Map(
   (['id', ...TIMING_COLUMNS] as const).map((column) => [normalizeName(column), column]),
 )
-/** Names from other schedulers. If a row also has the right column, even as null, they probably mean something else. */
+/**
+ * Other schedulers' names for our columns. If a row has both `tz` and `timezone`, then `tz` probably means something
+ * else, so it is not reported even if `timezone` is null.
+ */
 const SYNONYMS = new Map<string, Column>([
   ['tz', 'timezone'],
   ['startat', 'startsAt'],
   ['startdate', 'startsAt'],
 ])
 
-/** Returns each misspelled column that has a value in a row which would use it. */
+/** Reports a misspelling only if it affects some row. For example, `time_zone` does not affect a row without `cron`. */
 export function findMisspelledColumns(list: readonly unknown[]): Misspelling[] {
   const rows: Row[] = list.map(Object)
   return [...collectPropertyNames(rows)].flatMap((wrong) => {

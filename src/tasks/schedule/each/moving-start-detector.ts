@@ -24,7 +24,6 @@ interface StartHistory {
 export class MovingStartDetector {
   #historyByName = new Map<string, StartHistory>()
 
-  /** Call it with the rows of each read. */
   markMovingRowsInvalid(rows: Map<string, ParsedRow>, nowMs: number): void {
     const historyByName = new Map<string, StartHistory>()
     for (const [name, row] of rows) {

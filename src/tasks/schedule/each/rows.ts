@@ -5,7 +5,7 @@ import { cronFromColumns, TIMING_COLUMNS, type TimingColumns, validDateToMs } fr
 import { describeMisspelling, findMisspelledColumns } from './misspellings.js'
 import type { EntryId, IntervalEntry } from './types.js'
 
-/** Each entry costs memory and polls in every process. docs/reference/benchmarks.md has the figures. */
+/** Each entry costs memory and polls in every process. */
 export const ROWS_MAX = 20_000
 
 export type ParsedRow = { readonly id: EntryId; readonly when: TimingColumns } | { readonly problem: string }
@@ -45,6 +45,7 @@ function copyTimingColumns(rawRow: TimingColumns): TimingColumns {
 
 export function isSameRow(previous: ParsedRow | undefined, row: ParsedRow): boolean {
   if (previous === undefined) return false
+  // Any two problems count as the same, so a row is not reported again if only its problem has changed.
   if ('problem' in previous || 'problem' in row) return 'problem' in previous && 'problem' in row
   return (
     previous.id === row.id && TIMING_COLUMNS.every((name) => isSameColumnValue(previous.when[name], row.when[name]))
