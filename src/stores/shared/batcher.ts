@@ -10,7 +10,6 @@ import { explicitSignalOf, extraConnectMs, statementTimeoutMs } from './call-opt
 
 const BATCH_MAX = 500
 
-/** A statement that has run for this long gives up its slot. */
 const SLOW_AFTER_MS = 50
 const SLOW_STATEMENTS_MAX = 4
 /** `RESOLVED.then(…)` queues a microtask. In Node, it takes less than half the time of `queueMicrotask`. */
@@ -40,9 +39,7 @@ export interface BatcherOptions<Op, Answer> {
   readonly statements?: number
   /** How many slow statements may run in addition to `statements`. Default 4. */
   readonly slowStatements?: number
-  /** How many operations share a statement at most. Default 500. */
   readonly batchMax?: number
-  /** Default: the system clock. */
   readonly clock?: Clock
 }
 
@@ -76,9 +73,8 @@ export class Batcher<Op, Answer> {
   }
 
   /**
-   * Resolves to the operation's answer, converted by `parse` if given. Passing `parse` needs one promise fewer than
-   * calling `then` on the result. If the statement fails, rejects with the statement's error. If the call times out or
-   * is aborted before it is sent, rejects with a StoreError of outcome `none`.
+   * Passing `parse` needs one promise fewer than calling `then` on the result. If the call times out or is aborted
+   * before it is sent, rejects with a StoreError of outcome `none`.
    */
   run(op: Op, call?: CallOptions): Promise<Answer>
   run<Value>(op: Op, call: CallOptions | undefined, parse: (answer: Answer) => Value | Promise<Value>): Promise<Value>
@@ -109,7 +105,6 @@ export class Batcher<Op, Answer> {
     if (this.#pending.length > 0) this.#scheduleSlowCheck()
   }
 
-  /** Removes the oldest pending operations, at most one for each key. */
   #takeBatch(): PendingOperation<Op, Answer>[] {
     const pending = this.#pending
     const nowMonoMs = this.#clock.monoMs()
@@ -166,10 +161,7 @@ export class Batcher<Op, Answer> {
     })
   }
 
-  /**
-   * Calls `onSettled` when all operations of the batch are settled. Uses callbacks, because an async function would
-   * allocate more for each statement.
-   */
+  /** Uses callbacks, because an async function would allocate more for each statement. */
   #sendAndSettle(batch: readonly PendingOperation<Op, Answer>[], nowMonoMs: number, onSettled: () => void): void {
     const onFailure = (error: unknown) => {
       const mayBePerKey = error instanceof StoreError && error.outcome === 'none' && this.#options.isPerKeyError(error)
@@ -242,7 +234,6 @@ export const keyAndClaim = ({ key, claim }: { readonly key: string; readonly cla
 
 const identity = (answer: unknown) => answer
 
-/** If `parse` throws, only this operation is rejected, and the rest of the batch is unaffected. */
 function settle<Answer>({ parse, resolve, reject }: PendingOperation<unknown, Answer>, answer: Answer): void {
   try {
     resolve(parse(answer))

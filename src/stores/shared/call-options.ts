@@ -1,5 +1,7 @@
-// Derives a store's time limits from the options of a call. After `timeoutMs` the caller may send a retry, but it still
-// accepts a late reply for another `lateMs`. With a `timeoutMs` of 2 s and a `lateMs` of 10 s:
+// Handles the options of a store's calls: derives time limits, reads the abort signal, and rejects unknown options.
+//
+// After `timeoutMs` the caller may send a retry, but it still accepts a late reply for another `lateMs`. With a
+// `timeoutMs` of 2 s and a `lateMs` of 10 s:
 //
 //    2 s  the caller may retry
 //    7 s  the statement times out (`statementTimeoutMs`)
@@ -7,6 +9,8 @@
 //   12 s  the caller stops accepting replies
 import { checkOptions } from '../../core/options.js'
 import type { CallOptions, LeaseStore } from '../../protocol/contract.js'
+
+// Time limits
 
 /**
  * How long a statement may occupy a pooled connection. If it hangs on a broken connection, the retry may be waiting for
@@ -21,19 +25,21 @@ export const statementTimeoutMs = (call: CallOptions | undefined): number | unde
  */
 export const extraConnectMs = (call: CallOptions | undefined): number => 0.4 * (call?.lateMs ?? 0)
 
-/** Both time limits, for a call that sends its own statement. */
 export const toTimeLimits = (call: CallOptions | undefined): { timeoutMs: number | undefined; spareMs: number } => ({
   timeoutMs: statementTimeoutMs(call),
   spareMs: extraConnectMs(call),
 })
 
+// Abort signal
+
 /**
- * Returns `call.signal`, but only if it is an own property. In calls that Holdfast itself makes, `signal` is an
- * inherited getter that creates the signal on first use. Creating a signal takes time, so this function does not
- * trigger that getter.
+ * In calls that Holdfast itself makes, `signal` is an inherited getter that creates the signal on first use. Creating a
+ * signal takes time, so this function does not trigger that getter.
  */
 export const explicitSignalOf = (call: CallOptions | undefined): AbortSignal | undefined =>
   call !== undefined && Object.hasOwn(call, 'signal') ? call.signal : undefined
+
+// Option checks
 
 interface Prunable {
   prune?(options?: { olderThanMs?: number }, call?: CallOptions): Promise<number>

@@ -16,7 +16,6 @@ export const recordsClosedError = (): StoreError =>
     cause: new ClosedError('these records are closed'),
   })
 
-/** The error for a stored value of another application. */
 export const foreignValueError = (key: string, where: string, remedy: string): StoreError =>
   new StoreError(`"${key}" has a value in ${where} that Holdfast did not write: ${remedy}, or delete the value`, {
     outcome: 'none',
@@ -24,8 +23,8 @@ export const foreignValueError = (key: string, where: string, remedy: string): S
   })
 
 /**
- * Renews leases concurrently. If one of several renewals throws, that lease gets the outcome `unknown`, so that the
- * caller still receives the outcomes of the other leases. If the only renewal throws, the call rejects.
+ * If one of several renewals throws, that lease gets the outcome `unknown`, so that the caller still receives the
+ * outcomes of the other leases.
  */
 export function renewEach(
   leases: readonly RenewRequest[],

@@ -1,6 +1,6 @@
 // Splits a streamed HTTP response into lines, as the watches of etcd and Kubernetes send one event per line.
 
-/** Yields each complete line. A chunk of the body may end within a line or within a character. */
+/** A chunk of the body may end within a line or within a character. */
 export async function* readLines(body: AsyncIterable<Uint8Array>): AsyncGenerator<string> {
   const decoder = new TextDecoder()
   let partialLine = ''

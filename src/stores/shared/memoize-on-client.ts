@@ -1,8 +1,6 @@
 // Keeps objects that all stores on one database client share, such as the connection for wake-ups.
 
 /**
- * Returns the object of this name that belongs to `client`, and creates the object at the first call.
- *
  * A process can contain several copies of this library. For example, a development server loads a new copy whenever a
  * file changes. The object is stored on the client, so that all copies share it. The copies may be different versions,
  * so change `name` whenever the object's interface changes.

@@ -3,15 +3,13 @@ import { StoreError } from '../../core/errors.js'
 import type { Granted, Refused, ReleaseOutcome, RenewOutcome, StoreLostReason } from '../../protocol/contract.js'
 
 /**
- * The result codes. Processes of other versions share the scripts and routines, so no number may change. A refused
- * acquire and a lost lease use the same numbers for different reasons.
+ * Processes of other versions share the scripts and routines, so no number may change. A refused acquire and a lost
+ * lease use the same numbers for different reasons.
  */
 export const RESULT_CODE = {
   /** The lease was granted, renewed, released, withdrawn or revoked, as requested. */
   ok: 1,
-  /** Why an acquire was refused. The names are the values of `Refused.because`. */
   refused: { held: -1, reserved: -2, ended: -3, revoked: -4 },
-  /** Why a renewal or a release found no lease. The names are the values of `StoreLostReason`. */
   lost: { expired: 0, taken: -1, revoked: -2, released: -3 },
   /** A revocation found no holder. */
   notHeld: 0,
@@ -39,7 +37,6 @@ export interface AcquireReplyFields {
   readonly holder: string
   /** For a refusal: the time until that lease or reservation ends. */
   readonly remainingMs: number
-  /** One of `RESULT_CODE.replaced`. */
   readonly replaced: number
 }
 

@@ -10,7 +10,6 @@ const LISTED_NAMES_MAX = 5
 
 export class ChildTableChecker {
   readonly #db: CacheTables
-  /** The unfollowed children that the last check found. Each gets only one warning. */
   #reportedChildren = new Set<string | undefined>()
 
   constructor(db: CacheTables) {

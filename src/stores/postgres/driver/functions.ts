@@ -33,7 +33,6 @@ export function parseFunctions(script: string): ShippedFunction[] {
   }))
 }
 
-/** Reads the clauses of the form `set name = value`. */
 function parseSettings(header: string): string[] {
   const tokens = tokenizeSql(header)
   return tokens.flatMap((token, i) => (token === 'set' ? [`${tokens[i + 1]}=${tokens[i + 3]}`] : []))

@@ -6,10 +6,7 @@ import type { ListenEvents, Subscription } from './adapter.js'
 import { toStoreError } from './failure.js'
 import { checkOutConnection, type PgConnection, type PgPool, type PgPoolExtras } from './pg-pool.js'
 
-/**
- * pg sends one query at a time, so an unanswered LISTEN blocks all later queries on the connection. If the server does
- * not confirm a LISTEN within this time, the connection is closed.
- */
+/** pg sends one query at a time, so an unanswered LISTEN blocks all later queries on the connection. */
 const LISTEN_TIMEOUT_MS = 5_000
 
 interface Subscriber {
@@ -19,9 +16,8 @@ interface Subscriber {
 }
 
 /**
- * Returns the object that holds a pool's listening connection. If an application loads several copies of Holdfast, they
- * share this object, even if their versions differ. So when the methods of SharedConnection change, raise the number in
- * 'postgres.listener.1'.
+ * If an application loads several copies of Holdfast, they share this object, even if their versions differ. So when
+ * the methods of SharedConnection change, raise the number in 'postgres.listener.1'.
  */
 const getConnectionSlot = (pool: PgPool) =>
   memoizeOnClient<{ current?: SharedConnection | undefined }>(pool, 'postgres.listener.1', () => ({}))

@@ -58,9 +58,9 @@ export type PooledConnection = Awaited<ReturnType<PgPool['connect']>>
 type ConnectCallback = (error: unknown, connection: PooledConnection | undefined) => void
 
 /**
- * Takes a connection from the pool and attaches an error listener to it. A server that is shutting down can send an
- * error right after the handshake. Without a listener, that error would crash the process. The promise of
- * `pool.connect()` resolves too late to attach the listener, so the callback form is used if the pool supports it.
+ * A server that is shutting down can send an error right after the handshake. Without a listener, that error would
+ * crash the process. The promise of `pool.connect()` resolves too late to attach the listener, so the callback form is
+ * used if the pool supports it.
  */
 export function checkOutConnection(pool: PgPool): Promise<PooledConnection> {
   return new Promise((resolve, reject) => {

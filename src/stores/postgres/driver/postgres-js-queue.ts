@@ -9,7 +9,6 @@ const stuckConnectionCounts = new WeakMap<PostgresJs, number>()
 /** Version 4 publishes each new transaction here, and sets its `connection` later. */
 const transactionStartChannel = channel('tracing:postgres:transaction:start')
 
-/** Counts the transaction's connection as stuck until `finished` settles. */
 export function trackAbandonedTransaction(sql: PostgresJs, finished: Promise<unknown>): void {
   const adjustCount = (change: number) => stuckConnectionCounts.set(sql, (stuckConnectionCounts.get(sql) ?? 0) + change)
   const decrement = () => adjustCount(-1)

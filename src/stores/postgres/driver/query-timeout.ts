@@ -49,7 +49,7 @@ async function waitUntilResponsive(clock: Clock, executor: Executor): Promise<bo
   return false
 }
 
-/** Closes the connection of `tx`, unless its ORM hides it. A pool discards a client that has been ended. */
+/** A pool discards a client that has been ended. */
 async function closeConnection(tx: unknown): Promise<void> {
   const orm = detectOrm(tx)
   const client = Object(orm === undefined ? tx : await orm.connectionOf?.(tx))

@@ -28,14 +28,11 @@ export interface ShippedSchema {
   /** The name of the advisory lock that the feature's installation takes. */
   readonly lock: string
   readonly tables: readonly string[]
-  /** The installation script, if it has functions. */
   readonly script?: string
   readonly marker?: { readonly name: string; readonly sql: string }
-  /** The command that prints the installation script, if there is one. */
   readonly command?: string
 }
 
-/** Implements `FeatureSchema.update`. Returns 'incomplete' if a function is missing altogether. */
 export async function updateSchemaObjects(
   clock: Clock,
   executor: Executor,
@@ -71,8 +68,7 @@ export async function updateSchemaObjects(
 
 /**
  * Like `createBackgroundMigration`, but also hides the tables from an HTTP API that was enabled after their creation.
- * The first attempt is a single request, so that it completes even if a short script ends its pool right away. Only if
- * that request fails is there a second attempt, followed by a warning about the tables that are still exposed.
+ * The first attempt is a single request, so that it completes even if a short script ends its pool right away.
  */
 export function migrateAndHideOnce(
   clock: Clock,

@@ -14,7 +14,6 @@
 // often to prevent their wraparound. `mxid_age(datminmxid)` in `pg_database` shows how close that is.
 import { quoteLiteral } from '../driver/names.js'
 
-/** The key of the resource's advisory lock. */
 export const resourceIdSql = (table: string): string => `hashtextextended(${quoteLiteral(table)} || $1::text, 0)`
 
 /** `#` is XOR. */

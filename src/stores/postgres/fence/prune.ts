@@ -27,7 +27,6 @@ const deleteBatchSql = (table: string): string => `with page as materialized (
 select (select count(*) from deleted)::text as deleted,
   (select max(resource) from page having count(*) = ${PRUNE_BATCH_SIZE}) as last`
 
-/** `table` is quoted. Returns the number of deleted resources. */
 export async function pruneFence(db: Executor, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
   try {
     const [clockRow] = (

@@ -31,6 +31,8 @@ const IS_READ_COMMITTED_SQL = "current_setting('transaction_isolation') = 'read 
 
 export const doBlockSql = (code: string): string => `do ${quoteLiteral(code)}`
 
+// Fast paths
+
 export interface FastPathOptions {
   /** An SQL condition: the connection is guarded, so its client sends nothing more if the session is terminated. */
   readonly isGuardedSql: string
@@ -121,6 +123,8 @@ returning ${resultSql} as result`
 
 /** Shows whether the fast path ran in a transaction that is still open, if the client cannot tell. */
 export const READ_TRANSACTION_ID_SQL = `select ${TRANSACTION_ID_SQL} as id`
+
+// Slow path
 
 const settingInMsSql = (name: string): string =>
   `(1000 * extract(epoch from current_setting('${name}')::interval))::bigint::text`
@@ -259,6 +263,8 @@ begin
   end;
 end`)
 }
+
+// Comparing tokens
 
 const IS_SAME_TRANSACTION_SQL = `${TRANSACTION_ID_SQL} = $4::text`
 

@@ -15,7 +15,6 @@ export interface RecordBatcherOptions<Op, Outcome> {
   readonly driver: PostgresDriver
   readonly database: ManagedDatabase
   readonly clock: Clock
-  /** Names the operation in error messages: "a claim". */
   readonly label: string
   /** The batch's SQL. It takes the operations as a JSON array. Each row begins with an operation's position, from 1. */
   readonly text: string

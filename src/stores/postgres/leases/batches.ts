@@ -12,7 +12,6 @@ import type { LeaseDatabase } from './database.js'
 import { isRowLocked, type LeaseReply, parseBatchReplies } from './reply.js'
 import type { EncodedBatch } from './request.js'
 
-/** How long a statement for a single key waits for the row lock. Retries use the longer time. */
 const LOCK_WAIT_MS = 50
 const RETRY_LOCK_WAIT_MS = 250
 
@@ -24,11 +23,9 @@ export interface LeaseOperation {
   readonly clock: Clock
   /** The name of the PL/pgSQL function, such as `acquire`. */
   readonly fn: string
-  /** Names the operation in error messages: "an acquire". */
   readonly label: string
 }
 
-/** Batches the calls of one PL/pgSQL function. `encode` builds that function's JSON argument. */
 export function createLeaseBatcher<Op extends { readonly key: string; readonly claim: string }>(
   { database, clock, fn, label }: LeaseOperation,
   encode: (ops: readonly Op[]) => EncodedBatch,
@@ -65,7 +62,6 @@ export function createLeaseBatcher<Op extends { readonly key: string; readonly c
   return new LeaseBatcher({ clock, seeLocks: LOCKS_VIEW, isLocked: isRowLocked }, { label, batcher, resend })
 }
 
-/** Calls a PL/pgSQL function that takes one key, and retries while the key's row is locked. */
 export function callUnbatched(
   { database, clock, fn, label }: LeaseOperation,
   values: readonly SqlValue[],

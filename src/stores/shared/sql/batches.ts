@@ -24,7 +24,6 @@ const RESERVED_MS_MAX = 1_000
 export const renewalLockRetryMs = (renewalCount: number): number =>
   renewalCount === 1 ? Number.POSITIVE_INFINITY : 250
 
-/** How an engine reports locked rows. */
 export interface RowLockPolicy<Reply> {
   readonly clock: Clock
   /** For error messages: the system view that lists row locks. */
@@ -42,7 +41,6 @@ export interface LeaseBatcherOptions<Op, Reply> {
   resend(op: Op, timeoutMs: number): Promise<Reply>
 }
 
-/** Batches the operations of one kind: acquire, renew or release. */
 export class LeaseBatcher<Op, Reply> {
   readonly #lockPolicy: RowLockPolicy<Reply>
   readonly #options: LeaseBatcherOptions<Op, Reply>
@@ -52,10 +50,7 @@ export class LeaseBatcher<Op, Reply> {
     this.#options = options
   }
 
-  /**
-   * Sends the operation, and resolves to `parse(reply)`. While the row is locked, the operation is sent again, for at
-   * most `lockRetryMs`. The method is not async, which saves a promise for each operation.
-   */
+  /** The method is not async, which saves a promise for each operation. */
   run<Answer>(
     op: Op,
     call: CallOptions | undefined,

@@ -50,7 +50,6 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
   readonly #schema: FeatureSchema
   readonly #options: ManagedDatabaseOptions
   readonly #installer: Installer
-  /** The running installation or repair, which concurrent callers share. */
   #installing: Promise<void> | undefined
   /** Resolves when the running repair ends, even if the repair fails. Undefined if no repair is running. */
   #repairEnded: Promise<void> | undefined
@@ -67,7 +66,6 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
     this.#installer.hasSeenTables = true
   }
 
-  /** Runs one statement and commits it. */
   run(statement: Statement, call: SqlCall): Promise<Answer> {
     return this.withRetryAndRepair(call, (timeoutMs) => this.#driver.run(statement, { ...call, timeoutMs }))
   }
@@ -76,7 +74,6 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
     return createExecutor(this, call)
   }
 
-  /** Returns an executor for the application's open transaction. */
   joinTransaction(tx: unknown): Promise<Executor<Answer>> {
     return this.#driver.joinTransaction(tx)
   }
@@ -161,7 +158,6 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
     return (await this.#installer.awaitRestore(isSuspected)).isBusy
   }
 
-  /** Waits before a retry. `attempt` counts from 1. */
   backOff(attempt: number): Promise<void> {
     const { clock, random = systemRandom } = this.#options
     return sleep(clock, backoffMs(attempt, RETRY_BACKOFF, random.unit()))
@@ -172,7 +168,6 @@ export class ManagedDatabase<Answer extends QueryResult = QueryResult> {
     return createExecutor(this.#driver, { label: 'a check of the tables', timeoutMs, spareMs })
   }
 
-  /** Backs off, and returns whether time is left for another attempt. */
   async #backOffAndCheckDeadline(deadlineMonoMs: number, attempt: number): Promise<boolean> {
     await this.backOff(attempt)
     return this.#options.clock.monoMs() < deadlineMonoMs

@@ -14,6 +14,8 @@ import type { Grant } from '../../../protocol/contract.js'
 import type { FailureKind, RowValues } from './driver.js'
 import { detectOrm } from './orms.js'
 
+// Admission
+
 /** The result of the check: the resource, its highest admitted token, the grant's token, and whether that passed. */
 const CHECK_COLUMNS = ['resource', 'admitted', 'asked', 'ok']
 
@@ -31,9 +33,8 @@ const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 const toText = (cell: unknown): string => (cell instanceof Uint8Array ? decoder.decode(cell) : String(cell))
 
 /**
- * Takes the rows that the fence's check returned, and throws StaleTokenError if the grant was rejected. If the rows
- * are not such a result, throws InvalidArgumentError with `invalidRowsMessage`. `toCells` reads a row whose columns the
- * client has renamed.
+ * Takes the rows that the fence's check returned, and throws StaleTokenError if the grant was rejected. `toCells` reads
+ * a row whose columns the client has renamed.
  */
 export function verifyAdmission(
   rows: readonly unknown[],
@@ -52,17 +53,15 @@ export function verifyAdmission(
   if (!isAdmitted) throw new StaleTokenError(toText(resource), Number(toText(grantToken)), Number(toText(highestToken)))
 }
 
-/** Checks the arguments of `fence.predicate`, and returns the name of the column that stores a row's token. */
+// Column fences
+
 export function resolveFenceColumn(grant: Grant, options: { readonly column?: string } = {}): string {
   checkOptions(options, ['column'])
   checkGrant(grant)
   return options.column === undefined ? 'fence' : options.column
 }
 
-/**
- * Returns the reason why a fenced UPDATE changed no row. `rowToken` is the value of the row's fence column, or
- * undefined if the row does not exist. Throws StaleTokenError if it is higher than the grant's token.
- */
+/** `rowToken` is the value of the row's fence column, or undefined if the row does not exist. */
 export function diagnoseUnchangedRow(
   { key, token }: Grant,
   rowToken: number | bigint | string | null | undefined,
@@ -72,7 +71,8 @@ export function diagnoseUnchangedRow(
   return 'not matched'
 }
 
-/** Checks the `db` argument of `fence.prune`, which only SQL fences take: an ORM, or a client with one of `methods`. */
+// Pruning
+
 export function checkPruneDb(db: unknown, methods: readonly string[]): void {
   if (detectOrm(db) !== undefined || methods.some((method) => hasMethods(Object(db), method))) return
   const expected = "must be a client of the fence's database or a supported ORM, as in fence.prune(db, { olderThanMs })"

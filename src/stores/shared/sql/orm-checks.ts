@@ -7,7 +7,6 @@ import { detectOrm, type OrmAdapter, type SqlEngine } from './orms.js'
 export const SINGLE_TRANSACTION_ADVICE =
   'If a wrapper or an extension opens a transaction for each statement, as for row-level security, pass a tx of the unwrapped client, and set the tenant in that transaction'
 
-/** The error for a `tx` that is the ORM's main object, or whose statements do not share an open transaction. */
 export function notInOrmTransactionError(orm: OrmAdapter, tx: unknown): InvalidArgumentError {
   const { name, transactionExample, ambientTransactionHint: hint } = orm
   const hintSuffix = hint ? ` (${hint})` : ''
@@ -19,7 +18,6 @@ export function notInOrmTransactionError(orm: OrmAdapter, tx: unknown): InvalidA
   )
 }
 
-/** Returns the ORM that `tx` belongs to, if any. Throws InvalidArgumentError for an ORM outside a transaction. */
 export function detectTransactionOrm(tx: unknown): OrmAdapter | undefined {
   const orm = detectOrm(tx)
   if (orm !== undefined && !orm.isTransaction(tx)) throw notInOrmTransactionError(orm, tx)

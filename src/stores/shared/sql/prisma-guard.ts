@@ -178,7 +178,6 @@ function withOverrides<Original extends object>(original: Original, overrides: o
 
 let hasWarned = false
 
-/** Warns once if `tx` belongs to a Prisma client that has a driver adapter without the guard. */
 export function warnIfUnguardedPrisma(tx: unknown): void {
   if (hasWarned || detectOrm(tx)?.name !== 'Prisma') return
   // Private API of @prisma/client: _engineConfig.adapter, to see whether the adapter has the guard.

@@ -10,7 +10,6 @@ export const RECORD_COLUMNS =
 export const STATE_CODE = { free: 0, running: 1, done: 2, returned: 2, threw: 3 } as const
 const STATE_BY_CODE = ['free', 'running', 'done', 'done'] as const
 
-/** The record of a key, and the server's time when it was read. */
 export interface RecordRowSnapshot {
   readonly record: RecordState | undefined
   readonly nowMs: number
@@ -18,10 +17,7 @@ export interface RecordRowSnapshot {
 
 export const NO_RECORD: RecordRowSnapshot = { record: undefined, nowMs: 0 }
 
-/**
- * Parses a row that has the `RECORD_COLUMNS` and one more column, `us`, with the server's time. The caller reads the
- * token from the row, checks it and passes it in.
- */
+/** Parses a row that has the `RECORD_COLUMNS` and one more column, `us`, with the server's time. */
 export function parseRecordRow(
   row: Readonly<Record<string, unknown>>,
   token: number,

@@ -16,7 +16,6 @@ export function sql(texts: TemplateStringsArray, ...fragments: readonly (string 
   return result.trim()
 }
 
-/** A number in SQL, followed by its meaning. */
 export const commentedNumber = (value: number, meaning: string): string => `${value} /* ${meaning} */`
 
 function toCommentedCodes<Name extends string>(codes: Readonly<Record<Name, number>>): Readonly<Record<Name, string>> {

@@ -4,7 +4,6 @@
 /** A comment, a quoted string or name, a word, or any other character. */
 const TOKEN = /--[^\r\n]*|\/\*[\s\S]*?\*\/|'(?:[^']|'')*'|"(?:[^"]|"")*"|`(?:[^`]|``)*`|\w+|\S/g
 
-/** Splits SQL into its tokens, without comments and white space. */
 export function tokenizeSql(sql: string): string[] {
   const tokens = sql.replaceAll('\r\n', '\n').match(TOKEN) ?? []
   return tokens.filter((token) => !token.startsWith('--') && !token.startsWith('/*'))

@@ -17,16 +17,13 @@ export const SCHEMA_VERSION = 2
 const LEGACY_VERSION = 1
 
 export interface VersionedSchema extends FeatureSchema {
-  /** A query for the version in the meta table. */
   readonly versionSql: string
-  /** Whether the error may mean that a routine of the version in use does not exist. */
   mayBeMissingRoutine(error: unknown): boolean
 }
 
 /** A statement that depends on the version, since the names of the routines do. */
 export type VersionedStatement = (version: number) => Statement
 
-/** Returns the version in the meta table, or undefined if that table is missing or empty. */
 export async function readSchemaVersion(
   { query }: Executor,
   versionSql: string,
@@ -66,7 +63,6 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
     this.#options = options
   }
 
-  /** Like `run`, but builds the statement for the version that this store uses. */
   runVersioned(statement: VersionedStatement, call: SqlCall): Promise<Answer> {
     return this.withRetryAndRepair(call, (timeoutMs) => this.#runWithFallback(statement, { ...call, timeoutMs }))
   }
@@ -84,7 +80,6 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
     if (this.#activeVersion !== SCHEMA_VERSION) await this.#resyncVersion(this.#activeVersion, call?.timeoutMs)
   }
 
-  /** Sends a request that has a limit, after upgrading the database if necessary. */
   async withLimitSupport<T>(
     call: CallOptions | undefined,
     send: (call: CallOptions | undefined) => Promise<T>,
@@ -125,10 +120,6 @@ export class VersionedDatabase<Answer extends QueryResult = QueryResult> extends
     })
   }
 
-  /**
-   * Calls a routine of the active version. If the routine seems to be missing and the database turns out to have the
-   * other version, repeats the call with that version.
-   */
   protected withVersionFallback<T>(timeoutMs: number | undefined, send: (version: number) => Promise<T>): Promise<T> {
     const version = this.#activeVersion
     return send(version).catch(async (error: unknown) => {

@@ -12,7 +12,6 @@ export class StatementTimer {
   /**
    * `spareMs` is extra time for getting a connection. If it is 0, the wait for a connection and the statement share one
    * `timeoutMs`. Otherwise the wait may take `timeoutMs + spareMs`, and the statement then gets a full `timeoutMs`.
-   * `onTimeout` receives the time limit that was exceeded.
    */
   constructor(clock: Clock, timeoutMs: number, spareMs: number, onTimeout: (limitMs: number) => void) {
     this.#clock = clock

@@ -27,12 +27,10 @@ export class HeartbeatTracker {
     this.#clock = clock
   }
 
-  /** Whether this process has seen the key's heartbeat change within the last `ms`. */
   hasHeartbeatWithin(key: string, ms: number): boolean {
     return this.#clock.monoMs() - (this.#observations.get(key)?.writtenAfterMs ?? Number.NEGATIVE_INFINITY) <= ms
   }
 
-  /** Takes a record that was just read, and returns when its heartbeat and withdrawn claims were first seen. */
   observe(key: string, beat: string, ended: readonly { readonly claim: string }[]): KeyObservation {
     const previous = this.#observations.get(key)
     const nowMs = this.#clock.monoMs()

@@ -7,7 +7,7 @@ import type { RecordSnapshot } from './backend.js'
 import { HeartbeatTracker } from './heartbeat-tracker.js'
 import { type ClockReading, toKeyState } from './state.js'
 
-/** The size of the record cache. With a cached record, a write needs no read before it. */
+/** With a cached record, a write needs no read before it. */
 const KEYS_MAX = 20_000
 
 export class KeyObserver<Snapshot extends RecordSnapshot> {
@@ -44,9 +44,9 @@ export class KeyObserver<Snapshot extends RecordSnapshot> {
   }
 
   /**
-   * Guesses from wall clocks whether the holder has stopped renewing. A record looks abandoned if its write time is
-   * more than a TTL away from the current time, in either direction. This machine's clock is checked first. If the
-   * record looks abandoned by that clock, the check is repeated with the server's clock.
+   * Guesses from wall clocks whether the holder has stopped renewing. Without this hint, a caller that tries only once
+   * would never wait out a dead holder's TTL. A write time far in the future is no evidence of a recent renewal either.
+   * This machine's clock may be wrong, so the server's must agree. It is read last, because that can cost a request.
    */
   async looksAbandoned(
     key: string,

@@ -10,7 +10,7 @@ import type { HeartbeatTracker } from './heartbeat-tracker.js'
 const ENDED_CLAIMS_MAX = 64
 
 /**
- * Returns the state of a key as this process sees it. An empty `claim` means that the key has no holder.
+ * An empty `claim` means that the key has no holder.
  *
  * If a holder finishes before its `minHoldMs` is over, its last renewal sets `keptUntilMs`. That is the wall-clock time
  * at which the key becomes free, so a new process need not wait a full TTL.
@@ -52,9 +52,9 @@ export function toKeyState(
 }
 
 /**
- * Returns the record to store for a state. Waiters restart their countdown of the record's TTL at each grant or
- * renewal, so those writes store the lease's remaining time as the TTL. For example, a lease with 20 s left is renewed
- * with a TTL of 5 s. The record then says 20 s, and the lease is not shortened. Other writes keep the stored TTL.
+ * Waiters restart their countdown of the record's TTL at each grant or renewal, so those writes store the lease's
+ * remaining time as the TTL. For example, a lease with 20 s left is renewed with a TTL of 5 s. The record then says
+ * 20 s, and the lease is not shortened.
  */
 export function toStoredRecord(
   state: KeyState,

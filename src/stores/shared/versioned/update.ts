@@ -42,9 +42,7 @@ export interface KeyOperation<Answer> {
 export interface UpdateResult<Answer> {
   readonly is: 'done'
   readonly answer: Answer
-  /** The record's fencing token after the operation. */
   readonly token: number
-  /** The record, if the operation has left it unchanged. */
   readonly unchangedSnapshot?: RecordSnapshot | null
 }
 
@@ -52,7 +50,6 @@ export interface UpdateResult<Answer> {
 type RetryReason =
   /** The answer comes from a cached record, which may be stale. Without a write, no version check would reveal that. */
   | { readonly is: 'unconfirmed' }
-  /** Another client has written since the read. */
   | { readonly is: 'conflict' }
   /** The write may have been applied. The next read shows whether it was. */
   | { readonly is: 'unknown'; readonly error: StoreError }
@@ -65,7 +62,6 @@ export class OptimisticUpdate<Snapshot extends RecordSnapshot, Answer> {
   readonly #timeoutAtMonoMs: number
   /** The caller still accepts a late answer after the timeout, until this time. */
   readonly #deadlineMonoMs: number
-  /** The error of an earlier write of this call whose outcome is unknown. */
   #unknownWriteError: StoreError | undefined
 
   constructor(
@@ -160,7 +156,7 @@ export class OptimisticUpdate<Snapshot extends RecordSnapshot, Answer> {
     return { timeoutMs, lateMs: Math.max(0, this.#deadlineMonoMs - nowMs - timeoutMs) }
   }
 
-  /** Fails the call. After a write with an unknown outcome, the outcome of the whole call is unknown. */
+  /** After a write with an unknown outcome, the outcome of the whole call is unknown. */
   #throwCallError(error: unknown): never {
     if (this.#unknownWriteError === undefined) throw error
     const isAlreadyUnknown = error instanceof StoreError && error.outcome === 'unknown'

@@ -11,7 +11,6 @@ export interface KeyAvailability {
 
 export interface KeyWatchOptions<Snapshot> {
   readonly clock: Clock
-  /** The id of the waiter's request for the lease. */
   readonly claim: string
   readonly signal: AbortSignal
   /**

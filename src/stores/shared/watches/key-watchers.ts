@@ -49,7 +49,7 @@ export class KeyWatchers {
     return [...(this.#byClaim.get(claim) ?? [])]
   }
 
-  /** Wakes the watchers of `claim` on this key. An empty claim stands for all watchers of the key. */
+  /** An empty claim stands for all watchers of the key. */
   wake(key: string, claim: string): void {
     for (const watcher of claim === '' ? this.findByKey(key) : this.findByClaim(claim))
       if (watcher.key === key) watcher.wake()

@@ -1,11 +1,10 @@
-// Wakes callers that are waiting for a lease, on databases without notifications. Each waiter has a watcher with its
-// key and its claim (the id of its request). At short intervals, one read polls the keys of all watchers in this
-// process. Waiters also retry their acquires, at longer intervals, so a missed wake-up only causes a delay.
+// Wakes callers that are waiting for a lease, on databases without notifications. At short intervals, one read polls
+// the keys of all watchers in this process. Waiters also retry their acquires, at longer intervals, so a missed wake-up
+// only causes a delay.
 import type { Clock, Timer } from '../../../core/clock.js'
 import { isLeaderClaim } from '../../../protocol/claims.js'
 import { type KeyWatcher, KeyWatchers } from './key-watchers.js'
 
-/** After a failed poll, the next one waits for this many intervals. */
 const INTERVALS_AFTER_ERROR = 10
 
 export interface PolledWatchesOptions {
@@ -55,10 +54,7 @@ export class PolledWatches {
     return watcher
   }
 
-  /**
-   * Call this after this process has freed the key. Wakes the watchers of `claim` at once, without a poll. If `claim`
-   * is empty, wakes all watchers of the key.
-   */
+  /** Call this after this process has freed the key. If `claim` is empty, wakes all watchers of the key. */
   wake(key: string, claim: string): void {
     this.#watchers.wake(key, claim)
   }

@@ -56,7 +56,6 @@ export interface PushedWatchesOptions {
   channelOf?(key: string, isQueued: boolean): string
   /** Registers for a `*key` notification, which the server sends when the key becomes free. */
   watchKey(key: string, claim: string): Promise<unknown>
-  /** Publishes a message on a channel. */
   probe(message: string, channel: string): Promise<unknown>
   /** If a subscription has failed permanently, returns the error for the watchers. */
   permanentError?(error: unknown): Error | undefined
@@ -250,7 +249,6 @@ export class PushedWatches {
     }
   }
 
-  /** Closes idle channels and probes the connection. Runs while any channel is open. */
   #runMaintenance(): void {
     const nowMonoMs = this.#options.clock.monoMs()
     for (const [name, channel] of this.#channels) {
@@ -280,7 +278,6 @@ export class PushedWatches {
     const probe = `?${this.#options.random.claim()}`
     this.#pendingProbe = probe
     this.#lastProbeMonoMs = this.#options.clock.monoMs()
-    // If sending fails, stop waiting for this probe.
     this.#options.probe(probe, name).catch(() => {
       if (this.#pendingProbe === probe) this.#pendingProbe = undefined
     })

@@ -15,7 +15,6 @@ export class WatchScope {
     this.#abortCallbacks.clear()
   }
 
-  /** The signal that `startWatch` receives aborts when the store closes or when the caller's `signal` aborts. */
   async *runUntilClosed<Value>(
     signal: AbortSignal,
     startWatch: (signal: AbortSignal) => AsyncIterable<Value>,

@@ -1,9 +1,8 @@
 // The slow path of an acquire, which handles every case for one key. acquire.ts has the fast paths for free keys. Start
 // with `ACQUIRE_ONE_FUNCTIONS` at the end, which declares the variables and puts the fragments in order.
 //
-// A claim is the random id of a request for a lease, and stays the same in its retries. `key_row.more` is true if the
-// key may have waiters, ended claims or watchers (tables.ts explains all columns). SQL comments such as "hasEnded:"
-// name the matching function in protocol/. schema.ts fills in the names in braces.
+// `key_row.more` is true if the key may have waiters, ended claims or watchers (tables.ts explains all columns). SQL
+// comments such as "hasEnded:" name the matching function in protocol/. schema.ts fills in the names in braces.
 import {
   commentedNumber,
   NO_TOKEN_LEFT,

@@ -26,9 +26,7 @@ from rows from (
 const HAS_NO_OPTIONS = `${OPTIONS}->(ordinal::int - 1) is null or ${OPTIONS}->(ordinal::int - 1) = 'null'`
 
 /**
- * Reads the `request_` variables that `acquire` declares below. A fast path sets `plain` to `[token]`. Otherwise
- * `plain` is `[null]`, and `rest` has the reply of `acquire_one`. A locked row is skipped, so it looks like a new key,
- * but its insert then does nothing.
+ * A locked row is skipped, so it looks like a new key, but its insert then does nothing.
  *
  * Tokens must increase: each is the time in µs, but above the key's previous token. For a new row, it is above
  * `pruned_token`, the highest token of any deleted key. The test of `last_ended` keeps a delayed request from

@@ -1,6 +1,6 @@
 // The SQL that installs the lease store, in reading order. Start with tables.ts, then acquire-one.ts.
 //
-// schema.ts replaces the names in braces. `test/stores/postgres/rendered/leases.sql` has the result.
+// schema.ts replaces the names in braces.
 //
 // Processes of other versions call these functions too. So every function keeps its name, parameters and results, and
 // a new behaviour needs a new version: see `shared/sql/schema-version.ts`.

@@ -1,6 +1,6 @@
 // Waiters get a key in order of arrival. When the key becomes free, it is reserved for the first waiter (the head),
 // which is woken through NOTIFY and has one poll interval to acquire it. A watcher is a client that wants a wake-up but
-// is not in the queue. `shared/watches/pushed-watches.ts` receives the wake-ups.
+// is not in the queue.
 //
 // A waiter's `place` is its queue position, and `fresh_us` the expiry of its entry. `key_row.more` is true if the key
 // may have waiters, ended claims or watchers.

@@ -18,7 +18,6 @@ import { FORCE_INDEX_JOINS, FORCE_INDEX_LOOKUPS, REQUIRE_READ_COMMITTED, SET_LOC
  */
 const LOOKS_UNLOCKED = '(lease.xmax = 0 or lease.xmax = lease.xmin) /* the row header shows no lock */'
 
-/** Reads `request_key` and `request_claim`, which `release` declares below, and sets its result `plain` to `[code]`. */
 const RELEASE_SINGLE_KEY = sql`
 -- As in release_plain.
 now_us := ${NOW_US_SQL};

@@ -1,5 +1,4 @@
-// Revokes the leases of all holders of a key. With force, `forget` (claims.ts) ends each lease, and `freed` (queue.ts)
-// wakes the waiters.
+// Revokes the leases of all holders of a key.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { IS_SHARED } from './row.js'

@@ -13,10 +13,8 @@ export const IS_HELD_EXCLUSIVELY = `${IS_HELD} and key_row.claim <> '${SHARED_CL
 /** Whether the key is held with a limit above 1. The table of holders counts only if this is true. */
 export const IS_SHARED = `key_row.claim = '${SHARED_CLAIM}' and now_us < key_row.expires_us`
 
-/** The time left until an instant, rounded up to whole milliseconds. */
 export const msUntil = (instantUs: string): string => `(${instantUs} - now_us + 999) / 1000`
 
-/** The time since an instant, rounded down to whole milliseconds. */
 export const msSince = (instantUs: string): string => `greatest(0, now_us - ${instantUs}) / 1000`
 
 /**

@@ -21,5 +21,4 @@ if current_setting('transaction_isolation') <> 'read committed' then
 end if;
 `
 
-/** Limits each wait for a lock in this transaction. */
 export const SET_LOCK_TIMEOUT = "perform set_config('lock_timeout', lock_wait_ms, true);"

@@ -1,5 +1,5 @@
 // Cancels a request for a lease (a claim) whose client has stopped waiting, or does not know whether its acquire was
-// applied. `forget` (claims.ts) records the claim as ended, and `freed` (queue.ts) wakes the next waiters.
+// applied.
 import { RESULT_CODE } from '../../../shared/result-codes.js'
 import { sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
