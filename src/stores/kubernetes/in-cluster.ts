@@ -96,7 +96,6 @@ function resolveAddress(options: InClusterOptions): ServerAddress {
   return { host: host.replace(/^\[(.*)\]$/, '$1'), port }
 }
 
-/** The credentials that Kubernetes mounts into the pod. */
 class ServiceAccountFiles {
   readonly namespace: string
   readonly #folder: string
@@ -114,7 +113,7 @@ class ServiceAccountFiles {
     this.#loadedAtMonoMs = clock.monoMs()
   }
 
-  /** Returns the token and CA certificates, cached for a minute. If a file is unreadable, its last value is used. */
+  /** If a file is unreadable, its last value is used. */
   async current(): Promise<{ token: string; ca: string }> {
     if (this.#clock.monoMs() - this.#loadedAtMonoMs >= RELOAD_INTERVAL_MS) await this.reload()
     return { token: this.#token, ca: this.#ca }

@@ -11,7 +11,6 @@ export interface ApiRequest {
   readonly name?: string
 }
 
-/** Statuses of permanent errors: wrong credentials, permissions or namespace, or an invalid Lease. */
 const PERMANENT_STATUSES = new Set([400, 401, 403, 404, 413, 422])
 
 /** The HTTP status (`code`) of an error response, and the fields of the Kubernetes `Status` object in its body. */
@@ -44,7 +43,7 @@ const UNCOUNTED_QUOTA = /status unknown for quota/
  */
 const BROKEN_CONNECTION = /\b(read|write) E[A-Z]+\b/
 
-/** Parses the HTTP response in an error, if any. The status is in `code`, or in `statusCode` for a watch. */
+/** The status is in `code`, or in `statusCode` for a watch. */
 function parseErrorResponse(error: unknown): ErrorResponse | undefined {
   if (typeof error !== 'object' || error === null) return undefined
   const { statusCode, body, headers, ...rest } = error as Partial<Record<'code' | 'statusCode' | 'body', unknown>> & {
@@ -101,7 +100,6 @@ export const parseRetryAfterMs = (error: unknown): number | undefined => {
   return response?.code === 429 ? (response.retryAfterMs ?? 1_000) : undefined
 }
 
-/** With `isTemporary`, the error is temporary even if its status is in `PERMANENT_STATUSES`. */
 export function toStoreError(error: unknown, request: ApiRequest, isTemporary = false): StoreError {
   if (error instanceof StoreError) return error
 

@@ -19,7 +19,6 @@ import { encodeLease, type LeaseSnapshot, parseLease, parseLeaseKey } from './le
 import { toLeaseName } from './names.js'
 import type { SharedWatch } from './watch.js'
 
-/** A request times out after this long, even if the caller allows more time. */
 const REQUEST_TIMEOUT_MS = 30_000
 /**
  * How long a new Lease must exist before its first grant. A fencing token is computed from the Lease's creation time,
@@ -41,7 +40,6 @@ export function createKubernetesBackend(
   const ungrantedSeenAtMs = new BoundedMap<number>(UNGRANTED_LEASES_MAX)
   const authFailures = new AuthFailureTracker(clock)
 
-  /** Sends a request with a timeout. Retries after a 429 if the timeout allows it. */
   async function sendRequest<T>(
     request: ApiRequest,
     call: CallOptions | undefined,
@@ -64,7 +62,6 @@ export function createKubernetesBackend(
     }
   }
 
-  /** Returns undefined if the request fails with an error for which `isExpected` is true. */
   async function requestLease(
     verb: ApiRequest['verb'],
     key: string,

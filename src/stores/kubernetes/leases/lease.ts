@@ -48,7 +48,7 @@ const DEFAULT_DURATION_SECONDS = 15
 const SECOND_US = 1e6
 /**
  * Each renewal advances `renewTime` by at least a second. With several renewals per second, `renewTime` therefore runs
- * ahead of the clock. When its lead exceeds this limit, `renewTime` is set back to the current time.
+ * ahead of the clock.
  */
 const RENEW_TIME_LEAD_US_MAX = 3_600e6
 /** Marks an error that an operator must fix. An acquire that gets such an error fails instead of waiting. */
@@ -69,6 +69,8 @@ interface RecordAnnotation {
   readonly kept?: { readonly of: string; readonly untilMs: number }
 }
 
+// Holder identities
+
 /** `_` separates holder and claim, so a `_` in the claim is escaped. */
 const encodeIdentity = (holder: string, claim: string) =>
   claim === '' ? '' : `${holder}_${claim.replaceAll(/[%_]/g, (character) => (character === '%' ? '%25' : '%5F'))}`
@@ -82,7 +84,8 @@ function parseIdentity(identity: string): { holder: string; claim: string } {
     : { holder: identity.slice(0, separator), claim }
 }
 
-/** Throws StoreError if the Lease is malformed or belongs to another key. */
+// Parsing a Lease
+
 export function parseLease(key: string, lease: KubernetesLease): LeaseSnapshot {
   const { name = '', uid = '', resourceVersion = '', creationTimestamp, annotations } = lease.metadata ?? {}
   const spec = lease.spec ?? {}
@@ -192,6 +195,8 @@ export function parseLeaseKey({ metadata }: KubernetesLease): string | undefined
   return key !== undefined && toLeaseName(key) === name ? key : undefined
 }
 
+// Encoding a Lease
+
 /**
  * Builds the Lease to write. `previous` is the Lease as it was last read, or null to create a Lease. The result keeps
  * its uid and resourceVersion, so the server rejects the write if the Lease has changed since that read.
@@ -230,7 +235,6 @@ export function encodeLease(
   }
 }
 
-/** Leaves out the fields that are empty. */
 function buildAnnotation(record: StoredRecord, identity: string): RecordAnnotation {
   return {
     ...(record.claim === '' && record.holder !== '' ? { last: record.holder } : {}),

@@ -1,13 +1,11 @@
 // Formats and parses MicroTime. Kubernetes requires six fractional digits, and refuses the three that Date writes.
 
-/** Formats microseconds since 1970 as a MicroTime. */
 export function toMicroTime(us: number): string {
   const seconds = Math.floor(us / 1e6)
   const fraction = String(us - seconds * 1e6).padStart(6, '0')
   return `${new Date(seconds * 1e3).toISOString().slice(0, 19)}.${fraction}Z`
 }
 
-/** Converts a MicroTime string or a Date to microseconds since 1970. Returns undefined for any other value. */
 export function fromMicroTime(time: unknown): number | undefined {
   if (typeof time === 'string') {
     // Splits `2025-01-31T12:00:00.123456Z` at the fraction, of which `Date.parse` would keep only three digits.

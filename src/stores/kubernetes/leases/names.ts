@@ -33,7 +33,6 @@ export function toLeaseName(key: string): string {
   return name.length <= NAME_LENGTH_MAX ? name : `${HASHED_PREFIX}${sha256(key)}`
 }
 
-/** The key of a hashed name is stored in an annotation. */
 export const isHashedName = (name: string): boolean => name.startsWith(HASHED_PREFIX)
 
 /** The inverse of `toLeaseName`. Returns undefined for a hash, and for a name that no key maps to. */

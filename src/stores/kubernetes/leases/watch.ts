@@ -13,7 +13,6 @@ const ABORT_GRACE_MS = 15_000
 const REOPEN_DELAY_MS = 1_000
 
 const DELETED = null
-/** The state of the Lease is unknown, so the waiter must read it. */
 const MUST_READ = undefined
 type LeaseChange = KubernetesLease | typeof DELETED | typeof MUST_READ
 
@@ -41,7 +40,6 @@ export class SharedWatch {
     this.#clock = clock
   }
 
-  /** Yields the changes of one Lease until the signal aborts. Throws if the watch fails. */
   async *watchLease(name: string, signal: AbortSignal): AsyncGenerator<LeaseChange> {
     const pendingChanges: LeaseChange[] = []
     let failure: { error: unknown } | undefined
@@ -150,7 +148,7 @@ export class SharedWatch {
   }
 }
 
-/** Whether the watch has ended normally. Some Kubernetes clients report even a normal end as an error. */
+/** Some Kubernetes clients report even a normal end as an error. */
 function isEndOfStream(error: unknown): boolean {
   const { name = '', message = '' } = (error ?? {}) as { name?: string; message?: string }
   return error === undefined || error === null || name === 'AbortError' || /premature close|aborted/i.test(message)

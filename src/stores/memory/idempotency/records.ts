@@ -23,7 +23,6 @@ export const memoryRecordsCapabilities: RecordsCapabilities = {
   keyBytesMax: KEY_BYTES_MAX,
 }
 
-/** Expired records are deleted at least once in this many calls of `begin`, so no timer is needed. */
 const BEGINS_PER_PRUNE = 1_000
 
 /**

@@ -62,7 +62,6 @@ export const memoryCapabilities: StoreCapabilities = {
   keyBytesMax: KEY_BYTES_MAX,
 }
 
-/** Free keys are pruned at least once in this many acquires, so no timer is needed. */
 const ACQUIRES_PER_PRUNE = 10_000
 
 /**

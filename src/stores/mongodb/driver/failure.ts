@@ -8,6 +8,8 @@ import { HoldfastError, StoreError } from '../../../core/errors.js'
 import { fullPoolAdvice } from '../../shared/full-pool.js'
 import type { Db, Pool } from './client.js'
 
+// Error classification
+
 export const DUPLICATE_KEY = 11_000
 export const WRITE_CONFLICT = 112
 const ILLEGAL_OPERATION = 20
@@ -16,7 +18,7 @@ const MAX_TIME_EXPIRED = 50
 export const errorCodeOf = (error: unknown): unknown =>
   Object(error instanceof StoreError ? error.cause : error).code as unknown
 
-/** Whether a command has reached its `maxTimeMS`. With `timeoutMS`, the driver wraps the server's error. */
+/** With `timeoutMS`, the driver wraps the server's error. */
 export const isMaxTimeExpired = (error: unknown): boolean =>
   error instanceof Error && (errorCodeOf(error) === MAX_TIME_EXPIRED || isMaxTimeExpired(error.cause))
 
@@ -33,6 +35,8 @@ export const isUnknownCommit = (error: unknown): boolean =>
 
 /** NotWritablePrimary, NotPrimaryNoSecondaryOk and NotPrimaryOrSecondary. */
 export const isNotPrimary = (error: unknown): boolean => [10_107, 13_435, 13_436].includes(errorCodeOf(error) as number)
+
+// Conversion to StoreError
 
 const NOT_PRIMARY_ADVICE =
   'if this lasts, remove directConnection=true from the URL, so that the driver finds the new primary after a failover'
@@ -80,11 +84,12 @@ export function toStoreError(error: unknown, label: string, isWrite: boolean): H
   })
 }
 
+// Timeout diagnosis
+
 /** A queue alone proves nothing: commands also queue if a stalled server does not respond to new connections. */
 const isPoolFull = ({ waitQueueSize = 0, totalConnectionCount = 0, options }: Pool): boolean =>
   waitQueueSize > 0 && totalConnectionCount >= (options?.maxPoolSize || Number.POSITIVE_INFINITY)
 
-/** Returns the cause and the fix if commands are waiting for a connection to the primary. */
 export function explainFullPool(db: Db | undefined): string | undefined {
   // Private API of mongodb: db.client.topology.s.servers and their pools, only to explain a timeout.
   const servers = [...(db?.client?.topology?.s?.servers?.values() ?? [])]
@@ -109,6 +114,8 @@ export function timeoutError(db: Db, label: string, isWrite: boolean): StoreErro
     outcome: isWrite ? 'unknown' : 'none',
   })
 }
+
+// Unsuitable setups
 
 /** A standalone server rejects transactions. The driver wrongly advises `retryWrites=false`. */
 export function withStandaloneAdvice(error: unknown): unknown {

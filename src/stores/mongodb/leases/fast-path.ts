@@ -4,8 +4,6 @@
 // - An acquire stores the request itself if the key is unused. Readers compute the resulting state (layout.ts).
 // - A renewal also stores its request, if the document still has the version that this process has cached.
 // - A release computes the new state from the cached one, and stores it on the same condition.
-//
-// A claim is the random id of one request for a lease, and identifies its holder.
 
 import { BoundedMap } from '../../../core/bounded-map.js'
 import type { Random } from '../../../core/random.js'

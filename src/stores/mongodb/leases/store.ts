@@ -113,7 +113,6 @@ export function mongodbStore(db: MongodbDatabase, options: MongodbStoreOptions =
     return driver.createRequest(label, call)
   }
 
-  /** Call this after storing a transition. */
   function wakeWaiters<Answer>(key: string, { answer, wake = [] }: protocol.KeyTransition<Answer>): Answer {
     waiterPoller.forgetSnapshot(key)
     for (const claim of wake) watches.wake(key, claim)

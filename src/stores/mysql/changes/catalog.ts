@@ -57,8 +57,7 @@ export function readAccounts(executor: Executor): Promise<string[] | undefined> 
 }
 
 /**
- * Finds out which tables of the change log are missing, and whether the log was installed before. An installation
- * creates the triggers last. So if a trigger exists but a table is missing, that table was lost.
+ * An installation creates the triggers last. So if a trigger exists but a table is missing, that table was lost.
  *
  * Another process may be installing the log at this moment, first the tables and then the triggers. So the triggers are
  * read first. In the other order, this function could see no tables, then see new triggers, and report a loss.

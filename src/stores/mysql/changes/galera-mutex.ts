@@ -21,7 +21,6 @@ export class TurnTakenError extends StoreError {
   }
 }
 
-/** Runs `changeTriggers`. On Galera, rejects with `TurnTakenError` instead while another process holds the mutex. */
 export async function withGaleraMutex(
   { query }: Executor<MysqlResult>,
   logTable: string,

@@ -49,7 +49,6 @@ interface TriggerPlan {
   readonly name: string
   readonly table: FollowedTable
   readonly installedTriggers: readonly InstalledTrigger[]
-  /** The DDL that brings the installed triggers up to date. Empty if they already are. */
   readonly statements: readonly string[]
   /** Whether the installed triggers record each change, even if they are outdated. */
   readonly recordsAllChanges: boolean
@@ -212,7 +211,6 @@ export class ChangeLogInstallation {
     return this.#planTriggers(when)
   }
 
-  /** Returns a plan for each followed table that exists. */
   async #planTriggers(when: 'start' | 'later'): Promise<TriggerPlan[]> {
     const catalog = this.#catalog
     const [[database, currentUser, ignoresCase] = []] = await queryAsText(

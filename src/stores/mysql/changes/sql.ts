@@ -96,7 +96,6 @@ END`
   })
 }
 
-/** Returns `'name', value`: one column's arguments for JSON_OBJECT. `row` is OLD or NEW. */
 function jsonMemberSql(row: string, [name = '', type = '', fullType = '']: readonly string[]): string {
   const column = `${row}.${quoteIdentifier('column', name)}`
   const member = (value: string) => `${quoteLiteral(name)}, ${value}`

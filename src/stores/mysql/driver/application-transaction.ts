@@ -54,7 +54,7 @@ export async function joinTransaction(tx: unknown): Promise<Executor<MysqlResult
 }
 
 /**
- * Like `joinTransaction`, but returns `tx` as a connection. `toStatement` converts SQL to the form that `tx` accepts.
+ * Like `joinTransaction`, but returns `tx` as a connection.
  *
  * A deadlock or a DDL statement ends a transaction without an ORM noticing, so this function asks the server.
  */

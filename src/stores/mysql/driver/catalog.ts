@@ -1,3 +1,5 @@
+// Reads the server's catalog, to find missing tables and to notice a restore from a backup.
+//
 // A missing table means either a first installation or lost data. Fences and idempotency records tell the two apart
 // with a marker: an empty procedure that is created after the table. Tools that drop all tables leave procedures in
 // place, so a marker without its table shows that the table was lost.
@@ -7,7 +9,8 @@ import { buildSchemaCommand, type TablesStatus } from '../../shared/sql/schema.j
 import { toText } from './client.js'
 import { type MysqlNames, qualifiedName, quoteLiteral } from './names.js'
 
-/** For each view of information_schema, the two columns that hold an object's database and its name. */
+// Catalog queries
+
 const CATALOG_COLUMNS = {
   tables: ['table_schema', 'table_name'],
   routines: ['routine_schema', 'routine_name'],
@@ -17,10 +20,7 @@ const CATALOG_COLUMNS = {
 const databaseNameSql = (database: string | undefined): string =>
   database === undefined ? 'DATABASE()' : quoteLiteral(database)
 
-/**
- * Returns the names of the tables, routines or triggers that begin with `prefix`. Names are compared and returned in
- * lower case, because some servers store table names in lower case.
- */
+/** Names are compared and returned in lower case, because some servers store table names in lower case. */
 export async function listObjectNames(
   { query }: Executor,
   kind: keyof typeof CATALOG_COLUMNS,
@@ -63,6 +63,8 @@ export async function readRestoreActivity({ query }: Executor, database?: string
   return { isRestoring: false, fingerprint: toText(fingerprint) }
 }
 
+// Markers and installation
+
 /** The longest table name whose marker fits MySQL's limit of 64 characters. */
 const MARKER_PREFIX_LENGTH_MAX = 54
 
@@ -103,6 +105,5 @@ export async function needsMarker(executor: Executor, database: string | undefin
   return rows.some(([grant]) => /(ALL PRIVILEGES|CREATE ROUTINE).* ON .*\.\* TO /.test(toText(grant)))
 }
 
-/** Returns the shell command that prints the installation SQL for this database and table name. */
 export const schemaCommand = ({ database, table }: MysqlNames, ...flags: string[]): string =>
   buildSchemaCommand('mysql', { schema: database, table }, flags)

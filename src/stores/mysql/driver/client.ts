@@ -1,9 +1,12 @@
-// Declares the types of mysql2 that Holdfast uses, validates a pool, and converts mysql2's results. The types are not
+// Declares the types of mysql2 that Holdfast uses, validates a pool, checks out connections, and converts results. For
+// failovers, it also keeps a process-wide record of the order in which connections were opened. The types are not
 // imported from mysql2, so that applications with other databases need not install it.
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import type { QueryResult } from '../../shared/sql/driver.js'
 import { checkPoolIsNotOrm } from '../../shared/sql/orm-checks.js'
+
+// Types of mysql2
 
 export type Values = (string | number | null | Uint8Array)[]
 
@@ -46,7 +49,8 @@ export interface MysqlCallbackPool<Promised = MysqlPool> {
   promise(): Promised
 }
 
-/** Returns the promise API of one of mysql2's callback objects, and any other value unchanged. */
+// Pool validation
+
 export const toPromiseApi = <Promised>(client: Promised | MysqlCallbackPool<Promised>): Promised =>
   hasMethods(Object(client), 'promise') ? (client as MysqlCallbackPool<Promised>).promise() : (client as Promised)
 
@@ -73,6 +77,8 @@ export function checkPool(pool: unknown): asserts pool is MysqlPool {
   throwInvalidPool('this object does not wrap a mysql2 pool')
 }
 
+// Pooled connections
+
 // After a failover, the driver discards pooled connections until it gets a newly opened one. To recognize that one, the
 // connections of all pools are numbered in the order in which they were opened.
 let openedCount = 0
@@ -86,7 +92,6 @@ export function trackNewConnections({ pool }: MysqlPool): void {
   pool.on?.('connection', (connection) => connectionNumbers.set(connection, ++openedCount))
 }
 
-/** Returns a function that tells whether a connection was opened after this call. */
 export function createIsNewConnection(): (connection: object) => boolean {
   const countAtStart = openedCount
   return (connection) => (connectionNumbers.get(connection) ?? 0) > countAtStart
@@ -99,6 +104,8 @@ export function checkOutConnection(
   // Private API of mysql2: pool.pool, because its callbacks cost less than the promises of the wrapper.
   pool.getConnection(onConnection as (error: unknown, connection: unknown) => void)
 }
+
+// Rows and values
 
 type RowOptions = Readonly<Omit<MysqlStatement, 'sql' | 'values'>>
 
@@ -125,15 +132,14 @@ export function plainRowOptionsFor(connection: MysqlConnection): RowOptions {
 }
 
 /**
- * Returns the values of a row, in the order of its columns. If the pool has the option `nestTables`, mysql2 groups the
- * values in one object per table. Those objects are flattened.
+ * If the pool has the option `nestTables`, mysql2 groups the values in one object per table. Those objects are
+ * flattened.
  */
 export const toRowValues = (row: object): unknown[] =>
   Object.values(row).flatMap((cell: unknown) =>
     typeof cell === 'object' && cell !== null && !(cell instanceof Uint8Array) ? Object.values(cell) : [cell],
   )
 
-/** The text of a column that the client returns as text or as bytes. */
 export function toText(value: unknown): string {
   if (typeof value === 'string') return value
   return value instanceof Uint8Array ? decoder.decode(value) : String(value ?? '')
@@ -143,6 +149,8 @@ const decoder = new TextDecoder('utf-8', { ignoreBOM: true })
 
 /** Returns the text as a parameter that does not depend on the connection's character set. */
 export const toBytes = (text: string): Uint8Array => Buffer.from(text, 'utf8')
+
+// Statement results
 
 export type Row = Readonly<Record<string, unknown>>
 
@@ -173,7 +181,6 @@ export function toMysqlResult(reply: unknown): MysqlResult {
   return { rows: resultSets[0]?.map(Object.values) ?? NO_ROWS, resultSets, affectedRows: 0, insertId: 0 }
 }
 
-/** Flags of the server's status. */
 export const STATUS_IN_TRANSACTION = 1
 export const STATUS_AUTOCOMMIT = 2
 

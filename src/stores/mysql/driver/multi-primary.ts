@@ -7,7 +7,6 @@ export type MultiPrimaryKind = 'Galera' | 'group'
 /** Only some servers have these variables, and a statement that names an unknown variable fails. */
 const [WSREP_ON, SINGLE_PRIMARY] = ['wsrep_on', 'group_replication_single_primary_mode']
 
-/** Server variables by name, as SHOW VARIABLES prints them. */
 export type ServerVariables = ReadonlyMap<string, string>
 
 /** Needs no privilege, and does not fix the snapshot of an open transaction. */
@@ -18,7 +17,6 @@ export async function readClusterVariables(
   return new Map(rows.map(toRowValues).map(([name, value]) => [toText(name), toText(value)]))
 }
 
-/** Returns undefined for any server that is the only primary. */
 export function detectMultiPrimary(variables: ServerVariables): MultiPrimaryKind | undefined {
   if (variables.get(WSREP_ON) === 'ON') return 'Galera'
   return variables.get(SINGLE_PRIMARY) === 'OFF' ? 'group' : undefined

@@ -50,7 +50,7 @@ export async function checkProcedures(
   return (await findMissingProcedures(executor, database, names)).length > 0 ? 'incomplete' : 'usable'
 }
 
-/** Compares the bodies. If `statements` define a procedure in several ways, each of them counts as unchanged. */
+/** If `statements` define a procedure in several ways, each of them counts as unchanged. */
 export async function compareProcedures(
   executor: Executor,
   database: string | undefined,

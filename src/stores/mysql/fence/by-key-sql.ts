@@ -7,7 +7,6 @@
 export const rowsByKeySql = (table: string, keys: string): string =>
   `(${keys}) AS asked STRAIGHT_JOIN ${table} FORCE INDEX (PRIMARY) ON resource = k`
 
-/** Turns SQL expressions into a query for `rowsByKeySql`. */
 export const keyListSql = (keys: readonly string[]): string =>
   keys.map((key) => `SELECT CAST(${key} AS BINARY) AS k`).join(' UNION ALL ')
 

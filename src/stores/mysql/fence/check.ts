@@ -33,13 +33,10 @@ const IDLE_SAMPLE_INTERVAL_MS = 3_000
 
 const isLockTimeout = (error: unknown): boolean => errorCodeOf(error) === LOCK_WAIT_TIMEOUT
 
-/** The state that all checks of one fence share. */
 interface FenceState {
   readonly table: string
   readonly waitMonitor: LockWaitMonitor
-  /** This fence's latest admission of each token. */
   readonly latestAdmissions: WeakMap<RaisedToken, { readonly connection: number; readonly atMs: number }>
-  /** For each database user, whether it may set marks. */
   readonly mayMarkByUser: Map<string, boolean>
 }
 

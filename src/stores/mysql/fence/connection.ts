@@ -6,7 +6,6 @@ import type { Queryable } from './session.js'
 /** False for an ORM or a wrapper, which can use another connection for each statement. */
 export const isSingleConnection = (db: Queryable): boolean => hasMethods(db, 'beginTransaction')
 
-/** Calls `use` with one connection of a pool. Any other `db` is passed on. */
 export async function withConnection<T>(db: Queryable, use: (connection: Queryable) => Promise<T>): Promise<T> {
   if (!hasMethods(db, 'getConnection')) return use(db)
   const connection = await (db as Queryable & MysqlFencePool).getConnection()

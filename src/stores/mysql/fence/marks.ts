@@ -18,7 +18,6 @@ const BASE = 512
 /** In the order of their keys: two pairs of boundaries enclose the marks. */
 const SECTION = { outerStart: 0, innerStart: 1, marks: 2, innerEnd: 3, outerEnd: 4 } as const
 
-/** Whether any of the keys is locked. */
 export type LockProbe = (keys: readonly Uint8Array[]) => Promise<boolean>
 
 const tokenPrefix = (token: number, digits: number): number => Math.floor(token / BASE ** (DIGITS - digits))
@@ -62,7 +61,6 @@ export class ResourceMarks {
     ]
   }
 
-  /** Compares the token of a marked connection with `token`. */
   async compareToken(isAnyLocked: LockProbe, connection: number, token: number): Promise<Blocker['token']> {
     if (await isAnyLocked([this.#buildKey(SECTION.marks, connection, DIGITS, token)])) return 'same'
 

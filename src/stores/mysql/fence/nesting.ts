@@ -17,7 +17,6 @@ interface FenceCheck {
 
 interface OuterTransaction {
   readonly connection: number
-  /** The `buildCheckId` of each fence check that it has passed. */
   readonly admitted: readonly string[]
   /** Resolves when the application's function has settled. */
   readonly returned: Promise<true>
@@ -30,7 +29,6 @@ let runningCount = 0
 const buildCheckId = ({ databaseId, table }: FenceSession, { resource, token }: FenceCheck): string =>
   JSON.stringify([databaseId, table, resource, token])
 
-/** Runs `work`, the function of a transaction that has passed `checks`, so that `checkNotNested` can detect it. */
 export async function runAsOuterTransaction<T>(
   session: FenceSession,
   checks: readonly FenceCheck[],
@@ -55,7 +53,6 @@ export async function runAsOuterTransaction<T>(
   }
 }
 
-/** Rejects if the caller is inside `runAsOuterTransaction`, and one of its checks would wait for that transaction. */
 export async function checkNotNested(session: FenceSession, checks: readonly FenceCheck[]): Promise<void> {
   for (const { connection, admitted, returned } of enclosingTransactions.getStore() ?? []) {
     const blockedCheck = checks.find(

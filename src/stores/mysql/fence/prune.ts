@@ -25,7 +25,6 @@ const LOWEST_KEY_HEX = '00'
 
 const IS_OLD_SQL = isOldTokenSql('CAST(? AS SIGNED)')
 
-/** `table` is quoted. Returns the number of deleted resources. */
 export async function pruneFence(db: Queryable, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
   const send = (sql: string, values?: string[]) =>
     withConnection(db, (connection) => runAtReadCommitted(connection, sql, values))

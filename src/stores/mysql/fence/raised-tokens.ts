@@ -20,7 +20,7 @@ export class RaisedToken {
     this.token = token
   }
 
-  /** Records a passed check. If another connection finds the token already in the row, it has been committed. */
+  /** If another connection finds the token already in the row, it has been committed. */
   recordAdmission(connection: number, hasRaised: boolean): void {
     if (hasRaised) this.#raisedByConnection = connection
     else if (this.#raisedByConnection !== connection) this.#isCommitted = true

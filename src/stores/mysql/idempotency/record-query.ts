@@ -5,7 +5,6 @@ import { NO_RECORD, parseRecordRow, RECORD_COLUMNS, type RecordRowSnapshot } fro
 import { toText } from '../driver/client.js'
 import { NOW_US_SQL } from '../driver/names.js'
 
-/** A query for one record and the server's time. */
 export interface RecordQuery {
   readonly text: string
   decode(cells: RowValues | undefined): RecordRowSnapshot

@@ -15,7 +15,6 @@ export interface KeyClaim {
 }
 
 interface BatchedOperation<Op> {
-  /** Names the operation in error messages: "an acquire". */
   readonly label: string
   readonly batchMax: number
   /**

@@ -29,7 +29,6 @@ export class LeaseDatabase extends VersionedDatabase<MysqlResult> {
     return result?.resultSets[0] ?? []
   }
 
-  /** Lends a connection to `use`, together with the version of the procedures. */
   withConnection<T>(
     call: SqlCall,
     use: (connection: Executor<MysqlResult>, version: number) => Promise<T>,

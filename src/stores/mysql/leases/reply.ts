@@ -65,7 +65,7 @@ export function parseAcquireBatch(row: Row | undefined, batchSize: number): Leas
   return replies
 }
 
-/** For `renew` and `release`. A request without an entry in `answers` has succeeded, and gets the given `wake`. */
+/** For `renew` and `release`. */
 export function parseResultCodeBatch(row: Row | undefined, batchSize: number, wake?: string): LeaseReply[] {
   const replies = Array.from({ length: batchSize }, (): LeaseReply => ({ ...SUCCESS, wake }))
   for (const [ordinal, code, wakeHex] of splitAnswers(row))
@@ -98,8 +98,8 @@ export const parseAcquireReply = (reply: LeaseReply, key: string, ttlMs: number)
   toAcquireOutcome({ ...reply, remainingMs: Math.ceil(reply.remainingUs / 1000) }, key, ttlMs)
 
 /**
- * Builds one record from the rows of each key. There is a row for each waiter, and for each holder of a key that allows
- * several holders. The record is null for a key that was never granted and has no waiters.
+ * There is a row for each waiter, and for each holder of a key that allows several holders. The record is null for a
+ * key that was never granted and has no waiters.
  */
 export function parseLeaseRecords(rows: readonly Row[]): { key: string; record: LeaseRecord | null }[] {
   const rowsByKey = groupBy(rows, (row) => toText(row.lease_key))

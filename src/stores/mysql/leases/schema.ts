@@ -47,9 +47,9 @@ const renderTemplate = (template: string, names: StoreNames): string =>
 const versionSql = ({ meta }: StoreNames): string => `SELECT version FROM ${meta} WHERE ${CACHE_BUSTER_SQL}`
 
 /**
- * Finds out which tables are missing, and whether the store was installed before. If the procedures exist but the
- * tables do not, the tables were lost. This function looks for the procedures first. In the opposite order, another
- * process could run the first installation between the two reads, and the check would wrongly report lost tables.
+ * If the procedures exist but the tables do not, the tables were lost. This function looks for the procedures first. In
+ * the opposite order, another process could run the first installation between the two reads, and the check would
+ * wrongly report lost tables.
  */
 export async function inspectLeaseTables(executor: Executor, names: StoreNames): Promise<TablesStatus> {
   const { database, table } = names

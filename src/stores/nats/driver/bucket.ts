@@ -52,7 +52,6 @@ export class BucketChecker {
     this.#readStatus = readStatus
   }
 
-  /** Returns the pending check, or undefined once the bucket has passed. */
   ensureChecked(): Promise<void> | undefined {
     return this.#hasPassed ? undefined : this.#sharedCheck()
   }
@@ -64,7 +63,7 @@ export class BucketChecker {
 
   /**
    * A bucket with `max_age` drops each entry at that age. A key's entry must last until the lease expires, and must
-   * also remember withdrawn claims for some time. So this method throws if the TTL is more than half of `max_age`.
+   * also remember withdrawn claims for some time.
    */
   checkTtl(ttlMs: number): void {
     if (this.#maxAgeMs === 0 || 2 * ttlMs <= this.#maxAgeMs) return

@@ -16,7 +16,6 @@ export function toBucketKey(key: string): string {
   return name
 }
 
-/** The inverse of `toBucketKey`. Returns undefined for a name that `toBucketKey` cannot have produced. */
 export function fromBucketKey(name: string): string | undefined {
   const key = unescapeKey(name, '=')
   return key !== undefined && toBucketKey(key) === name ? key : undefined

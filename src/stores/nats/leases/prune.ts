@@ -4,7 +4,6 @@
 import type { NatsKv } from '../driver/client.js'
 import { isConflict, toStoreError } from '../driver/failure.js'
 
-/** Removes a key unless it was written after `revision`. Returns whether it was removed. */
 export async function removeKeyIfUnchanged(kv: NatsKv, key: string, revision: number): Promise<boolean> {
   if (await tryPurge(kv, key, revision)) return true
   try {

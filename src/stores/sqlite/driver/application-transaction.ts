@@ -39,7 +39,6 @@ function isInTransaction(db: SqliteTransactionDatabase): boolean {
   return false
 }
 
-/** `label` names the operation in the error message. */
 export function checkInTransaction(db: SqliteTransactionDatabase, label: string): void {
   if (!isInTransaction(db)) {
     const expected = `must be inside a transaction, so that ${label} and your writes commit together (a synchronous driver ends its transaction at the first await)`
@@ -57,7 +56,6 @@ export function takeWriteLock(db: SqliteTransactionDatabase, quotedTable: string
   if (isLibsql) db.exec(`DELETE FROM ${quotedTable} WHERE 0`)
 }
 
-/** A table of Holdfast in the application's database. */
 interface ApplicationTable {
   readonly name: string
   readonly createSql: string
@@ -68,10 +66,6 @@ interface ApplicationTable {
 
 type WithTable = <Result>(db: SqliteTransactionDatabase, run: () => Result) => Result
 
-/**
- * Returns a wrapper for operations on the table. When an operation (`run`) fails because the table is missing, the
- * wrapper creates the table and repeats the operation.
- */
 export function createTableOnDemand({ name, createSql, loss, clock }: ApplicationTable): WithTable {
   /**
    * For each connection, SQLite's `schema_version` at a time when the table existed. The table can disappear in two

@@ -11,7 +11,6 @@ import { extendSharedHolders, SHARED_CLAIM } from '../leases/shared-holders.js'
 import { HAS_RECORDS_TABLE } from '../leases/sql.js'
 import type { RowValues, SqliteValue } from './client.js'
 
-/** Takes (raiseMs). */
 const RAISE_OFFSET_SQL = 'UPDATE holdfast_file SET offset_ms = offset_ms + ?'
 
 /** Takes (nowMs, nowMs). Matches unexpired leases, except rows from the future, which were written before the jump. */
@@ -23,7 +22,6 @@ const EXTEND_LEASES_SQL = `UPDATE holdfast_lease SET expires_ms = expires_ms + ?
 /** Takes (nowMs, nowMs). A key with several holders keeps their expiry times in `meta`, as JSON. */
 const LOAD_SHARED_HOLDERS_SQL = `SELECT key, meta FROM holdfast_lease WHERE claim = '${SHARED_CLAIM}' AND ${NEEDS_EXTENSION_SQL}`
 
-/** Takes (meta, key). */
 const SAVE_SHARED_HOLDERS_SQL = 'UPDATE holdfast_lease SET meta = ? WHERE key = ?'
 
 /** Takes (raiseMs, raiseMs, nowMs, soon). Extends idempotency records that are running (state 1) or expire soon. */

@@ -2,7 +2,6 @@
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
 
-/** The primary result codes of SQLite that the store distinguishes. */
 type ResultCode = 'BUSY' | 'LOCKED' | 'READONLY' | 'IOERR' | 'CORRUPT' | 'FULL' | 'CANTOPEN' | 'NOTADB' | 'OTHER'
 
 const CODE_BY_NUMBER = new Map<number, ResultCode>([
@@ -42,7 +41,6 @@ export function errorCodeOf(error: unknown): ResultCode {
   return codeInMessage === undefined ? 'OTHER' : toPrimaryCode(Number(codeInMessage))
 }
 
-/** Whether another connection has the lock, so that a retry can succeed. */
 export function isBusy(error: unknown): boolean {
   const code = errorCodeOf(error)
   return code === 'BUSY' || code === 'LOCKED'

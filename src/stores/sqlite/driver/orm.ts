@@ -21,7 +21,7 @@ export const isAsynchronousOrm = (db: unknown): boolean =>
 
 export const isMissingTableInOrm = (error: unknown): boolean => describeCauses(error).includes('no such table')
 
-/** Runs the steps through `db`, which belongs to an ORM. Returns a promise unless the ORM is synchronous. */
+/** Returns a promise unless the ORM is synchronous. */
 export function runThroughOrm<Result>(db: unknown, steps: SqlSteps<Result>): Result | Promise<Result> {
   const orm = detectOrm(db) as OrmAdapter
   const sendStatement = ([text, ...values]: readonly [string, ...SqliteValue[]]) =>
@@ -54,7 +54,6 @@ export function runThroughOrm<Result>(db: unknown, steps: SqlSteps<Result>): Res
   return step.value
 }
 
-/** Throws InvalidArgumentError unless `tx` is an open transaction of an ORM. */
 export function* checkOrmTransaction(tx: unknown): SqlSteps<void> {
   const orm = detectTransactionOrm(tx)
   if (orm?.acceptsStatementsAfterEnd !== true) return

@@ -35,7 +35,6 @@ export const readSqliteVersion = (db: Pick<SqliteDatabase, 'prepare'>): string =
 const checkedConnections = new WeakSet<object>()
 let hasWarned = false
 
-/** Warns once per process if the database has a write-ahead log and an affected SQLite version. */
 export function warnIfCanLoseWrites(db: Pick<SqliteDatabase, 'prepare'>): void {
   if (hasWarned || checkedConnections.has(db)) return
   checkedConnections.add(db)

@@ -46,7 +46,6 @@ export interface WriteOperation<Value> {
   fastPath?(connection: FileConnection): Value | undefined
 }
 
-/** A queued operation and its caller. */
 interface Job {
   run(connection: FileConnection): void
   /** Returns whether the fast path has completed the job. */
@@ -129,7 +128,6 @@ export class WriteQueue {
     }
   }
 
-  /** Rejects all queued and future calls. */
   close(): void {
     this.#isClosed = true
     this.#flushTimer?.cancel()
@@ -150,13 +148,6 @@ export class WriteQueue {
     queueMicrotask(this.#flush) // deferred, so that jobs of the same tick share a transaction
   }
 
-  /**
-   * Writes one batch of jobs. When the next flush runs depends on how this one ends:
-   * - Another process has the lock, or a retryable error occurs: after a random retry delay.
-   * - A long burst while other processes are writing: after `FAIRNESS_PAUSE_MS`.
-   * - Jobs remain, or this turn of the event loop has used up `BURST_MS_MAX`: after the turn.
-   * - The queue is empty: in a microtask after the next `write`.
-   */
   readonly #flush = (): void => {
     this.#flushScheduled = 'no'
     const nowMonoMs = this.#clock.monoMs()
@@ -184,7 +175,6 @@ export class WriteQueue {
     else this.#trackLoopTurn(nowMonoMs)
   }
 
-  /** Rejects the jobs that have timed out or were aborted. They have written nothing. */
   #rejectOverdue(nowMonoMs: number): void {
     const isOverdue = (job: Job) => nowMonoMs >= job.deadlineMonoMs || this.#isAborted(job)
     if (!this.#jobs.some(isOverdue)) return
@@ -198,9 +188,9 @@ export class WriteQueue {
   }
 
   /**
-   * Whether the call was aborted. In calls from Holdfast's client, `signal` is an inherited getter that creates the
-   * signal on first use. Creating a signal costs more than a write on the fast path. The client never submits a call
-   * that is already aborted. So the getter is read only after the queue has had to wait for a retry.
+   * In calls from Holdfast's client, `signal` is an inherited getter that creates the signal on first use. Creating a
+   * signal costs more than a write on the fast path. The client never submits a call that is already aborted. So the
+   * getter is read only after the queue has had to wait for a retry.
    */
   #isAborted({ call }: Job): boolean {
     if (call === undefined || (this.#lastRetryableError === undefined && !Object.hasOwn(call, 'signal'))) return false
@@ -227,7 +217,6 @@ export class WriteQueue {
     return undefined
   }
 
-  /** Takes the write lock. If another process has it, schedules a retry and returns false. */
   #tryBeginTransaction(connection: FileConnection, nowMonoMs: number): boolean {
     try {
       connection.begin()
@@ -289,7 +278,7 @@ export class WriteQueue {
     this.#flushAfterDelay(this.#randomRetryDelayMs())
   }
 
-  /** Runs jobs in the open transaction and commits. Returns the jobs that still have to run. */
+  /** Returns the jobs that still have to run. */
   #runAndCommit(connection: FileConnection, jobs: readonly Job[], startMonoMs: number): readonly Job[] {
     const jobsInTransaction: Job[] = []
     let nextIndex = 0
@@ -366,7 +355,6 @@ export class WriteQueue {
     this.#trackLoopTurn(this.#clock.monoMs())
   }
 
-  /** Records when writing began in this turn of the event loop, and arranges a callback for the end of the turn. */
   #trackLoopTurn(nowMonoMs: number): void {
     if (this.#loopTurnStartMonoMs !== undefined) return
     this.#loopTurnStartMonoMs = nowMonoMs

@@ -10,7 +10,6 @@ import { runThroughOrm, type SqlSteps } from '../driver/orm.js'
 /** 2440587.5 is the Julian day on which 1970 began. */
 const NOW_MS_SQL = "SELECT CAST(round((julianday('now') - 2440587.5) * 86400000) AS TEXT) AS ms"
 
-/** Returns a promise only if `db` is an asynchronous ORM. */
 export function runSqlSteps<Result>(db: unknown, steps: SqlSteps<Result>): Result | Promise<Result> {
   if (detectOrm(db)) return runThroughOrm(db, steps)
 

@@ -7,7 +7,6 @@ import { tablesRepairedWarning } from '../../shared/sql/schema.js'
 import { checkOrmTransaction, isMissingTableInOrm, runThroughOrm, type SqlSteps } from '../driver/orm.js'
 import { encodeRecordRow, parseRecordRow, type RecordsSql } from './sql.js'
 
-/** A function from idempotency/protocol.ts. Takes a key's record, and returns the next record and an answer. */
 export type DecideRecord<Answer> = (record: RecordState | undefined, nowMs: number) => RecordTransition<Answer>
 
 interface RecordsTable {
@@ -16,7 +15,6 @@ interface RecordsTable {
   /** The consequence of dropping the table, for the warning. */
   readonly loss: string
   readonly clock: Clock
-  /** The maximum number of expired records that one operation deletes. */
   readonly prunedMax: number
 }
 

@@ -1,6 +1,6 @@
 // Runs an uncontended acquire, renewal or release as a single statement. The slow path is a transaction that reads the
 // row, applies protocol/protocol.ts and writes the row back, which takes twice as long. Each statement here either has
-// the same result, or changes nothing, and the store then takes the slow path. A property test compares the two.
+// the same result, or changes nothing, and the store then takes the slow path.
 //
 // A process reads the clock before its statement takes the write lock. If the process is paused in between, another
 // process may write the key with a later time. So each statement requires that the row's last write (`at_ms`) is no
@@ -23,15 +23,12 @@ const ACQUIRE_SQL = `INSERT INTO holdfast_lease
   WHERE token < excluded.token AND expires_ms <= excluded.at_ms AND at_ms <= excluded.at_ms
     AND last_ended <> excluded.claim AND ended IS NULL AND queue IS NULL`
 
-/**
- * Takes (expiry, ttl, now, key, claim, now, now, offset). Renews the lease if this claim holds the key and has not been
- * revoked.
- */
+/** Takes (expiry, ttl, now, key, claim, now, now, offset). */
 const RENEW_SQL = `UPDATE holdfast_lease SET expires_ms = max(expires_ms, ?), ttl_ms = ?, at_ms = ?
   WHERE key = ? AND claim = ? AND expires_ms > ? AND at_ms <= ? AND revoked = 0
     AND (SELECT offset_ms FROM holdfast_file) = ?`
 
-/** Takes (now, key, claim, now, now, offset). Releases the key if this claim holds it and no caller is waiting. */
+/** Takes (now, key, claim, now, now, offset). */
 const RELEASE_SQL = `UPDATE holdfast_lease SET claim = '', expires_ms = 0, revoked = 0, last_ended = claim, at_ms = ?
   WHERE key = ? AND claim = ? AND expires_ms > ? AND at_ms <= ? AND queue IS NULL
     AND (SELECT offset_ms FROM holdfast_file) = ?`

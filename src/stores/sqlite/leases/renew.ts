@@ -11,8 +11,8 @@ import type { WriteQueue } from '../driver/write-queue.js'
 const BATCH_SIZE = 200
 
 /**
- * Renews the leases in batches. If all leases fit in one batch and that batch fails, the call rejects. If there are
- * several batches, the call resolves, and the leases of a failed batch get the outcome `unknown`.
+ * If all leases fit in one batch and that batch fails, the call rejects. If there are several batches, the call
+ * resolves, and the leases of a failed batch get the outcome `unknown`.
  */
 export async function renewAll(
   writeQueue: WriteQueue,

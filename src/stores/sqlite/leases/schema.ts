@@ -1,5 +1,4 @@
-// Creates, checks and repairs the tables in the store's SQLite file. This is version 1 of the file format. Tests
-// compare the format with the samples in test/stores/sqlite/golden.
+// Creates, checks and repairs the tables in the store's SQLite file.
 import { InvalidArgumentError, StoreError } from '../../../core/errors.js'
 import { prepareReader, rollbackQuietly, type SqliteDatabase } from '../driver/client.js'
 
@@ -78,10 +77,6 @@ const CONSEQUENCE_BY_LOST_TABLE: Readonly<Record<string, string>> = {
 export const describeLoss = (tables: readonly string[]): string =>
   tables.map((table) => CONSEQUENCE_BY_LOST_TABLE[table]).join('. ')
 
-/**
- * Returns the tables that were dropped. `holdfast_file` also counts as lost if its only row was deleted. For a file
- * that Holdfast never used, the list is empty.
- */
 export function findLostTables(db: SqliteDatabase): string[] {
   if (readPragma(db, 'application_id') !== APPLICATION_ID) return []
 

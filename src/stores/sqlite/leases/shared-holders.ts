@@ -26,7 +26,6 @@ export function unpackSharedHolders(row: KeyState): KeyState {
   return { ...row, claim: '', expiresMs: 0, revoked: false, meta, shared: holders }
 }
 
-/** Takes the `meta` column of a shared key, and returns it with each holder's expiry `byMs` later. */
 export function extendSharedHolders(metaJson: string, byMs: number): string {
   try {
     const { meta, shared } = JSON.parse(metaJson) as Pick<KeyState, 'meta' | 'shared'>

@@ -251,7 +251,7 @@ function fastRelease(connection: FileConnection, key: string, claim: string): St
   return answer && { answer, wake: [''] }
 }
 
-/** Reads one page of keys after `afterKey`. `last` is the cursor for the next page, undefined at the end. */
+/** `last` is the cursor for the next page, undefined at the end. */
 function readPage(
   connection: FileConnection,
   afterKey: string,

@@ -1,6 +1,6 @@
 // The stored procedure that acquires a batch of keys (see ../request.ts). Two bulk statements grant the common case: a
 // request without options from the batch's first holder, for a key that is new, or free and without waiters.
-// acquire-one.ts decides all other requests. A claim is the id of a request, and tables.ts explains the columns.
+// acquire-one.ts decides all other requests.
 import { REPLACES_NOTHING, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { FIELD_INDEX } from '../request.js'
@@ -58,7 +58,7 @@ IF p_batch_size > 1 THEN
 END IF;
 `
 
-/** Adds to `v_affected_rows`. A new key's token must exceed `pruned_token`, the highest token of any deleted key. */
+/** A new key's token must exceed `pruned_token`, the highest token of any deleted key. */
 const GRANT_NEW_KEYS = sql`
 -- Then the new keys. An empty table is left to acquire_one, since a restore may be loading it.
 IF p_batch_size > 1 AND ${HAS_REMAINING_REQUESTS} THEN
@@ -83,11 +83,9 @@ IF v_table_has_rows THEN
 END IF;
 `
 
-/** An optional field of the current request, as JSON. */
 const optionalFieldSql = (fieldIndex: number): string =>
   `JSON_EXTRACT(p_requests, CONCAT('$[', v_ordinal - 1, '][${fieldIndex}]'))`
 
-/** Takes the request that the loop has fetched from `v_remaining`, and appends its outcome to `v_answers`. */
 const DECIDE_REQUEST = sql`
 SET v_holder = UNHEX(JSON_UNQUOTE(JSON_EXTRACT(p_holders, CONCAT('$[', v_holder_index, ']'))));
 SET v_replaces = NULL, v_token_floor = 0, v_meta = NULL, v_limit = 1, v_wake = NULL;

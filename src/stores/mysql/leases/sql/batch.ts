@@ -20,7 +20,6 @@ const REQUEST_COLUMNS = {
   has_options: `INT EXISTS PATH '$[${FIELD_INDEX.replaces}]'`,
 }
 
-/** The batch as the table `request`, with these columns. */
 export function requestsTable(...columns: readonly (keyof typeof REQUEST_COLUMNS)[]): string {
   const definitions = columns.map((column) => `${column} ${REQUEST_COLUMNS[column]}`)
   return sql`
@@ -65,7 +64,6 @@ END;
 /** The longest time that a bulk renewal or release may take. */
 export const BULK_SLACK_US = commentedNumber(250_000, 'slack')
 
-/** Runs the bulk statement of a renewal or release, and sets `v_affected_rows` for `HAS_REMAINING_REQUESTS`. */
 export const runBulkWithinSlack = (statement: string): string => sql`
 -- The bulk statement reads the clock before it locks the rows, and a lease could expire in between. So it skips
 -- the leases that expire within the slack, and is undone if it takes longer.

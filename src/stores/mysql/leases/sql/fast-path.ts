@@ -1,8 +1,8 @@
 // The plain UPDATEs with which ../fast-path.ts acquires and releases uncontended keys on MariaDB. Each is sent as one
 // line, so it cannot have SQL comments.
 //
-// A claim is the id of a request. `last_ended` is the claim that ended last, and `more = 0` means that the key has no
-// waiters or other ended claims. tables.ts explains all columns.
+// `last_ended` is the claim that ended last, and `more = 0` means that the key has no waiters or other ended claims.
+// tables.ts explains all columns.
 import { NOW_US_SQL } from '../../driver/names.js'
 
 /**
@@ -63,10 +63,9 @@ function releaseSql(table: string, size: number): string {
       AND more = 0`
 }
 
-/** Shortens the SQL. mysql2 looks up a prepared statement by its text, and the lookup is slower for a long text. */
+/** mysql2 looks up a prepared statement by its text, and the lookup is slower for a long text. */
 const toOneLine = (text: string): string => text.replaceAll(/\s+/g, ' ')
 
-/** The statements for each of `BATCH_SIZES`. */
 export const fastPathSql = (table: string): { acquires: string[]; releases: string[] } => ({
   acquires: BATCH_SIZES.map((size) => toOneLine(acquireSql(table, size))),
   releases: BATCH_SIZES.map((size) => toOneLine(releaseSql(table, size))),

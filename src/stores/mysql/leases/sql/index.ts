@@ -16,7 +16,6 @@ import { RENEW, RENEW_ONE } from './renew.js'
 import { REVOKE } from './revoke.js'
 import { FORGET_ONE, WITHDRAW } from './withdraw.js'
 
-/** Opens the SQL of `mysqlSchema`. */
 export const CONVENTIONS = sql`
 -- The procedures implement src/protocol/protocol.ts. Each call of the store is one transaction.
 

@@ -17,7 +17,6 @@ LEFT JOIN {waiterLimits} limits
   ON limits.lease_key = waiter.lease_key AND limits.claim = waiter.claim AND limits.fresh_us = waiter.fresh_us
 `
 
-/** A waiter without a row in `limits` has the limit 1. */
 export const SMALLEST_WAITER_LIMIT = `COALESCE(MIN(COALESCE(limits.max_holders, 1)), ${HIGHEST_LIMIT})`
 
 /** Each field is an SQL expression. */

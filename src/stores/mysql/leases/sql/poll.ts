@@ -1,5 +1,5 @@
 // MySQL cannot notify a waiting process that a key is free, so the process polls this stored procedure, which locks
-// nothing. A claim is the id of a request. A reservation keeps a free key for the first waiter in its queue.
+// nothing. A reservation keeps a free key for the first waiter in its queue.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'

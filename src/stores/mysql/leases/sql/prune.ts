@@ -1,5 +1,5 @@
 // A released key keeps its row, so the tables would grow forever. This stored procedure deletes the rows of unused
-// keys, one page of keys in each call. Names in braces are tables of tables.ts.
+// keys, one page of keys in each call.
 import { sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { COMMIT_TRANSACTION, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'

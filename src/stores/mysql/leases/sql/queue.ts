@@ -36,7 +36,6 @@ IF NOT EXISTS (SELECT 1 FROM {waiters} WHERE lease_key = p_key AND claim = p_cla
 END IF;
 `
 
-/** Stores the reservation, and recomputes `more`: whether the key has any waiters or ended claims. */
 export const WRITE_QUEUE_STATE = sql`
 UPDATE {leases} SET
   reserved_us = v_reserved_us,

@@ -1,5 +1,5 @@
 // The read-only stored procedures behind `inspect`, `list` and `serverId`. They lock nothing. A record describes a key:
-// its lease, its waiters, and all its holders if it is shared (a semaphore). Names in braces are tables of tables.ts.
+// its lease, its waiters, and all its holders if it is shared (a semaphore).
 import { sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'

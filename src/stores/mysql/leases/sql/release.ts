@@ -1,8 +1,8 @@
 // The stored procedures that release leases. `RELEASE` takes a batch, and frees most keys in one bulk statement.
 // `RELEASE_ONE` handles the rest, and returns the waiter to wake in `o_wake`: a claim, '' for any, or NULL for none.
 //
-// A claim is the id of a request for a lease. A shared key is a semaphore. `more` means that the key may have waiters
-// or ended claims. row.ts copies the key's row into `v_` variables.
+// A shared key is a semaphore. `more` means that the key may have waiters or ended claims. row.ts copies the key's row
+// into `v_` variables.
 import { LOCKED, LOST, OK, sql } from '../../../shared/sql/routine-text.js'
 import { NOW_US_SQL } from '../../driver/names.js'
 import { NO_WAKE } from '../reply.js'
@@ -23,7 +23,7 @@ import { COMMIT_TRANSACTION, IGNORE_NOT_FOUND, PREPARE_SESSION, START_TRANSACTIO
 
 /**
  * Removing the holder sets `v_last_ended`, from which `RELEASE_ONE` learns of the success. If no holder remains, it
- * also empties `v_claim`. Then `o_wake` is set to the head, the first waiter.
+ * also empties `v_claim`.
  */
 const RELEASE_SHARED_LEASE = sql`
 ${removeSharedHolder('p_claim')}

@@ -1,5 +1,5 @@
 // The stored procedure that revokes the leases of all holders of a key. A claim is the id of a holder's request, and a
-// semaphore's row has `SHARED_CLAIM` in its place. ../reply.ts decodes the result.
+// semaphore's row has `SHARED_CLAIM` in its place.
 import { LOCKED, NOT_HELD, OK, sql } from '../../../shared/sql/routine-text.js'
 import { SHARED_CLAIM } from '../../../shared/sql/shared-holders.js'
 import { NOW_US_SQL } from '../../driver/names.js'

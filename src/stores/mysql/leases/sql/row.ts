@@ -16,13 +16,11 @@ DECLARE v_holder VARBINARY(1024);
 DECLARE v_revoked, v_more INT DEFAULT 0;
 `
 
-/** `isHeld` of protocol/state.ts. */
 export const IS_HELD = "v_claim <> '' AND v_now_us < v_expires_us"
 
 /** Whether the key is held as a semaphore. Its rows in the table of holders are valid only if this is true. */
 export const IS_SHARED = `v_claim = '${SHARED_CLAIM}' AND v_now_us < v_expires_us`
 
-/** The expiry of the lease that is being acquired or renewed. */
 export const NEW_EXPIRY = 'v_now_us + p_ttl_ms * 1000'
 
 export const LOCK_ROW = sql`

@@ -9,9 +9,8 @@ import { CREATION_DECLARATIONS, IS_HELD, IS_SHARED, LOCK_OR_CREATE_ROW, ROW_VARI
 import { COMMIT_TRANSACTION, IGNORE_NOT_FOUND, PREPARE_SESSION, START_TRANSACTION } from './transaction.js'
 
 /**
- * `LOCK_OR_CREATE_ROW` copies the key's row into `v_claim`, `v_ttl_ms` and so on. `end_claim` and `pass_turn` update
- * `v_reserved_us`, the end of the reservation for the first waiter (the head), and `WRITE_QUEUE_STATE` stores it.
- * `o_wake` is the claim to wake: '' for any, or NULL for none.
+ * `end_claim` and `pass_turn` update `v_reserved_us`, the end of the reservation for the first waiter (the head), and
+ * `WRITE_QUEUE_STATE` stores it. `o_wake` is the claim to wake: '' for any, or NULL for none.
  */
 export const FORGET_ONE = sql`
 CREATE PROCEDURE {procedure:forget_one}(
