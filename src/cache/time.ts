@@ -37,7 +37,6 @@ export class CacheTime {
     return (this.clock.wallMs() === this.#timeline.wallMs ? this.#lastNowMs : this.now()) + 1
   }
 
-  /** Sets a timer that does not keep the process alive. */
   setBackgroundTimer(delayMs: number, run: () => void): Timer {
     const timer = this.clock.setTimer(delayMs, run)
     timer.keepAlive(false)

@@ -1,5 +1,5 @@
 // Implements the lock methods that api.ts documents. Each call checks its arguments, and gets its lease through this
-// client's queue for the key (local-queue.ts). "The work" is the caller's function, which runs under the lease.
+// client's queue for the key (local-queue.ts).
 
 import { checkBoolean, checkDuration, checkFunction, splitOptionsAndWork } from '../core/checks.js'
 import { ClosedError, InvalidArgumentError, type Outcome } from '../core/errors.js'
@@ -33,16 +33,14 @@ export type { Leases, LockClient, TryHeld, Work } from './api.js'
 
 type KeyOrKeys = string | readonly string[]
 
-/** The maximum number of keys in one call. Each key costs a round trip. */
+/** Each key costs a round trip. */
 const KEYS_MAX = 1_000
 
 /** The parts of a client that elections, schedules and partitions build on. */
 export interface ClientInternals {
   readonly context: ClientContext
   readonly drainMs: number
-  /** Throws unless the key, with the client's prefix, is valid for the store. */
   checkKey(key: string): void
-  /** Checks the options of a call, and fills in the client's defaults. */
   settings(options: AcquireOptions | undefined): LeaseSettings
 }
 

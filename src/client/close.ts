@@ -8,7 +8,6 @@ import type { LocalQueues } from './local-queue.js'
 
 export const DEFAULT_DRAIN_MS = 10_000
 
-/** After `drainMs` is over, the client waits at most this much longer for `store.close()`. */
 const STORE_CLOSE_GRACE_MS = 2_000
 
 /**

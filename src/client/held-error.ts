@@ -17,7 +17,6 @@ interface HolderDetails {
   readonly heldMs?: number
   /** The size of the semaphore, if the key is one and is full. */
   readonly permits?: number
-  /** This client itself is the holder. */
   readonly isOwn?: true
   /** The store has ended this client's lease, but the client has not noticed yet. */
   readonly hasEnded?: boolean

@@ -39,6 +39,8 @@ export function callRetryPolicy(optionName: string, policy: RetryPolicy, situati
   throw new InvalidArgumentError(optionName, delayMs, 'must return a number of ms (0 or more), or null to stop')
 }
 
+// Public policies
+
 /** Makes a single attempt. */
 export const noRetry: RetryPolicy = () => null
 
@@ -92,6 +94,8 @@ export function exponential(
   return ({ attempt, random }) => (attempt >= maxAttempts ? null : backoffMs(attempt, { minMs, maxMs, jitter }, random))
 }
 
+// Default policies
+
 const KEY_HELD_BACKOFF = { minMs: 25, maxMs: 1_000 }
 const STORE_ERROR_BACKOFF = { minMs: 50, maxMs: 2_000 }
 
@@ -103,6 +107,8 @@ export const defaultRetry: RetryPolicy = ({ attempt, error, random }) =>
  * because the client polls only in case the notifications stop without an error.
  */
 export const retryWhileWatching: RetryPolicy = ({ random }) => 2_000 * (1 + random)
+
+// Queue polling
 
 /** A client that waits in the store's queue repeats its request at this interval, to show that the client is alive. */
 export const QUEUE_POLL_MS = 1_000

@@ -27,7 +27,6 @@ export class Sleeper {
     return nowMs - this.#watchFailedAtMs <= 2 * WATCH_RETRY_DELAY_MS
   }
 
-  /** Resolves after `ms`, at a wake-up, or at `stop()`. */
   async sleep(ms: number): Promise<void> {
     const { alarms, timeline } = this.#context
     if (!this.#hasPendingWakeUp) {

@@ -33,12 +33,7 @@ export const isKeyHeldResult = (result: object): result is KeyHeldResult => 'wai
 export interface WaiterCallbacks {
   resolve(result: LeaseHandle | KeyHeldResult): void
   reject(error: unknown): void
-  /**
-   * True for a caller of `coalesce`. Such callers all share one run of the work, so `maxLocalWaiters` does not count
-   * them.
-   */
   readonly isCoalesced?: boolean
-  /** Receives the name of the holder that the caller waits for. */
   onHeld?(holder: string): void
 }
 

@@ -6,7 +6,6 @@ import { getOrInsert } from './maps.js'
 export class AbortHub {
   readonly #callbacksBySignal = new WeakMap<AbortSignal, Set<() => void>>()
 
-  /** Calls `callback` when the signal aborts. Returns a function that unregisters it. */
   on(signal: AbortSignal, callback: () => void): () => void {
     const callbacks = getOrInsert(this.#callbacksBySignal, signal, () => new Set())
     if (callbacks.size === 0) signal.addEventListener('abort', this.#onAbort, { once: true })

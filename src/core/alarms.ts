@@ -56,16 +56,13 @@ export class Alarms {
     this.#onError = onError
   }
 
-  /**
-   * Calls `fire` once, at `atMs` or as soon as possible after it. With `keepAlive` false, the process may exit first.
-   */
+  /** With `keepAlive` false, the process may exit first. */
   set(atMs: number, fire: () => void, keepAlive = true): Alarm {
     const alarm: Alarm = { atMs, fire, keepAlive, heapIndex: -1 }
     this.reset(alarm, atMs)
     return alarm
   }
 
-  /** Calls `fn` at the end of this turn of the event loop, or in a microtask if the clock cannot do that. */
   soon(fn: () => void): void {
     if (this.#clock.soon === undefined) queueMicrotask(fn)
     else this.#clock.soon(fn)

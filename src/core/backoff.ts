@@ -1,9 +1,7 @@
 // Exponential backoff: the pause between the attempts of anything that Holdfast retries.
 
 export interface Backoff {
-  /** The pause after the first attempt. */
   readonly minMs: number
-  /** The pause doubles with each attempt, up to this. */
   readonly maxMs: number
   /** Each pause is shortened by a random fraction. This is the largest such fraction, from 0 to 1. Default: 0.5. */
   readonly jitter?: number

@@ -3,13 +3,10 @@ import { InvalidArgumentError } from './errors.js'
 
 /** The allowed values, including both ends. */
 export interface NumberRange {
-  /** Default: 0. */
   readonly min?: number
-  /** Default: no limit. */
   readonly max?: number
   /** How messages name `max`, such as 'ten years'. Default: the number. */
   readonly maxText?: string
-  /** Also allows `Infinity`. */
   readonly allowsInfinity?: boolean | undefined
 }
 

@@ -121,7 +121,6 @@ function getChannel(type: string): DiagnosticsChannel | undefined {
 export class EventDispatcher<Event extends { readonly type: string } = LeaseEvent> {
   readonly #onEvent: ((event: Event) => void) | undefined
   readonly #clock: Clock
-  /** Whether to print warnings even for events that have a listener. */
   readonly #keepWarnings: boolean
 
   constructor(onEvent: ((event: Event) => void) | undefined, clock: Clock = systemClock, keepWarnings = false) {
@@ -148,7 +147,6 @@ export class EventDispatcher<Event extends { readonly type: string } = LeaseEven
     if (!this.wanted(type) || this.#keepWarnings) warn(this.#clock, warning)
   }
 
-  /** Emits an event that has no warning. */
   emit(event: Event): void {
     telemetry.observer?.event?.(event)
     this.#deliver(event)

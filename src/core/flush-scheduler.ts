@@ -16,7 +16,7 @@ export class FlushScheduler {
     this.#sendBatch = sendBatch
   }
 
-  /** Call this after buffering a call. The buffer is then flushed within this turn of the event loop. */
+  /** Call this after buffering a call. */
   scheduleFlush(): void {
     if (this.#hasBufferedCalls) return
     this.#hasBufferedCalls = true

@@ -1,11 +1,10 @@
 // A request that has timed out may only be slow, so its answer can still arrive after the caller has sent it again.
 // `HedgedCall` tracks all requests of one operation, such as an acquire, and uses whichever answer arrives first
-// (request hedging). `sendWithOneRetry`, at the end of this file, shows how to use it.
+// (request hedging).
 
 import type { HoldfastError } from './errors.js'
 import type { CallContext, CallOptions, StoreCaller, StoreCallerOptions } from './store-call.js'
 
-/** An answer, and the time when the request that it answers was sent. */
 export interface TimedAnswer<T> {
   readonly answer: T
   readonly sentMs: number
@@ -64,7 +63,6 @@ export class HedgedCall<T> {
     this.#timeouts = timeouts
   }
 
-  /** Whether a request that has timed out may still be answered. */
   get isLateAnswerPossible(): boolean {
     return this.#requestsInFlight > 0 && this.#timeouts.lateMs > 0
   }

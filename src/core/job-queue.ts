@@ -9,7 +9,7 @@ export class JobQueue {
     this.#freeSlots = concurrency
   }
 
-  /** Starts the job as soon as a slot is free. The job must not reject. */
+  /** The job must not reject. */
   add(job: () => Promise<void>): void {
     this.#queue.push(job)
     if (this.#freeSlots > 0) void this.#runWorker()

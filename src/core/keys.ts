@@ -1,11 +1,10 @@
 // The rules for keys and holder names. They are the same for every store, so that a name that works on a laptop also
-// works in production.
+// works in production. This file also has the UTF-8 helpers that measure, check and sort keys.
 import { InvalidArgumentError } from './errors.js'
 
 /** The longest key, prefix included, in bytes of UTF-8. */
 export const KEY_BYTES_MAX = 512
 
-/** The longest key on this store, whose own limit can be lower. */
 export const maxKeyBytes = (store: { readonly capabilities: { readonly keyBytesMax: number } }): number =>
   Math.min(KEY_BYTES_MAX, store.capabilities.keyBytesMax)
 

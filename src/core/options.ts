@@ -9,8 +9,7 @@ type ExhaustiveNames<Options, Names extends readonly string[]> = [Exclude<keyof 
   : { readonly missing: Exclude<keyof Options, Names[number]> }
 
 /**
- * Throws InvalidArgumentError unless `options` is an object whose keys are all among `names`. The keys of a class
- * instance are not checked, because such an object is usually the application's own configuration.
+ * The keys of a class instance are not checked, because such an object is usually the application's own configuration.
  */
 export function checkOptions<Options extends object, const Names extends readonly string[]>(
   options: Options,
@@ -35,10 +34,6 @@ export function isPlainObject(value: object): boolean {
   return prototype === Object.prototype || prototype === null || Object.getPrototypeOf(prototype) === null
 }
 
-/**
- * The known name that was probably meant, or undefined if none is close. Letter case and a unit suffix such as `Ms` are
- * ignored.
- */
 export function findSimilarName(name: string, knownNames: readonly string[]): string | undefined {
   const toStem = (text: string) => text.toLowerCase().replace(/(ms|millis|milliseconds|secs?|seconds)$/, '')
   const stem = toStem(name)

@@ -54,7 +54,6 @@ export class RequestLimiter {
     this.#isBatchingStore = isBatchingStore
   }
 
-  /** Sends a request, now or when others have ended. */
   start(request: LimitedRequest, nowMs: number): void {
     if (this.#inFlight < this.#currentLimit(request, nowMs)) {
       this.#inFlight++

@@ -50,7 +50,6 @@ const CONTEXT_PATTERNS = [
   ),
 ]
 
-/** Returns `text` with `***` in place of passwords, tokens and keys, in URLs, headers, JSON and command lines. */
 export function hideSecrets(text: string): string {
   let maskedText = hidePasswords(text)
   for (const pattern of CONTEXT_PATTERNS) maskedText = maskedText.replace(pattern, '$1***')

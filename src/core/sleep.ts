@@ -4,11 +4,9 @@ import type { Clock } from './clock.js'
 export interface SleepOptions {
   /** Ends the sleep early. The promise still resolves, so check the signal afterwards. */
   readonly signal?: AbortSignal | undefined
-  /** With `false`, the process may exit during the sleep. */
   readonly keepAlive?: boolean
 }
 
-/** Resolves after `ms`, or as soon as the signal aborts. Never rejects. */
 export function sleep(clock: Pick<Clock, 'setTimer'>, ms: number, options: SleepOptions = {}): Promise<void> {
   const { signal, keepAlive = true } = options
   if (signal?.aborted === true) return Promise.resolve()

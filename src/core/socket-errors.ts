@@ -13,10 +13,6 @@ const CONNECT_SYSCALLS: readonly unknown[] = [undefined, 'connect', 'getaddrinfo
 /** The server's certificate was rejected, which happens before any request is sent. */
 const BAD_CERTIFICATE_CODE = /^(ERR_TLS_CERT_|CERT_|DEPTH_ZERO_|SELF_SIGNED_|UNABLE_TO_)/
 
-/**
- * Whether `error`, or one of its causes, shows that no connection was made. After any other failure, the server may
- * have applied the request.
- */
 export function wasNeverSent(error: unknown): boolean {
   return causeChain(error).some((cause) => {
     const { code, syscall, errors } = Object(cause) as { code?: unknown; syscall?: unknown; errors?: unknown }

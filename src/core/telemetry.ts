@@ -5,7 +5,6 @@
 //
 // Telemetry cannot listen to events instead, because an event listener switches off the printed warnings.
 
-/** What a key is used for. */
 export type LeaseKind = 'lease' | 'leader' | 'schedule' | 'partition'
 
 export interface ObservedLease {
@@ -25,7 +24,6 @@ export interface ObservedRun {
 export interface ObservedWait {
   heldBy(holder: string): void
   granted(lease: ObservedLease): void
-  /** `code` is the code of the error that the caller receives. */
   gaveUp(code: string): void
   /**
    * Ends the wait and leaves it out of the metrics. This happens when a caller tried only once and found the key held

@@ -4,11 +4,9 @@ import type { Clock } from './clock.js'
 export interface TimeLimit {
   /** How long to wait. Default: only `signal` ends the wait. */
   readonly ms?: number
-  /** Returns the error with which the call rejects after `ms`. */
   readonly timedOut?: () => unknown
   /** Ends the wait early, with the signal's reason. */
   readonly signal?: AbortSignal
-  /** With `false`, the process may exit during the wait. Default true. */
   readonly keepAlive?: boolean
 }
 

@@ -151,7 +151,7 @@ export function withdraw(state: KeyState, claim: string, nowMs: number, rules: S
   return freed(forget(state, claim, nowMs, rules, revoked), undefined, nowMs)
 }
 
-/** Revokes all current holders. The answer says whether there were any. */
+/** The answer says whether there were any. */
 export function revoke(state: KeyState, force: boolean, nowMs: number, rules: StoreRules): KeyTransition<boolean> {
   const holders = holdersOf(state, nowMs)
   if (holders.length === 0) return { state, answer: false }
@@ -219,7 +219,6 @@ function whyLost(state: KeyState, claim: string): StoreLostReason {
   return state.claim === '' ? 'expired' : 'taken'
 }
 
-/** Removes a claim from the queue, and ends its lease if it has one. */
 function endClaim(state: KeyState, claim: string, nowMs: number): KeyState {
   const nextState = leaveQueue(state, claim)
   if (nextState.claim === claim) return { ...nextState, claim: '', expiresMs: 0, revoked: false, lastEnded: claim }
@@ -289,7 +288,6 @@ function handOver(state: KeyState, claim: string, handover: HandoverRequest, now
   }
 }
 
-/** After a claim has ended, reserves the key for the first waiter and lists the waiters to wake. */
 function freed<Answer>(before: KeyState, answer: Answer, nowMs: number): KeyTransition<Answer> {
   if (isHeldExclusively(before, nowMs)) return { state: before, answer }
   const state = passTurn(before, nowMs)

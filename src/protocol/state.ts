@@ -81,7 +81,6 @@ export interface KeyTransition<Answer> {
   readonly wake?: readonly string[]
 }
 
-/** The minimum time for which a withdrawn claim is remembered. */
 export const ENDED_RETENTION_MS = 60_000
 
 /**
@@ -125,9 +124,9 @@ export const liveSharedHolders = (state: KeyState, nowMs: number): readonly Shar
   state.shared.length === 0 ? state.shared : state.shared.filter((holder) => holder.expiresMs > nowMs)
 
 /**
- * Returns the next fencing token. In a local handover, the holder's process gives the token `previous + 1` to its next
- * waiter, and the store may never learn of that. So with `localHandover`, this function skips `previous + 1`. A request
- * with a `floor` needs no skip, because it comes from a quorum, and a quorum has no local handovers.
+ * In a local handover, the holder's process gives the token `previous + 1` to its next waiter, and the store may never
+ * learn of that. So with `localHandover`, this function skips `previous + 1`. A request with a `floor` needs no skip,
+ * because it comes from a quorum, and a quorum has no local handovers.
  */
 export function nextToken(previous: number, floor: number, nowMs: number, rules: StoreRules): number {
   const reservedTokens = rules.localHandover === true && previous > 0 && floor === 0 ? 1 : 0

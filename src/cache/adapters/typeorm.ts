@@ -1,5 +1,4 @@
-// Tells the cache when a TypeORM transaction ends, so that it can defer invalidations until then. A transaction is
-// identified by its query runner.
+// Tells the cache when a TypeORM transaction ends, so that it can defer invalidations until then.
 import { hasMethods } from '../../core/checks.js'
 import { InvalidArgumentError } from '../../core/errors.js'
 import { getOrInsert } from '../../core/maps.js'

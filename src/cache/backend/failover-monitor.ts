@@ -89,7 +89,6 @@ export class FailoverMonitor {
     })
   }
 
-  /** Returns the delay until the next check. */
   async #checkIfDue(): Promise<number> {
     if (this.#store.isClientClosed) {
       // The timer would keep a dropped cache from being garbage collected. The next invalidation starts a new loop.

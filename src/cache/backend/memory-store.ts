@@ -24,7 +24,6 @@ import {
 } from './contract.js'
 import { type ExpiringText, formatEntry, parseEntry, withOtherShapes } from './entry.js'
 
-/** Shows that a write with the consistency 'strong' is running, which keeps its entry from being cached. */
 interface Marker {
   lock: boolean
   readonly expiry: Timer
@@ -39,14 +38,11 @@ export class MemoryCacheStore implements CacheBackend {
   protected historyOfEpoch = this.history
   /** The texts of entries and tags. When memory runs short, only items of this map are evicted. */
   protected readonly texts = new Map<string, ExpiringText & BudgetItem>()
-  /** A ticket is one load's permission to store its value. Invalidating the entry revokes it. */
   protected readonly tickets = new Map<string, ExpiringText>()
   /** By entry name, and then by the write's token. */
   protected readonly markers = new Map<string, Map<string, Marker>>()
-  /** The current generation of the cache and of each namespace. Deleting one turns its entries into misses. */
   protected readonly epochs = new Map<string, string>()
   protected lastEpoch = 0
-  /** The number of the last invalidation message. */
   protected sequence = 0
   protected tagCounter = 0
   /** A ring buffer of tag invalidations. `number` is the value that each one gave `tagCounter`. */

@@ -20,7 +20,6 @@ export class OutageQueue {
   readonly #store: CacheBackend
   readonly #clock: Clock
   readonly #undelivered: InvalidationsById = new Map()
-  /** These are sent a second time, once `#undelivered` is empty. */
   readonly #repeats: InvalidationsById = new Map()
 
   constructor(store: CacheBackend, clock: Clock) {

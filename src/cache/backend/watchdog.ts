@@ -27,7 +27,6 @@ export class TimeoutWatchdog {
   #timer: Timer | undefined
   #currentTick = 0
   #oldestCall: PendingCall | undefined
-  /** The tick at which `#oldestCall` was first seen at the front of the queue. */
   #oldestSinceTick = 0
 
   constructor(clock: Clock, timeoutMs: number, advice: string | undefined, timeoutName = 'storeTimeoutMs') {

@@ -1,5 +1,8 @@
-// Extracts the changed rows from a change data capture message: `{ table, row }`, Canal's flat JSON, or Debezium's JSON
-// with or without a schema.
+// Extracts the changed rows from a change data capture message, which has one of these forms:
+//
+//   plain      { table, row }
+//   Canal      { database, table, type: 'UPDATE', isDdl, data: [newRow], old: [oldValues] }
+//   Debezium   { source: { db, table }, op: 'u', before, after }, alone or wrapped in { schema, payload }
 //
 // An update yields both the old and the new row, because a cache key may depend on a changed column. A null row means
 // that any row of the table may have changed.
@@ -65,7 +68,8 @@ function parseDebeziumMessage(message: ChangedRow, schema: ConnectSchemaField | 
   const newRowChanges = toRowChanges(database, table, newRows)
   if (!isPostgres) return [...oldRowChanges, ...newRowChanges]
 
-  // An old row from Postgres may contain placeholders, which handler-runner.ts looks for if `oldRowOf` is set.
+  // Postgres may send only the primary key of a deleted row, and Debezium then fills the other columns with
+  // placeholders such as null, 0 or ''. `oldRowOf` lets handler-runner.ts notice when a handler reads one.
   const withOperation = oldRowChanges.map(
     (change): RowChange => ({ ...change, oldRowOf: op === 'd' ? 'delete' : 'update' }),
   )

@@ -24,7 +24,6 @@ export const CLEAR_WHOLE_CACHE: InvalidationRequest = {
   namespace: ANY_NAMESPACE,
 }
 
-/** The name under which a follower keeps its progress in the store. */
 export const checkpointName = (parts: readonly string[]): string => `{meta}:follow:${parts.map(encodeCacheKey).join()}`
 
 interface HandlerProgress {

@@ -63,7 +63,7 @@ export interface ChangeSourceBackend extends ChangeSource {
 
 /** An ordered log of committed row changes. A position is an opaque cursor into it. */
 export interface ChangeLog {
-  /** Identifies the log. All processes that read this log have the same id. */
+  /** All processes that read this log have the same id. */
   readonly id: string
   /** Returns the current end of the log. All future changes come after this position. */
   end(): Promise<string>

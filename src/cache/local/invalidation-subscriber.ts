@@ -12,16 +12,17 @@ import type { LocalCopyIndex } from './local-copy-index.js'
 const LOSSES_BEFORE_RESUBSCRIBE = 3
 const MESSAGE_OVERDUE_MS = STATUS_REFRESH_MS / 2
 
-/** The store's latest sequence number, and when this process asked for it. */
 interface SequenceReport {
   readonly sequence: number
   readonly requestedAtMs: number
 }
 
 export class InvalidationSubscriber {
-  /** Until when copies may be used. */
   trustedUntilMs = Number.NEGATIVE_INFINITY
-  /** The copies reflect all messages up to this number. */
+  /**
+   * The copies reflect all messages up to this number. The initial -Infinity fails `isSameCounter`, so the first report
+   * is handled like a loss, which adopts the store's number.
+   */
   receivedSequence = Number.NEGATIVE_INFINITY
   readonly #store: CacheBackend
   readonly #copies: LocalCopyIndex

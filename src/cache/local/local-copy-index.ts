@@ -7,7 +7,6 @@ import type { BudgetItem, MemoryBudget } from './memory-budget.js'
 
 /** At this size, the history of invalidations is cleared. Fetches that are running then count as invalidated. */
 const HISTORY_NAMES_MAX = 10_000
-/** The memory that one name takes in the index, apart from its characters. */
 const OVERHEAD_BYTES_PER_NAME = 250
 
 export class LocalCopyIndex {

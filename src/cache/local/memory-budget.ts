@@ -20,7 +20,6 @@ const BYTES_PER_DATE = 200
 export const estimateItemBytes = (name: string, text: string): number =>
   BYTES_PER_CHARACTER * (name.length + text.length) + OVERHEAD_BYTES_PER_ITEM
 
-/** Estimates the memory of the objects, arrays and properties that decoding `text` creates. */
 export function estimateDecodedBytes(text: string): number {
   const count = (substring: string): number => {
     let occurrences = 0

@@ -88,7 +88,6 @@ export class OwnedKeys<Key extends CacheKey, Value> {
     return targets.map(({ name }) => ({ value: this.#source.decode(payloads.get(name) as Payload) }))
   }
 
-  /** Returns the valid copies for the verifier, without loading anything or counting hits. */
   async peek(targets: readonly Target<Key>[]): Promise<(PeekedEntry | undefined)[]> {
     const { time } = this.#context
     const { epoch } = this.#epochTracker.statusIfTrusted(time.now()) ?? (await this.#epochTracker.fetchStatus())

@@ -15,7 +15,6 @@ const DIFFERING_FILLS_BEFORE_WARNING = 10
 
 type Reload<Key, Value> = (keys: readonly CacheKey[], loadsMax: undefined, loader: Loader<Key, Value>) => Promise<void>
 
-/** Returns a function that wraps a transaction's loader, so that a fill follows each of its loads. */
 export function createDeferredFillWrapper<Key extends CacheKey, Value>(
   { copies, transactions }: CacheContext,
   source: NamespaceSource<Key, Value>,

@@ -17,7 +17,6 @@ export interface EpochStatus {
   readonly storeTimeMs: number
   readonly requestedAtMs: number
   readonly receivedAtMs: number
-  /** How many times the connection had broken when the request was sent. */
   readonly disconnectCount: number
 }
 
@@ -81,7 +80,6 @@ export class EpochTracker {
     return request.response
   }
 
-  /** Makes the next read ask the store. */
   forget(): void {
     this.#lastStatus = undefined
     this.#pendingRequest = undefined

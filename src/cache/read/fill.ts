@@ -33,7 +33,6 @@ export interface LoadedValue extends PreparedValue<Payload> {
 }
 
 export interface StateBeforeLoad {
-  /** The generation of the namespace's entries, which `clear` changes. */
   readonly epoch: string
   readonly tagCounter: number
 }

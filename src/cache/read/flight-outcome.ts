@@ -34,13 +34,11 @@ export interface FlightFailure {
 
 export type FlightOutcome = FlightSuccess | FlightFailure
 
-/** A flight, as the reads that join it see it. */
 export interface JoinableFlight {
   /** Never rejects. */
   readonly outcome: Promise<FlightOutcome>
   readonly shape: string
   /** Whether a reload has started the flight. */
   readonly isBackground: boolean
-  /** Lets the load start at once, even if `maxFallbackLoads` loads are already running. */
   bypassLoadLimit(): void
 }

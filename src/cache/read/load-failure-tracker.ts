@@ -8,7 +8,6 @@
 import { groupBy, splitIntoChunks } from '../../core/lists.js'
 import type { CacheTime } from '../time.js'
 
-/** A failure is remembered for this long, plus `loadTimeoutMs`. */
 export const FAILURE_MEMORY_MS = 10_000
 /** How many different loads must fail in a row. */
 export const WIDESPREAD_FAILURE_THRESHOLD = 3
@@ -28,7 +27,6 @@ interface LoadFailure {
   /** As in `ExpiredEntry`. If another process has replaced the entry, the failure no longer applies. */
   readonly unusable: string
   readonly atMs: number
-  /** How many keys the failed load had. */
   readonly batchSize: number
 }
 
@@ -47,7 +45,6 @@ export class LoadFailureTracker {
     this.#retentionMs = FAILURE_MEMORY_MS + loadTimeoutMs
   }
 
-  /** `batch` lists all entries of the failed load. */
   recordFailure({ name, unusable }: ExpiredEntry, batch: readonly ExpiredEntry[], durationMs: number): void {
     const atMs = this.#time.now()
     if (!this.#isRecent(this.#lastFailure)) this.#failedLoadsSinceSuccess.clear()

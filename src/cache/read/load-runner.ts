@@ -1,6 +1,6 @@
-// A load is a call of the application's loader, usually a database query. All loads of a namespace go through
-// `LoadRunner`, which applies `loadTimeoutMs` and keeps the statistics. While the database is at risk of overload, it
-// also makes loads wait for a slot of the `maxFallbackLoads` semaphore (load-limit.ts).
+// All loads of a namespace go through `LoadRunner`, which applies `loadTimeoutMs` and keeps the statistics. While the
+// database is at risk of overload, it also makes loads wait for a slot of the `maxFallbackLoads` semaphore
+// (load-limit.ts).
 import { runAsLoader } from '../async-slot.js'
 import type { CacheContext } from '../context.js'
 import type { CacheKey } from '../types.js'
@@ -18,7 +18,6 @@ interface LoadRunnerSource<Key> {
 interface LimitOptions {
   /** Makes the load wait for a slot even if the cache and the database are healthy. */
   readonly isLimited?: boolean
-  /** Returns a promise that resolves if the load should stop waiting for a slot and start anyway. */
   readonly bypassRequested?: () => Promise<void>
   /** Called just before the loader, after any wait for a slot. */
   readonly onStart?: () => void

@@ -42,8 +42,8 @@ interface PendingRead<Key, Value> extends InitiatingRead<Key, Value> {
 }
 
 /**
- * A miss, and its index in `answers`. `hasStale` is true if the key has an expired value that `staleIfErrorMs` allows.
- * `firstAbortMs` is when this miss first saw the load of another read abort.
+ * `hasStale` is true if the key has an expired value that `staleIfErrorMs` allows. `firstAbortMs` is when this miss
+ * first saw the load of another read abort.
  */
 type PendingMiss<Key> = CacheMiss<Key> & { readonly index: number; readonly hasStale: boolean; firstAbortMs?: number }
 
@@ -76,7 +76,6 @@ export class StoreReader<Key extends CacheKey, Value> {
     )
   }
 
-  /** Returns the fresh entries for the verifier, without loading anything or counting hits. */
   async peek(targets: readonly Target<Key>[]): Promise<(PeekedEntry | undefined)[]> {
     const { hits } = await this.#lookup.find(targets)
     return hits.map((hit, i) => {

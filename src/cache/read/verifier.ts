@@ -12,13 +12,12 @@ import type { Loader, NamespaceSource, Target } from './source.js'
 
 const RECHECK_DELAY_MS = 10_000
 /**
- * A follower invalidates entries by reading the database's change log. Checks pause while one lags by more than this,
- * because its invalidation could arrive after the second check, and the entry would be reported wrongly.
+ * Checks pause while a change log follower lags by more than this, because its invalidation could arrive after the
+ * second check, and the entry would be reported wrongly.
  */
 const FOLLOWER_LAG_MS_MAX = RECHECK_DELAY_MS / 2
 const PENDING_MAX = 1_000
 const KEYS_PER_LOAD_MAX = 100
-/** After a check that took this long, its keys are not sampled for `COOLDOWN_MS`. */
 const SLOW_CHECK_MS = 100
 const COOLDOWN_MS = RECHECK_DELAY_MS
 

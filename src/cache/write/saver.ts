@@ -29,7 +29,6 @@ import type { JournalBackend, JournalBacklog, JournalEntry, JournalScope } from 
 import { warnBlockedEntriesAtClose, warnIfEntriesStranded } from './journal-warnings.js'
 import type { TransactionScopes } from './transactions.js'
 
-/** A failed key is retried after this many times `everyMs`. */
 const RETRY_DELAY_ROUNDS = 10
 /** Other keys wait during each attempt, so the retry delay is at least this many times the attempt's duration. */
 const RETRY_DELAY_FACTOR = 5
@@ -68,7 +67,6 @@ export interface JournalEntryDecoder<Key, Value> {
   decodeValue(entry: JournalEntry): Value
 }
 
-/** A key that is set aside because its last save failed. */
 interface FailedKey<Key> extends Target<Key> {
   readonly cause: unknown
   readonly failingSinceMs: number
@@ -135,7 +133,6 @@ export class JournalSaver<Key extends CacheKey, Value> {
     this.#oldestUnsavedAtMs = undefined
   }
 
-  /** Returns the delay before the next call. */
   async #saveOrCheckBacklog(): Promise<number> {
     const { time } = this.#context
     const { everyMs } = this.#journal

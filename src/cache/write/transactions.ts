@@ -40,20 +40,17 @@ interface ScopeTree {
   openScopes: number
   /** Whether any scope has thrown. If the cause was a broken connection, the database may still commit later. */
   hasFailed: boolean
-  /** The names of the entries, tags and epochs that any of the scopes has invalidated. */
   readonly invalidated: Set<string>
   /** What `markOrLockEntries` has acquired, by entry name. It is kept until the last scope has ended. */
   readonly locks: Map<string, Promise<HeldMarker[]>>
   readonly markers: Map<string, Promise<HeldMarker[]>>
   readonly endCallbacks: ((hasFailed: boolean) => void)[]
-  /** The keys to load after the last scope has ended, by entry name. */
   readonly fills: Map<DeferredFill, Map<string, TransactionMiss>>
 }
 
 interface Scope {
   readonly parent: Scope | undefined
   readonly tree: ScopeTree
-  /** The buffered invalidations, by name. */
   readonly changes: Map<string, InvalidationRequest>
   isOpen: boolean
   /** This scope if it is ambient, or else the nearest ambient scope that encloses it. */
@@ -128,7 +125,6 @@ export class TransactionScopes {
     return this.run(() => load().finally(() => this.#resolveScope()?.tree.fills.clear()))
   }
 
-  /** Runs `work` in a new scope, and then sends its invalidations, even if it throws. */
   async run<Result>(work: () => PromiseLike<Result>): Promise<Result> {
     const scope = this.#openScope(this.#resolveScope())
     const { tree } = scope
