@@ -50,10 +50,7 @@ function allSearchPaths(): readonly string[] {
   }
 }
 
-/**
- * Imports the first package of `names` that is installed. If none is installed, throws a `CliError` whose message gives
- * the install command. `purpose` is the start of that message, such as "a redis: URL".
- */
+/** Imports the first package of `names` that is installed. `purpose`, such as "a redis: URL", starts error messages. */
 export async function importClient<Name extends keyof Packages>(
   purpose: string,
   names: readonly Name[],

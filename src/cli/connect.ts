@@ -1,5 +1,4 @@
-// Chooses the store and connects to it. The URL comes from `--store`, HOLDFAST_STORE or a configuration file, in this
-// order. The default is a SQLite file in the user's state directory.
+// Chooses the store and connects to it. The default is a SQLite file in the user's state directory.
 import { existsSync, mkdirSync } from 'node:fs'
 import { dirname } from 'node:path'
 import { systemClock } from '../core/clock.js'
@@ -49,7 +48,6 @@ function warnOfEmptyVariable(file: string | undefined): void {
   })
 }
 
-/** Opens a store. Throws a `CliError` with exit code 64 for an invalid URL, or 69 for an unreachable store. */
 export async function connect(
   { url, isDefault, file }: StoreChoice,
   { reads = false, forDoctor = false }: OpenOptions & { forDoctor?: boolean } = {},
@@ -71,8 +69,8 @@ export async function connect(
 }
 
 /**
- * Opens the chosen store. If that is the default file, which other machines do not see, its path is printed on stderr.
- * Cron mails every line, so `--quiet` hides the path of an existing file, unless the command keeps running.
+ * Prints the path of the default file on stderr, because other machines do not see that file. Cron mails every line, so
+ * `--quiet` hides the path of an existing file, unless the command keeps running.
  */
 export async function connectAs(
   flags: { store?: string; quiet?: boolean },

@@ -15,7 +15,7 @@ const UNITS: readonly (readonly [names: RegExp, ms: number])[] = [
 const ISO_DURATION = /^P(?:[\d.]+W)?(?:[\d.]+D)?(?:T(?:[\d.]+H)?(?:[\d.]+M)?(?:[\d.]+S)?)?$/i
 const NUMBER_AND_UNIT = /(\d+(?:\.\d+)?) *([a-z]+) */gy
 
-/** Returns milliseconds. Throws a usage error for invalid text. Every number except 0 needs a unit. */
+/** Returns milliseconds. */
 export function parseDuration(option: string, text: string): number {
   const trimmed = text.trim()
   if (/^\d+(\.\d+)?$/.test(trimmed)) {

@@ -29,7 +29,6 @@ export const EXIT = {
   signalled: 128,
 } as const
 
-/** A failure with a one-line message for the user, and an exit code. */
 export class CliError extends Error {
   readonly exitCode: number
   /** A shorter form of the message, which `elect` and `schedule` record in the store. */

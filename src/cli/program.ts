@@ -5,9 +5,8 @@ import { leavePipesBlocking } from './streams.js'
 const JOB_COMMANDS: ReadonlySet<string | undefined> = new Set(['run', 'elect', 'schedule'])
 
 /**
- * Runs the command line of this process, then exits. Database clients are looked for in the user's project, and then
- * where holdfast is installed. A wrapper script that ships its own clients can pass its `import.meta.url` as
- * `clientsBeside`. The wrapper's dependencies are then searched last.
+ * A wrapper script that ships its own clients can pass its `import.meta.url` as `clientsBeside`. The wrapper's
+ * dependencies are then searched last.
  */
 export async function holdfast({ clientsBeside }: { readonly clientsBeside?: string } = {}): Promise<never> {
   if (JOB_COMMANDS.has(process.argv[2])) leavePipesBlocking()

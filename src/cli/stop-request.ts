@@ -4,7 +4,7 @@
 /** Signals within this time of the first one belong to the same request. */
 export const DUPLICATE_SIGNAL_WINDOW_MS = 1_000
 
-/** Calls `stop` at a request to stop. A second request ends the process, as if there were no handler. */
+/** A second request ends the process, as if there were no handler. */
 export function onStopRequest(stop: () => void): void {
   const signals = ['SIGINT', 'SIGTERM', 'SIGHUP'] as const
   const restoreDefault = (): void => {

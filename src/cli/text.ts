@@ -4,6 +4,8 @@ import { hidePasswords } from '../core/passwords.js'
 /** Accompanies all advice to repeat a run. A repeat has a valid lease, so a fence admits its writes. */
 export const REPEAT_CAUTION = 'the job must be safe to run twice'
 
+// Durations
+
 const UNIT_MS: Readonly<Record<string, number>> = { s: 1_000, m: 60_000, h: 3_600_000 }
 
 /** Formats a duration as a user would type it on the command line, such as `90s` or `2h`. */
@@ -16,6 +18,8 @@ export function formatExactDuration(ms: number): string {
 }
 
 export { describeDuration as roughDuration } from '../core/durations.js'
+
+// Escaping and output
 
 /** Characters that would move the cursor, change colours, hide or reorder text, or break the line. */
 const UNPRINTABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}\p{Cs}]/gu
@@ -47,17 +51,17 @@ export function log(...clauses: readonly string[]): void {
   process.stderr.write(`holdfast: ${escapeUnprintable(clauses.map(hidePasswords).join('; '))}\n`)
 }
 
-/** Formats the output of `--json`. */
 export const formatJson = (value: unknown): string => `${JSON.stringify(value, null, 2)}\n`
 
-/** Formats a name. Backslashes are escaped too, so that different names never look the same. */
+/** Backslashes are escaped too, so that different names never look the same. */
 export const escapeName = (name: string): string => escapeUnprintable(name.replaceAll('\\', '\\\\'))
 
-/** Quotes user input for a message, without passwords and shortened to 80 characters. */
 export function quote(input: string): string {
   const text = hidePasswords(input)
   return JSON.stringify(escapeUnprintable(text.length > 80 ? `${text.slice(0, 77)}...` : text))
 }
+
+// Tables
 
 export const COLUMN_GAP = '  '
 

@@ -39,7 +39,6 @@ export class MetricPoints {
     return getOrInsert(this.#points, id, () => ({ name, attributes, value: IDLE_VALUES[name] ?? 0 }))
   }
 
-  /** Several measurements can belong to one point of a gauge. The highest one is kept. */
   recordMax(name: ObservableMetricName, attributes: Attributes, value: number): void {
     const point = this.getOrCreate(name, attributes)
     point.value = Math.max(point.value, value)
@@ -65,8 +64,8 @@ export class MetricCollector {
   }
 
   /**
-   * Returns all points. If a time series were left out, the OpenTelemetry SDK would repeat its last value: a released
-   * lease would still count as held. So a series without a current measurement is reported with its idle value.
+   * If a time series were left out, the OpenTelemetry SDK would repeat its last value: a released lease would still
+   * count as held. So a series without a current measurement is reported with its idle value.
    */
   collect(): Iterable<MetricPoint> {
     for (const point of this.totals.all()) point.value = IDLE_VALUES[point.name] ?? point.value
@@ -94,7 +93,6 @@ export class MetricCollector {
     } else this.#addLeaseOrTask(reading)
   }
 
-  /** Adds a held lease, or an active task (an election, a schedule or a partitioned job). */
   #addLeaseOrTask(reading: Extract<MetricReading, { is: 'held' | 'task' }>): void {
     const { totals } = this
     const { is, name, kind } = reading

@@ -48,7 +48,6 @@ export interface Histograms {
   readonly renewal: Histogram
 }
 
-/** Creates all metrics and returns the histograms. The SDK gets the values of the other metrics from `collect`. */
 export function createInstruments(provider: MeterProvider, collect: () => Iterable<MetricPoint>): Histograms {
   const meter = provider.getMeter('holdfast')
 

@@ -3,7 +3,7 @@
 /** A fence throws an error and emits no event. Its rejected writes are counted under this type. */
 export const WRITE_REJECTED = 'write-rejected'
 
-/** The types are listed so that each counter can start at 0. A test compares them with the reference. */
+/** The types are listed so that each counter can start at 0. */
 export const WARNING_EVENT_TYPES: ReadonlySet<string> = new Set([
   'renewal-failed',
   'release-failed',

@@ -264,9 +264,9 @@ class Link {
   }
 
   /**
-   * Handles an error on one socket. `faults` applies to the data that comes from that socket. Normally both sockets are
-   * reset. But if that data is held back by `hang`, or if the link is already broken, the other side must not notice
-   * the error. In those cases `heal` resets the sockets later.
+   * `faults` applies to the data from the failed socket. Normally both sockets are reset. If that data is held
+   * back by `hang`, or if the link is already broken, the other side must not notice the error. In those cases `heal`
+   * resets the sockets later.
    */
   #onSocketError(faults: DirectionFaults): void {
     if (faults.hung) this.broken = true
@@ -316,7 +316,6 @@ class Pipe {
     this.#source.resume()
   }
 
-  /** Writes the chunks that are due. */
   pump(): void {
     this.#timer?.cancel()
     this.#timer = undefined
@@ -355,7 +354,6 @@ class Pipe {
   }
 }
 
-/** Destroys a socket, with a TCP reset if it has connected. */
 function destroy(socket: Socket): void {
   if (socket.connecting) socket.destroy()
   else socket.resetAndDestroy()

@@ -64,8 +64,8 @@ export class KeyHistory {
   }
 
   /**
-   * Updates the history with a record that was read at `atMs`. A slow listing can report on a key after a newer
-   * `inspect` call has read the same key. In that case the listing's older result is ignored.
+   * A slow listing can report on a key after a newer `inspect` call has read the same key. In that case the listing's
+   * older result is ignored.
    */
   observe(record: LeaseRecord | undefined, atMs: number): void {
     if (atMs < this.seenMs) return
@@ -176,7 +176,7 @@ export function findRunForTerm(term: Term, runs: readonly RunStatus[]): Term['ru
 export const isBeingRenewed = ({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm): boolean =>
   isRenewed && !isRevoked && remainingMs >= ttlMs * LATE_RENEWAL_TTL_FRACTION
 
-/** Infers how a lease ended. `gapMs` is the time from the last poll that saw the lease to the poll that missed it. */
+/** `gapMs` is the time from the last poll that saw the lease to the poll that missed it. */
 function inferEnding({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm, gapMs: number): LeaseEnding {
   if (isRevoked) return 'revoked'
   const isOverdue = remainingMs < ttlMs * OVERDUE_TTL_FRACTION
@@ -185,7 +185,7 @@ function inferEnding({ remainingMs, ttlMs, isRenewed, isRevoked }: ObservedTerm,
   return remainingMs > gapMs ? 'released' : 'unknown'
 }
 
-/** The histories of all keys. The keys are stored without the client's prefix. */
+/** The keys are stored without the client's prefix. */
 export class StoreHistory {
   readonly keys = new Map<string, KeyHistory>()
 

@@ -100,7 +100,6 @@ export class Poller {
     return await waitAtMost(alarms, REQUEST_WAIT_MS_MAX, inspection)
   }
 
-  /** Reads one key from the store, and adds the result to the history. */
   async inspect(key: string): Promise<LeaseRecord | undefined> {
     const { caller, store, prefix } = this.#context
     const record = await caller.run('an inspection', INSPECT_TIMEOUT_MS, (call) => store.inspect(prefix + key, call))

@@ -12,7 +12,6 @@ import type { PartitionsView, ProblemView, Row, RowKind, ScheduleView, Term } fr
 const WAITERS_SHOWN = 10
 const KIND_ORDER: readonly RowKind[] = ['leader', 'schedule', 'partition', 'lease']
 
-/** The state of the store at one poll. */
 export interface PollSnapshot {
   readonly history: StoreHistory
   /** Whether the store queues its waiters. Otherwise it cannot report them. */

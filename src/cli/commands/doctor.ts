@@ -1,5 +1,4 @@
-// `holdfast doctor`: checks the server's configuration for settings that weaken the guarantees. Each store has its own
-// checks in ../stores.
+// `holdfast doctor`: checks the server's configuration for settings that weaken the guarantees.
 import type { Command } from 'commander'
 import { GUARANTEE_NAMES } from '../../protocol/guarantees.js'
 import { chooseStore, connect } from '../connect.js'
@@ -71,7 +70,6 @@ function formatTextReport(displayUrl: string, findings: readonly Finding[]): str
   return `${displayUrl}\n\n${checks}\n${formatLegend(findings)}${advice.join('')}${advice.length > 0 ? '\n' : ''}${counts.join(', ')}\n`
 }
 
-/** Names the guarantees that the AFFECTS column cites. */
 function formatLegend(findings: readonly Finding[]): string {
   const cited = new Set(findings.flatMap(({ touches }) => touches))
   const names = Object.entries({ ...GUARANTEE_NAMES, holdSurvives: 'leases survive a restart or a failover' })

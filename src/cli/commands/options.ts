@@ -9,6 +9,8 @@ import type { CallOptions } from '../../protocol/contract.js'
 import { connectAs } from '../connect.js'
 import { CliError, EXIT } from '../exit.js'
 
+// Store access
+
 export interface StoreOptions {
   store?: string
 }
@@ -41,6 +43,8 @@ export async function withOpenStore<Value>(
     await rawStore.close()
   }
 }
+
+// Error conversion
 
 export function asCliError(error: unknown): CliError {
   if (error instanceof CliError) return error

@@ -10,6 +10,8 @@ import { rerunCommand } from '../../tasks/schedule/rerun-command.js'
 import { ON_TIME_TOLERANCE_MS } from '../../tasks/schedule/rules.js'
 import { escapeName, escapeUnprintable, formatTable, REPEAT_CAUTION, roughDuration } from '../text.js'
 
+// Schedule summary
+
 export const SCHEDULE_FIELDS = ['last run', 'outcome', 'started', 'took', 'ran on', 'next run'] as const
 
 /** Ends the "next run" cell while a run waits for a permit, which is a slot under a concurrency limit. */
@@ -53,6 +55,8 @@ function formatNextRun(
   return runAwaitingPermit === undefined ? text : text + PERMIT_WAIT_SUFFIXES[runAwaitingPermit]
 }
 
+// History tables
+
 export function runsTable(runs: readonly RecordedRun[]): string {
   const rows = runs.map((run) => {
     const [time, ...cells] = runCells(run)
@@ -67,7 +71,7 @@ function manualRunNote(run: RecordedRun): string {
   return run.requested ? ' (requested)' : ''
 }
 
-/** Lists the commands that repeat a missed run, and each recorded run that has still not succeeded. Can return ''. */
+/** Lists the commands that repeat a missed run, and each recorded run that has still not succeeded. */
 export function rerunAdvice(status: ScheduleStatus, nowMs: number): string {
   // A run with a pending automatic retry needs no command.
   const retryingScheduledMs = status.nextAttemptMs === undefined ? undefined : status.runs[0]?.scheduledMs

@@ -19,7 +19,7 @@ export interface ScheduleSetInfo {
   readonly problems: readonly Problem[]
 }
 
-/** Lists the keys that begin with `name:`. Returns undefined if there is no such set. `records` are those of `name`. */
+/** Returns undefined if there is no such set. `records` are those of `name`. */
 export async function readScheduleSet(
   store: LeaseStore,
   name: string,

@@ -55,9 +55,8 @@ export interface PartitionOwners {
 }
 
 /**
- * Reads the current owners of the partitions that `leases.partition(name)` has created. Returns undefined if there are
- * no such partitions. An intended owner in NAME#plan may not have its lease yet, so the owners are read from the
- * leases.
+ * Returns undefined if `name` has no partitions. An intended owner in NAME#plan may not have its lease yet, so the
+ * owners are read from the leases.
  */
 export async function readPartitionOwners(store: LeaseStore, name: string): Promise<PartitionOwners | undefined> {
   if (!store.capabilities.limit || Buffer.byteLength(`${name}#members`) > KEY_BYTES_MAX) return undefined

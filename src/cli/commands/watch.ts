@@ -49,7 +49,7 @@ export function addWatch(program: Command): void {
   })
 }
 
-/** `watch` prints a line when this fingerprint changes. Renewals and the passing of time do not change it. */
+/** Leaves out what changes with renewals and the passing of time. */
 function buildFingerprint(record: LeaseRecord | null): string {
   if (record === null) return ''
   const { state, token, changes, revoked, waiters } = record

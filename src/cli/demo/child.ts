@@ -85,20 +85,17 @@ export class Child {
     this.#process.kill('SIGCONT')
   }
 
-  /** Kills the process, even if it is frozen, and waits for its exit. */
   async end(): Promise<void> {
     this.#pendingReply = undefined
     this.#process.kill('SIGKILL')
     await this.#exited
   }
 
-  /** Disconnects, and waits for the process to clean up and exit. */
   async leave(): Promise<void> {
     if (this.#process.connected) this.#process.disconnect()
     await this.#exited
   }
 
-  /** Kills the process without waiting. */
   kill(): void {
     this.#process.kill('SIGKILL')
   }

@@ -1,9 +1,6 @@
 // The process `db` of the demo. It keeps a lease store, and two values, called registers, that the demo's client
 // processes write. The store has a simulated clock, so every run of the demo behaves the same. The demo freezes one
 // client with SIGSTOP, and a frozen client cannot exit by itself. So if the main process dies, `db` kills the clients.
-//
-// The main process sends instructions over IPC: `open`, then `supervise` for each client, and finally `clear`. Calls
-// to the store and the registers arrive separately, as RPC on the socket that `open` creates.
 
 import { rmSync } from 'node:fs'
 import { createServer } from 'node:net'
@@ -17,7 +14,6 @@ import { type DemoRegisters, memoryRegisters } from './registers.js'
 import { storeOperations } from './remote-store.js'
 import { type RpcHandlers, serveRpc } from './rpc.js'
 
-/** The time limit for removing the registers after the main process has disconnected. */
 const CLEANUP_TIMEOUT_MS = 3_000
 
 const clientPids: number[] = []
@@ -72,7 +68,6 @@ async function handleInstruction(instruction: DatabaseInstruction): Promise<Repl
   }
 }
 
-/** Creates the registers in the user's database, or in memory if the demo has no fence for that store. */
 async function openRegisters(url: string, name: string, folder: string): Promise<DemoRegisters> {
   const connection = await openStoreUrl(url)
   if (connection.registers === undefined) {

@@ -3,7 +3,6 @@ import { messageOf } from '../../core/causes.js'
 import { addClientSearchPath } from '../clients.js'
 import type { Reply } from './messages.js'
 
-/** Calls `act` for each instruction. If `act` returns a reply or throws, the main process gets that reply or error. */
 export function followInstructions<Message>(act: (instruction: Message) => Promise<Reply | undefined>): void {
   for (const script of process.argv.slice(2)) addClientSearchPath(script)
   process.on('message', async (instruction: Message) => {

@@ -5,13 +5,11 @@ export type Speaker = 'a' | 'b' | 'db' | 'demo'
 
 export interface Narrator {
   step(who: Speaker, text: string, jsonFields: Readonly<Record<string, unknown>>): void
-  /** Prints a closing line. */
   conclude(text: string): void
 }
 
 const COLOURS = { a: 'cyan', b: 'magenta', db: 'yellow', demo: 'gray' } as const
 
-/** Whether colours are wanted: a terminal, NO_COLOR not set (https://no-color.org), and no --no-color. */
 export const wantsColours = (option: boolean, env: NodeJS.ProcessEnv = process.env): boolean =>
   option && process.stdout.isTTY === true && (env.NO_COLOR === undefined || env.NO_COLOR === '') && env.TERM !== 'dumb'
 

@@ -1,6 +1,5 @@
 // The data that the demo's lease protects: two stored texts, called registers. The plain register accepts every write.
-// The fenced register checks the writer's fencing token, atomically with the write. This file keeps the registers in
-// memory. The versions for real databases are in ../stores.
+// The fenced register checks the writer's fencing token, atomically with the write.
 import type { Grant } from '../../index.js'
 import { StaleTokenError } from '../../index.js'
 import type { RegisterName, WriteResult } from './messages.js'
@@ -12,7 +11,6 @@ export interface DemoRegisters {
   close(): Promise<void>
 }
 
-/** Registers in memory with a minimal fence: it admits a higher token, or the same token with the same claim. */
 export function memoryRegisters(): DemoRegisters {
   const texts = { plain: '', fenced: '' }
   let admitted = { token: 0, claim: '' }

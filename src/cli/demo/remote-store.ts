@@ -4,7 +4,6 @@ import { connect, type Socket } from 'node:net'
 import type { LeaseRecord, LeaseStore, StoreCapabilities } from '../../index.js'
 import { type RpcHandlers, rpcClient } from './rpc.js'
 
-/** Calls an operation of the database process. */
 export type RpcCall = ReturnType<typeof rpcClient>
 
 export async function connectToDemoDatabase(path: string): Promise<{ call: RpcCall; socket: Socket }> {
@@ -33,7 +32,6 @@ export function remoteStore(call: RpcCall, socket: Socket, capabilities: StoreCa
   }
 }
 
-/** The operations that the database process serves for `remoteStore`. */
 export const storeOperations = (store: LeaseStore): RpcHandlers => ({
   acquire: (request: Parameters<LeaseStore['acquire']>[0]) => store.acquire(request),
   renew: (leases: Parameters<LeaseStore['renew']>[0]) => store.renew(leases),

@@ -44,7 +44,6 @@ export function serveRpc(socket: Socket, operations: RpcHandlers): void {
   })
 }
 
-/** Returns a function that sends requests. If the socket closes, pending requests fail with an unknown outcome. */
 export function rpcClient(socket: Socket): <Value>(operation: string, ...args: readonly unknown[]) => Promise<Value> {
   const pendingById = new Map<number, (reply: RpcReply) => void>()
   let lastId = 0

@@ -24,10 +24,7 @@ export interface Finding extends Rating {
   readonly where?: string
 }
 
-/**
- * Builds a finding. Callers pass conditional ratings, such as `isFull && problem('…')`. The first rating that is not
- * `false` is used. If all are `false`, the level is `ok`.
- */
+/** Callers pass conditional ratings, such as `isFull && problem('…')`. The first rating that is not `false` is used. */
 export function finding(
   what: string,
   read: string,

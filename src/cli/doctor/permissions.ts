@@ -5,7 +5,6 @@ import { type Finding, finding, problem } from './finding.js'
 
 const HOLDER = 'holdfast doctor'
 
-/** Acquires and withdraws a lease on a new key, and returns the key. */
 export async function acquireAndWithdrawTestLease(store: Pick<LeaseStore, 'acquire' | 'withdraw'>): Promise<string> {
   const id = crypto.randomUUID()
   const key = `${HOLDER} ${id}`
@@ -14,7 +13,7 @@ export async function acquireAndWithdrawTestLease(store: Pick<LeaseStore, 'acqui
   return key
 }
 
-/** Runs `attempt`, and reports whether it succeeded. `attempt` must leave the store unchanged. */
+/** `attempt` must leave the store unchanged. */
 export async function permissionsFinding(what: string, attempt: () => Promise<unknown>): Promise<Finding> {
   try {
     await attempt()

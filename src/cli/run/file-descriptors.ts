@@ -35,7 +35,6 @@ export function listInheritedDescriptors(): number[] {
     .map(([fd]) => fd)
 }
 
-/** Returns the `stdio` option for a child that inherits the standard streams and these descriptors. */
 export function buildStdioOption(descriptors: readonly number[]): (number | 'ignore' | 'ipc')[] {
   const inherited = new Set([0, 1, 2, ...descriptors])
   return Array.from({ length: Math.max(...inherited) + 1 }, (_, fd) => (inherited.has(fd) ? fd : 'ignore'))

@@ -13,7 +13,6 @@ export interface CommandLine {
 
 /** A deadline is sent as a point in time, not as a duration, so it stays correct if the message is delayed. */
 export type ToWatchdog =
-  /** Start the command. It may run until the deadline. */
   | {
       readonly is: 'start'
       readonly command: CommandLine

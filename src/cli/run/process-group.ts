@@ -4,7 +4,9 @@
 // further groups in that session. Only Linux lists them, so elsewhere a session stands for its leader's group.
 import { readdirSync, readFileSync } from 'node:fs'
 
-/** Signals every process of the group. False when none is left. */
+// Sending signals
+
+/** Returns false if the group has no process left. */
 export function signalGroup(pgid: number, signal: NodeJS.Signals | 0): boolean {
   try {
     process.kill(-pgid, signal)
@@ -54,6 +56,8 @@ export function killSession(sid: number): void {
   signalSession(sid, 'SIGKILL')
 }
 
+// Process status
+
 /**
  * Whether all processes of the group have ended. Zombies count as ended. In some containers, process 1 never reaps
  * zombies, so a check with `kill` alone would report the group as alive forever.
@@ -72,10 +76,8 @@ export function isGroupGone(pgid: number): boolean {
 
 export const isSessionGone = (sid: number): boolean => isGroupGone(sid) && listSessionGroups(sid).length === 0
 
-/** The group of each live process of the session. */
 export const listSessionGroups = (sid: number): number[] => listSessionProcesses(sid).map(({ pgid }) => pgid)
 
-/** The live processes of the session. Empty without the /proc of Linux. */
 function listSessionProcesses(sid: number): ProcessStat[] {
   if (process.platform !== 'linux') return []
   try {
@@ -85,7 +87,7 @@ function listSessionProcesses(sid: number): ProcessStat[] {
   }
 }
 
-/** Lists all processes except zombies. Throws if /proc cannot be read. */
+/** Throws if /proc cannot be read. */
 function listLiveProcesses(): ProcessStat[] {
   return readdirSync('/proc')
     .filter((name) => /^\d+$/.test(name))

@@ -34,10 +34,9 @@ import {
   terminateSession,
 } from './process-group.js'
 
-/** How often the deadline is checked. Timers stop while the machine sleeps, so one long timer would fire late. */
+/** Timers stop while the machine sleeps, so one long timer would fire late. */
 const DEADLINE_CHECK_INTERVAL_MS = 250
 
-/** How often a group is polled while its last processes exit. */
 const GROUP_POLL_INTERVAL_MS = 25
 
 /** A forwarded signal that has reached only the first groups. */

@@ -5,7 +5,6 @@ import type { DemoRegisters } from '../demo/registers.js'
 import type { ClockReading } from '../doctor/clock.js'
 import type { Finding } from '../doctor/finding.js'
 
-/** The URL schemes of one kind of store. */
 export interface StoreScheme {
   /** The schemes of its URLs, in lower case, without the colon. */
   readonly names: readonly string[]
@@ -30,7 +29,6 @@ export interface OpenOptions {
   readonly reads?: boolean
 }
 
-/** A store as the command line uses it. */
 export interface StoreConnection {
   /** The store. Its `close` also closes the database clients. */
   readonly store: LeaseStore
@@ -64,7 +62,6 @@ export interface RegisterLocation {
   readonly folder: string
 }
 
-/** Wraps a store so that `close` also closes the database client, even after an error. */
 export function withCleanupOnClose<Store extends LeaseStore>(
   store: Store,
   closeClient: () => Promise<void> | void,

@@ -41,7 +41,7 @@ export const TLS_PARAMETERS: readonly string[] = [
   'sslpassword',
 ]
 
-/** Returns undefined if the URL says nothing about TLS. Throws a usage error for an unknown mode or a missing file. */
+/** Returns undefined if the URL says nothing about TLS. */
 export function readSqlTls(url: UrlQuery): SqlTls | undefined {
   const { query } = url
   const readFirstFile = (names: readonly string[]): Buffer | undefined => {

@@ -21,7 +21,6 @@ const NETWORK_ADVICE: readonly ErrorAdvice[] = [
   timeoutAdvice(CONNECT_TIMEOUT_MS),
 ]
 
-/** Builds the error for a failed first connection. The first matching entry of `advice` is used. */
 export function unreachableError(displayUrl: string, cause: unknown, advice: readonly ErrorAdvice[] = []): CliError {
   const why = addAdvice(extractReason(cause), [...advice, ...NETWORK_ADVICE])
   return new CliError(EXIT.unavailable, `cannot reach ${displayUrl}: ${why}`, { cause })

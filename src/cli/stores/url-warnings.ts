@@ -1,6 +1,6 @@
 // Users often give the `holdfast` command the same database URL as their application. The command and the application's
 // driver read different parameters of that URL, so they could keep their leases in different places. This file warns
-// about such parameters.
+// about typos, skips or refuses unknown parameters, and reads the parameters that say where the leases are stored.
 import { systemClock } from '../../core/clock.js'
 import { findSimilarName } from '../../core/options.js'
 import { type Warning, warn } from '../../core/warnings.js'
@@ -17,10 +17,11 @@ export function warnAboutUrl(advice: Omit<Warning, 'code'>): void {
   if (!isQuiet) warn(systemClock, { code: 'HOLDFAST_URL_PARAMETER', ...advice })
 }
 
+// Typos
+
 /**
- * Warns about two typos that can select different locks from the application's. The URL is still used as it stands,
- * because correcting it would move the locks of jobs that share the typo. It can contain a password, so it is not
- * quoted.
+ * A typo is not corrected, because that would move the locks of jobs that already use this URL. The warnings do not
+ * quote the URL, which can contain a password.
  */
 export function warnAboutUrlTypos(url: string): void {
   const consequence =
@@ -44,11 +45,9 @@ export function warnAboutUrlTypos(url: string): void {
   }
 }
 
-/**
- * How to treat URL parameters that the command does not read. Some databases have drivers that accept any parameter
- * name, so an application's URL can contain names that the command does not know. Only those databases need these
- * rules.
- */
+// Unknown parameters
+
+/** Some drivers accept any parameter name, so an application's URL can have names that the command does not know. */
 export interface UnknownParameterRules {
   /** Parameters of drivers, ORMs and providers that do not concern the command, such as the size of a pool. */
   readonly ignored: readonly string[]
@@ -61,10 +60,7 @@ export interface UnknownParameterRules {
   readonly tls?: string
 }
 
-/**
- * Decides about a parameter that the command does not read. Returns true to skip the parameter, and false to refuse the
- * URL. Prints a warning when it skips a parameter that is not listed in `ignored`.
- */
+/** Returns true to skip the parameter, and false to refuse the URL. */
 export function tolerateUnknownParameter(
   name: string,
   scheme: string,
@@ -84,14 +80,14 @@ export function tolerateUnknownParameter(
   return true
 }
 
+// Location parameters
+
 export const locationParameterNames = (...names: string[]): string[] =>
   names.flatMap((name) => [name, `holdfast.${name}`])
 
 /**
- * Reads a parameter that says where the leases are stored, such as `?prefix=jobs:`. Database drivers ignore such a
- * parameter. An application with the same URL may therefore use the default, and not see the command's leases. So this
- * function warns if the value differs from the default. To confirm the value and avoid the warning, the user writes
- * `?holdfast.prefix=jobs:`.
+ * With `?prefix=jobs:`, the command uses that prefix, but an application's driver ignores it, so the two may not see
+ * each other's leases. Writing `?holdfast.prefix=jobs:` confirms the value, and avoids the warning.
  */
 export function readLocationParameter(
   query: Readonly<Record<string, string>>,

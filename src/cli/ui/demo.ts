@@ -25,7 +25,6 @@ export class Demo {
   #leaderCount = 0
   #isStopped = false
 
-  /** `everySecond` is called until the process exits. */
   start(everySecond: () => void): void {
     for (const name of PROCESS_NAMES) this.#startAndKeepRunning(name)
     setInterval(everySecond, 1_000)

@@ -40,6 +40,6 @@ export interface CaseDefinition extends Pick<ConformanceCase, 'title' | 'needs'>
   readonly id: `${Guarantee}-${string}`
   /** Default true. */
   readonly aboutFault?: boolean
-  /** Runs the case. `claims` holds six random claims, which are generated anew for each run. */
+  /** `claims` holds six random claims, which are generated anew for each run. */
   run(world: ConformanceWorld, claims: ReturnType<ConformanceWorld['claims']>): Promise<void>
 }

@@ -16,7 +16,6 @@ export function checkEqual(actual: unknown, expected: unknown, label: string): v
   check(isDeepEqual(actual, expected), `${label} should be ${formatValue(expected)}, but is ${formatValue(actual)}`)
 }
 
-/** Throws unless `actual` has all the properties of `expected`, with the same values. */
 export function checkFields<Shape extends object>(
   actual: object | null,
   expected: Partial<Shape>,
@@ -28,7 +27,6 @@ export function checkFields<Shape extends object>(
   }
 }
 
-/** Throws unless the promise rejects with a StoreError of this outcome. */
 export async function checkRejects(
   promise: Promise<unknown>,
   outcome: 'none' | 'unknown',

@@ -8,7 +8,6 @@ import { mayLag } from './lag.js'
 import { grantAndExpire, passStoreTime } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
-/** Sends a last renewal, and returns the ttl that the store granted. */
 async function sendLastRenewal(w: ConformanceWorld, claim: string, ttlMs: number): Promise<number> {
   const outcome = await w.renew(claim, { ttlMs, last: true })
   check(outcome.is === 'renewed', `the last renewal should be renewed, but is ${outcome.is}`)

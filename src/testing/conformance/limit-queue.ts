@@ -11,7 +11,6 @@ import type { ConformanceWorld } from './world.js'
 /** A request that keeps its place in the queue for longer than any case takes. */
 const queuedWithLimit = (w: ConformanceWorld, limit: number) => ({ limit, ...queuedWithLongPoll(w) })
 
-/** Queues two readers, then checks that `change` wakes both and that they can acquire the key in any order. */
 async function checkWakesBothReaders(w: ConformanceWorld, change: () => Promise<unknown>): Promise<void> {
   const readers = w.claims().slice(-2)
   for (const claim of readers) await w.refused(claim, 'held', queuedWithLimit(w, 9))

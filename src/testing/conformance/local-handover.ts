@@ -11,7 +11,6 @@ import type { ConformanceWorld } from './world.js'
 
 const handoverFrom = (claim: string, { token }: Granted) => ({ succeeds: { claim, token: token + 1 } })
 
-/** Grants the key to `a` and hands it over to `b`. Returns both grants. */
 async function grantAndHandOver(w: ConformanceWorld, a: string, b: string): Promise<[Granted, Granted]> {
   const first = await w.granted(a)
   checkEqual((await w.renew(b, handoverFrom(a, first))).is, 'renewed', 'the local handover')

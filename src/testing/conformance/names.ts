@@ -16,7 +16,6 @@ const TRICKY_NAMES = [
   '\u{1F468}\u200D\u{1F469}', '\u200B', '\uFEFF', '\uFFFD', '\uE000',
 ]
 
-/** A case which checks that similar names are separate keys. */
 const distinctKeysCase = (
   id: string,
   title: string,

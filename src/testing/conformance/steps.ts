@@ -1,5 +1,5 @@
-// Requests, set-ups and checks that are shared by several files of cases. These helpers are meant to stay internal.
-// As methods of `ConformanceWorld` they would become part of the public API, so they are plain functions instead.
+// Requests, set-ups and checks that are shared by several files of cases. As methods of `ConformanceWorld` they would
+// become part of the public API, so they are plain functions instead.
 import type { Granted } from '../../protocol/contract.js'
 import { check } from './check.js'
 import { lagMs } from './lag.js'
@@ -21,7 +21,7 @@ export async function grantAndExpire(w: ConformanceWorld, claim: string): Promis
   return grant
 }
 
-/** Grants the key to `holder`, and queues `waiters` in this order. They stay queued without polling. */
+/** The waiters stay queued without polling. */
 export async function grantAndQueue(w: ConformanceWorld, holder: string, waiters: readonly string[]): Promise<Granted> {
   const grant = await w.granted(holder)
   for (const claim of waiters) await w.refused(claim, 'held', queuedWithLongPoll(w))

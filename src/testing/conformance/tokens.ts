@@ -8,7 +8,6 @@ import { mayLag } from './lag.js'
 import { checkTokenAbove, passStoreTime } from './steps.js'
 import type { ConformanceWorld } from './world.js'
 
-/** Builds a case in which `a` holds the key, `endLease` runs, and `b` must then get a higher token. */
 const tokenRisesAfter = (
   event: string,
   title: string,

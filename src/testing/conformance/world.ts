@@ -36,7 +36,6 @@ export interface Where {
 /** The fields of a renewal that differ from the defaults. */
 type Renewed = Where & Partial<Pick<RenewRequest, 'ttlMs' | 'succeeds' | 'last'>>
 
-/** A TTL that is longer than any case takes. */
 const LONG_MS = 3_600_000
 const CONCURRENCY_MAX = 25
 /** How many claims in a row a quorum may end before it has to grant the key or name the holder. */
@@ -98,7 +97,6 @@ export class ConformanceWorld {
     }
   }
 
-  /** The claim to send to the store for a claim of the case. */
   #resolveClaim(claim: string, key = this.key): string {
     return this.#substituteClaims.get(toSubstituteKey(key, claim)) ?? claim
   }

@@ -29,7 +29,6 @@ export interface SimulationContext {
    * Reports a step of a call, such as getting the lease. The plan of the run may have a fault that waits for this step.
    */
   onMomentReached(instance: AppInstance, moment: Moment): void
-  /** Returns another running process, which can adopt a lease. */
   findOtherRunningInstance(instance: AppInstance): AppInstance | undefined
   /** The keys that this process passes to `hold`, in a scenario with lists of keys. */
   keyList(instance: AppInstance): readonly string[] | undefined
@@ -84,7 +83,6 @@ export class AppInstance {
     }
   }
 
-  /** Reads `held` of this process's leases: those of one key, or all. */
   checkLeases(key?: string): void {
     for (const { lease } of [...this.heldLeases.values()])
       if (key === undefined || lease.key === key) this.#readHeld(lease)
@@ -159,7 +157,6 @@ export class AppInstance {
     }
   }
 
-  /** Adopts a lease that another process has acquired. */
   adopt(task: Task, acquiringCallId: string, grant: Grant): void {
     const callId = `${acquiringCallId}.adopted`
     const run = async () => {
@@ -255,7 +252,6 @@ export class AppInstance {
     return ''
   }
 
-  /** A renewal is about to be sent. Records a violation if its lease has ended. */
   #onRenewal(key: string, claim: string): void {
     this.#world.onMomentReached(this, 'renewed')
     const lease = this.heldLeases.get(claim)?.lease

@@ -25,7 +25,6 @@ export class EventQueue {
   #nextOrder = 0
   #eventsAtThisInstant = 0
 
-  /** Schedules an event for `atMs`, or for now if that time has passed. */
   at(atMs: number, run: () => void, skipsMicrotaskWait = false): ScheduledEvent {
     const event: ScheduledEvent = {
       atMs: Math.max(atMs, this.nowMs),

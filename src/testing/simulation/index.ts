@@ -61,6 +61,7 @@ export async function simulate(options: SimulationOptions): Promise<Simulated> {
   const { seed, scenario = pickScenarioForSeed(seed), keep } = options
   const plan = generatePlan(seed, scenario)
   if (keep === undefined) return simulatePlan(plan)
+  // `keep` replays a plan from `shrink`, which also tries a single caller per process and key after the faults stop.
   return simulatePlan({ ...plan, lastCallers: 1, parts: plan.parts.filter(({ name }) => keep.includes(name)) })
 }
 

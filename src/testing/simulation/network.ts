@@ -85,7 +85,6 @@ export class SimulatedNetwork {
       reset(new StoreError('the connection was reset', { outcome: 'unknown' }))
   }
 
-  /** The store as one process sees it. */
   storeFor(process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore {
     const server = this.#server
     const call = <Answer>(operation: string, key: string, serve: (sender: Sender) => Promise<unknown>) =>
@@ -140,7 +139,6 @@ export class SimulatedNetwork {
     }
   }
 
-  /** The Kubernetes API for Lease objects, as one process sees it. */
   leasesFor(process: SimulatedProcess): KubernetesLeases {
     const { leases } = this.#server
     const call = (operation: string, key: string, serve: () => KubernetesLease) =>
@@ -326,10 +324,6 @@ export class SimulatedNetwork {
     return isFast ? 0.2 + 2 * random.unit() : 2 + 40 * random.unit()
   }
 
-  /**
-   * Adjusts the delay of a message while the process is partitioned from the store. If the partition drops messages,
-   * the result is undefined. If it holds them back, the rest of its duration is added to the delay.
-   */
   #applyPartition(process: SimulatedProcess, delayMs: number | undefined): number | undefined {
     const partition = this.partitions.get(process.slot)
     if (partition === undefined || delayMs === undefined || partition.untilMs <= this.#eventQueue.nowMs) return delayMs

@@ -121,7 +121,6 @@ interface PlanContext extends Pick<Plan, 'keys' | 'safetyMs'> {
   readonly scenario: Scenario
   /** The number of processes. */
   readonly slots: number
-  /** The ttl of each key. */
   readonly ttls: Readonly<Record<string, number>>
 }
 
@@ -162,10 +161,7 @@ export function generatePlan(seed: number, name: ScenarioName): Plan {
   }
 }
 
-/**
- * Draws how fast the clocks of a machine run. Some scenarios choose a drift that is more than a lease's margin can
- * absorb.
- */
+/** Some scenarios choose a drift that is more than a lease's margin can absorb. */
 function drawClockRates(random: RandomStream, { drift, wallsDiffer }: Scenario): Rates {
   const mono = 1 + random.between(-drift, drift)
   const wall = random.chance(0.7) ? mono : 1 + random.between(-drift, drift)

@@ -79,7 +79,6 @@ export class SimulatedProcess {
     else if (this.state !== 'dead') this.#backlog.push({ kind, run })
   }
 
-  /** Resolves after `ms` of this process's own time, or as soon as the signal aborts. */
   wait(ms: number, signal?: AbortSignal): Promise<void> {
     return sleep(this.clock, ms, { signal })
   }
@@ -112,7 +111,6 @@ export class SimulatedProcess {
       this.#eventQueue.after(0, () => this.deliver(kind, run))
   }
 
-  /** Sets the time of day forward or back. */
   stepWall(ms: number): void {
     this.#updateClocks()
     this.#wallMs += ms

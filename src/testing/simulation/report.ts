@@ -46,7 +46,6 @@ function toCounterNames(fact: Fact): string[] {
   }
 }
 
-/** One fact as one line: when, who, what. */
 export function describeFact(fact: Fact): string {
   const { is, atMs, ...rest } = fact
   const { process = '', answer, ...otherFields } = rest as { process?: string; answer?: unknown }
@@ -56,8 +55,8 @@ export function describeFact(fact: Fact): string {
 }
 
 /**
- * Formats a value briefly. Of a claim, only the first and the last few characters are kept. The first characters
- * identify the process, and the last ones tell the claims of that process apart.
+ * Of a claim, only the first and the last few characters are kept. The first characters identify the process, and the
+ * last ones tell the claims of that process apart.
  */
 function formatBriefly(value: unknown): string {
   if (typeof value === 'object' && value !== null) {

@@ -158,7 +158,6 @@ export class SimulatedServer {
     return answer
   }
 
-  /** Applies a write to a register. The fenced register compares tokens in the same atomic step. */
   write(kind: 'plain' | 'fenced', grant: Grant, sender: Sender): void {
     const { key, token, claim } = grant
     const register = this.#registers[kind].get(key) ?? { token: 0, claim: '' }

@@ -27,7 +27,6 @@ export interface StoreNode {
   readonly node: number | undefined
 }
 
-/** The largest difference between the clocks of two nodes. */
 const CLOCK_SKEW_MS_MAX = 12 * 3_600_000
 
 /** The default for the quorum's `nodeTimeoutMs`. A node answers within this time unless a fault occurs. */
@@ -66,7 +65,6 @@ export class SimulatedStores {
     })
   }
 
-  /** The store as one process sees it. */
   storeFor(process: SimulatedProcess, onRenewal: (key: string, claim: string) => void): LeaseStore {
     const [firstNode] = this.all
     if (firstNode !== undefined && this.decides === 'observers')
@@ -114,7 +112,7 @@ export class SimulatedStores {
     return withRenewalReports(store, onRenewal)
   }
 
-  /** Sends a holder's write to the simulated resource that the leases protect. The first server hosts that resource. */
+  /** Sends a holder's write to the simulated resource that the leases protect. */
   write(process: SimulatedProcess, register: 'plain' | 'fenced', grant: Grant): void {
     this.all[0]?.network.write(process, register, grant)
   }
@@ -123,7 +121,6 @@ export class SimulatedStores {
     for (const { network } of this.all) network.faults = faults
   }
 
-  /** Hangs or stops a minority of the nodes until `untilMs`, if the scenario asks for it. */
   takeDownMinority(processCount: number, untilMs: number): void {
     if (this.#scenario.minorityDown !== true) return
 
@@ -147,17 +144,16 @@ export class SimulatedStores {
     }
   }
 
-  /** Picks the server that a fault affects. The same fault always gets the same server. */
+  /** The same fault always gets the same server. */
   pickNodeForFault(fault: PlannedFault): StoreNode {
     return new RandomStream(this.#seed, fault.name, 'node').pick(this.all)
   }
 
-  /** Picks the servers whose networks a fault affects: either one server or all of them. */
   pickNodesForNetworkFault(fault: PlannedFault): readonly StoreNode[] {
     return new RandomStream(this.#seed, fault.name, 'ways').chance(0.4) ? this.all : [this.pickNodeForFault(fault)]
   }
 
-  /** Returns the record of the key's current holder. In a quorum, a majority of the nodes must agree on the holder. */
+  /** In a quorum, a majority of the nodes must agree on the holder. */
   async findHeldRecord(key: string): Promise<LeaseRecord | undefined> {
     const records = await Promise.all(this.all.map(({ server }) => server.store.inspect(key)))
     const heldRecords = records.filter((record) => record?.state === 'held')

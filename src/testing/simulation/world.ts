@@ -20,13 +20,12 @@ import { RandomStream } from './random-stream.js'
 import { type Scenario, scenarios } from './scenarios.js'
 import { SimulatedStores, type StoreNode } from './stores.js'
 
-/** The part of `process` that reports unhandled rejections. */
 type RejectionEmitter = {
   on(event: 'unhandledRejection', fn: (cause: unknown) => void): void
   off(event: 'unhandledRejection', fn: (cause: unknown) => void): void
 }
 
-/** Carries out a plan and returns its history. The same plan gives the same history, on every machine. */
+/** The same plan gives the same history, on every machine. */
 export async function executePlan(plan: Plan): Promise<History> {
   const world = new World(plan)
   const host = (globalThis as { process?: RejectionEmitter }).process
@@ -171,8 +170,7 @@ class World implements SimulationContext {
   }
 
   /**
-   * Returns how long the open calls may take to end. The limit allows a few times the longest ttl, plus enough time for
-   * all callers to do their work one after another.
+   * The limit allows a few times the longest ttl, plus enough time for all callers to do their work one after another.
    */
   #livenessTimeoutMs(tasks: readonly Task[]): number {
     const longestMs = Math.max(0, ...this.#plan.parts.map((part) => (part.is === 'task' ? part.ttlMs : 0)))
@@ -271,7 +269,7 @@ class World implements SimulationContext {
     })
   }
 
-  /** Applies each kind of fault. Returns a description, or undefined if the fault cannot occur now. */
+  /** Returns a description, or undefined if the fault cannot occur now. */
   readonly #faultHandlers: Record<
     PlannedFault['is'],
     (fault: PlannedFault, instance: AppInstance) => string | undefined
@@ -383,7 +381,7 @@ class World implements SimulationContext {
     this.record({ is: 'phase', atMs: this.now(), phase })
   }
 
-  /** Records a violation. `guarantee` is its number in docs/guarantees.md. */
+  /** `guarantee` is a number in docs/guarantees.md. */
   #recordLeftover(guarantee: string, key: string, about: string): void {
     this.record({ is: 'left', atMs: this.now(), guarantee, key, about })
   }

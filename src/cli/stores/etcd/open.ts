@@ -55,7 +55,6 @@ const ADVICE: readonly ErrorAdvice[] = [
   [/certificate|self-signed/i, 'pass the CA certificate with NODE_EXTRA_CA_CERTS'],
 ]
 
-/** Succeeds when at least one member responds and accepts the user. */
 async function checkReachable(endpoints: readonly string[], store: EtcdStore, displayUrl: string): Promise<void> {
   try {
     await Promise.any(endpoints.map((endpoint) => queryMemberWithoutLogin(endpoint, STATUS_PATH)))

@@ -7,7 +7,6 @@ export interface AccessReview {
   readonly status?: { readonly allowed?: boolean }
 }
 
-/** The exports of the package. */
 export interface KubernetesClient {
   readonly KubeConfig: new () => Config
   readonly CoordinationV1Api: Api<KubernetesLeases>
@@ -16,7 +15,6 @@ export interface KubernetesClient {
   readonly Watch: new (config: Config) => KubernetesWatch
 }
 
-/** An API class of the client. `makeApiClient` returns an instance of it. */
 interface Api<Calls> {
   readonly prototype: Calls
 }

@@ -67,10 +67,7 @@ async function isAllowed(cluster: ClusterClient, namespace: string, verb: string
   return status?.allowed === true
 }
 
-/**
- * Counts the Lease objects. A missing namespace gives a count of 0, because the API server reports a missing namespace
- * only for a write.
- */
+/** A missing namespace gives a count of 0, because the API server reports a missing namespace only for a write. */
 async function leasesFinding({ api }: ClusterClient, namespace: string): Promise<Finding> {
   try {
     const { items, metadata } = await api.listNamespacedLease({ namespace, limit: 500 })

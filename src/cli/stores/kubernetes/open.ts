@@ -32,9 +32,8 @@ export const open: StoreOpener = async (url) => {
 }
 
 /**
- * Throws if the server is unreachable. An HTTP error status is ignored, because the store reports missing permissions
- * itself. The time limit includes a credential plugin. If that is too slow, logging in with kubectl first makes the
- * plugin cache its token.
+ * An HTTP error status is ignored, because the store reports missing permissions itself. The time limit includes a
+ * credential plugin. If that is too slow, logging in with kubectl first makes the plugin cache its token.
  */
 async function checkReachable(cluster: ClusterClient, displayUrl: string): Promise<void> {
   const timedOut = (): Error =>

@@ -1,5 +1,4 @@
-// The data of `holdfast demo` in MongoDB: two documents, called registers. A fence protects one of them. The collection
-// has a unique name, and is dropped when the demo ends.
+// The data of `holdfast demo` in MongoDB: two documents, called registers. A fence protects one of them.
 import type { Db } from 'mongodb'
 import { mongodbFence } from '../../../stores/mongodb/index.js'
 import { type DemoRegisters, tryRegisterWrite } from '../../demo/registers.js'

@@ -77,7 +77,6 @@ export function topologyFinding({ msg, setName, hosts, passives, arbiters, isWri
   )
 }
 
-/** `pruneField` is the field by which Holdfast prunes the collection. */
 async function collectionFinding(db: Db, role: string, name: string, pruneField: string): Promise<Finding> {
   const checkName = `collection of the ${role}`
   try {

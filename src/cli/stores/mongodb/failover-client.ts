@@ -30,7 +30,6 @@ export class FailoverClient {
     return this.#current
   }
 
-  /** The URL's database, through whichever client is current. */
   db(): MongodbDb {
     const failoverClient = this
     const db = {

@@ -1,5 +1,5 @@
 // The data of `holdfast demo` in MySQL: two rows, called registers. A fence protects one row, and the other row accepts
-// every write. The tables have unique names, and are dropped when the demo ends.
+// every write.
 
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { markerName } from '../../../stores/mysql/driver/catalog.js'

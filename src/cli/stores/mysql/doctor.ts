@@ -1,7 +1,7 @@
 // `doctor` on MySQL and MariaDB: checks the settings that a session of this user gets, and the user's privileges.
 //
-// `finding(name, value, guarantees, ...ratings)` builds one row of the report. The row gets the first rating that is
-// not `false`, and is otherwise ok. docs/guarantees.md defines the guarantees' ids, such as G1 and holdSurvives.
+// A `finding` gets the first rating that applies. docs/guarantees.md defines the guarantees' ids, such as G1 and
+// holdSurvives.
 import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { systemClock } from '../../../core/clock.js'
 import { inspectChangeLog } from '../../../stores/mysql/changes/catalog.js'
@@ -21,7 +21,6 @@ import { changeLogFinding } from './doctor-changes.js'
 import { replicationFindings } from './doctor-replication.js'
 import { proceduresFinding } from './doctor-routines.js'
 
-/** Server variables by name. */
 type Settings = ReadonlyMap<string, string>
 
 const WAIT_TIMEOUT_SECONDS_MIN = 30
@@ -89,8 +88,8 @@ function versionFinding(settings: Settings): Finding {
 }
 
 /**
- * Looks for missing tables, and repairs nothing. The lease tables are looked up under the names in `names`. The tables
- * of idempotency records, the fence and the change log are looked up only under their default names.
+ * Looks for missing tables, and repairs nothing. The tables of idempotency records, the fence and the change log are
+ * looked up only under their default names.
  */
 async function inspectTables(
   catalog: Executor,
@@ -108,7 +107,6 @@ async function inspectTables(
   return { tables: tablesFinding(leases, otherStatuses, advice), hasLeaseTables: leases.missing.length === 0 }
 }
 
-/** Tests the privileges by acquiring a lease on a temporary key, and then deletes that key's rows. */
 async function privilegesFinding(
   pool: Pool,
   store: MysqlStore,

@@ -1,5 +1,5 @@
 // The data of `holdfast demo` in Postgres: two rows, called registers. A fence protects one row, and the other row
-// accepts every write. The tables are in a schema with a unique name, which is dropped when the demo ends.
+// accepts every write.
 import { postgresFence } from '../../../stores/postgres/index.js'
 import { type DemoRegisters, tryRegisterWrite } from '../../demo/registers.js'
 import type { PostgresPool } from './pool.js'

@@ -4,7 +4,6 @@ import { quoteLiteral, type StoreNames } from '../../../stores/postgres/driver/n
 import { primaryKeysByTable } from '../../../stores/postgres/leases/schema.js'
 import { type Finding, finding, problem } from '../../doctor/finding.js'
 
-/** Keeps one row for each key: the first in this order. */
 const keepFirstSql = (table: string, key: string, order: string): string =>
   `delete from ${table} where ctid in (select ctid from (select ctid, row_number() over (partition by ${key} order by ${order}) as n from ${table}) ranked where n > 1);`
 

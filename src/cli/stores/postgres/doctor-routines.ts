@@ -13,7 +13,6 @@ import { omitUndefined } from '../url.js'
 const remedy = (install: string, command: string): string =>
   `As their owner, call ${install}, or run: ${command} | psql "$DATABASE_URL"`
 
-/** Leaves out a feature that is not installed. */
 export async function routineFindings(catalog: Executor, names: StoreNames, leases: TablesStatus): Promise<Finding[]> {
   const findings: Finding[] = []
   if (leases.wasInstalled) {

@@ -6,7 +6,7 @@ import type { PostgresJs } from '../../../stores/postgres/driver/postgres-js.js'
 import { ConnectionReplacer } from '../../../stores/shared/connection-replacer.js'
 import type { PostgresPool } from './pool.js'
 
-/** Returns a pool that delegates to the current postgres.js pool. Only the store's statements are watched for hangs. */
+/** Only the store's statements are watched for hangs. */
 export function replacingPool(initialPool: PostgresPool, open: () => Promise<PostgresPool>): PostgresPool {
   const replacer = new ConnectionReplacer(initialPool, {
     clock: systemClock,

@@ -21,7 +21,6 @@ export interface PostgresTarget {
   readonly tls: SqlTls | undefined
   /** `sslnegotiation=direct`: the connection starts with the TLS handshake. */
   readonly isTlsDirect: boolean
-  /** Whether the URL turns on `channel_binding`. */
   readonly bindsChannel: boolean
   /** The timeout of a login. Undefined unless the URL has `connect_timeout`. */
   readonly connectMs: number | undefined
@@ -44,8 +43,8 @@ const PARAMETERS = [
 ]
 
 /**
- * URL parameters that are accepted and ignored. `search_path` and `currentSchema` are safe to ignore, because the
- * store's SQL always puts the schema before a table's name.
+ * `search_path` and `currentSchema` are safe to ignore, because the store's SQL always puts the schema before a table's
+ * name.
  */
 const IGNORED_PARAMETERS =
   `supa workaround uselibpqcompat sslsni gssencmode target_session_attrs client_encoding charset timezone
@@ -53,7 +52,7 @@ const IGNORED_PARAMETERS =
   keepalives_count tcp_user_timeout statement_timeout lock_timeout query_timeout idle_in_transaction_session_timeout
   pool max idle_timeout max_lifetime max_pipeline keep_alive prepare fetch_types`.split(/\s+/)
 
-/** Rewrites pg's `socket://user:password@/folder?db=name` as a `postgres:` URL. Other URLs stay as they are. */
+/** Rewrites pg's `socket://user:password@/folder?db=name` as a `postgres:` URL. */
 function fromSocketUrl(url: string): string {
   const [, login = '', folder, search = ''] = /^socket:(?:\/\/([^/]*@)?[^/@]*)?(\/[^?]*)(?:\?(.*))?$/is.exec(url) ?? []
   if (folder === undefined) return url

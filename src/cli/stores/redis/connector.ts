@@ -33,7 +33,6 @@ export interface ConnectEvents {
   onDetail(error: Error): void
 }
 
-/** The operations that differ between the two clients. */
 export interface Connector {
   readonly client: RedisClient
   /** Starts to connect, and retries until `close`. */

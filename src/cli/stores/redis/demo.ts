@@ -1,5 +1,5 @@
 // The data of `holdfast demo` in Redis: two keys, called registers. A fence protects one key, and the other key accepts
-// every write. The keys have unique names, and are deleted when the demo ends.
+// every write.
 import { redisFence } from '../../../stores/redis/index.js'
 import { type DemoRegisters, tryRegisterWrite } from '../../demo/registers.js'
 import type { CliRedisConnection } from './client.js'

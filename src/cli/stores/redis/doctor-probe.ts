@@ -17,7 +17,6 @@ export interface PermissionProbeOptions {
   readonly send: SendCommand
   /** The store's option `replicas`. */
   readonly replicas: number
-  /** Deletes keys of the server. */
   remove(names: readonly string[]): Promise<unknown>
 }
 

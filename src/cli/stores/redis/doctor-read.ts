@@ -50,7 +50,6 @@ export function parseInfoLines(text: string): Map<string, string> {
 const readSetting = (send: SendCommand, name: string) =>
   readIfAllowed(async () => parseMapReply(await send('config', 'get', name)).get(name))
 
-/** Returns undefined if the server forbids a command that `read` sends. */
 export async function readIfAllowed<Value>(read: () => Promise<Value>): Promise<Value | undefined> {
   try {
     return await read()

@@ -70,7 +70,6 @@ export async function diagnoseRedis(
   return findings
 }
 
-/** Reads the server's clock. In a Cluster, reads the first master's. */
 export async function measureRedisClock(connection: CliRedisConnection): Promise<ClockReading | undefined> {
   const [first] = await connection.servers()
   if (first === undefined) throw new Error('the client has found no primary: check the addresses in the URL')

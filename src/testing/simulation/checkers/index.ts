@@ -74,7 +74,6 @@ const CHECKERS_FOR_EVERY_RUN: readonly (keyof typeof checkers)[] = [
   'limits',
 ]
 
-/** Returns the first violation of each checker that applies to the history. */
 export function findViolations(history: History): Violation[] {
   return Object.entries(ALL_CHECKERS).flatMap(([name, checker]) => {
     const usesAllCheckers = history.decides === 'store' && history.shared !== true

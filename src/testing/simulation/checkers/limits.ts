@@ -1,5 +1,4 @@
-// Checks simulation runs in which callers share a key as a semaphore (`limit`) or lock several keys in one call. The
-// other checkers assume one holder per key and one key per call.
+// Checks simulation runs in which callers share a key as a semaphore (`limit`) or lock several keys in one call.
 //
 // Each response of the store (`served`) and each read of `lease.held` (`looked`) must agree with a model of the key.
 import { getOrInsert } from '../../../core/maps.js'

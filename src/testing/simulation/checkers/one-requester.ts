@@ -4,7 +4,7 @@
 import type { History, Served, Violation } from '../history.js'
 
 export function oneRequester({ facts }: History): Violation | undefined {
-  /** The first and the last acquire that was sent for each claim. The map key is `<process> <key> <claim>`. */
+  /** The map key is `<process> <key> <claim>`. */
   const firstAcquires = new Map<string, Served>()
   const lastAcquires = new Map<string, Served>()
   for (const fact of facts) {

@@ -59,7 +59,6 @@ export class StoreView {
     return lease !== undefined && lease.claim === this.#predecessorByClaim.get(claim) ? { ...lease, claim } : lease
   }
 
-  /** The lease that is valid at this time of the store's clock. */
   validLeaseAt(key: string, storeMs: number): TrackedLease | undefined {
     const lease = this.#leaseByKey.get(key)
     const isOver = lease === undefined || lease.ended !== undefined || lease.expired || storeMs >= lease.untilMs
@@ -184,10 +183,7 @@ export const isAnswer = (fact: Served, is: 'granted' | 'held' | 'renewed' | 'los
 
 export const isGrant = (fact: Served): boolean => fact.verb === 'acquire' && isAnswer(fact, 'granted')
 
-/**
- * Passes each entry of the history to `check`, with the store's state before that entry. Returns the first result that
- * is not undefined.
- */
+/** Passes each entry of the history to `check`, with the store's state before that entry. */
 export function findInHistory<Result>(
   facts: readonly Fact[],
   check: (fact: Fact, view: StoreView) => Result | undefined,

@@ -14,7 +14,6 @@ const REPLY_TIMEOUT_MS = defaultLateMs(Number.POSITIVE_INFINITY, 0)
 
 export function waiting({ facts, gapMsMax }: History): Violation | undefined {
   let faultsStoppedAtMs = Number.POSITIVE_INFINITY
-  /** The waiting calls of each key. */
   const queues = new Map<string, Map<string, { process: string; sinceMs: number }>>()
   /** The `<process> <key>` of each `lease.detach()`. The check then ignores the waits of that process for the key. */
   const detachedKeys = new Set<string>()
