@@ -31,7 +31,7 @@ export function wrapParagraph(text: string, width: number = terminalWidth()): st
   return `${[...wrapLines(prose, width - INDENT.length), ...command].join(`\n${INDENT}`)}\n`
 }
 
-/** Each additional line becomes a row of its own. */
+/** Each additional line of a wrapped cell becomes a row of its own. */
 export function wrapColumn(
   title: string,
   heading: readonly string[],

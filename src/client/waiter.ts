@@ -33,6 +33,7 @@ export const isKeyHeldResult = (result: object): result is KeyHeldResult => 'wai
 export interface WaiterCallbacks {
   resolve(result: LeaseHandle | KeyHeldResult): void
   reject(error: unknown): void
+  /** Callers of `coalesce` share one run of the work, so `maxLocalWaiters` does not count them. */
   readonly isCoalesced?: boolean
   onHeld?(holder: string): void
 }

@@ -14,6 +14,7 @@ export class FollowerLagGuard {
   readonly #context: { readonly time: CacheTime; readonly events: EventDispatcher<CacheEvent> }
   /** Each follower, identified by its array of tables, has applied all changes committed before this time. */
   readonly #caughtUpToMs = new Map<readonly string[], number>()
+  /** Undefined if there is no follower. */
   #trustedUntilMs: number | undefined
   #hasReportedLag = false
 

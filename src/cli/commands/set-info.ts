@@ -19,7 +19,7 @@ export interface ScheduleSetInfo {
   readonly problems: readonly Problem[]
 }
 
-/** Returns undefined if there is no such set. `records` are those of `name`. */
+/** Returns undefined if `name` is not a schedule set. `records` are those of `name`. */
 export async function readScheduleSet(
   store: LeaseStore,
   name: string,

@@ -34,6 +34,7 @@ const KEY_SUFFIXES: Record<LeaseKind, readonly string[]> = {
   partition: ['#plan', '#members', TERMS_SUFFIX],
 }
 
+/** All schedules of a schedule set share one semaphore record, so each refresh reads it only once. */
 type PermitRecordCache = Map<string, Promise<LeaseRecord | null>>
 
 export class TaskMetricsReader implements MetricSource {

@@ -98,7 +98,7 @@ export function withAsciiErrors(record: Json): Json | undefined {
 
 // Whole records
 
-/** Drops entries from the end until the record fits. With no entries left, it is returned even if it is too large. */
+/** Keeps the first entries that fit, up to `HISTORY_ENTRIES_MAX`. A record with no entries can still be too large. */
 export function buildRecordThatFits<Entry, Value>(
   entries: readonly Entry[],
   build: (kept: readonly Entry[]) => Value,

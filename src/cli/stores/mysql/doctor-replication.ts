@@ -55,8 +55,8 @@ function replicasFinding(settings: ServerVariables, status: ServerVariables): Fi
       note('no server can take over if this one fails'),
     )
 
-  // MariaDB has the binary log off by default, so this server probably has replicas and gets a warning. MySQL has it on
-  // by default, so a MySQL server gets only a note.
+  // MariaDB has the binary log off by default, so a MariaDB server with it on probably has replicas and gets a warning.
+  // MySQL has it on by default, so a MySQL server gets only a note.
   const rate = isMariaDB(settings.get('version') ?? '') ? warning : note
   const advice =
     'a failover can lose the latest leases, though fences still reject stale writes: use semi-synchronous replication'
