@@ -48,7 +48,7 @@ const DEFAULT_DURATION_SECONDS = 15
 const SECOND_US = 1e6
 /**
  * Each renewal advances `renewTime` by at least a second. With several renewals per second, `renewTime` therefore runs
- * ahead of the clock.
+ * ahead of the clock. Beyond this lead, it is set back to the current time.
  */
 const RENEW_TIME_LEAD_US_MAX = 3_600e6
 /** Marks an error that an operator must fix. An acquire that gets such an error fails instead of waiting. */

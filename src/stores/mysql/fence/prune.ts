@@ -25,6 +25,7 @@ const LOWEST_KEY_HEX = '00'
 
 const IS_OLD_SQL = isOldTokenSql('CAST(? AS SIGNED)')
 
+/** `table` must already be quoted. */
 export async function pruneFence(db: Queryable, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
   const send = (sql: string, values?: string[]) =>
     withConnection(db, (connection) => runAtReadCommitted(connection, sql, values))

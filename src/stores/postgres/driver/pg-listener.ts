@@ -16,7 +16,7 @@ interface Subscriber {
 }
 
 /**
- * If an application loads several copies of Holdfast, they share this object, even if their versions differ. So when
+ * If an application loads several copies of Holdfast, they share a pool's slot, even if their versions differ. So when
  * the methods of SharedConnection change, raise the number in 'postgres.listener.1'.
  */
 const getConnectionSlot = (pool: PgPool) =>

@@ -27,6 +27,7 @@ const deleteBatchSql = (table: string): string => `with page as materialized (
 select (select count(*) from deleted)::text as deleted,
   (select max(resource) from page having count(*) = ${PRUNE_BATCH_SIZE}) as last`
 
+/** `table` must already be quoted. */
 export async function pruneFence(db: Executor, table: string, { olderThanUs, prefix }: PruneRequest): Promise<number> {
   try {
     const [clockRow] = (

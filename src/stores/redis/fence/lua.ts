@@ -17,8 +17,8 @@
 //                | 16 digits |         |  or if the script failed.
 //                +-----------+ - - - - +
 //
-// The tokens of etcd, NATS and Kubernetes are counters, which would always look older than the birth
-// mark. So they are not compared with a mark that ends in `.0`.
+// The tokens of etcd and NATS are counters, which would always look older than the birth mark. So they are not compared
+// with a mark that ends in `.0`.
 //
 // Every script of the application is sent with its own copy of the check, so long comments stay outside the Lua text.
 import { TIMESTAMP_TOKEN_MIN } from '../../../fence/prune.js'

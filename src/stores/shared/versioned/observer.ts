@@ -45,8 +45,10 @@ export class KeyObserver<Snapshot extends RecordSnapshot> {
 
   /**
    * Guesses from wall clocks whether the holder has stopped renewing. Without this hint, a caller that tries only once
-   * would never wait out a dead holder's TTL. A write time far in the future is no evidence of a recent renewal either.
-   * This machine's clock may be wrong, so the server's must agree. It is read last, because that can cost a request.
+   * would never wait out a dead holder's TTL. A write time more than a TTL in the future also counts as old.
+   *
+   * This machine's clock may be wrong, so the server's must agree if it is available. It is read last, because that can
+   * cost a request.
    */
   async looksAbandoned(
     key: string,
