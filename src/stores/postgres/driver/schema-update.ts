@@ -75,7 +75,7 @@ export function migrateAndHideOnce(
   driver: PostgresDriver,
   shipped: ShippedSchema,
   migration?: string,
-): () => void {
+): () => Promise<void> {
   async function retryAndWarn(): Promise<void> {
     const executor = createExecutor(driver, MIGRATION_CALL)
     // An attempt that fails, for example with a timeout, needs the warning too.

@@ -243,3 +243,17 @@ it("a second attempt that times out inside the application's transaction leaves 
   expect((await pool.query('commit')).command).toBe('COMMIT')
   expect(warned()).toEqual(leaseTables(schema).sort())
 })
+
+// postgres.js pipelines concurrent statements, and PgBouncer 1.18 can then drop a response.
+it('a start of the changes sends no statement while it hides its tables', async () => {
+  const { run } = PostgresDriver.prototype
+  const schema = await exposedSchema(changes)
+  const { mock: scripts } = vi.spyOn(PostgresDriver.prototype, 'script')
+  const overlapping: string[] = []
+  vi.spyOn(PostgresDriver.prototype, 'run').mockImplementation(function (this: PostgresDriver, statement, call) {
+    if (scripts.settledResults.some(({ type }) => type === 'incomplete')) overlapping.push(call.label)
+    return run.call(this, statement, call)
+  })
+  expect(await restart(changes, poolAs(), schema)).toBe(1)
+  expect(overlapping).toEqual([])
+})
