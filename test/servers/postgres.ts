@@ -60,7 +60,7 @@ export class PostgresServer {
     // On macOS, Postgres is reported not to start without a valid locale.
     const env = { LC_ALL: 'C', ...(clock && serverClock(folder)) }
     this.#process = new ServerProcess({
-      program: this.#pathOf('postgres'),
+      program: this.pathOf('postgres'),
       args: ['-D', join(folder, 'data')],
       folder,
       env,
@@ -88,7 +88,7 @@ export class PostgresServer {
     ]
     if (standbyOf === undefined) {
       await fromTemplate(data, {
-        program: server.#pathOf('postgres'),
+        program: server.pathOf('postgres'),
         key: [...INITDB, server.#template],
         owner: serverUser(),
         create: () => server.#runTool('initdb', '-D', data, ...INITDB),
@@ -104,13 +104,13 @@ export class PostgresServer {
   }
 
   /** Resolves links, because the server's user may be unable to enter the checkout that has them. */
-  #pathOf(name: ProgramName): string {
+  pathOf(name: ProgramName): string {
     if (this.#major === undefined) return realpathSync(programPath(name))
     return join(dirname(pathOfMajor('postgres', this.#major)), name)
   }
 
   async #runTool(name: ProgramName, ...args: string[]): Promise<void> {
-    await run(this.#pathOf(name), args, { cwd: '/', ...serverUser() })
+    await run(this.pathOf(name), args, { cwd: '/', ...serverUser() })
   }
 
   get url(): string {

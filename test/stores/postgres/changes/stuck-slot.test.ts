@@ -6,7 +6,6 @@ import { systemClock } from '../../../../src/core/clock.js'
 import { ReplicationFeed } from '../../../../src/stores/postgres/changes/replication.js'
 import { CacheTables } from '../../../../src/stores/postgres/driver/cache-tables.js'
 import { postgresChanges } from '../../../../src/stores/postgres/index.js'
-import { programPath } from '../../../servers/programs.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { clientKind } from '../clients.js'
 import { Bench, errorOf, fresh } from '../harness.js'
@@ -36,8 +35,8 @@ describe.each([
   it('is replaced after a restore, which clears the caches, and delivers changes again', async () => {
     const { url, pool, log, hasSlot } = await followedDatabase(kind)
     let position = await log.end()
-    const backup = execFileSync(programPath('pg_dump'), ['--clean', url])
-    execFileSync(programPath('psql'), ['-X', '-q', url], { input: backup, stdio: 'pipe' })
+    const backup = execFileSync(bench.server.pathOf('pg_dump'), ['--clean', url])
+    execFileSync(bench.server.pathOf('psql'), ['-X', '-q', url], { input: backup, stdio: 'pipe' })
     await waitUntil('the slot is dropped', async () => (await errorOf(log.read(position))) && !(await hasSlot()))
 
     await log.maintain()
