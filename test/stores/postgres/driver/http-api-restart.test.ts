@@ -117,7 +117,10 @@ function watchWarnings(schema: string): () => string[] {
 }
 
 describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
-  describe.each(['directly', 'through PgBouncer'])('connected %s', (route) => {
+  // PgBouncer 1.18 can drop a response when postgres.js pipelines a call behind background work.
+  const routes = kind === 'pg' ? ['directly', 'through PgBouncer'] : ['directly']
+
+  describe.each(routes)('connected %s', (route) => {
     function connect(): PostgresClient {
       const { client, close } = clientKind(kind).open(route === 'directly' ? bench.server.url : bouncer.url, 1)
       onTestFinished(async () => void (await close()))
