@@ -16,6 +16,8 @@ import { lagging } from '../lag.js'
 
 const SEEDS = Array.from({ length: process.env.HOLDFAST_SOAK === '1' ? 150 : 6 }, (_, i) => i + 1)
 const DAY_MS = 86_400_000
+/** A long wait costs nothing in virtual time, but would time out on real servers. */
+const WAIT_MS_MAX = 600_000
 
 type Flaw = (store: LeaseStore) => LeaseStore
 
@@ -29,13 +31,17 @@ async function failures(
   const random = seededRandom(seed)
   const prompt = (node: LeaseStore) =>
     faultyStore(node, { clock, faults: () => ({ delayBeforeMs: 0.5, delayAfterMs: random.unit() }) })
+  const passMs = (ms: number) => {
+    expect(ms, 'the time that the case waits').toBeLessThanOrEqual(WAIT_MS_MAX)
+    return sleep(clock, ms)
+  }
   const create = () => {
     const nodes = Array.from({ length: 3 + (seed % 3) }, () => memoryStore({ clock }))
     const slow = nodes[Math.floor(random.unit() * nodes.length)]
     const connect = (node: LeaseStore) => (node === slow ? lagging(node, clock, random) : prompt(node))
     const open = () => flaw(quorumStore(nodes.map(connect), { clock, random, closeStores: false }))
     const prune = () => nodes.map((node) => node.prune({ olderThanMs: 0 }))
-    return { store: open(), open, prune, passMs: (ms: number) => sleep(clock, ms) }
+    return { store: open(), open, prune, passMs }
   }
   const results = await clock.advanceUntil(checkConformance(create, cases), DAY_MS)
   return results.flatMap((result) => (result.outcome === 'failed' ? [`${result.case.id}: ${result.error}`] : []))
@@ -43,6 +49,12 @@ async function failures(
 
 it.each(SEEDS)('a quorum with a lagging node passes every conformance case (seed %i)', async (seed) => {
   expect(await failures(seed, ownConformance)).toEqual([])
+})
+
+it('the case that waits for `remainingMs` never waits for a long lease on the lagging node', async () => {
+  const cases = ownConformance.filter(({ id }) => id === 'G13-remaining-is-an-upper-bound')
+  expect(cases).toHaveLength(1)
+  for (let seed = 1; seed <= 300; seed++) expect(await failures(seed, cases), `seed ${seed}`).toEqual([])
 })
 
 /** Runs a case on a quorum that grants instead of its nth refusal of a held key. Undefined if there are fewer. */
