@@ -4,12 +4,10 @@ import { describe, it, type TestContext, vi } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { systemClock } from '../../../../src/core/clock.js'
 import { once } from '../../../../src/idempotency/index.js'
-import { createLeases } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { type RedisConnection, redisCacheStore, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { UNRESPONSIVE_AFTER_MS } from '../../../../src/stores/shared/connection-replacer.js'
-import { VirtualClock } from '../../../../src/testing/index.js'
 import { freePort } from '../../../servers/ports.js'
 import { cli, RedisCluster, RedisReplication, type RedisServer, waitUntil } from '../../../servers/redis.js'
 import { RedisAddress } from '../../../servers/redis-address.js'
@@ -18,6 +16,7 @@ import { fresh, HOUR_MS, request } from '../harness.js'
 import {
   connectionOf,
   expectRecovery,
+  leasesWithoutPolling,
   lockerOn,
   quiet,
   RESUME_MS,
@@ -99,10 +98,8 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
   it.for(LIBRARIES)('%s: after a failover, a release wakes a waiter that had subscribed before', async (name, test) => {
     const address = await startAddress(test)
     const storeRedis = connectionTo(name, address.proxy.port, test)
-    // This clock never moves, so the waiter does not poll.
-    const open = () => createLeases({ store: redisStore(storeRedis), clock: new VirtualClock(), ttlMs: HOUR_MS })
-    const lease = await open().acquire('key')
-    const waiting = open().acquire('key')
+    const lease = await leasesWithoutPolling(storeRedis).acquire('key')
+    const waiting = leasesWithoutPolling(storeRedis).acquire('key')
     const isSubscribed = async () => (await cli(address.primary.port, 'pubsub', 'channels')) !== ''
     await waitUntil('the subscription', isSubscribed)
     await address.failOver()

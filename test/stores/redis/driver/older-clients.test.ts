@@ -1,7 +1,6 @@
 // What differs in older releases of the Redis clients. ../../oldest-clients.test.ts runs the main jobs with them.
 import type { Redis } from 'ioredis'
 import { afterAll, beforeAll, expect, it, onTestFinished, vi } from 'vitest'
-import { createLeases } from '../../../../src/index.js'
 import { createDriver } from '../../../../src/stores/redis/driver/client.js'
 import {
   type RedisClient,
@@ -10,10 +9,9 @@ import {
   redisRecords,
   redisStore,
 } from '../../../../src/stores/redis/index.js'
-import { VirtualClock } from '../../../../src/testing/index.js'
 import { cli, isRedis6, RedisCluster, RedisServer, waitUntil } from '../../../servers/redis.js'
 import { applicationWith, older, runCommand } from '../../older-clients.js'
-import { connectionOf, expectRecovery, lockerOn, RESUME_MS, startAddress } from './recovery.js'
+import { connectionOf, expectRecovery, leasesWithoutPolling, lockerOn, RESUME_MS, startAddress } from './recovery.js'
 
 type NodeRedis = typeof import('redis')
 
@@ -43,9 +41,7 @@ it.each([
 ])('with the oldest %s, a release wakes a waiter on every shard of a Cluster', async (name, preferred) => {
   const channels = (await isRedis6()) ? 'channels' : preferred
   const client = await clusterClient(name)
-  // This clock never moves, so the waiter does not poll.
-  const open = () => createLeases({ store: redisStore(client), clock: new VirtualClock(), ttlMs: 3_600_000 })
-  const [one, other] = [open(), open()]
+  const [one, other] = [leasesWithoutPolling(client), leasesWithoutPolling(client)]
   for (const key of ['{a}', '{b}', '{c}'].map((tag) => tag + name)) {
     const lease = await one.acquire(key)
     const waiting = other.hold(key, ({ token }) => token)

@@ -3,7 +3,13 @@ import type { TestContext } from 'vitest'
 import { messageOf } from '../../../../src/core/causes.js'
 import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
-import { type RedisClient, type RedisConnection, redisConnection } from '../../../../src/stores/redis/index.js'
+import {
+  type RedisClient,
+  type RedisConnection,
+  redisConnection,
+  redisStore,
+} from '../../../../src/stores/redis/index.js'
+import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { RedisServer, waitUntil } from '../../../servers/redis.js'
 import { RedisAddress } from '../../../servers/redis-address.js'
@@ -43,6 +49,17 @@ export function lockerOn(store: LeaseStore, test: TestContext, callTimeoutMs = 1
   const leases = createLeases({ store, callTimeoutMs, ttlMs: HOUR_MS, onEvent: quiet })
   test.onTestFinished(() => leases.close().catch(quiet))
   return () => leases.tryAcquire(fresh()).then((lease) => lease?.release())
+}
+
+/**
+ * The client's clock never moves, so only a wake-up ends a wait. Redis drops a waiter that misses its polls, so the
+ * requests announce a long poll interval.
+ */
+export function leasesWithoutPolling(client: RedisClient | RedisConnection) {
+  const store = redisStore(client)
+  const acquire = store.acquire.bind(store)
+  store.acquire = (request, call) => acquire({ ...request, queue: { pollMs: HOUR_MS } }, call)
+  return createLeases({ store, clock: new VirtualClock(), ttlMs: HOUR_MS })
 }
 
 export const succeeds = (work: () => Promise<unknown>, when: string) =>
