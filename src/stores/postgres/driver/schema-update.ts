@@ -76,13 +76,19 @@ export function migrateAndHideOnce(
   shipped: ShippedSchema,
   migration?: string,
 ): () => Promise<void> {
+  // postgres.js could pipeline the application's next query behind these requests. PgBouncer 1.18 can drop the response
+  // to such a query, which blocks the connection for good.
+  const call = { ...MIGRATION_CALL, noPipelining: true }
+
   async function retryAndWarn(): Promise<void> {
-    const executor = createExecutor(driver, MIGRATION_CALL)
+    const executor = createExecutor(driver, call)
     // An attempt that fails, for example with a timeout, needs the warning too.
     await hideTables(executor, shipped.tables, (table) => tryHideSql(table, shipped.lock)).catch(() => {})
     warnNotHidden(clock, shipped, await findExposedTables(executor, shipped.tables))
   }
-  return createBackgroundMigration(driver, migrateAndHideSql(shipped.tables, shipped.lock, migration), retryAndWarn)
+
+  const sql = migrateAndHideSql(shipped.tables, shipped.lock, migration)
+  return createBackgroundMigration(driver, sql, call, retryAndWarn)
 }
 
 /**

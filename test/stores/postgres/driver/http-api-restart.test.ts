@@ -1,5 +1,6 @@
 // An HTTP API is enabled after the tables were created. A restart hides them, or warns about those that stay exposed.
 import type pg from 'pg'
+import postgres from 'postgres'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
@@ -8,6 +9,7 @@ import { createClientExecutor } from '../../../../src/stores/postgres/driver/app
 import { MIGRATION_CALL } from '../../../../src/stores/postgres/driver/catalog.js'
 import { PostgresDriver } from '../../../../src/stores/postgres/driver/driver.js'
 import { buildNames } from '../../../../src/stores/postgres/driver/names.js'
+import { isQueued } from '../../../../src/stores/postgres/driver/postgres-js.js'
 import {
   type PostgresClient,
   postgresChanges,
@@ -117,10 +119,7 @@ function watchWarnings(schema: string): () => string[] {
 }
 
 describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
-  // PgBouncer 1.18 can drop a response when postgres.js pipelines a call behind background work.
-  const routes = kind === 'pg' ? ['directly', 'through PgBouncer'] : ['directly']
-
-  describe.each(routes)('connected %s', (route) => {
+  describe.each(['directly', 'through PgBouncer'])('connected %s', (route) => {
     function connect(): PostgresClient {
       const { client, close } = clientKind(kind).open(route === 'directly' ? bench.server.url : bouncer.url, 1)
       onTestFinished(async () => void (await close()))
@@ -259,4 +258,56 @@ it('a start of the changes sends no statement while it hides its tables', async 
   })
   expect(await restart(changes, poolAs(), schema)).toBe(1)
   expect(overlapping).toEqual([])
+})
+
+it.each(Object.entries({ leases, records, journal }))(
+  'postgres.js 3 through PgBouncer: no query is pipelined while a start of the %s waits for a locked table',
+  async (_, start) => {
+    const schema = await exposedSchema(start)
+    const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
+    const sql = postgres(bouncer.url, { max: 1, prepare: false, onnotice: () => {} })
+    onTestFinished(() => sql.end({ timeout: 0 }))
+    await lockLikeBackup(tables)
+    const spies = [vi.spyOn(PostgresDriver.prototype, 'run'), vi.spyOn(PostgresDriver.prototype, 'script')]
+    const isMigrating = () =>
+      spies.some(({ mock }) =>
+        mock.calls.some(
+          ([, { label }], i) => label.includes('migration') && mock.settledResults[i]?.type === 'incomplete',
+        ),
+      )
+
+    await start(sql, schema)
+    // The warning follows the last request of the second attempt.
+    while (warned().length === 0) {
+      await new Promise(setImmediate)
+      const query = sql`select ${1}::int as one`.execute()
+      await Promise.resolve() // lets the driver send or queue the query
+      if (isMigrating()) expect(isQueued(query as object)).toBe(true)
+      expect(await query).toEqual([{ one: 1 }])
+    }
+    expect(warned()).toEqual(tables)
+  },
+)
+
+describe('closing the lease store', () => {
+  // postgres.js 3 queues queries behind the request, and `sql.end()` would not wait for them.
+  it('waits for the request that hides its tables', async () => {
+    const schema = await exposedSchema(leases)
+    const store = bench.store({ schema, listen: false, clock: lenientClock() }, poolAs())
+    const { mock: scripts } = vi.spyOn(PostgresDriver.prototype, 'script')
+    await granted(store, fresh(), 'a')
+    await store.close()
+    expect(scripts.settledResults.at(-1)?.type).toBe('fulfilled')
+  })
+
+  it('stops waiting for a request that never ends', async () => {
+    const schema = await exposedSchema(leases)
+    const store = bench.store({ schema, listen: false }, poolAs())
+    const script = vi.spyOn(PostgresDriver.prototype, 'script').mockClear()
+    onTestFinished(() => script.mockRestore())
+    script.mockReturnValueOnce(new Promise(() => {}))
+    await granted(store, fresh(), 'a')
+    await store.close()
+    expect(script.mock.settledResults).toMatchObject([{ type: 'incomplete' }])
+  })
 })
