@@ -6,7 +6,7 @@ import { MysqlServer } from '../servers/mysql.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisCluster, RedisServer } from '../servers/redis.js'
 import { pass, waitUntil } from '../servers/waiting.js'
-import { start } from './programs/program.js'
+import { start, startWithLimit } from './programs/program.js'
 import { gate } from './world.js'
 
 const { connect } = (await import(new URL('./programs/stores.mjs', import.meta.url).href)) as {
@@ -41,7 +41,9 @@ it.each(['Postgres', 'Redis Cluster'] as const)(
     const moves: number[][] = []
     const work = async (crashes: boolean) => {
       const args = crashes ? ['5', 'crash'] : [String(transfers)]
-      const { code, stderr, lines } = await start('holdfast', 'transfers', urls[name], bank.url, table, ...args).ended
+      // Starting this many processes can take most of a minute. A deadlock fails earlier, at the program's `waitMs`.
+      const program = startWithLimit(240_000, 'holdfast', 'transfers', urls[name], bank.url, table, ...args)
+      const { code, stderr, lines } = await program.ended
       expect([stderr, code, lines.length]).toEqual(crashes ? ['', null, 4] : ['', 0, transfers])
       moves.push(...lines.map((line) => line.split(' ').map(Number)))
     }

@@ -22,10 +22,14 @@ export interface Ended {
   readonly lines: readonly string[]
 }
 
-/** Nothing here takes longer, even on a machine with much else to do. */
+/** A single program takes no longer, even on a busy machine. */
 const LONGEST_MS = 45_000
 
-export function start(kind: Kind, name: string, ...args: string[]): Program {
+export const start = (kind: Kind, name: string, ...args: string[]): Program =>
+  startWithLimit(LONGEST_MS, kind, name, ...args)
+
+/** Kills the program if it is still running after `limitMs`. */
+export function startWithLimit(limitMs: number, kind: Kind, name: string, ...args: string[]): Program {
   const path = fileURLToPath(new URL(`./${name}.mjs`, import.meta.url))
   const loader = kind === 'naive' ? ['--import', 'tsx'] : []
   const env = { ...fastStart(), PATH: process.env.PATH, HOME: process.env.HOME }
@@ -50,7 +54,7 @@ export function start(kind: Kind, name: string, ...args: string[]): Program {
   child.stderr.setEncoding('utf8').on('data', (chunk: string) => {
     stderr += chunk
   })
-  const limit = setTimeout(() => child.kill('SIGKILL'), LONGEST_MS)
+  const limit = setTimeout(() => child.kill('SIGKILL'), limitMs)
   const ended = new Promise<Ended>((resolve) => {
     child.once('close', (code) => {
       clearTimeout(limit)
