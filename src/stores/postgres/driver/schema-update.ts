@@ -6,6 +6,7 @@
 //
 // If all are current, it only reads the catalog. A missing privilege raises no error, which would abort a transaction.
 import type { Clock } from '../../../core/clock.js'
+import { waitAtMost } from '../../../core/time-limit.js'
 import { warn } from '../../../core/warnings.js'
 import { createExecutor, type Executor } from '../../shared/sql/driver.js'
 import type { SchemaUpdateResult } from '../../shared/sql/schema.js'
@@ -21,6 +22,8 @@ import {
   tryHideSql,
 } from './http-api.js'
 import { quoteLiteral } from './names.js'
+
+const HIDING_WAIT_MS = 1_000
 
 /** The objects of a feature as this version ships them. All names are quoted. */
 export interface ShippedSchema {
@@ -89,6 +92,14 @@ export function migrateAndHideOnce(
 
   const sql = migrateAndHideSql(shipped.tables, shipped.lock, migration)
   return createBackgroundMigration(driver, sql, call, retryAndWarn)
+}
+
+/**
+ * Lets a store's `close` wait briefly for `migrateAndHideOnce`, if it has started. The application usually ends its
+ * pool next, and `sql.end()` of postgres.js 3 does not wait for queries that are queued behind those requests.
+ */
+export async function waitForHiding(clock: Clock, hiding: Promise<void> | undefined): Promise<void> {
+  if (hiding !== undefined) await waitAtMost(clock, HIDING_WAIT_MS, hiding)
 }
 
 /**

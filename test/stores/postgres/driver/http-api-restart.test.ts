@@ -4,6 +4,7 @@ import postgres from 'postgres'
 import { afterAll, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import type { JournalBackend } from '../../../../src/cache/write/journal.js'
+import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import { once } from '../../../../src/idempotency/index.js'
 import { createClientExecutor } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import { MIGRATION_CALL } from '../../../../src/stores/postgres/driver/catalog.js'
@@ -289,25 +290,39 @@ it.each(Object.entries({ leases, records, journal }))(
   },
 )
 
-describe('closing the lease store', () => {
-  // postgres.js 3 queues queries behind the request, and `sql.end()` would not wait for them.
-  it('waits for the request that hides its tables', async () => {
-    const schema = await exposedSchema(leases)
-    const store = bench.store({ schema, listen: false, clock: lenientClock() }, poolAs())
-    const { mock: scripts } = vi.spyOn(PostgresDriver.prototype, 'script')
-    await granted(store, fresh(), 'a')
-    await store.close()
-    expect(scripts.settledResults.at(-1)?.type).toBe('fulfilled')
+type Use = (client: PostgresClient, schema: string, clock: Clock) => Promise<{ close(): Promise<void> }>
+
+const usedStore: Use = async (client, schema, clock) => {
+  const store = bench.store({ schema, listen: false, clock }, client)
+  await granted(store, fresh(), 'a')
+  return store
+}
+const usedRecords: Use = async (client, schema, clock) => {
+  const store = postgresRecords(client, { schema, clock })
+  await once(store, { key: fresh(), fingerprint: 'a' }, () => 1)
+  return store
+}
+
+// postgres.js 3 queues queries behind the hiding, and `sql.end()` would not wait for them.
+describe.each([
+  { name: 'leases', start: leases, use: usedStore },
+  { name: 'records', start: records, use: usedRecords },
+])('closing the $name', ({ start, use }) => {
+  it('waits for the last attempt to hide the tables', async () => {
+    const schema = await exposedSchema(start)
+    const [warned, tables] = [watchWarnings(schema), await openIn(schema)]
+    await lockLikeBackup(tables)
+    await (await use(poolAs(), schema, lenientClock())).close()
+    await new Promise(setImmediate)
+    expect(warned()).toEqual(tables)
   })
 
   it('stops waiting for a request that never ends', async () => {
-    const schema = await exposedSchema(leases)
-    const store = bench.store({ schema, listen: false }, poolAs())
+    const schema = await exposedSchema(start)
     const script = vi.spyOn(PostgresDriver.prototype, 'script').mockClear()
     onTestFinished(() => script.mockRestore())
     script.mockReturnValueOnce(new Promise(() => {}))
-    await granted(store, fresh(), 'a')
-    await store.close()
+    await (await use(poolAs(), schema, systemClock)).close()
     expect(script.mock.settledResults).toMatchObject([{ type: 'incomplete' }])
   })
 })
