@@ -1,0 +1,36 @@
+// What the store does with a connection, and what it advises, after the server has reported an error.
+import { expect, it } from 'vitest'
+import { toStoreError } from '../../../../src/stores/postgres/driver/failure.js'
+import { Bench, errorOf, fresh, granted, HOUR_MS } from '../harness.js'
+
+// transaction_timeout is new in Postgres 17.
+const bench = Bench.here({ major: 18 })
+
+it("a connection that transaction_timeout has closed is not lent to the pool's next query", async () => {
+  const pool = bench.pool({ max: 1 })
+  const store = bench.store({}, pool)
+  const key = fresh()
+  await granted(bench.store(), key, 'a')
+  // The table lock stalls the inspection until the server ends its session.
+  const blocker = await bench.session()
+  await blocker.query('begin; lock table holdfast_lease')
+  await pool.query("set transaction_timeout = '500ms'")
+  // Queues the application's query as soon as the store has taken the only connection.
+  const nextQuery = new Promise((resolve) => pool.once('acquire', () => resolve(pool.query('select 1 as one'))))
+
+  const failure = errorOf(store.inspect(key, { timeoutMs: HOUR_MS }))
+
+  await expect(nextQuery).resolves.toMatchObject({ rows: [{ one: 1 }] })
+  expect(await failure).toMatchObject({ cause: { code: '25P04' } })
+  await blocker.query('rollback')
+})
+
+it.each([
+  ['a write', '25006'],
+  ['`begin read write`', '0A000'],
+])("a standby's error for %s advises the primary, and no option that pg ignores", (_, code) => {
+  const { message } = toStoreError(Object.assign(new Error('in recovery'), { code }), 'an acquire', true)
+
+  expect(message).toContain('connect to the primary')
+  expect(message).not.toContain('target_session_attrs')
+})
