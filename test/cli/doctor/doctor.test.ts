@@ -335,4 +335,18 @@ describe('findings from made-up readings', () => {
     expect(await levels({ quorum: '4' })).toEqual(['problem'])
     expect(await levels({ 'down-after-milliseconds': '30000' })).toEqual(['note'])
   })
+
+  it.each([
+    { quorum: 2, sentinelCount: 1 },
+    { quorum: 3, sentinelCount: 2 },
+  ])(
+    'a sentinel quorum of $quorum out of $sentinelCount is a problem, because it prevents any failover',
+    async ({ quorum, sentinelCount }) => {
+      const send = async () => ['quorum', String(quorum), 'num-other-sentinels', String(sentinelCount - 1)]
+
+      const findings = await sentinelFindings([{ where: 'a', send }], 'primary')
+
+      expect(findings).toMatchObject([{ level: 'problem', advice: expect.stringContaining('there is no failover') }])
+    },
+  )
 })
