@@ -1,4 +1,4 @@
-// The conformance suite on quorums with one node that lags at random, in virtual time. The soak tries more seeds.
+// The conformance suite on quorums with nodes that lag at random, in virtual time. The soak tries more seeds.
 import { expect, it } from 'vitest'
 import { sleep } from '../../../../src/core/sleep.js'
 import type { LeaseStore } from '../../../../src/index.js'
@@ -19,13 +19,17 @@ const DAY_MS = 86_400_000
 /** A long wait costs nothing in virtual time, but would time out on real servers. */
 const WAIT_MS_MAX = 600_000
 
-type Flaw = (store: LeaseStore) => LeaseStore
+interface QuorumFaults {
+  /** Wraps the quorum, to give it a bug. */
+  readonly flaw?: (store: LeaseStore) => LeaseStore
+  readonly laggingNodes?: 'one' | 'all'
+}
 
 /** Runs the cases on three to five nodes, and describes the failures. */
 async function failures(
   seed: number,
   cases: readonly ConformanceCase[],
-  flaw: Flaw = (store) => store,
+  { flaw = (store) => store, laggingNodes = 'one' }: QuorumFaults = {},
 ): Promise<string[]> {
   const clock = new VirtualClock()
   const random = seededRandom(seed)
@@ -38,7 +42,8 @@ async function failures(
   const create = () => {
     const nodes = Array.from({ length: 3 + (seed % 3) }, () => memoryStore({ clock }))
     const slow = nodes[Math.floor(random.unit() * nodes.length)]
-    const connect = (node: LeaseStore) => (node === slow ? lagging(node, clock, random) : prompt(node))
+    const connect = (node: LeaseStore) =>
+      laggingNodes === 'all' || node === slow ? lagging(node, clock, random) : prompt(node)
     const open = () => flaw(quorumStore(nodes.map(connect), { clock, random, closeStores: false }))
     const prune = () => nodes.map((node) => node.prune({ olderThanMs: 0 }))
     return { store: open(), open, prune, passMs }
@@ -51,23 +56,33 @@ it.each(SEEDS)('a quorum with a lagging node passes every conformance case (seed
   expect(await failures(seed, ownConformance)).toEqual([])
 })
 
-it('the case that waits for `remainingMs` never waits for a long lease on the lagging node', async () => {
-  const cases = ownConformance.filter(({ id }) => id === 'G13-remaining-is-an-upper-bound')
-  expect(cases).toHaveLength(1)
-  for (let seed = 1; seed <= 300; seed++) expect(await failures(seed, cases), `seed ${seed}`).toEqual([])
-})
+it.each(['one', 'all'] as const)(
+  'the case that waits for `remainingMs` passes without a long wait, with lag on %s of the nodes',
+  async (laggingNodes) => {
+    const cases = ownConformance.filter(({ id }) => id === 'G13-remaining-is-an-upper-bound')
+    expect(cases).toHaveLength(1)
+
+    const failed: string[] = []
+    for (let seed = 1; seed <= 300; seed++) {
+      for (const failure of await failures(seed, cases, { laggingNodes })) failed.push(`seed ${seed}: ${failure}`)
+    }
+
+    expect(failed).toEqual([])
+  },
+)
 
 /** Runs a case on a quorum that grants instead of its nth refusal of a held key. Undefined if there are fewer. */
 async function failuresWithSecondGrant(one: ConformanceCase, nth: number): Promise<string[] | undefined> {
   let refusals = 0
-  const failed = await failures(nth, [one], (store) => ({
+  const flaw = (store: LeaseStore): LeaseStore => ({
     ...store,
     async acquire(request, call) {
       const answer = await store.acquire(request, call)
       const isNth = answer.is === 'held' && answer.because === 'held' && ++refusals === nth
       return isNth ? { is: 'granted', token: answer.token + 1, ttlMs: request.ttlMs } : answer
     },
-  }))
+  })
+  const failed = await failures(nth, [one], { flaw })
   return refusals >= nth ? failed : undefined
 }
 
