@@ -120,5 +120,5 @@ async function withOperator<Result>(
 const notFoundError = (taskKind: string, key: string): CliError =>
   new CliError(
     EXIT.nothing,
-    `the store has no ${taskKind} ${quote(key)}: check the store URL, and the name with holdfast ls`,
+    `the store has no ${taskKind} ${quote(key)}: check the store URL, and the name with holdfast ls. For a schedule set, pass one of its schedules as NAME:ID`,
   )

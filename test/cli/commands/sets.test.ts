@@ -1,10 +1,12 @@
-// What `show`, `ls` and `check` print for a set of schedules. The processes and the command run in virtual time.
+// What the CLI prints for a schedule set. The processes and the CLI run in virtual time.
 import { Command } from 'commander'
 import { expect, it, vi } from 'vitest'
+import { addActions } from '../../../src/cli/commands/actions.js'
 import { addCheck } from '../../../src/cli/commands/check.js'
 import { addLs } from '../../../src/cli/commands/ls.js'
 import { addShow } from '../../../src/cli/commands/show.js'
 import { connectAs } from '../../../src/cli/connect.js'
+import { EXIT } from '../../../src/cli/exit.js'
 import { StoreError, systemClock } from '../../../src/index.js'
 import { type FaultyStoreOptions, faultyStore } from '../../../src/testing/index.js'
 import { MINUTE, SECOND } from '../../tasks/health/world.js'
@@ -17,7 +19,7 @@ async function holdfast(world: Tenants, line: string, options: FaultyStoreOption
   const store = { ...faultyStore(world.store, { clock: world.clock, ...options }), close: async () => {} }
   vi.mocked(connectAs).mockResolvedValue({ store, shown: 'memory' } as never)
   const program = new Command()
-  for (const add of [addCheck, addLs, addShow]) add(program)
+  for (const add of [addActions, addCheck, addLs, addShow]) add(program)
   const realClock = { ...systemClock }
   Object.assign(systemClock, world.clock)
   const now = vi.spyOn(Date, 'now').mockImplementation(() => world.clock.wallMs())
@@ -99,3 +101,18 @@ it('show and ls say that a scheduled or a manual run waits for a permit, until n
   await world.advance(MINUTE)
   expect(await holdfast(world, 'show sync:due')).toMatch(/00:10:00Z \(overdue\)$/m)
 })
+
+it.each(['pause', 'resume', 'run-now', 'forget'])(
+  '%s with the name of a schedule set says how to name one of its schedules',
+  async (action) => {
+    const world = new Tenants()
+    world.add(AT_10, 1)
+    world.worker()
+    await world.advance(MINUTE)
+
+    await expect(holdfast(world, `${action} sync`)).rejects.toMatchObject({
+      exitCode: EXIT.nothing,
+      message: expect.stringMatching(/schedule set.* NAME:ID/),
+    })
+  },
+)
