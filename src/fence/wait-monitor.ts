@@ -257,7 +257,8 @@ function classifyBlockers(blockers: readonly Blocker[]): BlockReason {
 /**
  * A waiter loses its position in the server's lock queue after each slice, so the length depends on its blockers:
  *
- * - Behind an earlier holder, it uses a long slice, until the next blocker can reach the idle limit.
+ * - Behind an earlier holder, or a blocker whose token is unknown, it uses a long slice, until the next of them can
+ *   reach the idle limit.
  * - Otherwise it uses a short slice. If its process freezes, it must leave the queue before that process's first
  *   transaction is terminated. If not, each such waiter would get the lock in turn, and keep it for another 30 seconds.
  */

@@ -151,7 +151,7 @@ export function withdraw(state: KeyState, claim: string, nowMs: number, rules: S
   return freed(forget(state, claim, nowMs, rules, revoked), undefined, nowMs)
 }
 
-/** The answer says whether there were any. */
+/** Revokes all current holders. The answer says whether there were any. */
 export function revoke(state: KeyState, force: boolean, nowMs: number, rules: StoreRules): KeyTransition<boolean> {
   const holders = holdersOf(state, nowMs)
   if (holders.length === 0) return { state, answer: false }

@@ -1,8 +1,8 @@
 // `fence.updateOne` rejects stale writes by adding a fencing token to the caller's filter and update. Mongoose rewrites
 // both, and silently drops fields that it does not expect. These helpers prevent that loss.
 //
-// `fence.updateOne` is the only call that also works with Mongoose 6 and 7 (`mongodb` 4 and 5), where the others fail
-// with a version error. With Mongoose 7, a filter with `$text` or `$near` fails.
+// `fence.updateOne` also works with Mongoose 6 and 7 (`mongodb` 4 and 5), because like reads, it skips
+// `checkDriverVersion`. With Mongoose 7, a filter with `$text` or `$near` fails.
 import { hasMethods } from '../../../core/checks.js'
 import { InvalidArgumentError } from '../../../core/errors.js'
 import { isPlainObject } from '../../../core/options.js'

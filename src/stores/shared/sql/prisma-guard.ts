@@ -5,8 +5,9 @@
 // `guardPrisma` wraps Prisma's driver adapter to enforce three rules in every transaction, with or without a fence:
 //
 // 1. A statement is sent once the previous one has settled, so that the driver cannot queue it behind a deadlock.
-// 2. After COMMIT or ROLLBACK, every statement rejects. An application that sends its own ROLLBACK, as in a dry run,
-//    must therefore restore the session's settings first, or the pool inherits them.
+// 2. After COMMIT or ROLLBACK, every statement rejects, except for another COMMIT or ROLLBACK before the connection
+//    returns to the pool. An application that sends its own ROLLBACK, as in a dry run, must therefore restore the
+//    session's settings first, or the pool inherits them.
 // 3. After MySQL has rolled the transaction back, writes and the commit reject with the error that caused it. Other
 //    statements pass, so that a `finally` can restore settings and release named locks before the pool inherits them.
 import { hasMethods } from '../../../core/checks.js'

@@ -13,7 +13,10 @@ export interface StoredRecord {
   readonly changes: number
   /** The time of the grant by the holder's wall clock. For display only. */
   readonly grantedAtMs: number
-  /** Counts heartbeats: grants and renewals. */
+  /**
+   * Counts heartbeats (grants and renewals), so that NATS can derive `beat` from it. Kubernetes uses the fields of its
+   * Lease for that, and always reads this count as 0.
+   */
   readonly beats: number
   readonly revoked: boolean
   readonly meta: Json | null
