@@ -1,0 +1,58 @@
+// With some session defaults, the store wraps each call in a transaction. If its process freezes before the commit, the
+// key's row stays locked until the server ends that transaction.
+import type pg from 'pg'
+import { beforeAll, describe, expect, it } from 'vitest'
+import type { PgPool, Query } from '../../../../src/stores/postgres/driver/pg-pool.js'
+import { Bench, fresh, granted } from '../harness.js'
+
+const bench = Bench.here()
+beforeAll(() => bench.store().install())
+
+async function readIdleLimit(client: pg.Pool | pg.PoolClient): Promise<string> {
+  const { rows } = await client.query('show idle_in_transaction_session_timeout')
+  return rows[0].idle_in_transaction_session_timeout
+}
+
+/** Wraps a pool, and collects the idle limits that are in effect just before each commit. */
+function watchCommits(pool: pg.Pool) {
+  const idleLimits = new Set<string>()
+  const watchedPool: PgPool = {
+    query: (text, values) => pool.query(text, values),
+    async connect() {
+      const connection = await pool.connect()
+      return {
+        on: (event, listener) => connection.on(event as 'error', listener as () => void),
+        release: (destroy) => connection.release(destroy),
+        async query(query: string | Query) {
+          if (query === 'commit') idleLimits.add(await readIdleLimit(connection))
+          return connection.query(query)
+        },
+      }
+    },
+  }
+  return { watchedPool, idleLimits }
+}
+
+describe.each(['default_transaction_isolation=serializable', 'default_transaction_read_only=on'])(
+  'with pg and %s',
+  (sessionDefault) => {
+    it.each([
+      { sessionLimit: '0', expected: '30s' },
+      { sessionLimit: '1min', expected: '30s' },
+      { sessionLimit: '1d', expected: '30s' },
+      { sessionLimit: '29500ms', expected: '29500ms' },
+    ])(
+      "a call may be idle for $expected if the session's limit is $sessionLimit, which stays unchanged",
+      async ({ sessionLimit, expected }) => {
+        const options = `-c ${sessionDefault} -c idle_in_transaction_session_timeout=${sessionLimit}`
+        const pool = bench.pool({ options, max: 1 })
+        const { watchedPool, idleLimits } = watchCommits(pool)
+
+        await granted(bench.store({ listen: false }, watchedPool), fresh(), 'a')
+
+        expect([...idleLimits]).toEqual([expected])
+        expect(await readIdleLimit(pool)).toBe(sessionLimit)
+      },
+    )
+  },
+)
