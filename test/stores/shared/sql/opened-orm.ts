@@ -87,3 +87,14 @@ export const loadCounters = async (): Promise<Counters> =>
 
 export const loadLibraries = async (): Promise<WritingLibraries> =>
   (await import(new URL('ambient.ts', ORMS_FOLDER).href)).libraries
+
+export const MIGRATORS = ['Knex', 'Drizzle on pg', 'Drizzle on a postgres.js 3 pool'] as const
+
+/** Each function is one deploy. It applies those of the SQL `migrations` that the Postgres database does not have yet. */
+export type Migrators = Record<
+  (typeof MIGRATORS)[number],
+  (url: string, migrations: readonly string[]) => Promise<void>
+>
+
+export const loadMigrators = async (): Promise<Migrators> =>
+  (await import(new URL('migrators.ts', ORMS_FOLDER).href)).migrators
