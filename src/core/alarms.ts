@@ -34,7 +34,12 @@ const asyncHooks = (
  * every later renewal and poll to the request that happened to set the timer.
  */
 const backgroundScope: AsyncScope = asyncHooks
-  ? new asyncHooks.AsyncResource('holdfast')
+  ? new (class extends asyncHooks.AsyncResource {
+      /** Without this method, Jest reports the resource as an open handle. */
+      hasRef(): boolean {
+        return false
+      }
+    })('holdfast')
   : { runInAsyncScope: (fn) => fn() }
 
 export class Alarms {
