@@ -2,13 +2,13 @@
 // can share its worker with other files, and stays in `npm test`.
 import { onTestFinished, vi } from 'vitest'
 
-/** Returns a list that grows by the message of each warning with this code, until the test ends. */
-export function expectedWarnings(code: `HOLDFAST_${string}`): string[] {
+/** Returns a list that grows by the message of each warning with one of these codes, until the test ends. */
+export function expectedWarnings(...codes: `HOLDFAST_${string}`[]): string[] {
   const messages: string[] = []
   const print = process.emitWarning.bind(process)
   const spy = vi.spyOn(process, 'emitWarning').mockImplementation((...args) => {
     const [message, options] = args
-    if ((options as { code?: string } | undefined)?.code === code) messages.push(String(message))
+    if (codes.some((code) => (options as { code?: string } | undefined)?.code === code)) messages.push(String(message))
     else print(...args)
   })
   onTestFinished(() => spy.mockRestore())

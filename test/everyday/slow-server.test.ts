@@ -37,7 +37,7 @@ everydayOf(
     const imports = holder.lines.filter(({ job }) => job === 'import')
     expect(new Set(imports.map(({ token }) => token)).size).toBe(1)
     // On MySQL, a call that opens a connection takes four round trips, so its retries can time out for over 5 seconds.
-    const allowed = stage.scene.store === 'mysql' ? /^.*\[HOLDFAST_STORE_FAILING\].*\n(\(Use .*\n)?/gm : ''
+    const allowed = stage.scene.store === 'mysql' ? /^.*\[HOLDFAST_STORE_(FAILING|RECOVERED)\].*\n(\(Use .*\n)?/gm : ''
     if (!stage.hasStalled) expect([holder.stderr.replace(allowed, ''), brief.stderr]).toEqual(['', ''])
     holder.proxyTo(stage.server).heal()
     await holder.stop()

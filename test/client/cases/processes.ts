@@ -20,7 +20,8 @@ const DAY_MS = 86_400_000
 /** Longer than a test may take, so another process gets such a lease only by its release. */
 const LONG_MS = 600_000
 
-const LOSS_WARNINGS = /^(\(node:\d+\) \[HOLDFAST_(LEASE_LOST|STORE_FAILING)\] .*|\(Use `node --trace-warnings .*)\n/gm
+const LOSS_WARNINGS =
+  /^(\(node:\d+\) \[HOLDFAST_(LEASE_LOST|STORE_FAILING|STORE_RECOVERED)\] .*|\(Use `node --trace-warnings .*)\n/gm
 
 /** Checks that the program exits promptly and prints no error besides `expected`. Returns its output. */
 async function quietly(program: Program, expected: RegExp | '' = ''): Promise<readonly string[]> {

@@ -3,6 +3,7 @@
 // connection broke or a script may have failed halfway.
 import { messageOf } from '../../../core/causes.js'
 import { HoldfastError, StoreError } from '../../../core/errors.js'
+import { CONNECTION_FAILED } from '../../../core/store-call.js'
 import type { ErrorOrigin } from '../../shared/connection-replacer.js'
 import { AUTO_RECONNECT_ADVICE, type ReconnectAdvice } from './reconnect-advice.js'
 
@@ -195,10 +196,11 @@ export function toStoreError(
 function noResponseError(cause: unknown, label: string, reconnectAdvice: ReconnectAdvice): StoreError {
   const message = messageOf(cause)
   const advice = /timed out/.test(message) ? reconnectAdvice.afterSilence : reconnectAdvice.lastError
-  return new StoreError(
-    `Redis did not respond to ${label}; whether it was applied is unknown (${message})${advice ? `: ${advice}` : '. Check the server and the network'}`,
-    { outcome: 'unknown', cause },
-  )
+  const symptom = `Redis did not respond to ${label}; whether it was applied is unknown (${message})`
+  const text = advice?.startsWith(CONNECTION_FAILED)
+    ? `${advice}, and ${symptom}`
+    : `${symptom}${advice ? `: ${advice}` : '. Check the server and the network'}`
+  return new StoreError(text, { outcome: 'unknown', cause })
 }
 
 /** Whether the server forbids the command. Some managed services use an ACL, and others call the command unknown. */

@@ -33,7 +33,7 @@ it.each([401, 403])('a wait that begins while a server that has just started ans
 })
 
 it.each([401, 403])('a wait during which a server restarts, and answers %i, goes on', async (code) => {
-  const warnings = expectedWarnings('HOLDFAST_STORE_FAILING')
+  const warnings = expectedWarnings('HOLDFAST_STORE_FAILING', 'HOLDFAST_STORE_RECOVERED')
   const { clock, refuse, open } = world()
   const held = await clock.advanceUntil(open().acquire('k', { ttlMs: 60_000 }))
   const waiting = open().acquire('k', { waitMs: Number.POSITIVE_INFINITY })
@@ -45,7 +45,7 @@ it.each([401, 403])('a wait during which a server restarts, and answers %i, goes
   }
   await clock.advanceUntil(held.release())
   expect(await clock.advanceUntil(waiting)).toMatchObject({ held: true })
-  expect(warnings).toEqual([reasonFor(code), reasonFor(code)])
+  expect(warnings).toEqual([reasonFor(code), expect.stringContaining('works again'), reasonFor(code)])
 })
 
 it.each(['get', 'create', 'update'] as const)(
