@@ -59,7 +59,7 @@ export class RecoveryNotice {
   }
 
   /** After a write has failed, only a write counts, because a read-only server still answers reads. */
-  succeeded(isWrite: boolean): void {
+  succeeded(isWrite = false): void {
     if (isWrite) this.#needsWrite = false
     if (!this.#isOwed || this.#needsWrite || this.#timer !== undefined) return
 

@@ -1,0 +1,75 @@
+// When a cache prints that its store works again, in virtual time.
+import { expect, it } from 'vitest'
+import type { CacheBackend } from '../../../src/cache/backend/contract.js'
+import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
+import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
+import { StoreError } from '../../../src/core/errors.js'
+import { VirtualClock } from '../../../src/testing/clock.js'
+import { printedWarnings } from '../../core/printed.js'
+import { openCache } from '../helpers.js'
+
+const REFUSED = new StoreError('connection refused', { outcome: 'none' })
+const DENIED = new StoreError('permission denied', { outcome: 'none', permanent: true })
+
+/** While `network.error` is set, all calls to the store fail with it. */
+function setUp() {
+  const clock = new VirtualClock()
+  const network: { error: Error | undefined } = { error: undefined }
+  const store = new Proxy<CacheBackend>(new MemoryCacheStore(clock, new MemoryBudget(2 ** 26)), {
+    get(memory, member: keyof CacheBackend) {
+      const method = memory[member]
+      if (typeof method !== 'function') return method
+      if (member === 'subscribe') return () => () => {}
+      return (...args: unknown[]) =>
+        network.error === undefined ? Reflect.apply(method, memory, args) : Promise.reject(network.error)
+    },
+  })
+  const cache = openCache({ store, clock, keepWarnings: true })
+  const rows = cache.namespace('rows', { load: (id: number) => id })
+  const printed = printedWarnings()
+
+  /** Fails one call and the cache's retries for a second. */
+  const outage = async (error: Error, call: () => Promise<unknown> = () => rows.get(1)): Promise<void> => {
+    network.error = error
+    await clock.advanceUntil(call())
+    await clock.advance(1_000)
+    network.error = undefined
+  }
+  const printedCodes = (): string[] => printed.map((line) => line.replace(/^HOLDFAST_(\w+):.*/s, '$1'))
+  return { clock, cache, rows, printed, outage, printedCodes }
+}
+
+it('an idle cache prints its recovery, in place of the counts of its warnings', async () => {
+  const { clock, rows, printed, outage, printedCodes } = setUp()
+  await outage(REFUSED, () => rows.invalidate(1))
+  await clock.advance(10_000)
+  await outage(REFUSED, () => rows.invalidate(1))
+
+  await clock.advance(19_000)
+  expect(printedCodes()).toEqual(['CACHE_DOWN', 'INVALIDATION_DELAYED'])
+
+  await clock.advance(100_000)
+  expect(printed.slice(2)).toEqual([
+    "HOLDFAST_STORE_RECOVERED: the cache's store works again. The last failed call was 20.1 s ago.",
+  ])
+})
+
+it('a cache prints no recovery after a permanent error, even if a temporary one came first', async () => {
+  const { clock, outage, printedCodes } = setUp()
+  await outage(REFUSED)
+  await clock.advance(1_000)
+  await outage(DENIED)
+  await clock.advance(100_000)
+
+  expect(printedCodes()).toEqual(['CACHE_DOWN', 'CACHE_DOWN'])
+})
+
+it('a closed cache prints no recovery', async () => {
+  const { clock, cache, outage, printedCodes } = setUp()
+  await outage(REFUSED)
+  await clock.advance(1_000)
+  await clock.advanceUntil(cache.close())
+  await clock.advance(100_000)
+
+  expect(printedCodes()).toEqual(['CACHE_DOWN'])
+})
