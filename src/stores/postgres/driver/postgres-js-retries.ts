@@ -11,7 +11,7 @@ import type { Clock } from '../../../core/clock.js'
 import { warn } from '../../../core/warnings.js'
 import type { Statement } from '../../shared/sql/driver.js'
 import type { Row } from './adapter.js'
-import { interceptStatements, isStatement, type PostgresJsConnection } from './postgres-js-connection.js'
+import { isStatement, type PostgresJsConnection } from './postgres-js-connection.js'
 
 /** A client of postgres.js, or one of its transactions. */
 interface QuerySender {
@@ -65,17 +65,29 @@ function reportLostStatement(client: QuerySender, clock: Clock, cause: unknown):
   })
 }
 
-/**
- * Keeps version 3 from preparing the `commit` of this transaction. The returned query installs the hook that does
- * that, and can be pipelined with the transaction's other queries.
- */
+const connectionsWithUnpreparedCommits = new WeakSet<PostgresJsConnection>()
+
+/** Hooks into a connection of version 3, so that the server cannot lose the `commit` of any transaction on it. */
+export function sendCommitsUnprepared(connection: PostgresJsConnection): void {
+  if (connectionsWithUnpreparedCommits.has(connection)) return
+  connectionsWithUnpreparedCommits.add(connection)
+
+  // Private API of postgres: connection.execute (written), and a statement's strings and options (written).
+  const { execute } = connection
+  connection.execute = (statement) => {
+    if (statement.strings[0] === 'commit') statement.options.prepare = false
+    return execute(statement)
+  }
+}
+
+/** Returns a query that applies `sendCommitsUnprepared` to the connection of `tx`. Other queries may follow at once. */
 export function protectCommit(tx: QuerySender): PromiseLike<unknown> | undefined {
   const isVersion4 = hasMethods(tx, 'batch')
   if (isVersion4) return undefined
 
   // Private API of postgres: onexecute, to get the connection. It is skipped for an unprepared query with parameters.
   function onexecute(connection: PostgresJsConnection): boolean {
-    interceptStatements(connection)
+    sendCommitsUnprepared(connection)
     return true
   }
   return tx.unsafe('select 1', [], { onexecute })
