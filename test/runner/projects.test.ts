@@ -1,10 +1,11 @@
 // A test file belongs to a project by what it imports.
 import { expect, it } from 'vitest'
-import { isSimulation, projectOf } from './projects.js'
+import { isSimulation, loads, projectOf, stripComments } from './projects.js'
 
 it.each([
   ['test/core/fifo.test.ts', 'unit'],
   ['test/cli/run/signals.test.ts', 'processes'],
+  ['test/cache/adapters/typeorm-sqlite.test.ts', 'processes'],
   ['test/core/warnings.test.ts', 'unit-isolated'],
   ['test/stores/kubernetes/driver/auth-failures.test.ts', 'unit'],
   ['test/tasks/schedule/cron.test.ts', 'unit-isolated'],
@@ -21,4 +22,21 @@ it.each([
 
 it.each(['prisma-model', 'model', 'mutations', 'simulation-clock'])('a file named %s is no simulation', (name) => {
   expect(isSimulation(`test/cache/${name}.test.ts`)).toBe(false)
+})
+
+it('a word in a comment does not affect how a file is sorted', () => {
+  // This comment is the file's only mention of a hotel.
+  const wordInComment = /h[o]tel/
+
+  expect(loads('test/runner/projects.test.ts', wordInComment, /projects\.ts$/)).toBe(false)
+})
+
+it.each([
+  ['a line comment', 'run() // the process', 'run() '],
+  ['a comment with an apostrophe', "// the store's clock\nrun('a')", "\nrun('a')"],
+  ['a doc comment', '/**\n * the process\n */\nrun()', '\nrun()'],
+  ['a URL', 'connect(`redis://localhost`, run)', 'connect(`redis://localhost`, run)'],
+  ['slashes in a string', "log('a // b', ' /* ', run) /* c */", "log('a // b', ' /* ', run) "],
+])('stripping comments keeps exactly the code around %s', (_, source, code) => {
+  expect(stripComments(source)).toBe(code)
 })

@@ -61,7 +61,7 @@ const RULES = ['test/tidy.test.ts', 'test/runner/sizes.test.ts', 'test/runner/ci
 /** The simulations that have no folder of their own. */
 const LONE_SIMULATIONS = ['test/tasks/simulation.test.ts', 'test/stores/quorum/leases/lag-simulation.test.ts']
 /** Code that starts processes or threads, or loads a package of test/clients. */
-const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/(latest\/)?node_modules/
+const PROCESS = /from 'node:(child_process|worker_threads)'|clients\/((latest\/)?node_modules|orms\/)/
 /** Code that changes or counts the state of its process, such as the warnings that were printed or the loaded modules. */
 const GLOBAL_STATE =
   /vi\.(stub|mock|doMock|resetModules|useFakeTimers)|spyOn\((process|console|Date|Math)|process\.(on|once|getActive)|globalThis|otel|diagnostics_channel|hono\/node-server/
@@ -105,7 +105,7 @@ export function projectOf(file: string): Project {
 
 /** Whether the code of a test file, or of a helper that it loads, matches. `except` names helpers by their paths. */
 export const loads = (file: string, code: RegExp, except?: RegExp): boolean =>
-  [...reachedFrom(file)].some((path) => !except?.test(path) && code.test(read(path)))
+  [...reachedFrom(file)].some((path) => !except?.test(path) && code.test(readCode(path)))
 
 function testFilesIn(folder: string): string[] {
   return readdirSync(join(ROOT, folder), { withFileTypes: true }).flatMap((entry) => {
@@ -119,7 +119,7 @@ function testFilesIn(folder: string): string[] {
 function reachedFrom(file: string): Set<string> {
   const reached = new Set([file])
   for (const path of reached) {
-    for (const [, target = ''] of read(path).matchAll(IMPORT)) {
+    for (const [, target = ''] of readCode(path).matchAll(IMPORT)) {
       const module = join(dirname(path), target).replace(/\.js$/, '.ts')
       if (!/^(src|dist|build)\/|node_modules/.test(module) && existsSync(join(ROOT, module))) reached.add(module)
     }
@@ -127,10 +127,16 @@ function reachedFrom(file: string): Set<string> {
   return reached
 }
 
-const texts = new Map<string, string>()
+const codeByPath = new Map<string, string>()
 
-function read(path: string): string {
-  const text = texts.get(path) ?? readFileSync(join(ROOT, path), 'utf8')
-  texts.set(path, text)
-  return text
+/** Leaves out comments, because a word such as "hotel" would otherwise count as a use of `otel`. */
+function readCode(path: string): string {
+  const code = codeByPath.get(path) ?? stripComments(readFileSync(join(ROOT, path), 'utf8'))
+  codeByPath.set(path, code)
+  return code
 }
+
+/** Matches strings too, so that `//` or `/*` inside one starts no comment. A parser would slow down every test run. */
+const STRING_OR_COMMENT = /('(?:[^'\\\n]|\\.)*'|"(?:[^"\\\n]|\\.)*")|(?<=^|[\s({])(?:\/\/.*|\/\*[\s\S]*?\*\/)/gm
+
+export const stripComments = (source: string): string => source.replaceAll(STRING_OR_COMMENT, '$1')
