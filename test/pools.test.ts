@@ -4,7 +4,7 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import knex from 'knex'
 import { expect, it } from 'vitest'
-import { ofComments, ofPages, root } from '../scripts/examples/found.js'
+import { docExamples, ofComments, root } from '../scripts/examples/found.js'
 import { postgresStore } from '../src/stores/postgres/index.js'
 
 const read = (path: string) => readFileSync(join(root, path), 'utf8')
@@ -27,7 +27,7 @@ function expanded(options: string, text: string): string {
 const HOLDFAST_ARGUMENT = /postgres(Store|Records|Changes|Journal)\((this\.|\w+, \{ )?/.source
 
 // The lines of an excerpt are in its application.
-const pools = [...ofPages, ...ofApplications, ...ofComments].flatMap(({ from, code }) =>
+const pools = [...docExamples, ...ofApplications, ...ofComments].flatMap(({ from, code }) =>
   [...code.matchAll(/(?:(\w+) = |(\w+)\()?new (?:pg\.)?Pool\(([^)]*)\)/g)].map(([, name, callee, options = '']) => ({
     place: `${from}: ${name ?? callee}`,
     options: expanded(options, code + read(from)),

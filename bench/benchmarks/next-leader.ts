@@ -1,6 +1,6 @@
 // The time from the return of one leader's function to the start of the next leader's, in round trips to the store.
 import type { LeaseClient } from 'holdfast'
-import { pass, waitUntil } from '../../test/servers/waiting.js'
+import { realSleep, waitUntil } from '../../test/servers/waiting.js'
 import type { Samples } from '../harness/benchmark.js'
 import { gapSubject, recordGaps } from '../measure/distant-store.js'
 
@@ -15,7 +15,7 @@ async function measure(open: () => LeaseClient, seconds: number): Promise<number
   await waitUntil('a leader', () => leader.lease)
   for (const endMs = performance.now() + 1_000 * seconds; performance.now() < endMs; ) {
     const next = (gapsMs.length % 2 === 0 ? second : first).elect('mailer', work)
-    await pass(STAND_BY_MS)
+    await realSleep(STAND_BY_MS)
     await leader.stop()
     await waitUntil('the next leader', () => next.lease)
     leader = next

@@ -5,7 +5,7 @@ import { bundled } from '../../test/bundled.js'
 import { Remote } from '../../test/cache/remote.js'
 import type { PostgresServer } from '../../test/servers/postgres.js'
 import type { RedisServer } from '../../test/servers/redis.js'
-import { pass } from '../../test/servers/waiting.js'
+import { realSleep } from '../../test/servers/waiting.js'
 import type { CacheLibrary } from './library.js'
 import type { Worker } from './worker.js'
 
@@ -31,14 +31,14 @@ async function readAfterSlowLoad({ key, reader }: Stage, meanwhile: () => Promis
   await reader.call('beginSlowRead', key)
   await meanwhile()
   await reader.call('finishSlowRead')
-  await pass(SETTLE_MS)
+  await realSleep(SETTLE_MS)
   return reader.call('get', key)
 }
 
 /** The control: it shows that the library is set up and called correctly. */
 async function withoutRace({ key, reader, other, write }: Stage): Promise<unknown> {
   await reader.call('get', key)
-  await pass(SETTLE_MS)
+  await realSleep(SETTLE_MS)
   await write(other)
   return reader.call('get', key)
 }
@@ -53,7 +53,7 @@ export const races: readonly Race[] = [
       await reader.call('beginSlowRead', key)
       await write(other)
       const joining = reader.call('get', key)
-      await pass(SETTLE_MS)
+      await realSleep(SETTLE_MS)
       await reader.call('finishSlowRead')
       return joining
     },

@@ -1,5 +1,5 @@
 // What the benchmarks of cache hits share: the value, the baseline on plain Redis, and the comparison of all libraries.
-import { pass } from '../../test/servers/waiting.js'
+import { realSleep } from '../../test/servers/waiting.js'
 import { holdfast } from '../cache-races/holdfast.js'
 import { type CacheLibrary, type OpenCache, type Setup, TTL_MS } from '../cache-races/library.js'
 import { type Call, type Comparison, HOLDFAST, PEER, type RateColumn, type RateSubject } from '../harness/benchmark.js'
@@ -68,7 +68,7 @@ export function hits({ columns, baseline, connect, level, variants = [], callOf 
       const cache = await library.open({ redis: await connect(defer), level, load })
       defer(() => cache.close?.())
       await Promise.all(keys.map((key) => cache.get(key)))
-      await pass(SETTLE_MS)
+      await realSleep(SETTLE_MS)
       loads = 0
       defer(() => {
         if (loads > 0) throw new Error(`${library.name} has loaded ${loads} values that were cached`)

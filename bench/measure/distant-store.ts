@@ -9,7 +9,7 @@ import pg from 'pg'
 import { EtcdServer } from '../../test/servers/etcd.js'
 import { PostgresServer } from '../../test/servers/postgres.js'
 import { RedisServer } from '../../test/servers/redis.js'
-import { pass } from '../../test/servers/waiting.js'
+import { realSleep } from '../../test/servers/waiting.js'
 import type { SampledSubject } from '../harness/benchmark.js'
 import { spread } from '../harness/statistics.js'
 
@@ -58,7 +58,7 @@ export function gapSubject(
 async function measureRoundTrip(leases: LeaseClient): Promise<number> {
   const timesMs: number[] = []
   for (let i = 0; i < 9; i++) {
-    await pass(5)
+    await realSleep(5)
     const startMs = performance.now()
     await leases.inspect('unused')
     timesMs.push(performance.now() - startMs)

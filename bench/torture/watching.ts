@@ -8,7 +8,7 @@ export type End<T> =
   | { readonly is: 'open'; readonly tookMs: number }
 
 export const nowMs = () => performance.now()
-export const pass = (ms: number) => new Promise<void>((resolve) => setTimeout(resolve, Math.max(0, ms)))
+export const realSleep = (ms: number) => new Promise<void>((resolve) => setTimeout(resolve, Math.max(0, ms)))
 
 /** Watches a promise for so long. Never rejects. */
 export function watch<T>(promise: Promise<T>, timeoutMs: number): Promise<End<T>> {
@@ -45,7 +45,7 @@ export async function whileHeld(view: View, untilMs: number): Promise<{ lastMs: 
   while (view.isHeld() === true) {
     lastMs = nowMs()
     if (lastMs >= untilMs) return { lastMs, still: true }
-    await pass(10)
+    await realSleep(10)
   }
   return { lastMs, still: false }
 }

@@ -126,7 +126,7 @@ const files = execFileSync('git', ['ls-files', '--cached', '--others', '--exclud
   .filter((path) => path !== '' && existsSync(join(root, path)))
 const read = (path: string) => readFileSync(join(root, path), 'utf8')
 
-export const ofPages = files.filter((path) => path.endsWith('.md')).flatMap((path) => examplesIn(read(path), path))
+export const docExamples = files.filter((path) => path.endsWith('.md')).flatMap((path) => examplesIn(read(path), path))
 
 export const sqlOf = (page: string): string =>
   [...read(page).matchAll(/^```sql\n([\s\S]*?)^```/gm)].map(([, sql]) => sql).join(';\n')

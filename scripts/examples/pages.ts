@@ -4,7 +4,7 @@ import { copyFileSync, mkdirSync, symlinkSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { freePort } from '../../test/servers/ports.js'
 import { compileFolder } from './compiler.js'
-import { type Example, LATEST_MODULES, ofPages, out, root, SET_UP_PAGE, slugOf } from './found.js'
+import { docExamples, type Example, LATEST_MODULES, out, root, SET_UP_PAGE, slugOf } from './found.js'
 import { Program } from './program.js'
 import type { Servers } from './servers.js'
 import { type Database, modulesOf } from './set-up.js'
@@ -24,7 +24,7 @@ interface Run {
 
 const folderOf = ({ page, database, latest }: Run): string => slugOf(`${page}-${latest ?? database}`)
 const examplesOf = ({ page, latest }: Run): Example[] =>
-  ofPages.filter(({ from, code }) => from === page && (latest === undefined || code.includes(` from '${latest}'`)))
+  docExamples.filter(({ from, code }) => from === page && (latest === undefined || code.includes(` from '${latest}'`)))
 
 /** The examples of getting started are parts of a longer program, which closes Holdfast at its end. */
 const cleanUpOf = ({ from, cleanUp }: Example): string =>
@@ -36,7 +36,7 @@ const entryOf = (example: Example): string =>
 
 /** Checks the pages whose path contains `filter`. Returns the failures. */
 export async function checkPages(servers: Servers, filter: string): Promise<string[]> {
-  const examples = ofPages.filter(({ from }) => from.includes(filter))
+  const examples = docExamples.filter(({ from }) => from.includes(filter))
   const runs = [...new Set(examples.map(({ from }) => from))].flatMap((page): Run[] =>
     (page === SET_UP_PAGE ? (['postgres', 'redis'] as const) : (['postgres'] as const)).map((database) => ({
       page,

@@ -1,9 +1,9 @@
 // Gives each page the modules that docs/getting-started.md prints: `leases.mjs`, `redis.mjs` and `shutdown.mjs`.
-import { ofPages, SET_UP_PAGE, setUpFor } from './found.js'
+import { docExamples, SET_UP_PAGE, setUpFor } from './found.js'
 
 /** Returns every form of `file` that `page` prints. */
 const printed = (file: string, page = SET_UP_PAGE): string[] =>
-  ofPages.filter(({ from, code }) => from === page && code.startsWith(`// ${file}\n`)).map(({ code }) => code)
+  docExamples.filter(({ from, code }) => from === page && code.startsWith(`// ${file}\n`)).map(({ code }) => code)
 
 const [redis = ''] = printed('redis.mjs')
 const [shutdown = ''] = printed('shutdown.mjs')
@@ -20,7 +20,7 @@ export type Database = (typeof DATABASES)[number]
 
 /** Returns the code of every module that the examples of `page` can import, by its name without the extension. */
 export function modulesOf(page: string, database: Database = 'postgres'): Record<string, string> {
-  const own = Object.fromEntries(ofPages.filter(({ from }) => from === page).map(({ name, code }) => [name, code]))
+  const own = Object.fromEntries(docExamples.filter(({ from }) => from === page).map(({ name, code }) => [name, code]))
   const leases = database === 'postgres' ? (own.leases ?? setUpFor(page).code) : OTHER_SET_UPS[database]
   if (leases === undefined) throw new Error(`no page prints a leases.mjs for ${database}`)
   return { redis, shutdown, ...own, leases }

@@ -4,7 +4,7 @@
 import { createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
 import { Cluster, Redis } from 'ioredis'
-import { pass } from '../servers/waiting.js'
+import { realSleep } from '../servers/waiting.js'
 import { serve } from './remote.js'
 
 export type Way = 'read-after-write' | 'strong' | 'naive'
@@ -76,7 +76,7 @@ async function write(way: Way, id: number): Promise<void> {
 let isRunning = true
 let loops: Promise<void>[] = []
 async function repeat(call: (id: number) => Promise<void>, pauseMs: number): Promise<void> {
-  for (; isRunning; await pass(pauseMs)) await call(Math.floor(Math.random() * IDS.length)).catch(ignore)
+  for (; isRunning; await realSleep(pauseMs)) await call(Math.floor(Math.random() * IDS.length)).catch(ignore)
 }
 
 const functions = {
@@ -97,9 +97,9 @@ const functions = {
       const info = await redis.eval("return redis.call('info', 'server')", 1, key).catch(ignore)
       return String(info).includes(`tcp_port:${port}\r`)
     }
-    while (!(await isThere())) await pass(50)
+    while (!(await isThere())) await realSleep(50)
     const movedAt = now()
-    for (let ticks = 0; ticks < 12 || delayed !== undefined; ticks++) await pass(100).then(isThere)
+    for (let ticks = 0; ticks < 12 || delayed !== undefined; ticks++) await realSleep(100).then(isThere)
     return { movedAt, settledAt: now() }
   },
   async stop(): Promise<void> {

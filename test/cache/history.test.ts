@@ -3,7 +3,7 @@
 import { expect, it, onTestFinished, type TestContext } from 'vitest'
 import { hashSlot } from '../../src/stores/redis/driver/slot.js'
 import { bundled } from '../bundled.js'
-import { cli, cliOrNothing, RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
+import { cliOrNothing, RedisCluster, RedisReplication, RedisServer, redisCli } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import type { Call, Program } from './history-process.js'
 import { Remote } from './remote.js'
@@ -70,7 +70,7 @@ async function application(topology: string, ports: readonly number[]) {
 it('after a restart from a snapshot, no read is old', async (context) => {
   const server = await started(RedisServer.start())
   const { write, judge } = await application('single', [server.port])
-  await cli(server.port, 'save')
+  await redisCli(server.port, 'save')
   await write()
   await server.kill()
   await server.start()
@@ -81,14 +81,14 @@ it('in a planned Sentinel failover, no read is old from two seconds after the pr
   const replication = await started(RedisReplication.start())
   const [primary, replica] = replication.servers as [RedisServer, RedisServer]
   for (const port of replication.sentinelPorts) {
-    await cli(port, 'sentinel', 'set', replication.name, 'failover-timeout', '60000')
+    await redisCli(port, 'sentinel', 'set', replication.name, 'failover-timeout', '60000')
     // The old primary then goes on for about 4 seconds instead of 11.
-    await cli(port, 'sentinel', 'debug', 'info-period', '500', 'publish-period', '750')
+    await redisCli(port, 'sentinel', 'debug', 'info-period', '500', 'publish-period', '750')
   }
   const { write, judge } = await application('sentinel', replication.sentinelPorts)
   await write()
   const from = now()
-  const failOver = () => cli(replication.sentinelPorts[0] as number, 'sentinel', 'failover', replication.name)
+  const failOver = () => redisCli(replication.sentinelPorts[0] as number, 'sentinel', 'failover', replication.name)
   await waitUntil('the start of the failover', async () => (await failOver()) === 'OK', WAIT_MS)
   await waitUntil('the demotion', async () => (await cliOrNothing(primary.port, 'role')).startsWith('slave'), WAIT_MS)
   await judge(context, replica.port, 'any', from)
@@ -102,13 +102,13 @@ it('when a lagging replica takes over in a Cluster, no read is old from two seco
   const { node, replica } = await cluster.shardOf(hashSlot(key))
   expect(node.port).not.toBe(meta.port)
   const { write, judge } = await application('cluster', cluster.ports)
-  const keys = (server: RedisServer) => cli(server.port, 'dbsize')
+  const keys = (server: RedisServer) => redisCli(server.port, 'dbsize')
   await waitUntil('replication', async () => (await keys(node)) === (await keys(replica)), WAIT_MS)
-  await cli(replica.port, 'config', 'set', 'masterauth', 'wrong')
-  await cli(replica.port, 'client', 'kill', 'type', 'master')
+  await redisCli(replica.port, 'config', 'set', 'masterauth', 'wrong')
+  await redisCli(replica.port, 'client', 'kill', 'type', 'master')
   await write()
   await node.kill()
   const from = now()
-  expect(await cli(replica.port, 'cluster', 'failover', 'takeover')).toBe('OK')
+  expect(await redisCli(replica.port, 'cluster', 'failover', 'takeover')).toBe('OK')
   await judge(context, replica.port, key, from)
 })

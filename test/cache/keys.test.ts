@@ -6,7 +6,7 @@ import { describe, expect, expectTypeOf, it } from 'vitest'
 import type { CacheKey, Namespace } from '../../src/cache/index.js'
 import { describeCacheKey, encodeCacheKey } from '../../src/cache/names.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 import { openCache } from './helpers.js'
 
 it('keys of plain data reach the loader as they were, stay apart, and are invalidated by an equal key', async () => {
@@ -98,7 +98,7 @@ describe.each(['read-after-write', 'eventual', 'strong'] as const)('with the con
     ['load', { load: described }],
     ['loadMany', { loadMany: (keys: readonly CacheKey[]) => keys.map((key) => [key, described(key)] as const) }],
   ])('two keys that differ never share a value of %s, even if they differ only in symbols', async (_, loader) => {
-    printedWarnings()
+    captureWarnings()
     const staysApart = fc.asyncProperty(fc.array(filter, { minLength: 6 }), async (keys) => {
       const cache = openCache()
       const things = cache.namespace<CacheKey, string>('things', { consistency, hitsInTransactions: true, ...loader })
@@ -111,7 +111,7 @@ describe.each(['read-after-write', 'eventual', 'strong'] as const)('with the con
   })
 
   it('keys with a harmless symbol share one loadMany, and invalidate the keys without it', async () => {
-    printedWarnings()
+    captureWarnings()
     const marked = (id: number) => {
       const key = { id }
       return Object.assign(key, { [Symbol('trace')]: { key, end() {} } })
@@ -132,7 +132,7 @@ it.each([
   ['a hidden symbol is cached', Object.defineProperty({ id: 1 }, OR, { value: 1 }), 1, []],
   ['a custom inspect function is cached', { id: 1, [inspect.custom]: () => 'key' }, 1, []],
 ])('a key with %s', async (_, key, loads, warnings) => {
-  const [printed, clock] = [printedWarnings(), new VirtualClock()]
+  const [printed, clock] = [captureWarnings(), new VirtualClock()]
   const things = openCache({ clock }).namespace('things', { load: described })
   for (const _ of [1, 2]) await clock.advanceUntil(things.get(key))
   expect(things.stats.loads).toBe(loads)
@@ -140,7 +140,7 @@ it.each([
 })
 
 it('two instances of `types` whose encoded forms differ only in symbols do not share a value', async () => {
-  printedWarnings()
+  captureWarnings()
   class Query {
     where: object = {}
   }
@@ -168,7 +168,7 @@ it('set passes the symbols of its key to save, and does not cache the row for th
 })
 
 it('the timeout of a key with a symbol blames a transaction only inside one', async () => {
-  printedWarnings()
+  captureWarnings()
   const clock = new VirtualClock()
   const cache = openCache({ clock })
   const read = () => cache.namespace('things').get({ [OR]: 1 }, () => new Promise(() => {}))

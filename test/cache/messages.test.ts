@@ -4,7 +4,7 @@ import { expect, it } from 'vitest'
 import { createCache, type LoadTimeoutError, NotCacheableError } from '../../src/cache/index.js'
 import { describeCacheKey, describeEntryName } from '../../src/cache/names.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 import { range } from './helpers.js'
 
 const TOKEN = 'sess_4f9c1e7ab2d85c3690e1f4a7b8d2c5e6'
@@ -27,7 +27,7 @@ it('the name of an entry keeps its whole namespace in a message', () => {
 })
 
 it('warnings and errors shorten the key, and error.key keeps it', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const clock = new VirtualClock()
   const cache = createCache({ clock })
   let version = 0
@@ -76,7 +76,7 @@ it('reads with one signal share a listener, so that Node prints no warning', asy
 })
 
 it('a loader that makes its key invalid still has its timeout and its failed revalidation reported', async () => {
-  const [printed, clock] = [printedWarnings(), new VirtualClock()]
+  const [printed, clock] = [captureWarnings(), new VirtualClock()]
   const options = { ttlMs: 100, staleWhileRevalidateMs: 60_000 }
   const pages = createCache({ clock }).namespace<{ org: number; maxPrice?: number }, string>('pages', options)
   const read = (query: () => Promise<string>) =>

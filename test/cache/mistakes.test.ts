@@ -5,7 +5,7 @@ import { expect, it } from 'vitest'
 import type { ChangeHandlers } from '../../src/cache/index.js'
 import { sleep } from '../../src/core/sleep.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 import { openCache, range } from './helpers.js'
 
 interface Product {
@@ -17,7 +17,7 @@ const product: Product = { id: 1, category_id: null }
 
 /** Returns the warnings and events of a handler that receives a message three times. */
 async function reportsOf(products: ChangeHandlers[string], message: object = { table: 'products', row: product }) {
-  const [printed, clock] = [printedWarnings(), new VirtualClock()]
+  const [printed, clock] = [captureWarnings(), new VirtualClock()]
   const cache = openCache({ clock })
   await (await cache.follow(Readable.from([message, message, message]), { products })).done
   await clock.advance(61_000)
@@ -72,7 +72,7 @@ it('a row that two follow handlers receive concurrently is left unchanged', asyn
 it('a follow handler can freeze its row, and reads after the handler get no warning', async () => {
   const row = { ...product }
   expect(await reportsOf(Object.freeze, { table: 'products', row })).toEqual([])
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   expect([Reflect.get(row, 'categoryId'), printed]).toEqual([undefined, []])
 })
 
@@ -80,7 +80,7 @@ it.each<[string, (id: number) => boolean, number]>([
   ['always differ get one warning', () => true, 1],
   ['succeed every tenth time get no warning', (id) => id % 10 > 0, 0],
 ])('fills of hitsInTransactions that %s', async (_, differs, count) => {
-  const [printed, clock] = [printedWarnings(), new VirtualClock()]
+  const [printed, clock] = [captureWarnings(), new VirtualClock()]
   const cache = openCache({ clock })
   let loads = 0
   const rates = cache.namespace('rates', { hitsInTransactions: true, load: (id: number) => differs(id) && ++loads })
@@ -92,7 +92,7 @@ it.each<[string, (id: number) => boolean, number]>([
 })
 
 it.each([Number.NaN, '', null, () => 1, { major: 1 }])('the version %s is ignored with a warning', async (version) => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const codec = { encode: String, decode: String, version }
   const cache = openCache({ clock: new VirtualClock(), types: { Url: { class: URL, ...codec } } })
   expect(await cache.namespace('rows', { codec }).get(1, () => 'row')).toBe('row')
@@ -103,7 +103,7 @@ it.each([Number.NaN, '', null, () => 1, { major: 1 }])('the version %s is ignore
 })
 
 it('one write that overtakes the loads of many transactions gives no warning about fills', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const clock = new VirtualClock()
   const cache = openCache({ clock })
   let rate = 1

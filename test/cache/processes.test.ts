@@ -8,7 +8,7 @@ import { redisCacheStore } from '../../src/stores/redis/index.js'
 import { bundled } from '../bundled.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import { pass, waitUntil } from '../servers/waiting.js'
+import { realSleep, waitUntil } from '../servers/waiting.js'
 import { LONG_MS, openCache, range } from './helpers.js'
 import type { Program } from './process.js'
 import { Remote } from './remote.js'
@@ -85,7 +85,7 @@ it("with 'eventual', a process that was frozen and missed its messages reads the
   await reader.whileFrozen(async () => {
     await redis.call('client', 'kill', 'type', 'pubsub')
     await counters.update(3, () => pool.query('update counters set n = 1 where id = 3'))
-    await pass(process.env.HOLDFAST_SOAK === '1' ? 10_000 : 1_000)
+    await realSleep(process.env.HOLDFAST_SOAK === '1' ? 10_000 : 1_000)
   })
   expect(await reader.call('readEventual', 3)).toMatchObject({ n: 1 })
 })

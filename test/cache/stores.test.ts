@@ -12,7 +12,7 @@ import { hashSlot } from '../../src/stores/redis/driver/slot.js'
 import { redisCacheStore } from '../../src/stores/redis/index.js'
 import { VirtualClock } from '../../src/testing/clock.js'
 import { RedisCluster, RedisReplication, RedisServer } from '../servers/redis.js'
-import { pass, waitUntil } from '../servers/waiting.js'
+import { realSleep, waitUntil } from '../servers/waiting.js'
 import { type Connected, clientKind, clientKinds } from '../stores/redis/clients.js'
 import { topologyKinds } from '../stores/redis/topology-kinds.js'
 import { Gate, LONG_MS, openCache, type Row, range, Table, versionOf } from './helpers.js'
@@ -50,7 +50,7 @@ it('a Cluster counts as down for as long as any primary is unresponsive, so that
   await silent.freeze()
   onTestFinished(() => silent.thaw())
   expect(await versionOf(cache.namespace('rows').get(1, new Table().load))).toBe(1)
-  await pass(600)
+  await realSleep(600)
   expect(new Set(cache.types())).toEqual(new Set(['store-down']))
   silent.thaw()
   await waitUntil('the end of the outage', () => cache.types().includes('store-up'))

@@ -5,7 +5,7 @@ import { fileURLToPath, pathToFileURL } from 'node:url'
 import { describe, expect, it } from 'vitest'
 import { importClient } from '../../src/cli/clients.js'
 import { freePort } from '../servers/ports.js'
-import { type Place, place, preload, waitUntil } from './harness.js'
+import { createWorkspace, preload, type Workspace, waitUntil } from './harness.js'
 
 const ROOT = fileURLToPath(new URL('../..', import.meta.url))
 
@@ -16,21 +16,21 @@ function write(path: string, text: string): void {
 }
 
 /** Installs a package that exports only its own label. */
-function install(at: Place, folder: string, name: string, manifest: object, file = 'index.js'): void {
+function install(at: Workspace, folder: string, name: string, manifest: object, file = 'index.js'): void {
   write(at.file(`${folder}/node_modules/${name}/package.json`), JSON.stringify({ name, ...manifest }))
   const text = file.endsWith('.cjs') ? `exports.from = '${folder}'` : `export const from = '${folder}'`
   write(at.file(`${folder}/node_modules/${name}/${file}`), text)
 }
 
 describe('a client', () => {
-  const search = async (at: Place, ...names: ('pg' | 'postgres')[]) => {
+  const search = async (at: Workspace, ...names: ('pg' | 'postgres')[]) => {
     const places = ['project/package.json', 'beside/cli.js'].map((file) => pathToFileURL(at.file(file)).href)
     const { name, module } = await importClient('a postgres: URL', names, places)
     return `${name} of ${(module as unknown as { from: string }).from}`
   }
 
   it('comes from the project rather than from beside the command, whichever of several it is', async () => {
-    const at = place()
+    const at = createWorkspace()
     install(at, 'beside', 'pg', { type: 'module', main: 'index.js' })
     expect(await search(at, 'pg', 'postgres')).toBe('pg of beside')
     install(at, 'project', 'postgres', { main: 'index.cjs' }, 'index.cjs')
@@ -45,27 +45,27 @@ describe('a client', () => {
     ],
     ['one file', { exports: './a.mjs' }],
   ])('is found when its package exports %s', async (_, manifest) => {
-    const at = place()
+    const at = createWorkspace()
     install(at, 'project', 'pg', manifest, 'a.mjs')
     expect(await search(at, 'pg')).toBe('pg of project')
   })
 
   it('that exports nothing for Node is skipped', async () => {
-    const at = place()
+    const at = createWorkspace()
     install(at, 'project', 'pg', { exports: { browser: './a.mjs' } }, 'a.mjs')
     install(at, 'beside', 'pg', { type: 'module', main: 'index.js' })
     expect(await search(at, 'pg')).toBe('pg of beside')
   })
 
   it('is not confused with a project of the same name', async () => {
-    const at = place()
+    const at = createWorkspace()
     write(at.file('project/package.json'), JSON.stringify({ name: 'pg', exports: { import: './a.mjs' } }))
     install(at, 'beside', 'pg', { type: 'module', main: 'index.js' })
     expect(await search(at, 'pg')).toBe('pg of beside')
   })
 
   it('that cannot be loaded is skipped, and is named if there is no other', async () => {
-    const at = place()
+    const at = createWorkspace()
     install(at, 'project', 'pg', { type: 'module', main: 'index.js' })
     write(at.file('project/node_modules/pg/index.js'), `throw new Error('compiled for another Node\\nmore')`)
     await expect(search(at, 'pg', 'postgres')).rejects.toMatchObject({
@@ -77,7 +77,7 @@ describe('a client', () => {
   })
 
   it('that is missing is named with the command that installs it', async () => {
-    await expect(search(place(), 'pg', 'postgres')).rejects.toMatchObject({
+    await expect(search(createWorkspace(), 'pg', 'postgres')).rejects.toMatchObject({
       exitCode: 69,
       message:
         'a postgres: URL needs the package pg or postgres, which is not installed: run npm install pg (with --global if holdfast is installed globally)',
@@ -96,19 +96,19 @@ function installHoldfast(folder: string): void {
 
 describe('the installed command', () => {
   /** Runs `ls` against a closed port. A connection error shows that a client was found. */
-  async function look(at: Place, script: string): Promise<string> {
+  async function look(at: Workspace, script: string): Promise<string> {
     const url = `postgres://127.0.0.1:${await freePort()}/x`
     const { code, stderr } = await at.spawn(process.execPath, [at.file(script), 'ls', '--store', url]).ended
     expect(code).toBe(69)
     return /check the host and port, and that/.test(stderr) ? 'found' : stderr
   }
-  const link = (at: Place, from: string, to: string) => {
+  const link = (at: Workspace, from: string, to: string) => {
     mkdirSync(dirname(at.file(from)), { recursive: true })
     symlinkSync(to.startsWith('/') ? to : at.file(to), at.file(from))
   }
 
   it('of holdfast alone uses the clients of the project, and says what to install when it has none', async () => {
-    const at = place()
+    const at = createWorkspace()
     installHoldfast(at.file('node_modules'))
     const main = 'node_modules/holdfast/dist/cli/main.js'
     expect(await look(at, main)).toMatch(
@@ -119,7 +119,7 @@ describe('the installed command', () => {
   })
 
   it('of @holdfast/cli finds the clients beside it in the layout of pnpm, where holdfast does not see them', async () => {
-    const at = place()
+    const at = createWorkspace()
     installHoldfast(at.file('.pnpm/holdfast/node_modules'))
     const own = '.pnpm/@holdfast+cli/node_modules'
     cpSync(join(ROOT, 'packages/cli'), at.file(`${own}/@holdfast/cli`), { recursive: true })
@@ -134,7 +134,7 @@ describe('the installed command', () => {
   })
 
   it('of @holdfast/cli shares its SQLite driver with the processes of ui --demo, if Node has none', async () => {
-    const at = place()
+    const at = createWorkspace()
     installHoldfast(at.file('global/node_modules'))
     const own = 'global/node_modules/@holdfast/cli'
     cpSync(join(ROOT, 'packages/cli'), at.file(own), { recursive: true })

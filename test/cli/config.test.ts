@@ -4,10 +4,10 @@ import { homedir } from 'node:os'
 import { expect, it } from 'vitest'
 import { configFiles, readConfig } from '../../src/cli/config.js'
 import { chooseStore } from '../../src/cli/connect.js'
-import { place } from './harness.js'
+import { createWorkspace } from './harness.js'
 
 function fileWith(content: string | Buffer): string {
-  const file = place().file('holdfast.json')
+  const file = createWorkspace().file('holdfast.json')
   writeFileSync(file, content)
   return file
 }
@@ -15,7 +15,7 @@ function fileWith(content: string | Buffer): string {
 it("the order is --store, HOLDFAST_STORE, the user's file, the system's file, the default", () => {
   expect(configFiles()).toEqual([`${homedir()}/.config/holdfast.json`, '/etc/holdfast.json'])
   const [user, system] = [fileWith('{"store":"sqlite:/user"}'), fileWith('{"store":"sqlite:/system"}')]
-  const missing = place().file('missing.json')
+  const missing = createWorkspace().file('missing.json')
   expect(chooseStore('sqlite:/flag', { HOLDFAST_STORE: 'sqlite:/env' }, [user]).url).toBe('sqlite:/flag')
   expect(chooseStore(undefined, { HOLDFAST_STORE: 'sqlite:/env' }, [fileWith('broken')]).url).toBe('sqlite:/env')
   expect(chooseStore(undefined, {}, [user, system]).url).toBe('sqlite:/user')
@@ -45,13 +45,13 @@ it.each([
 })
 
 it('a broken link is an error', () => {
-  const { file } = place()
+  const { file } = createWorkspace()
   symlinkSync(file('missing'), file('link'))
   expect(() => readConfig([file('link')])).toThrow('cannot be read (ENOENT)')
 })
 
 it('the command uses ~/.config/holdfast.json silently, and names the file if its URL is invalid', async () => {
-  const at = place()
+  const at = createWorkspace()
   delete at.env.HOLDFAST_STORE
   mkdirSync(at.file('.config'))
   writeFileSync(at.file('.config/holdfast.json'), '{ "store": "sqlite:~/configured.db" }')
@@ -65,7 +65,7 @@ it('the command uses ~/.config/holdfast.json silently, and names the file if its
 })
 
 it('an empty HOLDFAST_STORE prints a warning that names the fallback, also with --quiet', async () => {
-  const at = place()
+  const at = createWorkspace()
   at.env.HOLDFAST_STORE = ''
   const run = () => at.holdfast('run', 'k', '--quiet', '--wait', '0', '--', 'true')
   const warning = (fallback: string) =>

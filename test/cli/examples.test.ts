@@ -2,8 +2,8 @@
 // and a stand-in for each program of the reader.
 import { mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { MAIN, type Place, place, type Running } from './harness.js'
-import { inProcess } from './in-process.js'
+import { createWorkspace, MAIN, type Running, type Workspace } from './harness.js'
+import { runCliInProcess } from './in-process.js'
 
 const root = new URL('../../', import.meta.url)
 const guides = readdirSync(new URL('docs', root), { recursive: true, encoding: 'utf8' }).map((path) => `docs/${path}`)
@@ -13,13 +13,13 @@ const commentedLines = ['README.md', 'packages/cli/README.md', ...guides.filter(
 const lines = commentedLines.map((line) => line.replace(/ +[#|] .*/, ''))
 
 /** How to tell that a command which keeps running has started. */
-const HAS_STARTED: Record<string, (at: Place, running: Running) => unknown> = {
+const HAS_STARTED: Record<string, (at: Workspace, running: Running) => unknown> = {
   elect: (at) => at.read('started') !== '',
-  schedule: async (at) => (await inProcess(at, 'ls', '--json')).stdout.includes('"schedule"'),
+  schedule: async (at) => (await runCliInProcess(at, 'ls', '--json')).stdout.includes('"schedule"'),
   ui: (_, running) => running.stdout().includes('http://localhost:'),
 }
 
-function start(at: Place, line: string): Running {
+function start(at: Workspace, line: string): Running {
   mkdirSync(at.file('bin'))
   for (const program of ['bin/make', ...(line.match(/(?<= \.\/)\S+/g) ?? [])]) {
     writeFileSync(at.file(program), '#!/bin/sh\necho x >> started\n', { mode: 0o755 })
@@ -42,7 +42,7 @@ it("each example for a crontab names its store, because cron does not have the s
 })
 
 it.each([...new Set(lines)])('holdfast %s exits with 0', async (line) => {
-  const at = place()
+  const at = createWorkspace()
   const running = start(at, line)
   const hasStarted = HAS_STARTED[line.split(' ')[0] ?? '']
   if (hasStarted !== undefined) {

@@ -36,7 +36,7 @@ export interface Running {
   kill(signal: NodeJS.Signals): void
 }
 
-export interface Place {
+export interface Workspace {
   /** The test's temporary folder. */
   readonly folder: string
   /** A file in it. */
@@ -92,7 +92,7 @@ export const SHORT_TTL = ['--ttl', '8s', '--grace', '200ms'] as const
  * Creates a temporary folder with a SQLite store, and helpers that run programs there. A concurrent test must pass its
  * own `onTestFinished`. Otherwise the end of any other test clears the folder.
  */
-export function place(onTestFinished?: OnTestFinished): Place {
+export function createWorkspace(onTestFinished?: OnTestFinished): Workspace {
   const folder = mkdtempSync(join(tmpdir(), 'holdfast-cli-test-'))
   if (onTestFinished === undefined) places.push(folder)
   else onTestFinished(() => clear(folder))
@@ -172,21 +172,21 @@ export async function waitUntil<Value>(
 }
 
 /** A watchdog reports the end of its command before it exits, so it can briefly outlive `holdfast`. */
-export const waitForNoProcess = (at: Place) => waitUntil('no process is left', () => at.processes().length === 0)
+export const waitForNoProcess = (at: Workspace) => waitUntil('no process is left', () => at.processes().length === 0)
 
 /** Adds to the options of `fastStart`. */
-export function addNodeOption(at: Place, option: string): void {
+export function addNodeOption(at: Workspace, option: string): void {
   at.env.NODE_OPTIONS = `${at.env.NODE_OPTIONS ?? ''} ${option}`
 }
 
 /** Makes each Node process that `at` starts from now on run `code` first. */
-export function preload(at: Place, code: string): void {
+export function preload(at: Workspace, code: string): void {
   writeFileSync(at.file('preload.cjs'), code)
   addNodeOption(at, `--require "${at.file('preload.cjs')}"`)
 }
 
 /** Starts a `run` that holds the key until `letGo`. */
-export async function hold(at: Place, key: string, ...options: string[]): Promise<Running> {
+export async function hold(at: Workspace, key: string, ...options: string[]): Promise<Running> {
   const before = at.lines('started').length
   const script = 'echo x >> started; while [ ! -e go ]; do sleep 0.05; done'
   const run = at.start('run', key, ...options, '--', 'sh', '-c', script)
@@ -194,9 +194,9 @@ export async function hold(at: Place, key: string, ...options: string[]): Promis
   return run
 }
 
-export const letGo = (at: Place): void => writeFileSync(at.file('go'), '')
+export const letGo = (at: Workspace): void => writeFileSync(at.file('go'), '')
 
-export async function waitForWaiter(at: Place, key: string, holder: string): Promise<void> {
+export async function waitForWaiter(at: Workspace, key: string, holder: string): Promise<void> {
   const watch = at.start('watch', key, '--json')
   await waitUntil(`${holder} is waiting`, () => {
     const record: { waiters: { holder: string }[] } | null = JSON.parse(watch.stdout().split('\n').at(-2) ?? 'null')
@@ -207,11 +207,11 @@ export async function waitForWaiter(at: Place, key: string, holder: string): Pro
 }
 
 /** Starts a line of shell on a real terminal, whose output is `stdout`. */
-export const shellOnTerminal = (at: Place, line: string, env?: NodeJS.ProcessEnv): Running =>
+export const shellOnTerminal = (at: Workspace, line: string, env?: NodeJS.ProcessEnv): Running =>
   at.spawn(programPath('script'), ['-qfec', line, '/dev/null'], env)
 
 /** Starts `holdfast` on a real terminal. `args` is a line of shell. */
-export const onTerminal = (at: Place, args: string, env?: NodeJS.ProcessEnv): Running =>
+export const onTerminal = (at: Workspace, args: string, env?: NodeJS.ProcessEnv): Running =>
   shellOnTerminal(at, `"${process.execPath}" "${MAIN}" ${args}`, env)
 
 const processesOf = (folder: string): Process[] => processesWith(`HOLDFAST_TEST_FOLDER=${folder}`)

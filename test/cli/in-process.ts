@@ -3,7 +3,7 @@ import fs from 'node:fs'
 import { createRequire, syncBuiltinESMExports } from 'node:module'
 import { Writable } from 'node:stream'
 import { vi } from 'vitest'
-import { MAIN, type Place, type Result } from './harness.js'
+import { MAIN, type Result, type Workspace } from './harness.js'
 
 // With `import`, vitest would transform the built files.
 const { holdfast }: typeof import('../../src/cli/program.js') = createRequire(MAIN)('./program.js')
@@ -13,7 +13,7 @@ const { holdfast }: typeof import('../../src/cli/program.js') = createRequire(MA
  * `run`. It replaces this process's arguments, environment, directory and streams, so a concurrent test cannot use it.
  * Nor can a test that has the store's SQLite file open: two drivers in one process release each other's locks.
  */
-export async function inProcess(at: Place, ...args: string[]): Promise<Result> {
+export async function runCliInProcess(at: Workspace, ...args: string[]): Promise<Result> {
   if (process.argv[1] === MAIN) throw new Error('another command is running in this process')
   const output = { stdout: '', stderr: '' }
   const capture = (name: keyof typeof output) => {

@@ -12,7 +12,7 @@ import { once } from '../../src/idempotency/index.js'
 import { createLeases, type LeaseStore, StoreError } from '../../src/index.js'
 import { postgresStore } from '../../src/stores/postgres/index.js'
 import { redisCacheStore, redisRecords, redisStore } from '../../src/stores/redis/index.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 import { EtcdServer, enableUsers } from '../servers/etcd.js'
 import { removeFolder, serverFolder } from '../servers/folders.js'
 import { KubernetesServer } from '../servers/kubernetes.js'
@@ -21,8 +21,8 @@ import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import { place } from './harness.js'
-import { inProcess } from './in-process.js'
+import { createWorkspace } from './harness.js'
+import { runCliInProcess } from './in-process.js'
 
 const PASSWORD = 'tulip4711'
 const loginAt = (port: number) => `app:${PASSWORD}@127.0.0.1:${port}`
@@ -93,7 +93,7 @@ const errorOf = (call: Promise<unknown>) => call.catch((error: unknown) => error
 
 /** Lets calls fail on a store, and returns all that an application could log. */
 async function failuresOn(store: LeaseStore): Promise<string> {
-  const [printed, events] = [printedWarnings(), [] as unknown[]]
+  const [printed, events] = [captureWarnings(), [] as unknown[]]
   const leases = createLeases({ store, callTimeoutMs: 500, onEvent: (event) => events.push(event) })
   const errors = await Promise.all([leases.acquire('k', { waitMs: 0 }), leases.inspect('k')].map(errorOf))
   await leases.close({ drainMs: 0 }).catch((error) => events.push(error))
@@ -109,7 +109,7 @@ describe.each(Object.entries(STORES))('%s refuses the login', (store, start) => 
   afterAll(() => server?.stop())
 
   it('no command prints the password, also with HOLDFAST_DEBUG', async () => {
-    const at = place()
+    const at = createWorkspace()
     Object.assign(at.env, server.env, { HOLDFAST_STORE: server.url, HOLDFAST_DEBUG: '1' })
     for (const args of commandsOn(store)) {
       const command = at.start(...args)
@@ -171,7 +171,7 @@ it.each([
   [['ls', '--store', `socket://app:${PASSWORD}/x@/nowhere?db=shop`]],
   [['ls', '--store', `sqlite://app:${PASSWORD}@db/shop`]],
 ])('a URL in the wrong place of the command line is shown without its password (%#)', async (args) => {
-  const { code, stdout, stderr } = await inProcess(place(), ...args)
+  const { code, stdout, stderr } = await runCliInProcess(createWorkspace(), ...args)
   expect(code).not.toBe(0)
   expect(stdout + stderr).not.toContain(PASSWORD)
 })

@@ -2,7 +2,7 @@
 import { spawnSync } from 'node:child_process'
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { place } from './harness.js'
+import { createWorkspace } from './harness.js'
 
 const CLI = JSON.parse(readFileSync(new URL('../../packages/cli/package.json', import.meta.url), 'utf8'))
 const CLIENT = '@kubernetes/client-node'
@@ -12,7 +12,7 @@ it.each([
   ['accepts', '2.0.2'],
   ['rejects', '0.22.0'],
 ])(`npm %s ${CLIENT} %s beside @holdfast/cli`, (outcome, version) => {
-  const at = place()
+  const at = createWorkspace()
   const manifests = {
     '.': { dependencies: { [CLI.name]: CLI.version, [CLIENT]: version } },
     [`node_modules/${CLI.name}`]: { ...CLI, dependencies: {} },

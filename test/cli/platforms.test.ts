@@ -4,13 +4,13 @@ import { homedir } from 'node:os'
 import { dirname, join, resolve } from 'node:path'
 import { expect, it, vi } from 'vitest'
 import { defaultStorePath, sqliteUrlToPath } from '../../src/cli/stores/sqlite/url.js'
-import { place, preload, waitUntil } from './harness.js'
+import { createWorkspace, preload, waitUntil } from './harness.js'
 
 it.each([
   ['run k -- true', 'running a command needs process groups'],
   ['demo', 'demo needs SIGSTOP'],
 ])('on Windows, %s says what is missing', async (words, message) => {
-  const at = place()
+  const at = createWorkspace()
   preload(at, "Object.defineProperty(process, 'platform', { value: 'win32' })")
   expect(await at.holdfast(...words.split(' '))).toMatchObject({
     code: 70,
@@ -29,7 +29,7 @@ it.each([
 })
 
 it('a user without a home directory is asked to choose a store', async () => {
-  const at = place()
+  const at = createWorkspace()
   delete at.env.HOLDFAST_STORE
   preload(at, "require('node:os').homedir = () => { throw new Error('ENOENT') }")
   expect(await at.holdfast('ls')).toMatchObject({
@@ -43,7 +43,7 @@ it('outside Windows, a drive letter and a backslash are ordinary parts of a file
 })
 
 it.each(['demo', 'ui --demo'])('without a usable temporary folder, %s names TMPDIR', async (words) => {
-  const at = place()
+  const at = createWorkspace()
   at.env.TMPDIR = at.file('missing')
   expect(await at.holdfast(...words.split(' '))).toMatchObject({
     code: 70,
@@ -52,7 +52,7 @@ it.each(['demo', 'ui --demo'])('without a usable temporary folder, %s names TMPD
 })
 
 it('if ui --demo cannot delete its open file, as on Windows, it exits with 0 and the folder disappears', async () => {
-  const at = place()
+  const at = createWorkspace()
   const failing = "() => { throw Object.assign(new Error('EBUSY'), { code: 'EBUSY' }) }"
   preload(at, `if (process.argv.includes('--demo')) require('node:fs').rmSync = ${failing}`)
   const demo = at.start('ui', '--demo', '--port', '0')

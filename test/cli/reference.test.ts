@@ -2,8 +2,8 @@
 import { readFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { EXIT } from '../../src/cli/exit.js'
-import { place } from './harness.js'
-import { inProcess } from './in-process.js'
+import { createWorkspace } from './harness.js'
+import { runCliInProcess } from './in-process.js'
 
 const page = readFileSync(new URL('../../docs/reference/cli.md', import.meta.url), 'utf8')
 const COMMANDS = [
@@ -36,7 +36,7 @@ describe('the reference page', () => {
   })
 
   it.each(COMMANDS)('names every option of %s, and no other', async (command) => {
-    const { code, stdout, stderr } = await inProcess(place(), command, '--help')
+    const { code, stdout, stderr } = await runCliInProcess(createWorkspace(), command, '--help')
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
     const options = [...stdout.matchAll(/^ {2}(?:-\w, )?(--[a-z-]+)/gm)]
       .map(([, option]) => option)
@@ -48,7 +48,7 @@ describe('the reference page', () => {
   })
 
   it('has a section for every command in --help', async () => {
-    const { stdout } = await place().holdfast('--help')
+    const { stdout } = await createWorkspace().holdfast('--help')
     const listed = [...stdout.matchAll(/^ {2}([a-z-]+) /gm)].map(([, name]) => name).filter((name) => name !== 'help')
     expect(listed).toEqual(COMMANDS)
   })
@@ -56,13 +56,13 @@ describe('the reference page', () => {
 
 describe('--help', () => {
   it.each(['help', ...COMMANDS.map((command) => `help ${command}`)])('%s fits in 100 columns', async (line) => {
-    const { stdout } = await inProcess(place(), ...line.split(' '))
+    const { stdout } = await runCliInProcess(createWorkspace(), ...line.split(' '))
     expect(stdout).toContain('Usage: holdfast')
     expect(stdout.split('\n').filter(({ length }) => length > 100)).toEqual([])
   })
 
   it("run's crontab example holds the key for less than cron's shortest interval", async () => {
-    const { stdout } = await inProcess(place(), 'run', '--help')
+    const { stdout } = await runCliInProcess(createWorkspace(), 'run', '--help')
     expect(Number(/--min-hold (\d+)s /.exec(stdout)?.[1])).toBeLessThan(60)
   })
 })
@@ -79,14 +79,14 @@ describe('bad usage', () => {
     [['list'], /unknown command 'list' \(Did you mean ls\?\)/],
     [['ls', '--store', './leases.db'], /for a SQLite file write sqlite:\.\/leases\.db/],
   ])('%j exits with 64, in one line', async (args, message) => {
-    const { code, stdout, stderr } = await inProcess(place(), ...args)
+    const { code, stdout, stderr } = await runCliInProcess(createWorkspace(), ...args)
     expect(stderr).toMatch(message)
     expect(stderr).toMatch(/^holdfast: .*\n$/)
     expect({ code, stdout }).toEqual({ code: 64, stdout: '' })
   })
 
   it('nothing at all shows the help, and exits with 64', async () => {
-    const { code, stdout, stderr } = await place().holdfast()
+    const { code, stdout, stderr } = await createWorkspace().holdfast()
     expect(stderr).toContain('Usage: holdfast')
     expect({ code, stdout }).toEqual({ code: 64, stdout: '' })
   })

@@ -1,10 +1,10 @@
 // The write lock of a test's SQLite store.
 import { DatabaseSync } from '@photostructure/sqlite'
 import { threadStates } from '../servers/ps.js'
-import { type Place, waitUntil } from './harness.js'
+import { type Workspace, waitUntil } from './harness.js'
 
 /** Blocks all writes to the store, after any write in progress. Returns the function that allows them again. */
-export function lockStore(at: Place): () => void {
+export function lockStore(at: Workspace): () => void {
   const db = new DatabaseSync(at.file('leases.db'))
   db.exec('PRAGMA busy_timeout = 30000; BEGIN IMMEDIATE')
   return () => {
@@ -14,7 +14,7 @@ export function lockStore(at: Place): () => void {
 }
 
 /** Stops a holder with SIGSTOP between two writes. Stopped during a renewal, it would block every other process. */
-export async function freezeHolder(at: Place, pid: number): Promise<void> {
+export async function freezeHolder(at: Workspace, pid: number): Promise<void> {
   const unlock = lockStore(at)
   try {
     process.kill(pid, 'SIGSTOP')

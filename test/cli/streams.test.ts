@@ -5,14 +5,14 @@ import { afterAll, beforeAll, describe, it } from 'vitest'
 import { requires } from '../servers/programs.js'
 import { RedisServer } from '../servers/redis.js'
 import {
+  createWorkspace,
   hold,
   lives,
   MAIN,
   type OnTestFinished,
-  type Place,
-  place,
   type Running,
   SHORT_TTL,
+  type Workspace,
   waitUntil,
 } from './harness.js'
 import { freezeHolder } from './store-lock.js'
@@ -20,10 +20,10 @@ import { freezeHolder } from './store-lock.js'
 const NODE = `"${process.execPath}"`
 
 /** `line` has the arguments and redirections. */
-const startLine = (at: Place, line: string): Running => at.spawn('sh', ['-c', `exec ${NODE} "${MAIN}" ${line}`])
+const startLine = (at: Workspace, line: string): Running => at.spawn('sh', ['-c', `exec ${NODE} "${MAIN}" ${line}`])
 
 /** Creates the named pipe `pipe`, and returns a non-blocking descriptor for both of its ends. */
-function openPipe(at: Place, onTestFinished: OnTestFinished): number {
+function openPipe(at: Workspace, onTestFinished: OnTestFinished): number {
   execFileSync('mkfifo', [at.file('pipe')])
   const fd = openSync(at.file('pipe'), constants.O_RDWR | constants.O_NONBLOCK)
   onTestFinished(() => closeSync(fd))
@@ -51,7 +51,7 @@ function readerOf(fd: number): () => string {
 }
 
 it('a text that is larger than a non-blocking pipe arrives whole', async ({ expect, onTestFinished }) => {
-  const at = place(onTestFinished)
+  const at = createWorkspace(onTestFinished)
   const read = readerOf(openPipe(at, onTestFinished))
   const text = Array.from({ length: 50_000 }, (_, n) => n).join()
   writeFileSync(at.file('text'), text)
@@ -84,7 +84,7 @@ describe.concurrent('while it waits for its turn', () => {
     ['schedule c @yearly', 'a pipe', '>pipe 2>&1'],
     ['run d --wait forever', 'sockets', ''],
   ] as const)('%s leaves %s blocking', async ([words, , redirection], { expect, onTestFinished }) => {
-    const at = place(onTestFinished)
+    const at = createWorkspace(onTestFinished)
     at.env.HOLDFAST_STORE = `redis://127.0.0.1:${server.port}`
     openPipe(at, onTestFinished)
     const [command, key = ''] = words.split(' ')
@@ -106,7 +106,7 @@ describe.concurrent('with a full stderr', () => {
 
   /** `prefix` is shell code before the command, which has the same stderr. */
   async function start(onTestFinished: OnTestFinished, options: string, { prefix = '', command = STUBBORN } = {}) {
-    const at = place(onTestFinished)
+    const at = createWorkspace(onTestFinished)
     const fd = openPipe(at, onTestFinished)
     untilItWouldBlock(() => writeSync(fd, Buffer.alloc(4096)))
     const run = at.spawn('sh', ['-c', `exec 2>pipe; ${prefix} exec ${NODE} "${MAIN}" run k ${options} -- ${command}`])
@@ -174,13 +174,13 @@ describe.concurrent('with a closed stdout', () => {
     ['show of an unknown key', 1, ['show', 'k']],
     ['ls', 0, ['ls']],
   ])('%s exits with %i', async ([, code, args], { expect, onTestFinished }) => {
-    const parent = place(onTestFinished).spawn(process.execPath, ['-e', PARENT, MAIN, ...args])
+    const parent = createWorkspace(onTestFinished).spawn(process.execPath, ['-e', PARENT, MAIN, ...args])
     expect((await parent.ended).code).toBe(code)
   })
 })
 
 it('a stdout that rejects every write leaves the exit code of a failed COMMAND', async ({ expect, onTestFinished }) => {
   requires('/dev/full')
-  const run = startLine(place(onTestFinished), `run k -- sh -c 'exit 3' >/dev/full`)
+  const run = startLine(createWorkspace(onTestFinished), `run k -- sh -c 'exit 3' >/dev/full`)
   expect((await run.ended).code).toBe(3)
 })

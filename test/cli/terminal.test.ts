@@ -1,12 +1,12 @@
 // The report of `doctor` is wrapped to the width of a terminal, and stays on single lines in a pipe.
 import { expect, it } from 'vitest'
 import { wrapParagraph } from '../../src/cli/wrap.js'
-import { MAIN, type Place, place, shellOnTerminal, waitUntil } from './harness.js'
-import { inProcess } from './in-process.js'
+import { createWorkspace, MAIN, shellOnTerminal, type Workspace, waitUntil } from './harness.js'
+import { runCliInProcess } from './in-process.js'
 
 const COLUMNS = 70
 
-async function linesOnTerminal(at: Place, args: string): Promise<string[]> {
+async function linesOnTerminal(at: Workspace, args: string): Promise<string[]> {
   const { stdout } = await shellOnTerminal(at, `stty cols ${COLUMNS}; "${process.execPath}" "${MAIN}" ${args}`).ended
   return stdout.split('\r\n')
 }
@@ -15,7 +15,7 @@ const tooLong = (lines: readonly string[]): string[] => lines.filter(({ length }
 const wordsOf = (lines: readonly string[]): string[] => lines.join(' ').split(/\s+/).sort()
 
 it('doctor wraps its values and advice on a terminal without losing a word, but not in a pipe', async () => {
-  const at = place()
+  const at = createWorkspace()
   await at.holdfast('run', 'k', '--', 'true')
   const [, ...piped] = (await at.holdfast('doctor')).stdout.split('\n')
   const [, ...shown] = await linesOnTerminal(at, 'doctor')
@@ -25,9 +25,9 @@ it('doctor wraps its values and advice on a terminal without losing a word, but 
 })
 
 it("check keeps a job's error on one line, so that a script under `ssh -t` can search for it", async () => {
-  const at = place()
+  const at = createWorkspace()
   at.start('schedule', 'job', '--every', '1s', '--', 'false')
-  await waitUntil('a problem', async () => (await inProcess(at, 'check')).code === 1)
+  await waitUntil('a problem', async () => (await runCliInProcess(at, 'check')).code === 1)
   expect(await linesOnTerminal(at, 'check')).toContainEqual(
     expect.stringMatching(/^Run failed .*COMMAND exited with 1/),
   )

@@ -5,7 +5,7 @@ import { type ClientOptions, createLeases, type LeaseStore } from '../../src/ind
 import { MysqlServer } from '../servers/mysql.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisCluster, RedisServer } from '../servers/redis.js'
-import { pass, waitUntil } from '../servers/waiting.js'
+import { realSleep, waitUntil } from '../servers/waiting.js'
 import { start, startWithLimit } from './programs/program.js'
 import { gate } from './world.js'
 
@@ -92,7 +92,7 @@ describe.each(STORES)('%s', (name) => {
     const work = async ({ token }: { token: number }) => {
       most = Math.max(most, ++working)
       if (working === 5) full.open()
-      await full.promise.then(() => pass(10))
+      await full.promise.then(() => realSleep(10))
       working--
       return token
     }
@@ -110,7 +110,7 @@ describe.each(STORES)('%s', (name) => {
       const read = async () => {
         reading++
         reads++
-        await pass(30 + 7 * i).finally(() => reading--)
+        await realSleep(30 + 7 * i).finally(() => reading--)
       }
       while (!isWritten) await leases.hold('catalogue', { limit: Number.POSITIVE_INFINITY }, read)
     })
@@ -118,7 +118,7 @@ describe.each(STORES)('%s', (name) => {
     await writer.hold('catalogue', async () => {
       isWritten = true
       const before = [reading, reads]
-      await pass(50)
+      await realSleep(50)
       expect(before).toEqual([0, reads])
     })
     await Promise.all(readers)

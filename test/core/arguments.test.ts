@@ -14,7 +14,7 @@ import { mysqlRecords, mysqlStore } from '../../src/stores/mysql/index.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../src/stores/postgres/index.js'
 import { sqliteTransactionRecords } from '../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { printedWarnings } from './printed.js'
+import { captureWarnings } from './printed.js'
 
 // These pools never connect.
 const nowhere = join(tmpdir(), 'holdfast-no-socket')
@@ -36,7 +36,7 @@ it.each<[string, string, (options: object) => unknown]>([
   ['memoryStore', 'localHandover', (options) => memoryStore(options)],
   ['idempotent', 'required', (options) => idempotent(memoryRecords(), { scope: String, ...options })],
 ])('%s accepts a string for %s with a warning', (_, option, create) => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   for (const value of [true, false, undefined, 'false']) create({ [option]: value, clock: new VirtualClock() })
   expect(printed).toEqual([
     `HOLDFAST_ARGUMENT_IGNORED: ${option} is not a boolean, and counts as true. Pass true or false.`,
@@ -44,7 +44,7 @@ it.each<[string, string, (options: object) => unknown]>([
 })
 
 it('a memory store that takes a string for true leaves room for the token of a local handover', async () => {
-  printedWarnings()
+  captureWarnings()
   const store = memoryStore({ localHandover: 'true' as never, clock: new VirtualClock() })
   const tokenOf = async (claim: string) => {
     const answer = await store.acquire({ key: 'k', claim, holder: 'h', ttlMs: 1_000 })
@@ -56,7 +56,7 @@ it('a memory store that takes a string for true leaves room for the token of a l
 })
 
 it('renew with another TTL renews for the TTL of the lease, and warns', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const { clock, leases } = setUp()
   const lease = await leases.acquire('report', { ttlMs: 5_000, renew: false })
   const renew: (ttlMs?: number) => Promise<void> = lease.renew.bind(lease)
@@ -72,7 +72,7 @@ it('renew with another TTL renews for the TTL of the lease, and warns', async ()
 })
 
 it('the lease of a partition warns of a TTL for renew too', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const { clock, leases } = setUp()
   leases.partition('orders', { count: 1, settleMs: 0 }, async (lease) => {
     await Reflect.apply(lease.renew, lease, [60_000])

@@ -1,9 +1,9 @@
-// Captures the warnings that a test provokes. Unlike `printedWarnings`, it leaves all other warnings alone, so the test
+// Captures the warnings that a test provokes. Unlike `captureWarnings`, it leaves all other warnings alone, so the test
 // can share its worker with other files, and stays in `npm test`.
 import { onTestFinished, vi } from 'vitest'
 
 /** Returns a list that grows by the message of each warning with one of these codes, until the test ends. */
-export function expectedWarnings(...codes: `HOLDFAST_${string}`[]): string[] {
+export function captureWarningsWithCode(...codes: `HOLDFAST_${string}`[]): string[] {
   const messages: string[] = []
   const print = process.emitWarning.bind(process)
   const spy = vi.spyOn(process, 'emitWarning').mockImplementation((...args) => {

@@ -2,7 +2,7 @@
 import { onTestFinished, vi } from 'vitest'
 
 /** Returns a list that grows by `CODE: message` for each warning, until the test ends. */
-export function printedWarnings(): string[] {
+export function captureWarnings(): string[] {
   const printed: string[] = []
   const spy = vi.spyOn(process, 'emitWarning').mockImplementation((message, options) => {
     printed.push(`${(options as { code?: string } | undefined)?.code}: ${message}`)

@@ -2,7 +2,7 @@
 import { beforeEach, expect, it, vi } from 'vitest'
 import { type ClientOptions, type LeaseClient, type LeaseStore, StoreError } from '../../src/index.js'
 import { setUp, type World } from '../client/world.js'
-import { printedWarnings } from './printed.js'
+import { captureWarnings } from './printed.js'
 
 const DOWN = { fail: new StoreError('connection refused', { outcome: 'none' }) }
 
@@ -10,7 +10,7 @@ let world: World
 let printed: string[]
 beforeEach(() => {
   world = setUp()
-  printed = printedWarnings()
+  printed = captureWarnings()
 })
 
 const open = (options: Partial<ClientOptions> = {}): LeaseClient => world.client({ keepWarnings: true, ...options })

@@ -4,9 +4,9 @@ import { createLeases } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { rerunCommand } from '../../src/tasks/schedule/rerun-command.js'
 import { VirtualClock } from '../../src/testing/index.js'
-import { place, waitUntil } from '../cli/harness.js'
+import { createWorkspace, waitUntil } from '../cli/harness.js'
 import { pasted } from './pasted.js'
-import { printedWarnings } from './printed.js'
+import { captureWarnings } from './printed.js'
 
 const PLAIN = ['a  b', "Ada's", '$HOME `echo x` "*" \\n!', '~', '#1', '{a,b}']
 const UNPRINTABLE = ['größe 👩‍💻', 'a\tb\nc', '\x1b[0m', '\t7 100%s \\n it\'s "$HOME" `x` ) !']
@@ -23,7 +23,7 @@ it.each(['a\tb\n\n', '\n', '-\t'])('the command keeps the first and the last cha
 })
 
 async function warningOfFailedRun(name: string, message = 'the mail server is down'): Promise<string> {
-  const [printed, clock] = [printedWarnings(), new VirtualClock()]
+  const [printed, clock] = [captureWarnings(), new VirtualClock()]
   const leases = createLeases({ store: memoryStore({ clock }), clock })
   leases.schedule(name, 1_000, () => Promise.reject(new Error(message)))
   await clock.advance(1_500)
@@ -50,7 +50,7 @@ it.each(["bad password='abc", 'cannot reach redis://app:x'])(
 )
 
 it('holdfast schedule prints exact commands for a skipped run, or none', async () => {
-  const at = place()
+  const at = createWorkspace()
   const logOf = async (name: string): Promise<string> => {
     const worker = at.start('schedule', name, '* * * * * *', '--', 'sleep', '1.2')
     await waitUntil('a skipped run', () => worker.stderr().includes('to backfill this run: '))

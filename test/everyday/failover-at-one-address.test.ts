@@ -6,7 +6,7 @@ import { expect } from 'vitest'
 import { elect, type MongodbServer, primaryOf } from '../servers/mongodb.js'
 import type { MysqlServer } from '../servers/mysql.js'
 import { PostgresServer } from '../servers/postgres.js'
-import { cli, hasInfo, RedisServer } from '../servers/redis.js'
+import { hasInfo, RedisServer, redisCli } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { copyMysql } from './dumps.js'
 import { type Server, startMysql } from './servers.js'
@@ -31,7 +31,7 @@ async function switchPostgres(stage: Stage): Promise<Server> {
 async function switchRedis(stage: Stage): Promise<Server> {
   const replica = await RedisServer.replicaOf(stage.server)
   await stage.adopt(replica)
-  expect(await cli(stage.server.port, 'failover')).toBe('OK')
+  expect(await redisCli(stage.server.port, 'failover')).toBe('OK')
   await waitUntil('the promotion', () => hasInfo(replica, 'role:master'))
   return replica
 }

@@ -1,6 +1,6 @@
 // Other data fills Redis for longer than a ttl. New work is refused, and work that has begun keeps its leases.
 import { expect } from 'vitest'
-import { cli } from '../servers/redis.js'
+import { redisCli } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { now } from './feature.js'
 import { WITHIN_MS } from './process.js'
@@ -14,7 +14,7 @@ everyday(
   async (stage) => {
     await stage.startTwo()
     const limitTo = (bytes: string) =>
-      Promise.all(stage.servers.members.map(({ port }) => cli(port, 'config', 'set', 'maxmemory', bytes)))
+      Promise.all(stage.servers.members.map(({ port }) => redisCli(port, 'config', 'set', 'maxmemory', bytes)))
     await limitTo('1')
     const expiredMs = now() + stage.ttlMs
     const leads = () =>

@@ -1,14 +1,14 @@
 // A migration tool empties, then drops the tables that it does not know. On Redis, the database is flushed.
 import type { MongodbServer } from '../servers/mongodb.js'
 import type { MysqlServer } from '../servers/mysql.js'
-import { cli } from '../servers/redis.js'
+import { redisCli } from '../servers/redis.js'
 import { everyday, type Stage } from './stage.js'
 import { storesOf } from './stores.js'
 
 const TABLES = "select table_name as name from information_schema.tables where table_name like 'holdfast%'"
 
 async function remove(stage: Stage, verb: 'truncate table' | 'drop table'): Promise<unknown> {
-  if (stage.scene.store === 'redis') return cli(stage.server.port, 'flushall')
+  if (stage.scene.store === 'redis') return redisCli(stage.server.port, 'flushall')
   if (stage.scene.store === 'postgres') {
     // One table at a time, as the tools do it.
     for (const { name } of (await stage.pool.query(TABLES)).rows) await stage.pool.query(`${verb} ${name} cascade`)

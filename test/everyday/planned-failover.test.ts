@@ -2,7 +2,7 @@
 // The primary of MongoDB steps down first, so there every guarantee holds throughout.
 import { elect, type MongodbServer, primaryOf } from '../servers/mongodb.js'
 import { PostgresServer } from '../servers/postgres.js'
-import { cli, RedisServer } from '../servers/redis.js'
+import { RedisServer, redisCli } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { everyday, ON_REPLICA_SET, type Stage } from './stage.js'
 import { storesOf } from './stores.js'
@@ -13,7 +13,7 @@ async function startReplica({ scene, servers }: Stage) {
     return { replica, url: replica.url, promote: () => replica.promote() }
   }
   const replica = await RedisServer.replicaOf(servers.redis)
-  return { replica, url: undefined, promote: () => cli(replica.port, 'replicaof', 'no', 'one') }
+  return { replica, url: undefined, promote: () => redisCli(replica.port, 'replicaof', 'no', 'one') }
 }
 
 everyday('planned-failover', 'work goes on at the new primary', storesOf(['postgres', 'redis'], []), async (stage) => {

@@ -1,5 +1,5 @@
 // The store's server is killed, and comes back with what its default settings keep. For Redis that is an old snapshot.
-import { cli, type RedisServer } from '../servers/redis.js'
+import { type RedisServer, redisCli } from '../servers/redis.js'
 import { everyday } from './stage.js'
 import { storesOf } from './stores.js'
 
@@ -10,7 +10,7 @@ everyday(
   async (stage) => {
     await stage.startTwo()
     const isRedis = stage.scene.store === 'redis'
-    if (isRedis) await cli(stage.server.port, 'save')
+    if (isRedis) await redisCli(stage.server.port, 'save')
     await stage.goesOn()
     const server = stage.server as RedisServer
     await server.kill()

@@ -1,6 +1,6 @@
 // Every process makes one call of each feature and exits, as under cron or on a serverless platform.
 import { expect } from 'vitest'
-import { pass } from '../servers/waiting.js'
+import { realSleep } from '../servers/waiting.js'
 import { now } from './feature.js'
 import { everyday, everydayOf } from './stage.js'
 import { storesOf } from './stores.js'
@@ -37,7 +37,7 @@ everydayOf(
     const crashing = await stage.start({ ttlMs })
     await stage.goesOn()
     await crashing.kill()
-    await pass(2 * ttlMs)
+    await realSleep(2 * ttlMs)
     expect(await live()).toBe(1)
   },
 )

@@ -2,7 +2,7 @@
 import { expect } from 'vitest'
 import type { TcpProxy } from '../../src/testing/proxy.js'
 import { type MongodbServer, primaryOf } from '../servers/mongodb.js'
-import { cli, RedisCluster, type RedisServer } from '../servers/redis.js'
+import { RedisCluster, type RedisServer, redisCli } from '../servers/redis.js'
 import { waitUntil } from '../servers/waiting.js'
 import { now } from './feature.js'
 import { WITHIN_MS } from './process.js'
@@ -38,7 +38,7 @@ everydayOf(
     for (const node of cluster.nodes) {
       await stage.adopt(node)
       // The other nodes would otherwise notice the silence, and answer with errors.
-      await cli(node.port, 'config', 'set', 'cluster-node-timeout', '600000')
+      await redisCli(node.port, 'config', 'set', 'cluster-node-timeout', '600000')
     }
     const both = await stage.startTwo({ clusterPorts: cluster.ports })
     const silent = cluster.nodes[0] as RedisServer

@@ -1,7 +1,7 @@
 // Every answer of the store's server is 2.3 seconds late.
 import { expect } from 'vitest'
 import type { TcpProxy } from '../../src/testing/proxy.js'
-import { pass } from '../servers/waiting.js'
+import { realSleep } from '../servers/waiting.js'
 import { now } from './feature.js'
 import { everyday, everydayOf } from './stage.js'
 import { storesOf } from './stores.js'
@@ -13,7 +13,7 @@ everyday(
   async (stage) => {
     const proxies = (await stage.startTwo()).map((process) => process.proxyTo(stage.server))
     for (const proxy of proxies) proxy.slow(2_300, 'toClient')
-    await pass(2 * stage.ttlMs)
+    await realSleep(2 * stage.ttlMs)
     for (const proxy of proxies) proxy.heal()
   },
 )

@@ -3,7 +3,7 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, StaleTokenError } from '../../src/core/errors.js'
 import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../src/fence/wait-monitor.js'
 import type { Grant } from '../../src/protocol/contract.js'
-import { pass, waitUntil } from '../servers/waiting.js'
+import { realSleep, waitUntil } from '../servers/waiting.js'
 
 export interface Fence {
   install(db: never): Promise<void>
@@ -348,14 +348,14 @@ export function entranceCases(
         const { fenced } = scene(engine, driver(), { concurrent: true })
         await fenced(1)
         const stream = async (): Promise<unknown> => {
-          while (true) await fenced(1, () => pass(5_000))
+          while (true) await fenced(1, () => realSleep(5_000))
         }
         const streams = [0, 1_500, 3_000].map((ms) =>
-          pass(ms)
+          realSleep(ms)
             .then(stream)
             .catch((error: unknown) => error),
         )
-        await pass(3_500)
+        await realSleep(3_500)
         await fenced(2)
         for (const error of await Promise.all(streams)) expect(error).toBeInstanceOf(StaleTokenError)
       },
@@ -394,5 +394,5 @@ export function entranceCases(
   })
 
   // On Postgres, Prisma and MikroORM may never return a closed connection to their pool, and then wait for it.
-  return () => Promise.race([Promise.all(opened.map((client) => client.close())), pass(5_000)])
+  return () => Promise.race([Promise.all(opened.map((client) => client.close())), realSleep(5_000)])
 }

@@ -5,10 +5,10 @@ import { type FencePruneOptions, PRUNE_BATCH_SIZE, TIMESTAMP_TOKEN_MIN } from '.
 import type { Grant } from '../../src/protocol/contract.js'
 
 export const DAY_MS = 86_400_000
-export const A_WEEK = { olderThanMs: 7 * DAY_MS }
+export const OLDER_THAN_A_WEEK = { olderThanMs: 7 * DAY_MS }
 const tokenOfAge = (days: number): number => (Date.now() - days * DAY_MS) * 1_000
-export const [OLD, RECENT] = [tokenOfAge(7.1), tokenOfAge(6.9)]
-export const grantAt = (key: string, token: number): Grant => ({ key, token, claim: 'a', holder: 'a' })
+export const [OLD_TOKEN, RECENT_TOKEN] = [tokenOfAge(7.1), tokenOfAge(6.9)]
+export const grantWithToken = (key: string, token: number): Grant => ({ key, token, claim: 'a', holder: 'a' })
 
 /** A new fence, whose table does not exist yet. */
 export interface Subject {
@@ -34,18 +34,22 @@ export function intercepting<Client extends object>(
   return new Proxy(client, { get: (target, name) => (name === method ? call : Reflect.get(target, name)) })
 }
 
-export function pruneCases(open: () => Subject | Promise<Subject>): void {
+export function definePruneTests(open: () => Subject | Promise<Subject>): void {
   it('prune deletes old timestamps, and keeps recent ones, counters and tokens of Kubernetes', async () => {
     const fence = await open()
-    const kept = { counter: TIMESTAMP_TOKEN_MIN - 1, kubernetes: Math.floor(OLD / 1e6) * 2 ** 21, recent: RECENT }
-    for (const [key, token] of Object.entries({ ...kept, old: OLD, oldest: TIMESTAMP_TOKEN_MIN })) {
-      await fence.write(grantAt(key, token))
+    const kept = {
+      counter: TIMESTAMP_TOKEN_MIN - 1,
+      kubernetes: Math.floor(OLD_TOKEN / 1e6) * 2 ** 21,
+      recent: RECENT_TOKEN,
+    }
+    for (const [key, token] of Object.entries({ ...kept, old: OLD_TOKEN, oldest: TIMESTAMP_TOKEN_MIN })) {
+      await fence.write(grantWithToken(key, token))
     }
     await fence.seed(['zero'], 0)
     expect(await fence.prune({ olderThanMs: Number.MAX_VALUE })).toBe(0)
-    expect(await fence.prune(A_WEEK)).toBe(2)
+    expect(await fence.prune(OLDER_THAN_A_WEEK)).toBe(2)
     expect((await fence.stored()).sort()).toEqual([...Object.keys(kept), 'zero'])
-    await expect(fence.write(grantAt('recent', OLD))).rejects.toThrow(StaleTokenError)
+    await expect(fence.write(grantWithToken('recent', OLD_TOKEN))).rejects.toThrow(StaleTokenError)
   })
 
   it('the prefix of prune is literal text at the start of the name', async () => {
@@ -53,52 +57,54 @@ export function pruneCases(open: () => Subject | Promise<Subject>): void {
     const prefixes = ['a%', 'a_', 'a*', 'a?', 'a.', 'a[b]', 'a\\', "a'$1", 'a|', '{a}', 'A', 'ä😀', 'a ', 'b']
     const others = ['a', 'ab', 'x}:of:b', 'ä']
     for (const key of [...others, ...prefixes, ...prefixes.map((prefix) => `${prefix}\u{10ffff}\n`)]) {
-      await fence.write(grantAt(key, OLD))
+      await fence.write(grantWithToken(key, OLD_TOKEN))
     }
-    for (const prefix of prefixes) expect(await fence.prune({ ...A_WEEK, prefix }), prefix).toBe(2)
+    for (const prefix of prefixes) expect(await fence.prune({ ...OLDER_THAN_A_WEEK, prefix }), prefix).toBe(2)
     expect((await fence.stored()).sort()).toEqual(others)
   })
 
   it('after an interrupted prune, the next one passes recent resources and deletes the rest', async () => {
     const fence = await open()
     const many = (start: string) => Array.from({ length: PRUNE_BATCH_SIZE + 100 }, (_, i) => `${start}:${i}`)
-    await fence.write(grantAt('z', OLD))
-    await fence.seed(many('b'), OLD)
+    await fence.write(grantWithToken('z', OLD_TOKEN))
+    await fence.seed(many('b'), OLD_TOKEN)
     let deletes = 0
-    const interrupted = fence.prune(A_WEEK, () => {
+    const interrupted = fence.prune(OLDER_THAN_A_WEEK, () => {
       if (++deletes > 1) throw new Error('interrupted')
     })
     await expect(interrupted).rejects.toThrow('interrupted')
-    await fence.write(grantAt('b:0', RECENT))
+    await fence.write(grantWithToken('b:0', RECENT_TOKEN))
     const left = (await fence.stored()).length - 1
-    await fence.seed(many('a'), RECENT)
-    expect(await fence.prune(A_WEEK)).toBe(left)
+    await fence.seed(many('a'), RECENT_TOKEN)
+    expect(await fence.prune(OLDER_THAN_A_WEEK)).toBe(left)
     expect((await fence.stored()).sort()).toEqual([...many('a').sort(), 'b:0'])
-    await expect(fence.write(grantAt('b:0', OLD))).rejects.toThrow(StaleTokenError)
+    await expect(fence.write(grantWithToken('b:0', OLD_TOKEN))).rejects.toThrow(StaleTokenError)
   })
 
   it('if a new holder writes just before prune deletes, the old holder stays rejected', async () => {
     const fence = await open()
-    await fence.write(grantAt('order', OLD))
-    expect(await fence.prune(A_WEEK, () => fence.write(grantAt('order', RECENT)))).toBe(0)
-    await expect(fence.write(grantAt('order', OLD))).rejects.toThrow(StaleTokenError)
+    await fence.write(grantWithToken('order', OLD_TOKEN))
+    expect(await fence.prune(OLDER_THAN_A_WEEK, () => fence.write(grantWithToken('order', RECENT_TOKEN)))).toBe(0)
+    await expect(fence.write(grantWithToken('order', OLD_TOKEN))).rejects.toThrow(StaleTokenError)
   })
 
   it('a leader whose token was pruned stores it again, also with concurrent writes', async () => {
     const fence = await open()
-    const write = () => fence.write(grantAt('leader', OLD))
+    const write = () => fence.write(grantWithToken('leader', OLD_TOKEN))
     await write().then(write)
-    expect(await fence.prune(A_WEEK)).toBe(1)
+    expect(await fence.prune(OLDER_THAN_A_WEEK)).toBe(1)
     await Promise.all([write(), write(), write()])
-    await expect(fence.write(grantAt('leader', OLD - 1))).rejects.toThrow(StaleTokenError)
+    await expect(fence.write(grantWithToken('leader', OLD_TOKEN - 1))).rejects.toThrow(StaleTokenError)
   })
 
   it('prune returns 0 before the first fenced write, and rejects wrong options', async () => {
     const fence = await open()
-    expect(await fence.prune(A_WEEK)).toBe(0)
+    expect(await fence.prune(OLDER_THAN_A_WEEK)).toBe(0)
     for (const options of [undefined, {}, { olderThanMs: -1 }, { olderThanMs: '1' }, { olderThan: 1 }]) {
       await expect(fence.prune(options as never)).rejects.toThrow('olderThanMs')
     }
-    await expect(fence.prune({ ...A_WEEK, prefix: null as never })).rejects.toThrow('prefix must be a string')
+    await expect(fence.prune({ ...OLDER_THAN_A_WEEK, prefix: null as never })).rejects.toThrow(
+      'prefix must be a string',
+    )
   })
 }

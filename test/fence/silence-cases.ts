@@ -5,7 +5,7 @@ import { FenceResponseTimeouts, RESPONSE_CLOCK_OPTION } from '../../src/fence/re
 import type { FenceEvent } from '../../src/fence/wait-monitor.js'
 import type { Grant } from '../../src/protocol/contract.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 import { Address } from '../servers/address.js'
 import { waitUntil } from '../servers/waiting.js'
 
@@ -127,7 +127,7 @@ export function silenceCases(way: SilentWay): void {
   }
 
   it("the function's statements and the commit have no limit, and a slow commit warns after 20 seconds", async () => {
-    const [{ clock, address, client, grant }, printed] = [await stage(way), printedWarnings()]
+    const [{ clock, address, client, grant }, printed] = [await stage(way), captureWarnings()]
     const stalling = address.stallAt(/select 42/)
     const call = client.transaction(grant, async (query) => (await query('select 42')) && 'committed')
     const statement = await stalling

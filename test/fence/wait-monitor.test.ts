@@ -4,7 +4,7 @@ import { expect, it, onTestFinished } from 'vitest'
 import { sleep } from '../../src/core/sleep.js'
 import { type Blocker, type FenceEvent, LockWaitMonitor } from '../../src/fence/wait-monitor.js'
 import { VirtualClock } from '../../src/testing/clock.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 
 /** Waits behind connection 7, which has been idle since `idleSinceMs`. */
 function waitBehind(token: Blocker['token'], { idleSinceMs = 0, limitMs = Infinity, isDenied = false } = {}) {
@@ -97,7 +97,7 @@ it("the application's limit ends the wait, but not before the waiter has inspect
 })
 
 it('a long wait goes to the diagnostics channel, or else to a warning, and leaves no timer', async () => {
-  const [clock, printed, heard] = [new VirtualClock(), printedWarnings(), [] as unknown[]]
+  const [clock, printed, heard] = [new VirtualClock(), captureWarnings(), [] as unknown[]]
   const wait = (key: string, ms: number) =>
     clock.advanceUntil(new LockWaitMonitor({}, clock).watch(key, () => sleep(clock, ms)))
   await wait('short', 4_000)

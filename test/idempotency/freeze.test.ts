@@ -2,12 +2,12 @@
 import { expect, it, vi } from 'vitest'
 import type { Records } from '../../src/idempotency/contract.js'
 import { once } from '../../src/idempotency/index.js'
-import { FINGERPRINT, KEY, setUp } from './world.js'
+import { createOnceFixture, FINGERPRINT, KEY } from './world.js'
 
 const FREEZE_MS = 31_000
 
 it('work that fails after its deadline is not repeated, although no timer has fired', async () => {
-  const { clock, run } = setUp()
+  const { clock, run } = createOnceFixture()
   const charge = vi.fn(() => {
     clock.block(FREEZE_MS)
     throw new Error('the request timed out')
@@ -18,7 +18,7 @@ it('work that fails after its deadline is not repeated, although no timer has fi
 })
 
 it('the signal of a run has aborted when it is read after the deadline, although no timer has fired', async () => {
-  const { clock, run } = setUp()
+  const { clock, run } = createOnceFixture()
   const seen = await run((info) => {
     const before = info.signal.aborted
     clock.block(FREEZE_MS)
@@ -28,7 +28,12 @@ it('the signal of a run has aborted when it is read after the deadline, although
 })
 
 /** Calls `once` in a process that freezes while the responses to its first `times` claims are on their way. */
-function withLateClaims(world: ReturnType<typeof setUp>, times: number, work: () => string, meanwhile?: () => unknown) {
+function withLateClaims(
+  world: ReturnType<typeof createOnceFixture>,
+  times: number,
+  work: () => string,
+  meanwhile?: () => unknown,
+) {
   const { clock, memory } = world
   let claims = 0
   const records: Records = {
@@ -45,24 +50,24 @@ function withLateClaims(world: ReturnType<typeof setUp>, times: number, work: ()
 }
 
 it('a claim that was granted before a freeze does not start work that another process has done since', async () => {
-  const [world, charge] = [setUp(), vi.fn(() => 'second')]
+  const [world, charge] = [createOnceFixture(), vi.fn(() => 'second')]
   const takeOver = () => world.run(() => 'first', { onUnknown: 'run' })
   expect(await withLateClaims(world, 1, charge, takeOver)).toBe('first')
   expect(charge).not.toHaveBeenCalled()
 })
 
 it('after such a freeze, the work runs under a new claim if no other process has taken over', async () => {
-  expect(await withLateClaims(setUp(), 1, () => 'paid')).toBe('paid')
+  expect(await withLateClaims(createOnceFixture(), 1, () => 'paid')).toBe('paid')
 })
 
 it('a call whose claims are always granted too late gives up, and leaves the key free', async () => {
-  const world = setUp()
+  const world = createOnceFixture()
   await expect(withLateClaims(world, Number.POSITIVE_INFINITY, () => 'late')).rejects.toThrow('raise ttlMs')
   expect(await world.run(() => 'paid')).toBe('paid')
 })
 
 it('a decision of onUnknown from before a freeze does not start the work', async () => {
-  const [{ clock, run }, charge] = [setUp(), vi.fn()]
+  const [{ clock, run }, charge] = [createOnceFixture(), vi.fn()]
   await run(() => Promise.reject(new Error('timed out')), { onFailure: () => 'unknown' }).catch(() => {})
   async function onUnknown() {
     clock.block(FREEZE_MS)

@@ -1,7 +1,7 @@
 // Records as version 1 wrote them, which all later versions must read: instants in µs, far enough from today.
 import { expect } from 'vitest'
 import type { Records } from '../../src/idempotency/contract.js'
-import { asks } from './record-cases.js'
+import { makeBeginRequest } from './record-cases.js'
 
 /** The first instants of 2023 and of 2100. */
 const PAST_US = 1_672_531_200_000_000
@@ -48,7 +48,8 @@ export const goldenRecords: readonly GoldenRecord[] = [
 
 export async function readsGolden(records: Records): Promise<void> {
   const [{ token, attempt }] = goldenRecords as [GoldenRecord]
-  const begin = (key: string, more: object = {}) => records.begin(asks({ key, fingerprint: 'h1-a', ...more }))
+  const begin = (key: string, more: object = {}) =>
+    records.begin(makeBeginRequest({ key, fingerprint: 'h1-a', ...more }))
   expect(await begin('returned')).toEqual({ is: 'done', end: { is: 'returned', text: '{"id":"é"}' }, token, attempt })
   expect(await begin('threw')).toEqual({ is: 'done', end: { is: 'threw', text: 'no' }, token, attempt })
   expect(await begin('returned', { fingerprint: 'h1-b' })).toEqual({ is: 'reused', state: 'done' })

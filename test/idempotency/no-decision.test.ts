@@ -1,7 +1,7 @@
 // An `onUnknown` function that returns no decision causes a warning. Work without a result may rely on being skipped.
 import { expect, it } from 'vitest'
-import { printedWarnings } from '../core/printed.js'
-import { setUp } from './world.js'
+import { captureWarnings } from '../core/printed.js'
+import { createOnceFixture } from './world.js'
 
 const WARNING = expect.stringMatching(/^HOLDFAST_ARGUMENT_IGNORED: onUnknown returned no decision.*\{ value \}/)
 
@@ -16,7 +16,7 @@ it.each([
 ])(
   'onUnknown that returns $returned gives $result, with $warnings.length warnings',
   async ({ returned, result, warnings }) => {
-    const [printed, { run }] = [printedWarnings(), setUp()]
+    const [printed, { run }] = [captureWarnings(), createOnceFixture()]
     await expect(run(() => Promise.reject(new Error('timeout')), { onFailure: () => 'unknown' })).rejects.toThrow()
     const got = await run(() => 'paid', { onUnknown: () => returned as never }).catch((error: Error) => error.name)
     expect([got, printed]).toEqual([result, warnings])

@@ -4,15 +4,15 @@ import { sleep } from '../../src/core/sleep.js'
 import type { Records } from '../../src/idempotency/contract.js'
 import { NotRecordedError, once, UnknownOutcomeError } from '../../src/idempotency/index.js'
 import { StoreError } from '../../src/index.js'
-import { expectedWarnings } from '../core/expected-warnings.js'
-import { FINGERPRINT, held, KEY, setUp, watched } from './world.js'
+import { captureWarningsWithCode } from '../core/expected-warnings.js'
+import { createOnceFixture, FINGERPRINT, held, KEY, watched } from './world.js'
 
 const never = () => {
   throw new Error('must not run')
 }
 
 it('1,000 keys at once run once each on records that need five seconds to claim them, and as long to store the results', async () => {
-  const { clock, memory } = setUp()
+  const { clock, memory } = createOnceFixture()
   let freeAtMs = 0
   const served = async <Answer>(answer: () => Promise<Answer>) => {
     freeAtMs = Math.max(freeAtMs, clock.monoMs()) + 5
@@ -37,7 +37,7 @@ it.each([
   [64, false],
   [512, true],
 ])('at most %i claims are in flight on fast records (batches: %s)', async (expected, batches) => {
-  const { clock, memory } = setUp()
+  const { clock, memory } = createOnceFixture()
   let [inFlight, most] = [0, 0]
   const records: Records = {
     ...memory,
@@ -57,7 +57,7 @@ it.each([
 it.each([2_300, 9_000])(
   'with answers %i ms late, a run is claimed, kept beyond its ttl and recorded',
   async (lateMs) => {
-    const { clock, memory } = setUp()
+    const { clock, memory } = createOnceFixture()
     const late = <Answer>(answer: Promise<Answer>) => sleep(clock, lateMs).then(() => answer)
     let renewals = 0
     const records: Records = {
@@ -76,38 +76,39 @@ it.each([2_300, 9_000])(
 
 describe('a network that loses things', () => {
   it('a claim whose reply was lost is asked for once more, and runs once', async () => {
-    const world = setUp()
-    world.fate = (operation, call) => (operation === 'begin' && call === 1 ? 'reply lost' : 'passes')
+    const world = createOnceFixture()
+    world.networkOutcome = (operation, call) => (operation === 'begin' && call === 1 ? 'reply lost' : 'passes')
     const result = world.run(({ attempt }) => attempt)
     await world.clock.advance(2_100)
     expect(await result).toBe(1)
   })
 
   it('a claim that goes unanswered twice is withdrawn and does not block the key', async () => {
-    const world = setUp()
-    world.fate = (operation) => (operation === 'begin' ? 'reply lost' : 'passes')
+    const world = createOnceFixture()
+    world.networkOutcome = (operation) => (operation === 'begin' ? 'reply lost' : 'passes')
     const result = watched(world.run(never))
     await world.clock.advance(17_000)
     expect(result.error).toBeInstanceOf(StoreError)
-    world.fate = () => 'passes'
+    world.networkOutcome = () => 'passes'
     expect(await world.run(() => 1)).toBe(1)
   })
 
   it('a failed withdrawal is retried, so that the claim does not look like an unknown run', async () => {
-    const world = setUp()
-    world.fate = (operation) => (operation === 'begin' ? 'reply lost' : 'refused')
+    const world = createOnceFixture()
+    world.networkOutcome = (operation) => (operation === 'begin' ? 'reply lost' : 'refused')
     const result = watched(world.run(never, { callTimeoutMs: 2_000 }))
     await world.clock.advance(10_000)
     expect(result.error).toBeInstanceOf(StoreError)
-    world.fate = () => 'passes'
+    world.networkOutcome = () => 'passes'
     await world.clock.advance(30_000)
     expect(world.clock.keepsAlive).toBe(false)
     expect(await world.run(({ afterUnknown }) => afterUnknown)).toBe(false)
   })
 
   it('a claim whose reply was lost stays unknown when the repeat certainly did nothing (G13)', async () => {
-    const world = setUp()
-    world.fate = (operation, call) => (operation !== 'begin' ? 'passes' : call === 1 ? 'reply lost' : 'refused')
+    const world = createOnceFixture()
+    world.networkOutcome = (operation, call) =>
+      operation !== 'begin' ? 'passes' : call === 1 ? 'reply lost' : 'refused'
     const result = watched(world.run(never, { callTimeoutMs: 2_000 }))
     await world.clock.advance(5_000)
     expect(result.error).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown', cause: { outcome: 'none' } })
@@ -115,15 +116,15 @@ describe('a network that loses things', () => {
   })
 
   it('a refusal of the store is reported at once, and the work does not run', async () => {
-    const world = setUp()
-    world.fate = () => 'refused'
+    const world = createOnceFixture()
+    world.networkOutcome = () => 'refused'
     await expect(world.run(never)).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
     expect(world.sent.withdraw).toBe(0)
   })
 
   it('of a failure, asked for again after another run has begun, leaves the caller the error of the work', async () => {
-    const world = setUp()
-    world.fate = (operation, call) => (operation === 'finish' && call === 1 ? 'reply lost' : 'passes')
+    const world = createOnceFixture()
+    world.networkOutcome = (operation, call) => (operation === 'finish' && call === 1 ? 'reply lost' : 'passes')
     const first = watched(world.run(() => Promise.reject(new Error('no money'))))
     await world.clock.settle()
     const { work } = held<number>()
@@ -133,8 +134,8 @@ describe('a network that loses things', () => {
   })
 
   it('a record whose reply was lost is sent again', async () => {
-    const world = setUp()
-    world.fate = (operation, call) => (operation === 'finish' && call < 3 ? 'reply lost' : 'passes')
+    const world = createOnceFixture()
+    world.networkOutcome = (operation, call) => (operation === 'finish' && call < 3 ? 'reply lost' : 'passes')
     const result = world.run(() => 1)
     await world.clock.advance(10_000)
     expect(await result).toBe(1)
@@ -142,20 +143,20 @@ describe('a network that loses things', () => {
   })
 
   it('a record that never gets through is an error that has the outcome', async () => {
-    const world = setUp()
-    world.fate = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
+    const world = createOnceFixture()
+    world.networkOutcome = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
     const result = watched(world.run(() => 'paid'))
     await world.clock.advance(60_000)
     expect(result.error).toBeInstanceOf(NotRecordedError)
     expect(result.error).toMatchObject({ key: KEY, outcome: { is: 'returned', value: 'paid' } })
-    world.fate = () => 'passes'
+    world.networkOutcome = () => 'passes'
     await expect(world.run(never)).rejects.toBeInstanceOf(UnknownOutcomeError)
   })
 
   it('the error of the work is not hidden by a store that does not answer', async () => {
-    const warnings = expectedWarnings('HOLDFAST_KEY_NOT_FREED')
-    const world = setUp()
-    world.fate = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
+    const warnings = captureWarningsWithCode('HOLDFAST_KEY_NOT_FREED')
+    const world = createOnceFixture()
+    world.networkOutcome = (operation) => (operation === 'finish' ? 'request lost' : 'passes')
     const result = watched(world.run(() => Promise.reject(new Error('no'))))
     await world.clock.advance(60_000)
     expect(result.error).toMatchObject({ message: 'no' })
@@ -163,14 +164,14 @@ describe('a network that loses things', () => {
   })
 
   it('a signal that has aborted before sends nothing', async () => {
-    const world = setUp()
+    const world = createOnceFixture()
     const reason = new Error('stop')
     await expect(world.run(never, { signal: AbortSignal.abort(reason) })).rejects.toBe(reason)
     expect(world.sent.begin).toBe(0)
   })
 
   it('an abort while the claim is on its way runs nothing, and frees the key', async () => {
-    const world = setUp()
+    const world = createOnceFixture()
     const controller = new AbortController()
     const result = watched(world.run(never, { signal: controller.signal }))
     controller.abort(new Error('gone'))
@@ -181,7 +182,7 @@ describe('a network that loses things', () => {
 })
 
 it('a claim that the records report as withdrawn fails with the outcome `none`, and runs nothing', async () => {
-  const { clock, memory } = setUp()
+  const { clock, memory } = createOnceFixture()
   const begin: Records['begin'] = async (request) => {
     await memory.begin(request)
     await memory.withdraw(request)

@@ -27,7 +27,7 @@ const LONG_MS = 3_600_000
 const KEPT_MS = 2 * LONG_MS
 
 let claims = 0
-export const asks = (more: Partial<BeginRequest> = {}): BeginRequest => ({
+export const makeBeginRequest = (more: Partial<BeginRequest> = {}): BeginRequest => ({
   key: 'tenant-1:pay:1',
   fingerprint: 'h1-a',
   claim: `claim-${++claims}`,
@@ -51,7 +51,7 @@ export const recordCases: readonly RecordCase[] = [
     id: 'new-key-runs',
     about: 'an unused key runs, as the first attempt, with a token above 0',
     async run({ records }) {
-      const begun = await ran(records, asks())
+      const begun = await ran(records, makeBeginRequest())
       expect(begun).toMatchObject({ attempt: 1, afterUnknown: false })
       expect(Number.isSafeInteger(begun.token) && begun.token > 0).toBe(true)
     },
@@ -62,7 +62,7 @@ export const recordCases: readonly RecordCase[] = [
     async run({ records, other }) {
       for (let round = 0; round < 10; round++) {
         const key = `race-${round}`
-        const asked = Array.from({ length: 20 }, (_, i) => (i % 2 ? records : other).begin(asks({ key })))
+        const asked = Array.from({ length: 20 }, (_, i) => (i % 2 ? records : other).begin(makeBeginRequest({ key })))
         const answers = (await Promise.all(asked)).map(({ is }) => is)
         expect(answers.filter((is) => is === 'run')).toHaveLength(1)
         expect(answers.filter((is) => is === 'running')).toHaveLength(19)
@@ -73,8 +73,8 @@ export const recordCases: readonly RecordCase[] = [
     id: 'running-is-reported',
     about: 'a repeat learns the holder and its remaining time',
     async run({ records, other }) {
-      const { token } = await ran(records, asks({ holder: 'web-ä' }))
-      const begun = await other.begin(asks({ holder: 'web-2' }))
+      const { token } = await ran(records, makeBeginRequest({ holder: 'web-ä' }))
+      const begun = await other.begin(makeBeginRequest({ holder: 'web-2' }))
       expect(begun).toMatchObject({ is: 'running', holder: 'web-ä', token })
       const { remainingMs } = begun as { remainingMs: number }
       expect(remainingMs).toBeGreaterThan(LONG_MS / 2)
@@ -85,22 +85,22 @@ export const recordCases: readonly RecordCase[] = [
     id: 'begin-is-repeatable',
     about: 'a begin repeated by the claim that runs gets the same answer, and never shortens its ttl',
     async run({ records, other, passMs, unitMs }) {
-      const request = asks()
+      const request = makeBeginRequest()
       const first = await ran(records, request)
       expect(await other.begin(request)).toEqual(first)
       expect(await other.begin({ ...request, ttlMs: 1, retentionMs: 1 })).toEqual(first)
       await passMs(unitMs)
-      expect(await other.begin(asks())).toMatchObject({ is: 'running' })
+      expect(await other.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
     },
   },
   {
     id: 'done-is-replayed',
     about: 'a recorded result is replayed to every repeat, exactly as it was written',
     async run({ records, other }) {
-      const request = asks()
+      const request = makeBeginRequest()
       const { token } = await ran(records, request)
       expect(await records.finish(request, DONE, KEPT_MS)).toBe('recorded')
-      expect(await other.begin(asks())).toEqual({ is: 'done', end: DONE, token, attempt: 1 })
+      expect(await other.begin(makeBeginRequest())).toEqual({ is: 'done', end: DONE, token, attempt: 1 })
       expect(await other.begin(request)).toEqual({ is: 'done', end: DONE, token, attempt: 1 })
     },
   },
@@ -108,10 +108,10 @@ export const recordCases: readonly RecordCase[] = [
     id: 'failure-is-replayed',
     about: 'a recorded failure is replayed as a failure',
     async run({ records }) {
-      const request = asks()
+      const request = makeBeginRequest()
       await ran(records, request)
       await records.finish(request, { is: 'threw', text: 'no' }, KEPT_MS)
-      expect(await records.begin(asks())).toMatchObject({ is: 'done', end: { is: 'threw', text: 'no' } })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'done', end: { is: 'threw', text: 'no' } })
     },
   },
   {
@@ -119,10 +119,10 @@ export const recordCases: readonly RecordCase[] = [
     about: 'an empty text and one of 300 kB come back as they were',
     async run({ records }) {
       for (const [i, text] of ['', 'ü'.repeat(150_000)].entries()) {
-        const request = asks({ key: `size-${i}` })
+        const request = makeBeginRequest({ key: `size-${i}` })
         await ran(records, request)
         await records.finish(request, { is: 'returned', text }, KEPT_MS)
-        const again = await records.begin(asks({ key: `size-${i}` }))
+        const again = await records.begin(makeBeginRequest({ key: `size-${i}` }))
         expect(again.is === 'done' && again.end.text === text).toBe(true)
       }
     },
@@ -131,20 +131,20 @@ export const recordCases: readonly RecordCase[] = [
     id: 'finish-is-repeatable',
     about: 'a record repeated after a lost reply is recorded, and changes nothing',
     async run({ records, other }) {
-      const request = asks()
+      const request = makeBeginRequest()
       await ran(records, request)
       await records.finish(request, DONE, KEPT_MS)
       expect(await other.finish(request, DONE, KEPT_MS)).toBe('recorded')
       expect(await other.finish(request, { is: 'forgotten' }, KEPT_MS)).toBe('lost')
-      expect(await other.begin(asks())).toMatchObject({ is: 'done', end: DONE })
+      expect(await other.begin(makeBeginRequest())).toMatchObject({ is: 'done', end: DONE })
     },
   },
   {
     id: 'other-payload-is-refused',
     about: 'the key with another fingerprint is refused, while it runs, when it is unknown and when it is done',
     async run({ records, passMs, unitMs }) {
-      const other = () => asks({ fingerprint: 'h1-b' })
-      const request = asks({ ttlMs: unitMs })
+      const other = () => makeBeginRequest({ fingerprint: 'h1-b' })
+      const request = makeBeginRequest({ ttlMs: unitMs })
       await ran(records, request)
       expect(await records.begin(other())).toEqual({ is: 'reused', state: 'running' })
       await passMs(2 * unitMs)
@@ -176,16 +176,16 @@ export const recordCases: readonly RecordCase[] = [
         '💶',
         'x'.repeat(512),
       ]
-      for (const key of keys) await ran(records, asks({ key }))
+      for (const key of keys) await ran(records, makeBeginRequest({ key }))
     },
   },
   {
     id: 'fingerprints-are-exact',
     about: 'fingerprints that differ in case or in blanks at the end are different',
     async run({ records }) {
-      await ran(records, asks({ fingerprint: 'h1-a' }))
+      await ran(records, makeBeginRequest({ fingerprint: 'h1-a' }))
       for (const fingerprint of ['h1-A', 'h1-a ', 'h1-á']) {
-        expect(await records.begin(asks({ fingerprint }))).toMatchObject({ is: 'reused' })
+        expect(await records.begin(makeBeginRequest({ fingerprint }))).toMatchObject({ is: 'reused' })
       }
     },
   },
@@ -193,10 +193,10 @@ export const recordCases: readonly RecordCase[] = [
     id: 'crash-is-unknown',
     about: 'a run whose ttl is over without a record is unknown, and stays so',
     async run({ records, other, passMs, unitMs }) {
-      const { token } = await ran(records, asks({ ttlMs: unitMs, holder: 'web-9' }))
+      const { token } = await ran(records, makeBeginRequest({ ttlMs: unitMs, holder: 'web-9' }))
       await passMs(3 * unitMs)
       for (let i = 0; i < 2; i++) {
-        const begun = await other.begin(asks())
+        const begun = await other.begin(makeBeginRequest())
         expect(begun).toMatchObject({ is: 'unknown', holder: 'web-9', token, attempt: 1 })
         expect((begun as { forMs: number }).forMs).toBeGreaterThan(0)
       }
@@ -206,21 +206,23 @@ export const recordCases: readonly RecordCase[] = [
     id: 'takeover-after-unknown',
     about: 'a claim with takeOver runs after the crash, with a bigger token, and knows of it',
     async run({ records, other, passMs, unitMs }) {
-      const { token } = await ran(records, asks({ ttlMs: unitMs }))
+      const { token } = await ran(records, makeBeginRequest({ ttlMs: unitMs }))
       await passMs(2 * unitMs)
-      const next = await ran(other, asks({ takeOver: true }))
+      const next = await ran(other, makeBeginRequest({ takeOver: true }))
       expect(next).toMatchObject({ attempt: 2, afterUnknown: true })
       expect(next.token).toBeGreaterThan(token)
-      expect(await records.begin(asks({ takeOver: true }))).toMatchObject({ is: 'running' })
+      expect(await records.begin(makeBeginRequest({ takeOver: true }))).toMatchObject({ is: 'running' })
     },
   },
   {
     id: 'one-takeover',
     about: 'of many that take over at once exactly one runs',
     async run({ records, other, passMs, unitMs }) {
-      await ran(records, asks({ ttlMs: unitMs }))
+      await ran(records, makeBeginRequest({ ttlMs: unitMs }))
       await passMs(2 * unitMs)
-      const asked = Array.from({ length: 10 }, (_, i) => (i % 2 ? records : other).begin(asks({ takeOver: true })))
+      const asked = Array.from({ length: 10 }, (_, i) =>
+        (i % 2 ? records : other).begin(makeBeginRequest({ takeOver: true })),
+      )
       expect((await Promise.all(asked)).filter(({ is }) => is === 'run')).toHaveLength(1)
     },
   },
@@ -228,10 +230,10 @@ export const recordCases: readonly RecordCase[] = [
     id: 'stale-runner-cannot-record',
     about: 'a runner that was taken over cannot record, before or after the next run does',
     async run({ records, other, passMs, unitMs }) {
-      const stale = asks({ ttlMs: unitMs })
+      const stale = makeBeginRequest({ ttlMs: unitMs })
       await ran(records, stale)
       await passMs(2 * unitMs)
-      const next = asks({ takeOver: true })
+      const next = makeBeginRequest({ takeOver: true })
       await ran(other, next)
       const ends: End[] = [{ is: 'returned', text: 'stale' }, { is: 'forgotten' }, { is: 'unknown' }]
       for (const end of ends) expect(await records.finish(stale, end, KEPT_MS)).toBe('lost')
@@ -239,62 +241,62 @@ export const recordCases: readonly RecordCase[] = [
       await records.withdraw(stale)
       await other.finish(next, DONE, KEPT_MS)
       for (const end of ends) expect(await records.finish(stale, end, KEPT_MS)).toBe('lost')
-      expect(await records.begin(asks())).toMatchObject({ is: 'done', end: DONE })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'done', end: DONE })
     },
   },
   {
     id: 'late-but-true-is-recorded',
     about: 'a result that comes after the ttl, before a takeover, is recorded',
     async run({ records, passMs, unitMs }) {
-      const request = asks({ ttlMs: unitMs })
+      const request = makeBeginRequest({ ttlMs: unitMs })
       await ran(records, request)
       await passMs(2 * unitMs)
       expect(await records.finish(request, DONE, KEPT_MS)).toBe('recorded')
-      expect(await records.begin(asks())).toMatchObject({ is: 'done' })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'done' })
     },
   },
   {
     id: 'renewed-is-running',
     about: 'a run that is renewed is not unknown',
     async run({ records, other, passMs, unitMs }) {
-      const request = asks({ ttlMs: 4 * unitMs })
+      const request = makeBeginRequest({ ttlMs: 4 * unitMs })
       await ran(records, request)
       expect(await records.extend(request, LONG_MS, KEPT_MS)).toBe('extended')
       await passMs(5 * unitMs)
-      expect(await other.begin(asks())).toMatchObject({ is: 'running' })
+      expect(await other.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
     },
   },
   {
     id: 'renewal-never-shortens',
     about: 'a renewal for less leaves the later end of the ttl',
     async run({ records, passMs, unitMs }) {
-      const request = asks()
+      const request = makeBeginRequest()
       await ran(records, request)
       expect(await records.extend(request, 1, KEPT_MS)).toBe('extended')
       await passMs(unitMs)
-      expect(await records.begin(asks())).toMatchObject({ is: 'running' })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
     },
   },
   {
     id: 'expiry-is-final',
     about: 'a run whose ttl is over cannot be renewed any more',
     async run({ records, passMs, unitMs }) {
-      const request = asks({ ttlMs: unitMs })
+      const request = makeBeginRequest({ ttlMs: unitMs })
       await ran(records, request)
       await passMs(2 * unitMs)
       expect(await records.extend(request, LONG_MS, KEPT_MS)).toBe('lost')
-      expect(await records.begin(asks())).toMatchObject({ is: 'unknown' })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
     },
   },
   {
     id: 'forgotten-runs-again',
     about: 'a failure that is forgotten frees the key, for another payload too, with a bigger token',
     async run({ records, other }) {
-      const request = asks()
+      const request = makeBeginRequest()
       const { token } = await ran(records, request)
       expect(await records.finish(request, { is: 'forgotten' }, KEPT_MS)).toBe('recorded')
       expect(await records.finish(request, { is: 'forgotten' }, KEPT_MS)).toBe('recorded')
-      const next = await ran(other, asks({ fingerprint: 'h1-corrected' }))
+      const next = await ran(other, makeBeginRequest({ fingerprint: 'h1-corrected' }))
       expect(next).toMatchObject({ attempt: 2, afterUnknown: false })
       expect(next.token).toBeGreaterThan(token)
       expect(await records.finish(request, DONE, KEPT_MS)).toBe('lost')
@@ -304,7 +306,7 @@ export const recordCases: readonly RecordCase[] = [
     id: 'ended-claim-is-refused',
     about: 'a begin that arrives after its run was forgotten is refused',
     async run({ records }) {
-      const request = asks()
+      const request = makeBeginRequest()
       await ran(records, request)
       await records.finish(request, { is: 'forgotten' }, KEPT_MS)
       expect(await records.begin(request)).toEqual({ is: 'ended' })
@@ -314,73 +316,73 @@ export const recordCases: readonly RecordCase[] = [
     id: 'given-up-is-unknown',
     about: 'a run that says that it does not know is unknown at once',
     async run({ records, other }) {
-      const request = asks()
+      const request = makeBeginRequest()
       await ran(records, request)
       expect(await records.finish(request, { is: 'unknown' }, KEPT_MS)).toBe('recorded')
-      expect(await other.begin(asks())).toMatchObject({ is: 'unknown', attempt: 1 })
+      expect(await other.begin(makeBeginRequest())).toMatchObject({ is: 'unknown', attempt: 1 })
     },
   },
   {
     id: 'forgetting-after-unknown',
     about: 'a second run that forgets leaves the first one unknown',
     async run({ records, passMs, unitMs }) {
-      await ran(records, asks({ ttlMs: unitMs }))
+      await ran(records, makeBeginRequest({ ttlMs: unitMs }))
       await passMs(2 * unitMs)
-      const second = asks({ takeOver: true })
+      const second = makeBeginRequest({ takeOver: true })
       await ran(records, second)
       await records.finish(second, { is: 'forgotten' }, KEPT_MS)
-      expect(await records.begin(asks())).toMatchObject({ is: 'unknown', attempt: 2 })
-      const third = asks({ takeOver: true })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown', attempt: 2 })
+      const third = makeBeginRequest({ takeOver: true })
       await ran(records, third)
       await records.withdraw(third)
-      expect(await records.begin(asks())).toMatchObject({ is: 'unknown', attempt: 3 })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown', attempt: 3 })
     },
   },
   {
     id: 'withdrawn-frees',
     about: 'a claim that is withdrawn frees the key and is refused if it arrives again (G6)',
     async run({ records, other }) {
-      const request = asks()
+      const request = makeBeginRequest()
       await ran(records, request)
       await other.withdraw(request)
       expect(await records.begin(request)).toEqual({ is: 'ended' })
-      await ran(records, asks())
+      await ran(records, makeBeginRequest())
     },
   },
   {
     id: 'withdrawn-before-it-came',
     about: 'a begin that arrives after its withdrawal is refused, also for an unused key (G6)',
     async run({ records, other }) {
-      const request = asks()
+      const request = makeBeginRequest()
       await other.withdraw(request)
       expect(await records.begin(request)).toEqual({ is: 'ended' })
       expect(await records.inspect(request.key)).toBe(null)
-      expect(await ran(records, asks())).toMatchObject({ attempt: 1 })
+      expect(await ran(records, makeBeginRequest())).toMatchObject({ attempt: 1 })
     },
   },
   {
     id: 'withdrawal-spares-others',
     about: 'the withdrawal of a claim that was refused leaves the run of another and a result alone',
     async run({ records }) {
-      const request = asks()
+      const request = makeBeginRequest()
       await ran(records, request)
-      await records.withdraw(asks())
-      expect(await records.begin(asks())).toMatchObject({ is: 'running' })
+      await records.withdraw(makeBeginRequest())
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
       await records.finish(request, DONE, KEPT_MS)
       await records.withdraw(request)
-      expect(await records.begin(asks())).toMatchObject({ is: 'done' })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'done' })
     },
   },
   {
     id: 'kept-for-its-retention',
     about: 'a result is kept for its retention, and the key is new after it, with a bigger token',
     async run({ records, passMs, unitMs }) {
-      const request = asks({ retentionMs: 4 * unitMs })
+      const request = makeBeginRequest({ retentionMs: 4 * unitMs })
       const { token } = await ran(records, request)
       await records.finish(request, DONE, 4 * unitMs)
-      expect(await records.begin(asks({ fingerprint: 'h1-a' }))).toMatchObject({ is: 'done' })
+      expect(await records.begin(makeBeginRequest({ fingerprint: 'h1-a' }))).toMatchObject({ is: 'done' })
       await passMs(5 * unitMs)
-      const next = await ran(records, asks({ fingerprint: 'h1-later' }))
+      const next = await ran(records, makeBeginRequest({ fingerprint: 'h1-later' }))
       expect(next).toMatchObject({ attempt: 1, afterUnknown: false })
       expect(next.token).toBeGreaterThan(token)
     },
@@ -389,24 +391,24 @@ export const recordCases: readonly RecordCase[] = [
     id: 'unknown-is-kept',
     about: 'an unknown outcome is kept for the retention, counted from the end of its ttl',
     async run({ records, passMs, unitMs }) {
-      await ran(records, asks({ ttlMs: unitMs, retentionMs: 5 * unitMs }))
+      await ran(records, makeBeginRequest({ ttlMs: unitMs, retentionMs: 5 * unitMs }))
       await passMs(2 * unitMs)
-      expect(await records.begin(asks())).toMatchObject({ is: 'unknown' })
+      expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
       await passMs(5 * unitMs)
-      await ran(records, asks())
+      await ran(records, makeBeginRequest())
     },
   },
   {
     id: 'inspect',
     about: 'inspect shows state, holder, attempt and end, and changes nothing',
     async run({ records, passMs, unitMs }) {
-      const { key } = asks()
+      const { key } = makeBeginRequest()
       expect(await records.inspect(key)).toBe(null)
-      const request = asks({ ttlMs: unitMs })
+      const request = makeBeginRequest({ ttlMs: unitMs })
       const { token } = await ran(records, request)
       await passMs(2 * unitMs)
       expect(await records.inspect(key)).toMatchObject({ key, state: 'unknown', token, attempt: 1, end: null })
-      const next = asks({ takeOver: true, holder: 'web-2' })
+      const next = makeBeginRequest({ takeOver: true, holder: 'web-2' })
       await ran(records, next)
       const running = await records.inspect(key)
       expect(running).toMatchObject({ state: 'running', holder: 'web-2', attempt: 2, fingerprint: 'h1-a' })
@@ -415,7 +417,7 @@ export const recordCases: readonly RecordCase[] = [
       const done = await records.inspect(key)
       expect(done).toMatchObject({ state: 'done', end: DONE })
       expect(done?.remainingMs).toBeGreaterThan(KEPT_MS / 2)
-      const freed = asks({ key: 'freed' })
+      const freed = makeBeginRequest({ key: 'freed' })
       await ran(records, freed)
       await records.finish(freed, { is: 'forgotten' }, KEPT_MS)
       expect(await records.inspect('freed')).toMatchObject({ state: 'free', attempt: 1, end: null })
@@ -430,7 +432,7 @@ export const recordCases: readonly RecordCase[] = [
         ['gone-1', unitMs],
         ['gone-2', unitMs],
       ] as const) {
-        const request = asks({ key, retentionMs })
+        const request = makeBeginRequest({ key, retentionMs })
         await ran(other, request)
         await other.finish(request, DONE, retentionMs)
       }
@@ -438,7 +440,7 @@ export const recordCases: readonly RecordCase[] = [
       if (other !== records) await other.close()
       await passMs(2 * unitMs)
       expect(await records.prune()).toBe(prunesItself ? 0 : 2)
-      expect(await records.begin(asks({ key: 'kept' }))).toMatchObject({ is: 'done' })
+      expect(await records.begin(makeBeginRequest({ key: 'kept' }))).toMatchObject({ is: 'done' })
       expect(await records.inspect('gone-1')).toBe(null)
       expect(await records.prune()).toBe(0)
     },
@@ -448,7 +450,7 @@ export const recordCases: readonly RecordCase[] = [
     about: 'the longest retention neither overflows nor fails',
     async run({ records }) {
       const longest = 10 * 366 * 86_400_000
-      const request = asks({ ttlMs: longest, retentionMs: longest })
+      const request = makeBeginRequest({ ttlMs: longest, retentionMs: longest })
       await ran(records, request)
       expect(await records.extend(request, longest, longest)).toBe('extended')
       expect(await records.finish(request, DONE, longest)).toBe('recorded')
@@ -461,7 +463,7 @@ export const recordCases: readonly RecordCase[] = [
     async run({ records, passMs }) {
       let last = 0
       for (let i = 0; i < 5; i++) {
-        const request = asks({ retentionMs: 1 })
+        const request = makeBeginRequest({ retentionMs: 1 })
         const { token } = await ran(records, request)
         expect(token).toBeGreaterThan(last)
         last = token

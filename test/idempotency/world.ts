@@ -8,16 +8,16 @@ import { seededRandom, VirtualClock } from '../../src/testing/index.js'
 
 export type Operation = 'begin' | 'extend' | 'finish' | 'withdraw'
 /** What the network does to one call. */
-export type Fate = 'passes' | 'request lost' | 'reply lost' | 'refused'
+export type NetworkOutcome = 'passes' | 'request lost' | 'reply lost' | 'refused'
 
-export interface World {
+export interface OnceFixture {
   readonly clock: VirtualClock
   /** The records themselves. */
   readonly memory: Records
   /** The same behind the network. */
-  readonly net: Records
+  readonly remoteRecords: Records
   /** What happens to the calls to come; default: all pass. */
-  fate: (operation: Operation, call: number) => Fate
+  networkOutcome: (operation: Operation, call: number) => NetworkOutcome
   /** How often each operation was sent. */
   readonly sent: Record<Operation, number>
   run<T>(work: (run: RunInfo) => T | Promise<T>, options?: Partial<OnceOptions<T>>): Promise<T>
@@ -26,12 +26,12 @@ export interface World {
 export const KEY = 'tenant-1:pay:1'
 export const FINGERPRINT = fingerprintOf({ amount: 100 })
 
-export function setUp(): World {
+export function createOnceFixture(): OnceFixture {
   const clock = new VirtualClock()
   const memory = memoryRecords({ clock })
   const sent = { begin: 0, extend: 0, finish: 0, withdraw: 0 }
   async function through<T>(operation: Operation, ask: () => Promise<T>): Promise<T> {
-    const fate = world.fate(operation, ++sent[operation])
+    const fate = world.networkOutcome(operation, ++sent[operation])
     if (fate === 'refused') throw new StoreError('the server refused', { outcome: 'none' })
     if (fate === 'request lost') return await new Promise<T>(() => {})
     const answer = await ask()
@@ -45,11 +45,11 @@ export function setUp(): World {
     withdraw: (run) => through('withdraw', () => memory.withdraw(run)),
   }
   const random = seededRandom(1)
-  const world: World = {
+  const world: OnceFixture = {
     clock,
     memory,
-    net,
-    fate: () => 'passes',
+    remoteRecords: net,
+    networkOutcome: () => 'passes',
     sent,
     run: (work, options) => once(net, { key: KEY, fingerprint: FINGERPRINT, clock, random, ...options }, work),
   }

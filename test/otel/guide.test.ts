@@ -6,14 +6,14 @@ import { createServer } from 'node:net'
 import { networkInterfaces } from 'node:os'
 import { join } from 'node:path'
 import { describe, expect, it, onTestFinished } from 'vitest'
-import { ofPages } from '../../scripts/examples/found.js'
-import { place, type Running } from '../cli/harness.js'
+import { docExamples } from '../../scripts/examples/found.js'
+import { createWorkspace, type Running } from '../cli/harness.js'
 import { ROOT } from '../runner/projects.js'
 import { freePort } from '../servers/ports.js'
 import { waitUntil } from '../servers/waiting.js'
 
 const GUIDE_PROGRAM =
-  ofPages.find(({ from, code }) => from === 'docs/guides/operations.md' && code.includes('new PrometheusExporter'))
+  docExamples.find(({ from, code }) => from === 'docs/guides/operations.md' && code.includes('new PrometheusExporter'))
     ?.code ?? expect.unreachable('operations.md has no Prometheus program')
 
 /** Takes one lock, and then runs until its standard input ends. */
@@ -40,7 +40,7 @@ describe.each([
   { major: 3, modules: 'test/clients/latest/node_modules' },
 ])("the guide's Prometheus program with OpenTelemetry SDK $major", ({ modules }) => {
   async function startApplication(port: number, host?: string): Promise<Running> {
-    const { file, spawn, env } = place()
+    const { file, spawn, env } = createWorkspace()
     mkdirSync(file('node_modules'))
     symlinkSync(ROOT, file('node_modules/holdfast'))
     symlinkSync(join(ROOT, modules, '@opentelemetry'), file('node_modules/@opentelemetry'))

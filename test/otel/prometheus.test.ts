@@ -3,14 +3,14 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect, it, onTestFinished } from 'vitest'
 import { bundled } from '../bundled.js'
-import { place } from '../cli/harness.js'
+import { createWorkspace } from '../cli/harness.js'
 import { serverFolder } from '../servers/folders.js'
 import { freePort } from '../servers/ports.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { programPath } from '../servers/programs.js'
 import { RedisServer } from '../servers/redis.js'
 import { ServerProcess } from '../servers/server-process.js'
-import { pass, waitUntil } from '../servers/waiting.js'
+import { realSleep, waitUntil } from '../servers/waiting.js'
 
 const shipped = (name: string): string => readFileSync(new URL(`../../monitoring/${name}`, import.meta.url), 'utf8')
 
@@ -59,7 +59,7 @@ async function startPrometheus(ports: readonly number[]): Promise<Query> {
     ),
   )
   return async (query) => {
-    await pass(100) // Polling must not take the processor from the processes.
+    await realSleep(100) // Polling must not take the processor from the processes.
     const answer = Object(await (await fetch(`${url}/api/v1/query?${new URLSearchParams({ query })}`)).json())
     expect(answer.error, query).toBeUndefined()
     return answer.data.result
@@ -70,7 +70,7 @@ it('a healthy run fires no alert, each staged problem fires its own, and every p
   programPath('prometheus')
   const [redis, postgres] = await Promise.all([RedisServer.start(), PostgresServer.start()])
   onTestFinished(() => redis.stop().then(() => postgres.stop()))
-  const at = place()
+  const at = createWorkspace()
   const program = await bundled(new URL('programs/service.ts', import.meta.url))
   const services = await Promise.all(
     ['hung', 'caller', 'candidate', 'busy', 'cache'].map(async (role) => {

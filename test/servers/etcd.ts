@@ -11,7 +11,7 @@ import { programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
 import { waitUntil } from './waiting.js'
 
-export { pass, waitUntil } from './waiting.js'
+export { realSleep, waitUntil } from './waiting.js'
 
 const exec = promisify(execFile)
 const HOST = '127.0.0.1'

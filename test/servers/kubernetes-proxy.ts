@@ -8,7 +8,7 @@ import { buffer, text } from 'node:stream/consumers'
 import type { KubernetesAddress, KubernetesServer } from './kubernetes.js'
 import type { Verb } from './kubernetes-namespace.js'
 import { freePort } from './ports.js'
-import { pass } from './waiting.js'
+import { realSleep } from './waiting.js'
 
 /** A failure that the proxy reports as a Status object. */
 export interface Refusal {
@@ -149,7 +149,7 @@ export class KubernetesProxy implements KubernetesAddress {
 
     const answer = await forward()
     if (verb === 'watch' && answer.statusCode === 200) return this.#relayWatch(answer, response)
-    if (fault?.is === 'slow') await pass(fault.ms)
+    if (fault?.is === 'slow') await realSleep(fault.ms)
     if (fault === undefined || fault.is === 'slow') return relay(answer, response)
     await buffer(answer)
     if (fault.is === 'applied') refuse(response, TIMEOUT)

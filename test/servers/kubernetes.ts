@@ -11,7 +11,7 @@ import { type AskOptions, KubernetesNamespace } from './kubernetes-namespace.js'
 import { freePort } from './ports.js'
 import { programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
-import { pass } from './waiting.js'
+import { realSleep } from './waiting.js'
 
 /** An API server or its proxy, as a client needs to know it. */
 export interface KubernetesAddress {
@@ -85,7 +85,7 @@ export class KubernetesServer implements KubernetesAddress {
   #isReady(): Promise<boolean> {
     return this.ask('GET', '/readyz').then(
       () => true,
-      () => pass(200).then(() => false), // Each check runs dozens of health checks in the server.
+      () => realSleep(200).then(() => false), // Each check runs dozens of health checks in the server.
     )
   }
 

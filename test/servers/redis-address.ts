@@ -1,6 +1,6 @@
 // A primary and a replica behind one address, as a provider's primary endpoint or HAProxy offers them.
 import { type TcpProxy, tcpProxy } from '../../src/testing/proxy.js'
-import { cli, hasInfo, RedisServer, waitUntil } from './redis.js'
+import { hasInfo, RedisServer, redisCli, waitUntil } from './redis.js'
 
 export class RedisAddress {
   readonly proxy: TcpProxy
@@ -23,15 +23,20 @@ export class RedisAddress {
       RedisServer.clustered(),
       RedisServer.start('--cluster-enabled', 'yes'),
     ])
-    const id = await cli(primary.port, 'cluster', 'myid')
+    const id = await redisCli(primary.port, 'cluster', 'myid')
     // With equal epochs, the primary may raise its own later, and then ties with the replica that takes over.
-    await cli(primary.port, 'cluster', 'bumpepoch')
-    await cli(primary.port, 'cluster', 'meet', '127.0.0.1', String(replica.port))
-    await waitUntil('the nodes meet', async () => (await cli(replica.port, 'cluster', 'replicate', id)) === 'OK')
+    await redisCli(primary.port, 'cluster', 'bumpepoch')
+    await redisCli(primary.port, 'cluster', 'meet', '127.0.0.1', String(replica.port))
+    await waitUntil('the nodes meet', async () => (await redisCli(replica.port, 'cluster', 'replicate', id)) === 'OK')
     await waitUntil('the data of the replica', () => hasInfo(replica, 'master_link_status:up'))
-    await waitUntil('the role of the replica', async () => (await cli(primary.port, 'cluster', 'replicas', id)) !== '')
+    await waitUntil(
+      'the role of the replica',
+      async () => (await redisCli(primary.port, 'cluster', 'replicas', id)) !== '',
+    )
     // A replica takes over only the slots that it has heard of.
-    await waitUntil('the slots', async () => (await cli(replica.port, 'cluster', 'info')).includes('assigned:16384'))
+    await waitUntil('the slots', async () =>
+      (await redisCli(replica.port, 'cluster', 'info')).includes('assigned:16384'),
+    )
     return RedisAddress.#before([primary, replica])
   }
 
@@ -55,8 +60,8 @@ export class RedisAddress {
   /** Swaps the roles, and sends new connections to the new primary. Open connections stay with the old one. */
   async failOver(): Promise<void> {
     const [primary, replica] = this.#servers
-    const isClustered = (await cli(primary.port, 'info', 'cluster')).includes('cluster_enabled:1')
-    await (isClustered ? cli(replica.port, 'cluster', 'failover', 'takeover') : cli(primary.port, 'failover'))
+    const isClustered = (await redisCli(primary.port, 'info', 'cluster')).includes('cluster_enabled:1')
+    await (isClustered ? redisCli(replica.port, 'cluster', 'failover', 'takeover') : redisCli(primary.port, 'failover'))
     await waitUntil('the new primary', () => hasInfo(replica, 'role:master'))
     await waitUntil('the new replica', () => hasInfo(primary, 'master_link_status:up'))
     this.#servers.reverse()

@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { freePort } from './ports.js'
 import { programPath } from './programs.js'
-import { cli, RedisServer, waitUntil } from './redis.js'
+import { RedisServer, redisCli, waitUntil } from './redis.js'
 
 const run = promisify(execFile)
 const HOST = '127.0.0.1'
@@ -98,7 +98,7 @@ export async function tlsSentinels(authority: Authority): Promise<TlsServers> {
     const monitor = `sentinel monitor holdfast ${HOST} ${primaryPort} 1`
     const sentinel = await RedisServer.sentinel(...settings, 'tls-replication yes', monitor)
     await waitUntil('the primary', async () =>
-      /\nflags\nmaster\n/.test(await cli(sentinel.port, 'sentinel', 'master', 'holdfast')),
+      /\nflags\nmaster\n/.test(await redisCli(sentinel.port, 'sentinel', 'master', 'holdfast')),
     )
     servers.push(sentinel)
     ports.push(port)
@@ -127,6 +127,6 @@ export async function tlsCluster(authority: Authority): Promise<TlsServers> {
     '--cluster-yes',
   ])
   for (const { port } of servers)
-    await waitUntil('the cluster', async () => (await cli(port, 'cluster', 'info')).includes('state:ok'))
+    await waitUntil('the cluster', async () => (await redisCli(port, 'cluster', 'info')).includes('state:ok'))
   return { ports, stop: stopAll(servers) }
 }

@@ -9,9 +9,9 @@ import { serverFolder } from './folders.js'
 import { freePort } from './ports.js'
 import { type ProgramName, programPath } from './programs.js'
 import { ServerProcess } from './server-process.js'
-import { pass, waitUntil } from './waiting.js'
+import { realSleep, waitUntil } from './waiting.js'
 
-export { pass, waitUntil }
+export { realSleep, waitUntil }
 
 const run = promisify(execFile)
 const HOST = '127.0.0.1'
@@ -26,7 +26,7 @@ export const FAILOVER_TEST_MS = 2 * FAILOVER_MS
  * Runs a command on a server and gives its answer as text, as `redis-cli` does: an error as its message, a list line by
  * line. It does so in this process, since starting a program for each command would stall the clients under test.
  */
-export async function cli(
+export async function redisCli(
   at: number | { port: number; db: number; password?: string },
   ...[command = '', ...args]: string[]
 ): Promise<string> {
@@ -55,7 +55,7 @@ const textOf = (answer: unknown): string =>
   Array.isArray(answer) ? answer.map(textOf).join('\n') : String(answer ?? '')
 
 /** For polls of a server that starts or changes its role. Sentinel kills all connections of such a server. */
-export const cliOrNothing = (port: number, ...command: string[]) => cli(port, ...command).catch(() => '')
+export const cliOrNothing = (port: number, ...command: string[]) => redisCli(port, ...command).catch(() => '')
 
 export const hasInfo = async ({ port }: { port: number }, text: string) =>
   (await cliOrNothing(port, 'info', 'replication')).includes(text)
@@ -126,8 +126,8 @@ export class RedisServer {
     const server = await RedisServer.start(...cluster, ...args)
     const password = args[args.indexOf('--requirepass') + 1]
     const at = { port: server.port, db: 0, ...(args.includes('--requirepass') && { password }) }
-    await cli(at, 'cluster', 'addslots', ...Array.from({ length: 16_384 }, (_, slot) => String(slot)))
-    await waitUntil('the slots', async () => (await cli(at, 'cluster', 'info')).includes('state:ok'))
+    await redisCli(at, 'cluster', 'addslots', ...Array.from({ length: 16_384 }, (_, slot) => String(slot)))
+    await waitUntil('the slots', async () => (await redisCli(at, 'cluster', 'info')).includes('state:ok'))
     return server
   }
 
@@ -208,7 +208,7 @@ export class RedisCluster {
 
   /** The node that has a slot. */
   async ownerOf(slot: number): Promise<{ port: number; id: string }> {
-    const lines = (await cli(this.nodes[0]?.port ?? 0, 'cluster', 'nodes')).split('\n')
+    const lines = (await redisCli(this.nodes[0]?.port ?? 0, 'cluster', 'nodes')).split('\n')
     for (const line of lines) {
       const [id = '', address = '', , , , , , , ...ranges] = line.split(' ')
       const has = ranges.some((range) => {
@@ -225,18 +225,20 @@ export class RedisCluster {
     const from = await this.ownerOf(slot)
     const target = this.nodes.find(({ port }) => port !== from.port)
     if (target === undefined) throw new Error('no other node')
-    const to = await cli(target.port, 'cluster', 'myid')
-    await cli(target.port, 'cluster', 'setslot', String(slot), 'importing', from.id)
-    await cli(from.port, 'cluster', 'setslot', String(slot), 'migrating', to)
-    const keys = (await cli(from.port, 'cluster', 'getkeysinslot', String(slot), '100')).split('\n').filter(Boolean)
+    const to = await redisCli(target.port, 'cluster', 'myid')
+    await redisCli(target.port, 'cluster', 'setslot', String(slot), 'importing', from.id)
+    await redisCli(from.port, 'cluster', 'setslot', String(slot), 'migrating', to)
+    const keys = (await redisCli(from.port, 'cluster', 'getkeysinslot', String(slot), '100'))
+      .split('\n')
+      .filter(Boolean)
     const migrate = async (some: string[]) => {
-      for (const key of some) await cli(from.port, 'migrate', HOST, String(target.port), key, '0', '5000')
+      for (const key of some) await redisCli(from.port, 'migrate', HOST, String(target.port), key, '0', '5000')
     }
     await migrate(keys.slice(0, after))
     await between()
     await migrate(keys.slice(after))
     for (const { port } of [target, ...this.nodes.filter((node) => node !== target)]) {
-      await cli(port, 'cluster', 'setslot', String(slot), 'node', to)
+      await redisCli(port, 'cluster', 'setslot', String(slot), 'node', to)
     }
   }
 
@@ -245,7 +247,7 @@ export class RedisCluster {
     const { port } = await this.ownerOf(slot)
     const node = this.nodes.find((one) => one.port === port)
     for (const replica of this.replicas) {
-      const of = /master_port:(\d+)/.exec(await cli(replica.port, 'info', 'replication'))?.[1]
+      const of = /master_port:(\d+)/.exec(await redisCli(replica.port, 'info', 'replication'))?.[1]
       if (node !== undefined && Number(of) === port) return { node, replica }
     }
     throw new Error(`the node on port ${port} has no replica`)
@@ -289,9 +291,9 @@ export class RedisReplication {
         'sentinel failover-timeout holdfast 5000',
       )
       // After a stall of two seconds a sentinel would do nothing for 30 seconds (TILT mode).
-      await cli(sentinel.port, 'sentinel', 'debug', 'tilt-trigger', String(SILENCE_MS))
+      await redisCli(sentinel.port, 'sentinel', 'debug', 'tilt-trigger', String(SILENCE_MS))
       // The sentinels find each other by these messages.
-      await cli(sentinel.port, 'sentinel', 'debug', 'publish-period', '100')
+      await redisCli(sentinel.port, 'sentinel', 'debug', 'publish-period', '100')
       sentinels.push(sentinel)
     }
     for (const { port } of sentinels) {
@@ -301,7 +303,7 @@ export class RedisReplication {
         return field('num-other-sentinels') === '2' && field('num-slaves') === '1'
       })
     }
-    for (const { port } of sentinels) await cli(port, 'sentinel', 'debug', 'publish-period', '2000') // the default
+    for (const { port } of sentinels) await redisCli(port, 'sentinel', 'debug', 'publish-period', '2000') // the default
     return new RedisReplication([primary, replica], sentinels)
   }
 
@@ -311,7 +313,7 @@ export class RedisReplication {
 
   /** The port of the primary, as the sentinel on this port sees it. */
   async primary(port = this.sentinels[0]?.port ?? 0): Promise<number> {
-    return Number((await cli(port, 'sentinel', 'get-master-addr-by-name', this.name)).split('\n')[1])
+    return Number((await redisCli(port, 'sentinel', 'get-master-addr-by-name', this.name)).split('\n')[1])
   }
 
   /** Lets the sentinels notice that the primary was killed, and waits until all of them name the replica instead. */
@@ -326,7 +328,7 @@ export class RedisReplication {
 
   async #setDownAfter(ms: number): Promise<void> {
     const setting = ['down-after-milliseconds', String(ms)]
-    await Promise.all(this.sentinelPorts.map((port) => cli(port, 'sentinel', 'set', this.name, ...setting)))
+    await Promise.all(this.sentinelPorts.map((port) => redisCli(port, 'sentinel', 'set', this.name, ...setting)))
   }
 
   async stop(): Promise<void> {

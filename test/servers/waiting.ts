@@ -2,7 +2,7 @@
 import { type Clock, systemClock } from '../../src/core/clock.js'
 
 /** Waits for so many ms: the tests' one way to let real time pass. */
-export const pass = (ms: number): Promise<void> =>
+export const realSleep = (ms: number): Promise<void> =>
   new Promise((resolve) => {
     systemClock.setTimer(ms, resolve)
   })
@@ -12,7 +12,7 @@ export const pass = (ms: number): Promise<void> =>
  * take the processor from the tests beside them.
  */
 export const pauseAfterPoll = (busyMs: number, waitedMs: number): Promise<void> =>
-  pass(Math.min(Math.max(10, 3 * busyMs, waitedMs / 10), 100))
+  realSleep(Math.min(Math.max(10, 3 * busyMs, waitedMs / 10), 100))
 
 /** Resolves with the first truthy answer. Rejects when it does not come. */
 export async function waitUntil<T>(

@@ -16,10 +16,10 @@ export function folderOf(name: string): string {
   return folders.find(existsSync) as string
 }
 
-export const older = <Module>(name: string): Module => createRequire(import.meta.url)(folderOf(name))
+export const requireOldClient = <Module>(name: string): Module => createRequire(import.meta.url)(folderOf(name))
 
 /** Returns the folder of a new application. `packages` maps the names that it imports to the installed names. */
-export function applicationWith(packages: Readonly<Record<string, string>>): string {
+export function createAppWithPackages(packages: Readonly<Record<string, string>>): string {
   const folder = serverFolder('application')
   const link = (name: string, target: string): void => {
     const path = join(folder, 'node_modules', name)

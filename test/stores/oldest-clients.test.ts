@@ -9,7 +9,7 @@ import { MysqlServer } from '../servers/mysql.js'
 import { NatsServer } from '../servers/nats.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisCluster, RedisServer } from '../servers/redis.js'
-import { applicationWith, folderOf, OLDEST, runCommand, runNode } from './older-clients.js'
+import { createAppWithPackages, folderOf, OLDEST, runCommand, runNode } from './older-clients.js'
 
 const HOST = '127.0.0.1'
 
@@ -79,7 +79,7 @@ it('the docs name the oldest releases that are tested', () => {
 it.each(CLIENTS.map((client) => [releaseOf(client), client] as const))(
   'with %s, the main jobs and the command work, and their processes exit',
   async (_, { name, installed = name, beside, start }) => {
-    const application = applicationWith({ [name]: installed, ...beside })
+    const application = createAppWithPackages({ [name]: installed, ...beside })
     for (const file of ['main-jobs.mjs', 'connectors.mjs']) cpSync(join(OLDEST, file), join(application, file))
     const url = await start(application)
     expect(await runNode(application, 'main-jobs.mjs', name, url)).toEqual({

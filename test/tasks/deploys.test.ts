@@ -1,7 +1,7 @@
 // Healthy processes print nothing. The everyday tests check the same on real servers, unless the machine stalls.
 import { expect, it } from 'vitest'
 import type { Lease } from '../../src/index.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 import { Cluster, type Node } from './cluster.js'
 
 const TTL_MS = 6_000
@@ -28,7 +28,7 @@ it.each([
   ['the same options', TTL_MS],
   ['another TTL', 2 * TTL_MS],
 ])('a rolling deploy with %s prints nothing, and every job goes on', async (_, ttlMs) => {
-  const [printed, cluster, done] = [printedWarnings(), new Cluster(), new Set<string>()]
+  const [printed, cluster, done] = [captureWarnings(), new Cluster(), new Set<string>()]
   const running = [startApplication(cluster, done), startApplication(cluster, done)]
   for (let replaced = 0; replaced < 4; replaced++) {
     running.push(startApplication(cluster, done, ttlMs))

@@ -2,9 +2,9 @@
 import { expect, it } from 'vitest'
 import { createLeases, scheduleEach } from '../../src/index.js'
 import { waitUntil } from '../servers/waiting.js'
-import { Bench } from '../stores/postgres/harness.js'
+import { PostgresFixture } from '../stores/postgres/harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 it.each([
   ['WIN1252', '1 ? 2'],

@@ -1,7 +1,7 @@
 // What elections and schedules print while their store fails, in virtual time.
 import { beforeEach, expect, it, vi } from 'vitest'
 import { StaleTokenError, StoreError, scheduleEach } from '../../src/index.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 import { Cluster, type Node, untilAborted } from './cluster.js'
 
 const DOWN = { fail: new StoreError('connection refused', { outcome: 'none' }) }
@@ -13,7 +13,7 @@ let printed: string[]
 beforeEach(() => {
   cluster = new Cluster()
   node = cluster.start({ keepWarnings: true })
-  printed = printedWarnings()
+  printed = captureWarnings()
 })
 
 const linesWith = (text: string): string[] => printed.filter((line) => line.includes(text))

@@ -8,7 +8,7 @@ import { afterAll, beforeAll, expect, it, vi } from 'vitest'
 import { EtcdServer } from '../servers/etcd.js'
 import { PostgresServer } from '../servers/postgres.js'
 import { RedisServer } from '../servers/redis.js'
-import { pass, waitUntil } from '../servers/waiting.js'
+import { realSleep, waitUntil } from '../servers/waiting.js'
 import { Fleet, type Line, WITHIN_MS } from './fleet.js'
 
 const SOAK = process.env.HOLDFAST_SOAK === '1'
@@ -165,7 +165,7 @@ it.concurrent.each([
       await requestAll(true, () => 0)
       const added = await fleet.add()
       // One router already hashes over both processes, while another still knows only the first.
-      for (let owners = 1; owners < 2; await pass(100)) {
+      for (let owners = 1; owners < 2; await realSleep(100)) {
         owners = await requestAll(true, (id) => id)
         await requestAll(false, () => 0)
       }

@@ -3,7 +3,7 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { type ClientOptions, StoreError } from '../../src/index.js'
 import { mergeRecords } from '../../src/stores/quorum/leases/inspect.js'
 import { gate } from '../client/world.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 import { untilAborted } from './cluster.js'
 import { DAY, MINUTE, SECOND, sinceMidnight } from './health/world.js'
 import { ALL, SplitQuorum } from './split-quorum.js'
@@ -23,7 +23,7 @@ function setUp(size: number, options: Partial<ClientOptions> = {}) {
 }
 
 // Each client warns of its schedule on a quorum.
-beforeEach(() => void printedWarnings())
+beforeEach(() => void captureWarnings())
 
 describe('a schedule', () => {
   it.each([

@@ -1,7 +1,7 @@
 // The warnings of failing tasks, in virtual time.
 import { beforeEach, expect, it } from 'vitest'
 import { StoreError, scheduleEach } from '../../src/index.js'
-import { printedWarnings } from '../core/printed.js'
+import { captureWarnings } from '../core/printed.js'
 import { Cluster, type Node, untilAborted } from './cluster.js'
 
 let cluster: Cluster
@@ -12,7 +12,7 @@ beforeEach(() => {
 })
 
 it('failing partitions do not hide a failed schedule, and their events still name each partition', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   node.leases.partition('orders', { count: 8 }, () => Promise.reject(new Error('no queue')))
   node.leases.schedule('report', '30 0 0 * * *', () => Promise.reject(new Error('no printer')))
   await cluster.advance(40_000)
@@ -24,7 +24,7 @@ it('failing partitions do not hide a failed schedule, and their events still nam
 })
 
 it('failing entries of a schedule set do not hide a failed schedule', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const list = () => Array.from({ length: 8 }, (_, id) => ({ id, cron: '10 0 0 * * *' }))
   scheduleEach(node.leases, 'digest', { list }, () => Promise.reject(new Error('no mail')))
   node.leases.schedule('report', '30 0 0 * * *', () => Promise.reject(new Error('no printer')))
@@ -36,7 +36,7 @@ it('failing entries of a schedule set do not hide a failed schedule', async () =
 })
 
 it('overdue partitions share one warning', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const orders = node.leases.partition('orders', { count: 8 }, () => new Promise(() => {}))
   await cluster.advance(30_000)
   void orders.stop().catch(() => {})
@@ -46,7 +46,7 @@ it('overdue partitions share one warning', async () => {
 })
 
 it('an election does not blame its work for a rejected login, and tries again as it says', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   node.network.always('any', { fail: new StoreError('login rejected', { outcome: 'none', permanent: true }) })
   const task = node.leases.elect('mailer', untilAborted)
   await cluster.advance(100)
@@ -58,7 +58,7 @@ it('an election does not blame its work for a rejected login, and tries again as
 })
 
 it('a leader that fails while it is stopping promises no retry', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const task = node.leases.elect('mailer', async (lease) => {
     await untilAborted(lease)
     throw new Error('could not flush')
@@ -69,7 +69,7 @@ it('a leader that fails while it is stopping promises no retry', async () => {
 })
 
 it('a schedule prints only the cause of an unsent read, and its event keeps the whole error', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const error = new StoreError('an inspection was not sent: no route', { outcome: 'none' })
   node.network.always('any', { fail: error })
   node.leases.schedule('report', '* * * * *', () => {})
@@ -81,7 +81,7 @@ it('a schedule prints only the cause of an unsent read, and its event keeps the 
 })
 
 it('a leader that was frozen blames the process for its lost lease, and not the store', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   node.leases.elect('mailer', untilAborted)
   await cluster.advance(100)
   node.process.pause()

@@ -4,12 +4,12 @@ import { ClosedError, createLeases } from '../../src/index.js'
 import { memoryStore } from '../../src/stores/memory/index.js'
 import { connectionAdvice, statementError } from '../../src/stores/shared/sql/failure.js'
 import { findProblems } from '../../src/ui/index.js'
-import { MINUTE, SECOND, World } from '../tasks/health/world.js'
+import { MINUTE, ObservedCluster, SECOND } from '../tasks/health/world.js'
 
 const QUIET = { onEvent() {} }
 
 it('findProblems returns the most urgent problem first, with the prefix in its command and not in its key', async () => {
-  const world = new World()
+  const world = new ObservedCluster()
   const start = (prefix = 'app/') => world.start({ ...QUIET, prefix }).leases
   start().schedule('report', '1 * * * *', () => Promise.reject(new Error('broken')))
   await world.finish(Promise.all([start().acquire('stuck'), start().acquire('long')]))
@@ -32,7 +32,7 @@ it('findProblems returns the most urgent problem first, with the prefix in its c
 it.each(['error', 'hang'] as const)(
   'findProblems returns "Store down" within 15 s after a store\'s %s',
   async (fault) => {
-    const world = new World()
+    const world = new ObservedCluster()
     const { leases, network } = world.start(QUIET)
     if (fault === 'hang') network.hang()
     else network.always('any', { dropBefore: 'error' })
@@ -63,7 +63,7 @@ it.each(['an inspection', 'a listing'])(
 
 it('findProblems rejects an object that is no client, and a client that is closed before or during the call', async () => {
   await expect(findProblems({} as never)).rejects.toMatchObject({ code: 'INVALID_ARGUMENT', option: 'leases' })
-  const world = new World()
+  const world = new ObservedCluster()
   const [before, during] = [world.start(QUIET), world.start(QUIET)]
   during.network.hang()
   const found = findProblems(during.leases).catch((error: unknown) => error)

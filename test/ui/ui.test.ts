@@ -7,7 +7,7 @@ import { formatRoughDuration } from '../../src/tasks/health/format.js'
 import { VirtualClock } from '../../src/testing/index.js'
 import { StoreHistory } from '../../src/ui/history.js'
 import { createUi } from '../../src/ui/index.js'
-import { expectedWarnings } from '../core/expected-warnings.js'
+import { captureWarningsWithCode } from '../core/expected-warnings.js'
 import { untilAborted } from '../tasks/cluster.js'
 import { ask, keyOf, listOf } from './answers.js'
 
@@ -260,7 +260,7 @@ describe('problems', () => {
   })
 
   it('the permits of a set are never stuck, and a removed entry is marked and has no problem', async () => {
-    const warnings = expectedWarnings('HOLDFAST_LIST_EMPTY')
+    const warnings = captureWarningsWithCode('HOLDFAST_LIST_EMPTY')
     const { client, watch, ui, clock } = world()
     const list = () => [1, 2].map((id) => ({ id, cron: '1 * * * *' }))
     for (const name of ['a', 'b']) scheduleEach(client(name), 'slow', { list, limit: 1 }, untilAborted)

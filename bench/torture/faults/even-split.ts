@@ -1,7 +1,7 @@
 // Four independent servers, two callers, each nearer to two of them: each gets two votes, and three are a majority.
 import type { Library } from '../../peers/library.js'
 import { type Fault, none, TIMEOUT_MS } from '../fault.js'
-import { type End, ms, nameOf, nowMs, pass, watch } from '../watching.js'
+import { type End, ms, nameOf, nowMs, realSleep, watch } from '../watching.js'
 import { KEY, type World } from '../world.js'
 
 const TTL_MS = 5_000
@@ -34,7 +34,7 @@ export const evenSplit: Fault = {
         const holding = locks.hold(KEY, TTL_MS, async () => {
           grantsMs.push(nowMs() - startMs)
           together ||= ++inside > 1
-          await pass(WORK_MS)
+          await realSleep(WORK_MS)
           inside--
         })
         return watch(holding, TIMEOUT_MS)

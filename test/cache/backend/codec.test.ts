@@ -5,7 +5,7 @@ import { expect, it } from 'vitest'
 import { decodeValue, encodeValue } from '../../../src/cache/backend/codec.js'
 import { createCache, NotCacheableError } from '../../../src/cache/index.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { openCache } from '../helpers.js'
 
 const throughUtf8 = (value: unknown) => decodeValue(Buffer.from(encodeValue(value)).toString())
@@ -75,7 +75,7 @@ it.each([
 })
 
 it('without a listener, uncacheable values print one warning with the path and the option', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const things = createCache({ clock: new VirtualClock() }).namespace('things', {
     load: () => ({ price: new Money() }),
   })

@@ -5,7 +5,7 @@ import { MemoryCacheStore } from '../../../src/cache/backend/memory-store.js'
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { StoreError } from '../../../src/core/errors.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { openCache } from '../helpers.js'
 
 const REFUSED = new StoreError('connection refused', { outcome: 'none' })
@@ -26,7 +26,7 @@ function setUp() {
   })
   const cache = openCache({ store, clock, keepWarnings: true })
   const rows = cache.namespace('rows', { load: (id: number) => id })
-  const printed = printedWarnings()
+  const printed = captureWarnings()
 
   /** Fails one call and the cache's retries for a second. */
   const outage = async (error: Error, call: () => Promise<unknown> = () => rows.get(1)): Promise<void> => {

@@ -6,7 +6,7 @@ import { type ChangedRow, type ChangeMessage, createCache } from '../../../src/c
 import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/index.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { Gate, openCache, range, Table, versionOf } from '../helpers.js'
 import { sourceOf } from './listed-changes.js'
 
@@ -176,7 +176,7 @@ describe('following an iterable', () => {
   })
 
   it('warns without a listener, but not of a table without a handler', async () => {
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     await using cache = createCache({ clock: new VirtualClock() })
     await (await cache.follow(streamOf(debezium('d')), { others() {} })).done
     await (await cache.follow(streamOf(debezium('d')), { users() {} })).done
@@ -356,7 +356,7 @@ describe('following a log', () => {
   })
 
   it('warns of failures that last five seconds', async () => {
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     const { clock, store } = await setup()
     await using cache = createCache({ clock, store })
     const source = sourceOf([])
@@ -394,7 +394,7 @@ describe('following a log', () => {
   )
 
   it('names the tables of the follower that is behind, if there are several followers', async () => {
-    const [printed, clock, stuck] = [printedWarnings(), new VirtualClock(), sourceOf([])]
+    const [printed, clock, stuck] = [captureWarnings(), new VirtualClock(), sourceOf([])]
     await using cache = createCache({ clock })
     await cache.follow(sourceOf([]), { users() {} })
     await cache.follow(stuck, { orders() {} })

@@ -2,7 +2,7 @@
 import { expect, it, onTestFinished } from 'vitest'
 import { tcpProxy } from '../../../src/testing/proxy.js'
 import { bundled } from '../../bundled.js'
-import { pass, waitUntil } from '../../servers/waiting.js'
+import { realSleep, waitUntil } from '../../servers/waiting.js'
 import { useServers } from '../patterns/world.js'
 import { Remote } from '../remote.js'
 import type { Program } from './process.js'
@@ -39,7 +39,7 @@ it.each(['triggers', 'replication'] as const)(
     let thawed: Promise<number> | undefined
     await frozen.whileFrozen(async () => {
       await world.pool.query('update items set n = 2 where id = 1')
-      await pass(5_000)
+      await realSleep(5_000)
       thawed = frozen.call('get')
     })
     expect(await Promise.all([cutOff.call('get'), thawed, healthy.call('get')])).toEqual([2, 2, 2])

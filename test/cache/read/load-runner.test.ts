@@ -5,7 +5,7 @@ import { MemoryBudget } from '../../../src/cache/local/memory-budget.js'
 import type { GetOptions, Namespace, NamespaceOptions } from '../../../src/cache/types.js'
 import { sleep } from '../../../src/core/sleep.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { Gate, openCache, type Row, range, Table, versionOf } from '../helpers.js'
 
 const hang = () => new Promise<never>(() => {})
@@ -212,7 +212,7 @@ it.each([
 })
 
 it('a ttl of 0 with a stale time, and a loadMany that changes its keys, print a warning', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const { cache } = setUp({ ttlMs: 0, staleWhileRevalidateMs: 1_000 })
   await cache
     .namespace('ids', { loadMany: (ids: readonly string[]) => ids.map((id) => [id.toLowerCase(), 1] as const) })

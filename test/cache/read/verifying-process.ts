@@ -3,7 +3,7 @@ import { type CacheEvent, createCache } from 'holdfast/cache'
 import { redisCacheStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
 import { skippingClock } from '../../servers/skipping-clock.js'
-import { pass } from '../../servers/waiting.js'
+import { realSleep } from '../../servers/waiting.js'
 import { serve } from '../remote.js'
 
 const IDS = Array.from({ length: 500 }, (_, id) => id)
@@ -37,7 +37,8 @@ const functions = {
   /** Each invalidation comes 20 ms after its commit, so that checks see differences. Returns the number of writes. */
   async writeCorrectly(): Promise<number> {
     let writes = 0
-    for (; isWriting; writes++) await counters.update(writes % 100, () => increment(writes % 100).then(() => pass(20)))
+    for (; isWriting; writes++)
+      await counters.update(writes % 100, () => increment(writes % 100).then(() => realSleep(20)))
     return writes
   },
   stopWriting() {
@@ -50,7 +51,7 @@ const functions = {
   },
   writeWithoutInvalidation: increment,
   async readUntilVerified(count: number): Promise<void> {
-    while (loadedKeys - counters.stats.misses < count) await Promise.all([counters.getMany(IDS), pass(10)])
+    while (loadedKeys - counters.stats.misses < count) await Promise.all([counters.getMany(IDS), realSleep(10)])
   },
   read: async (id: number) => ({ value: await counters.get(id), events }),
 }

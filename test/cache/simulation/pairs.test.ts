@@ -1,6 +1,6 @@
 // Every pair of the cache's options and features keeps the cache's promises. HOLDFAST_SOAK=1 adds seeds and load.
 import { expect, it } from 'vitest'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { pairs, REJECTED, WARNED } from './features.js'
 import { simulatePair } from './pairs.js'
 
@@ -13,7 +13,7 @@ it.each(pairs.map((pair, index) => [pair.join(' + '), pair, index] as const))(
   async (name, pair, index) => {
     if (REJECTED.includes(name))
       return expect(simulatePair(pair, 0, READ_EVERY_MS)).rejects.toThrow('cannot be used with')
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     for (let seed = index; seed < index + SEEDS; seed++) {
       const { violations, checkedReads } = await simulatePair(pair, seed, READ_EVERY_MS)
       expect(violations.length, `seed ${seed}: ${violations[0]}`).toBe(0)

@@ -6,14 +6,14 @@ import * as exported from '../../../src/cache/index.js'
 import { StaleTokenError } from '../../../src/index.js'
 import { postgresFence } from '../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../servers/waiting.js'
-import { Bench } from '../../stores/postgres/harness.js'
+import { PostgresFixture } from '../../stores/postgres/harness.js'
 import { ORMS_FOLDER } from '../../stores/shared/sql/opened-orm.js'
 import * as copies from '../adapters/copies.js'
 import { recordingEnds } from '../adapters/ends.js'
 import { Gate, LONG_MS, openCache } from '../helpers.js'
 import { LIBRARIES, type Libraries, type Library, type Recipes } from './ambient-library.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 beforeAll(() =>
   bench.server.sql(`
     create table prices (id int primary key, cents int, code int unique deferrable initially deferred);

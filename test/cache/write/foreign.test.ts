@@ -5,7 +5,7 @@ import type { CacheOptions, NamespaceOptions } from '../../../src/cache/index.js
 import { systemClock } from '../../../src/core/clock.js'
 import { postgresJournal } from '../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { openCache, range } from '../helpers.js'
 import { LASTING, useServers, type World } from '../patterns/world.js'
@@ -67,7 +67,7 @@ it.each<[string, Release, Release]>([
   ['a codec', { codec: json }, {}],
   ['the class Count in types', { types }, {}],
 ])('a value written with %s is kept and reported by a release without it', async (needs, last, next) => {
-  const [world, printed] = [await newWorld(), printedWarnings()]
+  const [world, printed] = [await newWorld(), captureWarnings()]
   const writer = start(world, last)
   await writer.items.set(1, (last.types ? new Count(7) : { n: 7 }) as never)
   const other = start(world, { ...next, everyMs: 20 })

@@ -7,7 +7,7 @@ import { systemClock } from '../../../src/core/clock.js'
 import { type PostgresJournalOptions, postgresJournal } from '../../../src/stores/postgres/index.js'
 import { redisCacheStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/clock.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { skippingClock } from '../../servers/skipping-clock.js'
 import { waitUntil } from '../../servers/waiting.js'
 import { pgPool } from '../../stores/postgres/clients.js'
@@ -50,7 +50,7 @@ async function lockRow({ pool }: World, id: number): Promise<PoolClient> {
 it.each(['prefix', 'schema', 'owner'])(
   'two caches that differ in their %s keep their entries apart',
   async (difference) => {
-    printedWarnings()
+    captureWarnings()
     const world = await newWorld()
     await world.pool.query('create schema other; create table other.items (like items including all)')
     const otherPool = difference === 'schema' ? pgPool(world.url, { options: '-c search_path=other' }) : world.pool
@@ -84,7 +84,7 @@ it('an entry of version 0.2, which has no owner, is read and saved', async () =>
 })
 
 it('entries of another prefix are reported at the start, and those of another owner when they are old', async () => {
-  const [world, printed] = [await newWorld(), printedWarnings()]
+  const [world, printed] = [await newWorld(), captureWarnings()]
   await itemsOf(openCache(), world.pool, { everyMs: AT_CLOSE }).set(1, 7)
   const openWith = (options: Options) => {
     const cache = openCache({ store: redisCacheStore(world.client), clock: { ...systemClock } })
@@ -133,7 +133,7 @@ it('after the Redis client has quit, close saves and resolves, unless an invalid
 })
 
 it('a locked row holds up its own key only, is printed, and is saved after its lock', async () => {
-  const [world, printed] = [await newWorld(), printedWarnings()]
+  const [world, printed] = [await newWorld(), captureWarnings()]
   const cache = createCache()
   onTestFinished(() => cache.close())
   const [items, lock] = [itemsOf(cache, world.pool), await lockRow(world, 5)]

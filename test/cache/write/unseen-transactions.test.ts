@@ -3,12 +3,12 @@
 import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import * as adapters from '../../../src/cache/index.js'
 import type { AmbientTransactions } from '../../../src/cache/types.js'
-import { Bench } from '../../stores/postgres/harness.js'
+import { PostgresFixture } from '../../stores/postgres/harness.js'
 import { loadLibraries } from '../../stores/shared/sql/opened-orm.js'
 import { Gate, LONG_MS, openCache } from '../helpers.js'
 import type { Library } from './ambient-library.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 beforeAll(() =>
   bench.server.sql(`
     create table counters (id int primary key, n int);

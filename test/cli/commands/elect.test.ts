@@ -5,10 +5,10 @@ import { expect, it } from 'vitest'
 import { RedisServer } from '../../servers/redis.js'
 import {
   beating,
-  type Place,
-  place,
+  createWorkspace,
   SHORT_TTL,
   tokensInTurn,
+  type Workspace,
   waitForNoProcess,
   waitForWaiter,
   waitUntil,
@@ -17,9 +17,9 @@ import { freezeHolder } from '../store-lock.js'
 
 const LONG_TTL = ['--ttl', '1h']
 
-const leaders = (at: Place) => tokensInTurn(at.lines('beats')).length
+const leaders = (at: Workspace) => tokensInTurn(at.lines('beats')).length
 
-async function leaderAndStandby(at: Place, ttl: readonly string[], command = beating({ stubborn: true })) {
+async function leaderAndStandby(at: Workspace, ttl: readonly string[], command = beating({ stubborn: true })) {
   const leader = at.start('elect', 'k', '--holder', 'first', ...ttl, '--', ...command)
   await waitUntil('the first process leads', () => leaders(at) === 1)
   const standby = at.start('elect', 'k', '--holder', 'second', ...LONG_TTL, '--', ...beating())
@@ -31,7 +31,7 @@ it.concurrent('after kill -9 of the leader its command is ended, and then the st
   expect,
   onTestFinished,
 }) => {
-  const at = place(onTestFinished)
+  const at = createWorkspace(onTestFinished)
   const { leader, standby } = await leaderAndStandby(at, SHORT_TTL)
   leader.kill('SIGKILL')
   await waitUntil('the standby leads', () => leaders(at) === 2)
@@ -45,7 +45,7 @@ it.concurrent('a frozen leader is replaced, stands by when it resumes, and can l
   expect,
   onTestFinished,
 }) => {
-  const at = place(onTestFinished)
+  const at = createWorkspace(onTestFinished)
   const { leader, standby } = await leaderAndStandby(at, SHORT_TTL)
   await freezeHolder(at, leader.pid)
   await waitUntil('the standby leads', () => leaders(at) === 2)
@@ -62,7 +62,7 @@ it.concurrent('a leader that loses the store ends its command, leads again, and 
 }) => {
   const server = await RedisServer.start()
   onTestFinished(() => server.stop())
-  const at = place(onTestFinished)
+  const at = createWorkspace(onTestFinished)
   at.env.HOLDFAST_STORE = `redis://127.0.0.1:${server.port}`
   const leader = at.start('elect', 'k', ...SHORT_TTL, '--', ...beating())
   await waitUntil('it leads', () => leaders(at) === 1)
@@ -79,7 +79,7 @@ it.concurrent('revoke --wait returns when the leader has stopped, although the s
   expect,
   onTestFinished,
 }) => {
-  const at = place(onTestFinished)
+  const at = createWorkspace(onTestFinished)
   // The leader learns of the revocation at its next renewal.
   const { leader } = await leaderAndStandby(at, ['--ttl', '30s', '--grace', '200ms'])
   const { code, stdout } = await at.holdfast('revoke', 'k', '--wait')
@@ -91,7 +91,7 @@ it.concurrent('revoke --wait returns when the leader has stopped, although the s
 })
 
 it('after SIGTERM the command may finish, beyond --grace, and only then is the lease released', async () => {
-  const at = place()
+  const at = createWorkspace()
   const script = `trap 'echo term >> log' TERM; echo start >> log; while [ ! -e go ]; do sleep 0.05; done; echo end >> log`
   const leader = at.start('elect', 'k', '--ttl', '1h', '--grace', '0s', '--', 'sh', '-c', script)
   await waitUntil('the command runs', () => at.lines('log').length === 1)
@@ -105,7 +105,7 @@ it('after SIGTERM the command may finish, beyond --grace, and only then is the l
 })
 
 it('a standby exits with 0 on SIGTERM, and leaves the queue', async () => {
-  const at = place()
+  const at = createWorkspace()
   const { standby } = await leaderAndStandby(at, LONG_TTL)
   standby.kill('SIGTERM')
   expect(await standby.ended).toMatchObject({ code: 0, stdout: '', stderr: '' })
@@ -113,7 +113,7 @@ it('a standby exits with 0 on SIGTERM, and leaves the queue', async () => {
 })
 
 it('a SIGUSR1 that a standby receives does not kill the command that it starts later', async () => {
-  const at = place()
+  const at = createWorkspace()
   const { leader, standby } = await leaderAndStandby(at, LONG_TTL, beating())
   standby.kill('SIGUSR1')
   leader.kill('SIGTERM')
@@ -125,7 +125,7 @@ it('a SIGUSR1 that a standby receives does not kill the command that it starts l
 })
 
 it('a failing command is restarted with a new token and a growing pause', async () => {
-  const at = place()
+  const at = createWorkspace()
   const leader = at.start('elect', 'k', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN >> beats; exit 3')
   await waitUntil('it has failed twice', () => leader.stderr().split('\n').length > 2)
   expect(leader.stderr().split('\n').slice(0, 2)).toEqual(
@@ -135,7 +135,7 @@ it('a failing command is restarted with a new token and a growing pause', async 
 })
 
 it('a command that is missing or not executable is reported before the store is opened', async () => {
-  const at = place()
+  const at = createWorkspace()
   writeFileSync(at.file('plain'), '')
   expect(await at.holdfast('elect', 'k', '--', 'missing')).toMatchObject({
     code: 127,

@@ -4,18 +4,18 @@ import { DatabaseSync } from '@photostructure/sqlite'
 import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
 import { openStoreUrl } from '../../../src/cli/stores/index.js'
-import { hold, letGo, MAIN, place, waitForWaiter, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, hold, letGo, MAIN, waitForWaiter, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 describe('ls', () => {
   it('shows key, holder, token, remaining time, changes and waiters in aligned columns', async () => {
-    const at = place()
+    const at = createWorkspace()
     await at.holdfast('run', 'a', '--', 'true')
     const run = await hold(at, 'a', '--holder', 'first')
     await hold(at, 'longer/key', '--holder', 'x')
     const waiting = at.start('run', 'a', '--holder', 'second', '--wait', 'forever', '--', 'true')
     await waitForWaiter(at, 'a', 'second')
-    const { stdout, code } = await inProcess(at, 'ls')
+    const { stdout, code } = await runCliInProcess(at, 'ls')
     expect(code).toBe(0)
     const [heading = '', ...rows] = stdout.trimEnd().split('\n')
     expect(heading).toMatch(/^KEY +HOLDER +TOKEN +LEFT +CHANGES +WAITING +HELD$/)
@@ -30,11 +30,11 @@ describe('ls', () => {
   })
 
   it('prints JSON without the claims, which are secrets, and takes a prefix and --all', async () => {
-    const at = place()
+    const at = createWorkspace()
     await hold(at, 'jobs/one', '--holder', 'me')
     await at.holdfast('run', 'jobs/two', '--', 'true')
     const list = async (...args: string[]) =>
-      JSON.parse((await inProcess(at, 'ls', '--json', ...args)).stdout) as Record<string, unknown>[]
+      JSON.parse((await runCliInProcess(at, 'ls', '--json', ...args)).stdout) as Record<string, unknown>[]
     const [record] = await list()
     expect(record).toMatchObject({
       key: 'jobs/one',
@@ -54,10 +54,10 @@ describe('ls', () => {
   })
 
   it('escapes control characters, and keeps different names distinct', async () => {
-    const at = place()
+    const at = createWorkspace()
     await hold(at, 'red \x1b[31m\u202e\n', '--holder', 'a\tb')
     await hold(at, 'red \\u{1b}')
-    const { stdout } = await inProcess(at, 'ls')
+    const { stdout } = await runCliInProcess(at, 'ls')
     expect(stdout).not.toMatch(/[^\x20-\x7e\n]/)
     expect(stdout).toContain('red \\u{1b}[31m\\u{202e}\\u{a}')
     expect(stdout).toContain('a\\u{9}b')
@@ -68,16 +68,16 @@ describe('ls', () => {
 
 describe('show', () => {
   it('shows a lease that is held, and one that is free', async () => {
-    const at = place()
+    const at = createWorkspace()
     const run = await hold(at, 'k', '--holder', 'me')
-    const held = await inProcess(at, 'show', 'k')
+    const held = await runCliInProcess(at, 'show', 'k')
     expect(held.stdout).toMatch(
       /^key {10}k\nstate {8}held\nholder {7}me\ntoken {8}\d+\nleft {9}[\d.]+ s of 30 s\nheld for .*\nchanges {6}1\nwaiting {6}-\n$/,
     )
     letGo(at)
     await run.ended
-    expect((await inProcess(at, 'show', 'k')).stdout).toMatch(/state {8}free\nlast holder {2}me\n/)
-    expect(JSON.parse((await inProcess(at, 'show', 'k', '--json')).stdout)).toMatchObject({
+    expect((await runCliInProcess(at, 'show', 'k')).stdout).toMatch(/state {8}free\nlast holder {2}me\n/)
+    expect(JSON.parse((await runCliInProcess(at, 'show', 'k', '--json')).stdout)).toMatchObject({
       key: 'k',
       state: 'free',
       remainingMs: 0,
@@ -85,7 +85,7 @@ describe('show', () => {
   })
 
   it('exits with 1 for a key that the store does not know', async () => {
-    const { code, stdout, stderr } = await inProcess(place(), 'show', 'no such key')
+    const { code, stdout, stderr } = await runCliInProcess(createWorkspace(), 'show', 'no such key')
     expect({ code, stdout, stderr }).toEqual({
       code: 1,
       stdout: '',
@@ -97,14 +97,14 @@ describe('show', () => {
 
 describe('watch', () => {
   it('prints a line at each change until Ctrl-C, and then exits with 0', async () => {
-    const at = place()
+    const at = createWorkspace()
     const watch = at.start('watch', 'k')
     await waitUntil('it has started', () => watch.stdout().includes('unknown'))
     const run = await hold(at, 'k', '--holder', 'me', '--ttl', '1h')
     await waitUntil('it shows the holder', () =>
       /k {2}held by me \(token \d+, 1 change, .* left\)\n/.test(watch.stdout()),
     )
-    await inProcess(at, 'revoke', 'k')
+    await runCliInProcess(at, 'revoke', 'k')
     await waitUntil('it shows the revocation', () => /, revoked\)\n/.test(watch.stdout()))
     letGo(at)
     await run.ended
@@ -115,7 +115,7 @@ describe('watch', () => {
   })
 
   it('prints JSON, one object a line', async () => {
-    const at = place()
+    const at = createWorkspace()
     const watch = at.start('watch', 'k', '--json')
     await waitUntil('it has started', () => watch.stdout() === 'null\n')
     await at.holdfast('run', 'k', '--holder', 'me', '--', 'true')
@@ -130,7 +130,7 @@ describe('watch', () => {
   })
 
   it('exits silently when its output pipe is closed', async () => {
-    const at = place()
+    const at = createWorkspace()
     const reader = '{ head -n 1; exec <&-; touch closed; }'
     const piped = at.spawn('sh', ['-c', `"${process.execPath}" "${MAIN}" watch k | ${reader}; echo done`])
     await waitUntil('the pipe is closed', () => existsSync(at.file('closed')))
@@ -143,23 +143,23 @@ describe('watch', () => {
 
 describe('revoke', () => {
   it('says when the lease expires, and keeps other processes out until then', async () => {
-    const at = place()
+    const at = createWorkspace()
     // The holder learns of the revocation at its renewal, which must come after all the checks.
     const run = await hold(at, 'k', '--holder', 'me', '--ttl', '1h')
-    const { code, stdout, stderr } = await inProcess(at, 'revoke', 'k')
+    const { code, stdout, stderr } = await runCliInProcess(at, 'revoke', 'k')
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
     expect(stdout).toMatch(
       /^revoked k, held by me with token \d+: it cannot be renewed any more, and expires in [\d.]+ \w+ at the latest\n$/,
     )
     expect((await at.holdfast('run', 'k', '--wait', '0s', '--', 'true')).code).toBe(75)
-    expect((await inProcess(at, 'ls')).stdout).toContain('(revoked)')
+    expect((await runCliInProcess(at, 'ls')).stdout).toContain('(revoked)')
     run.kill('SIGKILL')
   })
 
   it('--force frees the key at once, and warns that exclusion is broken', async () => {
-    const at = place()
+    const at = createWorkspace()
     await hold(at, 'k', '--holder', 'me')
-    const { code, stdout, stderr } = await inProcess(at, 'revoke', 'k', '--force')
+    const { code, stdout, stderr } = await runCliInProcess(at, 'revoke', 'k', '--force')
     expect(code).toBe(0)
     expect(stdout).toMatch(/^freed k, held by me with token \d+\n$/)
     expect(stderr).toMatch(/^holdfast: warning: mutual exclusion is broken.*\n$/)
@@ -167,7 +167,7 @@ describe('revoke', () => {
   })
 
   it('exits with 1 when the key is not held', async () => {
-    expect(await inProcess(place(), 'revoke', 'k')).toMatchObject({
+    expect(await runCliInProcess(createWorkspace(), 'revoke', 'k')).toMatchObject({
       code: 1,
       stdout: '',
       stderr: 'holdfast: "k" is not held: list the held keys with holdfast ls\n',
@@ -177,7 +177,7 @@ describe('revoke', () => {
 
 describe('the store', () => {
   it('is by default a file in a private folder, whose path is printed on stderr', async () => {
-    const at = place()
+    const at = createWorkspace()
     const env = { ...at.env, HOLDFAST_STORE: undefined }
     const run = await at.spawn(process.execPath, [MAIN, 'run', 'k', '--', 'true'], env).ended
     const path = at.file('.local/state/holdfast/leases.db')
@@ -197,7 +197,7 @@ describe('the store', () => {
   })
 
   it('is named by run --quiet only when that creates the default file', async () => {
-    const at = place()
+    const at = createWorkspace()
     const run = async () => (await at.holdfast('run', 'k', '--quiet', '--', 'true')).stderr
     expect(await run()).toBe('')
     at.env.HOLDFAST_STORE = undefined
@@ -207,7 +207,7 @@ describe('the store', () => {
   it.each(['elect k', 'schedule k @yearly'])(
     'is named by %s --quiet although the default file exists',
     async (words) => {
-      const at = place()
+      const at = createWorkspace()
       at.env.HOLDFAST_STORE = undefined
       await at.holdfast('run', 'other', '--', 'true')
       const job = at.start(...words.split(' '), '--quiet', '--', 'sleep', '600')
@@ -216,14 +216,14 @@ describe('the store', () => {
   )
 
   it('is the one of --store rather than that of HOLDFAST_STORE', async () => {
-    const at = place()
+    const at = createWorkspace()
     expect((await at.holdfast('run', 'k', '--store', 'sqlite:here.db', '--', 'true')).code).toBe(0)
     expect(existsSync(at.file('here.db'))).toBe(true)
     expect(existsSync(at.file('leases.db'))).toBe(false)
   })
 
   it('that is no database is refused with 69, in one line', async () => {
-    const at = place()
+    const at = createWorkspace()
     at.script(
       'leases.db',
       'this is no database, but a text that is long enough to be looked at by SQLite as if it were one, and more. '.repeat(
@@ -236,7 +236,7 @@ describe('the store', () => {
   })
 
   it('HOLDFAST_DEBUG adds where a failure came from', async () => {
-    const at = place()
+    const at = createWorkspace()
     const env = { ...at.env, HOLDFAST_DEBUG: '1' }
     const { stderr } = await at.spawn(process.execPath, [MAIN, 'show', 'k'], env).ended
     expect(stderr).toMatch(/\n +at /)
@@ -251,13 +251,13 @@ describe('a lease of an application', () => {
   }
 
   it('is shown with its meta', async () => {
-    const at = place()
+    const at = createWorkspace()
     await acquire(at.file('leases.db'))
     expect((await at.holdfast('show', 'k')).stdout).toMatch(/^meta +\{"step":2\}$/m)
   })
 
   it('can be revoked through a store that was opened before the file existed', async () => {
-    const path = place().file('leases.db')
+    const path = createWorkspace().file('leases.db')
     const { store } = await openStoreUrl(`sqlite:${path}`, { reads: true })
     expect([await store.revoke('k'), existsSync(path)]).toEqual([null, false])
     await acquire(path)

@@ -1,16 +1,16 @@
 // Checks that the commands that read leave a store unchanged.
 import { expect } from 'vitest'
-import { type Place, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { type Workspace, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 /** Runs all commands that read on an empty store and on one with a lease. `contents`: everything in the store. */
-export async function readAll(at: Place, contents: () => Promise<unknown>): Promise<void> {
+export async function readAll(at: Workspace, contents: () => Promise<unknown>): Promise<void> {
   const before = await contents()
-  expect(await inProcess(at, 'ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
-  expect(JSON.parse((await inProcess(at, 'ls', '--all', '--json')).stdout)).toEqual([])
-  expect((await inProcess(at, 'show', 'k')).code).toBe(1)
-  expect((await inProcess(at, 'revoke', 'k')).code).toBe(1)
-  expect(await inProcess(at, 'doctor')).toMatchObject({ code: 0, stderr: '' })
+  expect(await runCliInProcess(at, 'ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
+  expect(JSON.parse((await runCliInProcess(at, 'ls', '--all', '--json')).stdout)).toEqual([])
+  expect((await runCliInProcess(at, 'show', 'k')).code).toBe(1)
+  expect((await runCliInProcess(at, 'revoke', 'k')).code).toBe(1)
+  expect(await runCliInProcess(at, 'doctor')).toMatchObject({ code: 0, stderr: '' })
   const watch = at.start('watch', 'k')
   await waitUntil('it watches', () => watch.stdout().includes('unknown'))
   expect(await contents()).toEqual(before)
@@ -22,7 +22,7 @@ export async function readAll(at: Place, contents: () => Promise<unknown>): Prom
   const used = await contents()
   expect(used).not.toEqual(before)
   for (const command of [['ls', '--all'], ['show', 'k'], ['doctor']]) {
-    expect(await inProcess(at, ...command)).toMatchObject({ code: 0, stderr: '' })
+    expect(await runCliInProcess(at, ...command)).toMatchObject({ code: 0, stderr: '' })
   }
   expect(await contents()).toEqual(used)
 }

@@ -6,9 +6,9 @@ import { EtcdServer, etcdctl } from '../../servers/etcd.js'
 import { MysqlServer } from '../../servers/mysql.js'
 import { NatsServer } from '../../servers/nats.js'
 import { PostgresServer } from '../../servers/postgres.js'
-import { RedisServer, cli as redis } from '../../servers/redis.js'
-import { type Place, place } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { RedisServer, redisCli as redis } from '../../servers/redis.js'
+import { createWorkspace, type Workspace } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 import { readAll } from './read-all.js'
 
 const stops: (() => unknown)[] = []
@@ -16,28 +16,28 @@ afterEach(async () => {
   for (const stop of stops.splice(0).reverse()) await stop()
 })
 
-function on(url: string): Place {
-  const at = place()
+function on(url: string): Workspace {
+  const at = createWorkspace()
   at.env.HOLDFAST_STORE = url
   return at
 }
 
 describe('ls, show, watch, doctor, and revoke of an unknown key, change nothing', () => {
   it('on SQLite, where the file is missing', async () => {
-    const at = place()
+    const at = createWorkspace()
     await readAll(at, async () => readdirSync(at.folder))
   })
 
   it('on SQLite, where the file is empty', async () => {
-    const at = place()
+    const at = createWorkspace()
     writeFileSync(at.file('leases.db'), '')
     await readAll(at, async () => [readdirSync(at.folder), statSync(at.file('leases.db')).size])
   })
 
   it('in the home directory, where the default store would be', async () => {
     const at = on('')
-    expect((await inProcess(at, 'ls')).code).toBe(0)
-    expect((await inProcess(at, 'doctor')).code).toBe(0)
+    expect((await runCliInProcess(at, 'ls')).code).toBe(0)
+    expect((await runCliInProcess(at, 'doctor')).code).toBe(0)
     expect(existsSync(at.file('.local'))).toBe(false)
   })
 

@@ -1,13 +1,13 @@
 // The store keeps a short error for a failed COMMAND, and the log has the full message.
 import { expect, it } from 'vitest'
-import { type Place, place, SHORT_TTL, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, SHORT_TTL, type Workspace, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 const KEY = 'nightly-backup-of-the-orders-database'
 
-const recordedError = (at: Place): Promise<string> =>
+const recordedError = (at: Workspace): Promise<string> =>
   waitUntil('an error is recorded', async () => {
-    const { stdout } = await inProcess(at, 'show', KEY, '--json')
+    const { stdout } = await runCliInProcess(at, 'show', KEY, '--json')
     return /"error": "(.*)"/.exec(stdout)?.[1] ?? false
   })
 
@@ -15,18 +15,18 @@ it.each([
   ['schedule', ['--every', '1s'], /^holdfast: the run of \S+Z failed: COMMAND exited with 11$/m],
   ['elect', [], /^holdfast: COMMAND exited with 11; trying again/m],
 ])('%s records only the exit code of a failed COMMAND', async (command, options, logged) => {
-  const at = place()
+  const at = createWorkspace()
   const worker = at.start(command, KEY, ...options, '--', 'sh', '-c', 'exit 11')
   await waitUntil('the failure is logged', () => logged.test(worker.stderr()))
   expect(await recordedError(at)).toBe('COMMAND exited with 11')
 })
 
 it('schedule records a lost lease without the key and token, so that the reason is not cut', async () => {
-  const at = place()
+  const at = createWorkspace()
   const script = 'echo x >> started; sleep 600'
   const worker = at.start('schedule', KEY, '--every', '1s', ...SHORT_TTL, '--', 'sh', '-c', script)
   await waitUntil('the command runs', () => at.lines('started').length > 0)
-  await inProcess(at, 'revoke', KEY)
+  await runCliInProcess(at, 'revoke', KEY)
   expect(await recordedError(at)).toMatch(
     /^the lease ended: [a-z ]+; COMMAND was terminated, so check whether its work is complete$/,
   )

@@ -3,8 +3,8 @@ import { writeFileSync } from 'node:fs'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { sqliteStore } from 'holdfast/sqlite'
 import { describe, expect, it } from 'vitest'
-import { lives, onTerminal, type Place, place, type Running, SHORT_TTL, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, lives, onTerminal, type Running, SHORT_TTL, type Workspace, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 import { freezeHolder } from '../store-lock.js'
 
 const RECORD = 'echo $HOLDFAST_SCHEDULED_FOR $HOLDFAST_TOKEN $$ >> runs'
@@ -17,16 +17,16 @@ interface Run {
   readonly pid: number
 }
 
-const runsOf = (at: Place): Run[] =>
+const runsOf = (at: Workspace): Run[] =>
   at.lines('runs').map((line) => {
     const [time = '', token, pid] = line.split(' ')
     return { time: Date.parse(time), token: Number(token), pid: Number(pid) }
   })
 
-const nthRun = (at: Place, index: number) => waitUntil(`run ${index} has started`, () => runsOf(at)[index])
+const nthRun = (at: Workspace, index: number) => waitUntil(`run ${index} has started`, () => runsOf(at)[index])
 
 it('three processes start each scheduled time once', async () => {
-  const at = place()
+  const at = createWorkspace()
   for (const holder of ['a', 'b', 'c']) at.start('schedule', 'k', '* * * * * *', '--holder', holder, ...QUICK)
   await nthRun(at, 3)
   const times = runsOf(at).map(({ time }) => time)
@@ -35,7 +35,7 @@ it('three processes start each scheduled time once', async () => {
 })
 
 it.each([false, true])('times that pass during a run are skipped and reported, unless --quiet: %s', async (quiet) => {
-  const at = place()
+  const at = createWorkspace()
   const job = at.start('schedule', 'k', '--every', '200ms', '--ttl', '1h', ...(quiet ? ['--quiet'] : []), ...UNTIL_GO)
   await nthRun(at, 0)
   const untilMs = Date.now() + 400
@@ -52,7 +52,7 @@ it.each([false, true])('times that pass during a run are skipped and reported, u
 })
 
 it('a run that exits with an error is reported and not repeated, even with --restart-interrupted', async () => {
-  const at = place()
+  const at = createWorkspace()
   const job = at.start(
     'schedule',
     'k',
@@ -73,7 +73,7 @@ it('a run that exits with an error is reported and not repeated, even with --res
 })
 
 it('--retry-failed plans an attempt that show prints, and a later process makes it the last', async () => {
-  const at = place()
+  const at = createWorkspace()
   const start = () =>
     at.start('schedule', 'k', '0 0 29 2 *', '--retry-failed', '1', '--', 'sh', '-c', `${RECORD}; exit 3`)
   const store = sqliteStore({ path: at.file('leases.db'), Database: DatabaseSync })
@@ -85,7 +85,7 @@ it('--retry-failed plans an attempt that show prints, and a later process makes 
   first.kill('SIGTERM')
   await first.ended
   expect(first.stderr()).toMatch(/^[^\n]*exited with 3; trying again in [\d.]+ ?s\n/)
-  const { stdout } = await inProcess(at, 'show', 'k')
+  const { stdout } = await runCliInProcess(at, 'show', 'k')
   expect(stdout).toMatch(/^next attempt \d{4}-\S+Z$/m)
   expect(stdout).not.toContain('run-now')
   const second = start()
@@ -94,7 +94,7 @@ it('--retry-failed plans an attempt that show prints, and a later process makes 
 })
 
 it('a time that was missed while no process was up runs late, unless --max-late is over', async () => {
-  const at = place()
+  const at = createWorkspace()
   const missed = new Date(Math.floor(Date.now() / 1_000) * 1_000 - 1_000)
   const store = sqliteStore({ path: at.file('leases.db'), Database: DatabaseSync })
   const meta = { last: missed.getTime() - 86_400_000, next: missed.getTime() }
@@ -112,7 +112,7 @@ it.each([
   ['', '03:00'],
   ['--timezone Asia/Kolkata', '21:30'],
 ])("CRON ignores the machine's time zone: 3:00 with %j is %s UTC", async (option, time) => {
-  const at = place()
+  const at = createWorkspace()
   at.env.TZ = 'America/New_York'
   const job = onTerminal(at, `schedule k "0 3 * * *" ${option} -- true`)
   await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
@@ -120,7 +120,7 @@ it.each([
 })
 
 it('CRON may have a CRON_TZ= prefix, and a step such as 15/50', async () => {
-  const job = onTerminal(place(), 'schedule k "CRON_TZ=Asia/Kolkata 15/50 3 * * *" -- true')
+  const job = onTerminal(createWorkspace(), 'schedule k "CRON_TZ=Asia/Kolkata 15/50 3 * * *" -- true')
   await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
   expect(job.stdout()).toContain('T21:45:00.000Z')
 })
@@ -129,21 +129,21 @@ it.each([
   ['* 2 * 3 0L', 'warning: no date matches the pattern in Europe/Berlin'],
   ['0 * /2 1 1 *', 'is ambiguous: the space in "* /2"'],
 ])('the CRON %s gets a warning', async (cron, warning) => {
-  const job = place().start('schedule', 'k', cron, '--timezone', 'Europe/Berlin', '--', 'true')
+  const job = createWorkspace().start('schedule', 'k', cron, '--timezone', 'Europe/Berlin', '--', 'true')
   await waitUntil('it prints a line', () => job.stderr().includes('\n'))
   expect(job.stderr()).toContain(warning)
 })
 
 it('--every counts from 1970: the next time of 1d is midnight UTC', async () => {
-  const job = onTerminal(place(), 'schedule k --every 1d -- true')
+  const job = onTerminal(createWorkspace(), 'schedule k --every 1d -- true')
   await waitUntil('it prints the next time', () => job.stdout().includes('\n'))
   expect(job.stdout()).toMatch(/the next run is at \S+T00:00:00\.000Z/)
 })
 
 describe('an interrupted run', () => {
-  type Interrupt = (job: Running, run: Run, at: Place) => unknown
+  type Interrupt = (job: Running, run: Run, at: Workspace) => unknown
 
-  async function interrupted(at: Place, interrupt: Interrupt, ...options: string[]) {
+  async function interrupted(at: Workspace, interrupt: Interrupt, ...options: string[]) {
     const start = () => at.start('schedule', 'k', '--every', '200ms', ...SHORT_TTL, ...options, ...UNTIL_GO)
     const job = start()
     const first = await nthRun(at, 0)
@@ -161,13 +161,13 @@ describe('an interrupted run', () => {
     ['holdfast is shut down', (job) => job.kill('SIGTERM')],
     ['only the command is killed', (_, { pid }) => process.kill(pid, 'SIGKILL')],
   ])('starts again with --restart-interrupted when %s', async ([, interrupt], { expect, onTestFinished }) => {
-    const { first, second } = await interrupted(place(onTestFinished), interrupt, '--restart-interrupted')
+    const { first, second } = await interrupted(createWorkspace(onTestFinished), interrupt, '--restart-interrupted')
     expect(second.time).toBe(first.time)
   })
 
   it('starts again with --retry-failed alone', async () => {
     const { first, second } = await interrupted(
-      place(),
+      createWorkspace(),
       (_, { pid }) => process.kill(pid, 'SIGKILL'),
       '--retry-failed',
       '0',
@@ -176,7 +176,7 @@ describe('an interrupted run', () => {
   })
 
   it('is not repeated by default', async () => {
-    const { first, second } = await interrupted(place(), (job) => job.kill('SIGTERM'))
+    const { first, second } = await interrupted(createWorkspace(), (job) => job.kill('SIGTERM'))
     expect(second.time).toBeGreaterThan(first.time)
   })
 })
@@ -198,8 +198,8 @@ it.each<[string[], RegExp]>([
   [['k', '--every', '1h', '--timezone', 'UTC'], /--timezone.*cannot be used with.*--every/],
   [['k'.repeat(508), '@daily'], /KEY must be at most 507 bytes/],
 ])('bad usage %# exits with 64 and one line, before the store is opened', async (args, message) => {
-  const at = place()
-  const { code, stderr } = await inProcess(at, 'schedule', ...args, '--', 'true')
+  const at = createWorkspace()
+  const { code, stderr } = await runCliInProcess(at, 'schedule', ...args, '--', 'true')
   expect(stderr).toMatch(message)
   expect([code, stderr.split('\n').length, at.read('leases.db')]).toEqual([64, 2, ''])
 })

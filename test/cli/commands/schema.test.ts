@@ -2,12 +2,12 @@
 import { execFileSync } from 'node:child_process'
 import { beforeAll, describe, expect, it } from 'vitest'
 import { postgresRecordsSchema, postgresSchema } from '../../../src/stores/postgres/index.js'
-import { Bench, fresh } from '../../stores/postgres/harness.js'
+import { PostgresFixture, uniqueName } from '../../stores/postgres/harness.js'
 import { loadMigrators, MIGRATORS } from '../../stores/shared/sql/opened-orm.js'
-import { place } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 // If this role of Supabase exists, the SQL also adds row security policies.
 beforeAll(() => bench.server.sql('create role anon').then(() => {}))
 
@@ -18,7 +18,7 @@ const FEATURES = [
 ]
 
 async function printSql(...flags: string[]): Promise<string> {
-  const result = await inProcess(place(), 'schema', 'postgres', ...flags)
+  const result = await runCliInProcess(createWorkspace(), 'schema', 'postgres', ...flags)
   expect(result).toMatchObject({ code: 0, stderr: '' })
   return result.stdout
 }
@@ -30,7 +30,7 @@ async function printAllFeatures(...commonFlags: string[]): Promise<string[]> {
 }
 
 async function createDatabase() {
-  const name = fresh('database')
+  const name = uniqueName('database')
   await bench.server.sql(`create database ${name}`)
   const url = bench.server.url.replace(/postgres$/, name)
   return { url, pool: bench.pool({}, url) }
@@ -74,7 +74,7 @@ describe.each(FEATURES)('schema postgres for $feature', ({ flags }) => {
   const tablesIn = (schema: string) => bench.server.sql('select from pg_tables where schemaname = $1', [schema])
 
   it('commits by default, and says so in a comment without quotes, delimiters or placeholders', async () => {
-    const schema = fresh('committed')
+    const schema = uniqueName('committed')
     const script = await printSql('--schema', schema, ...flags)
 
     await bench.server.sql(`begin; ${script} rollback`)
@@ -86,7 +86,7 @@ describe.each(FEATURES)('schema postgres for $feature', ({ flags }) => {
   })
 
   it('with --migration is a single statement, even if a name contains its dollar quote', async () => {
-    const schema = fresh('$holdfast$')
+    const schema = uniqueName('$holdfast$')
     const migration = await printSql('--schema', schema, '--migration', ...flags)
 
     // Postgres rejects a prepared query that has several statements.
@@ -103,6 +103,6 @@ it('postgresSchema and postgresRecordsSchema return the default scripts', async 
 })
 
 it.each(['mysql', 'mariadb'])('schema %s --migration is a usage error that names the alternative', async (database) => {
-  const result = await inProcess(place(), 'schema', database, '--migration')
+  const result = await runCliInProcess(createWorkspace(), 'schema', database, '--migration')
   expect(result).toMatchObject({ code: 64, stdout: '', stderr: expect.stringContaining('install script') })
 })

@@ -3,16 +3,16 @@ import { DatabaseSync } from '@photostructure/sqlite'
 import { createLeases, type LeaseClient } from 'holdfast'
 import { sqliteStore } from 'holdfast/sqlite'
 import { expect, it, onTestFinished } from 'vitest'
-import { type Place, place, waitUntil } from '../harness.js'
+import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
 
-function client(at: Place, holder: string): LeaseClient {
+function client(at: Workspace, holder: string): LeaseClient {
   const leases = createLeases({ store: sqliteStore({ path: at.file('leases.db'), Database: DatabaseSync }), holder })
   onTestFinished(() => leases.close())
   return leases
 }
 
 it("ls hides the library's keys without --all, and shows the user's own keys of the same form", async () => {
-  const at = place()
+  const at = createWorkspace()
   const leases = client(at, 'a')
   let hasRun = false
   const report = leases.schedule('report', 50, () => {
@@ -34,7 +34,7 @@ it("ls hides the library's keys without --all, and shows the user's own keys of 
 })
 
 it('show says which process owns which partitions, and which have no owner', async () => {
-  const at = place()
+  const at = createWorkspace()
   const join = (holder: string) => client(at, holder).partition('orders', { count: 4, settleMs: 0 })
   const [a, b] = [join('a'), join('b')]
   await waitUntil('each owns two', () => a.owned.length === 2 && b.owned.length === 2)
@@ -57,7 +57,7 @@ it('show says which process owns which partitions, and which have no owner', asy
 })
 
 it('show keeps two owners of partitions apart although they have the same name, as containers can', async () => {
-  const at = place()
+  const at = createWorkspace()
   const both = [1, 2].map(() => client(at, 'app:1').partition('orders', { count: 4, settleMs: 0 }))
   await waitUntil('each owns two', () => both.every(({ owned }) => owned.length === 2))
   const { stdout } = await at.holdfast('show', 'orders')

@@ -2,8 +2,8 @@
 import { readdirSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { SOAK } from '../../runner/soak.js'
-import { lives, MAIN, onTerminal, place, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, lives, MAIN, onTerminal, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 const OUTPUT = `\
 a   acquires the lease on "report" for 10 s: token 1
@@ -24,14 +24,14 @@ A fence checks the token on every write: the fenced record still has the report 
 
 describe('demo', () => {
   it('prints the same on every run, without colours if there is no terminal', async () => {
-    const at = place()
+    const at = createWorkspace()
     for (let run = 0; run < (SOAK ? 3 : 1); run++)
       expect(await at.holdfast('demo')).toEqual({ code: 0, signal: null, stdout: OUTPUT, stderr: '' })
     expect(at.processes()).toEqual([])
   })
 
   it('prints one JSON object per line with --json', async () => {
-    const { code, stdout } = await place().holdfast('demo', '--json')
+    const { code, stdout } = await createWorkspace().holdfast('demo', '--json')
     expect(code).toBe(0)
     const steps = stdout
       .trimEnd()
@@ -51,7 +51,7 @@ describe('demo', () => {
   })
 
   it('runs in real time on a store, with the fence of that store', async () => {
-    const at = place()
+    const at = createWorkspace()
     const { code, stdout, stderr } = await at.holdfast('demo', '--store', 'sqlite:own.db')
     expect(stderr).toBe('')
     expect(code).toBe(0)
@@ -67,14 +67,14 @@ describe('demo', () => {
 
   // In the full run, the demos on Redis and Postgres get their store in this way.
   it.runIf(SOAK)('uses HOLDFAST_STORE when --store has no URL', async () => {
-    const at = place()
+    const at = createWorkspace()
     expect((await at.holdfast('demo', '--store')).code).toBe(0)
     expect(at.read('leases.db')).not.toBe('')
   })
 
   it('refuses an invalid store before it starts', async () => {
-    const at = place()
-    expect(await inProcess(at, 'demo', '--store', 'redis://user:secret@host?prefx=1')).toEqual({
+    const at = createWorkspace()
+    expect(await runCliInProcess(at, 'demo', '--store', 'redis://user:secret@host?prefx=1')).toEqual({
       code: 64,
       signal: null,
       stdout: '',
@@ -85,7 +85,7 @@ describe('demo', () => {
   })
 
   it('has colours on a terminal, unless NO_COLOR or --no-color', async () => {
-    const at = place()
+    const at = createWorkspace()
     const shown = async (args: string, env: NodeJS.ProcessEnv = {}) => {
       const { stdout } = await onTerminal(at, `demo ${args}`, { ...at.env, TERM: 'xterm', ...env }).ended
       return stdout.replaceAll('\r\n', '\n')
@@ -103,7 +103,7 @@ describe('demo', () => {
     ['SIGKILL', 'demo'],
     ['SIGINT', 'all'], // as Ctrl-C does
   ] as const)('leaves no process behind when %s is sent to %s, not even the frozen one', async (signal, whom) => {
-    const at = place()
+    const at = createWorkspace()
     const env = { ...at.env, TMPDIR: at.folder }
     const demo = at.spawn(process.execPath, [MAIN, 'demo', '--store', 'sqlite:own.db'], env)
     await waitUntil('a is frozen', () => demo.stdout().includes('b waits for it'))

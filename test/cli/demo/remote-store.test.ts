@@ -5,10 +5,10 @@ import { expect, it, onTestFinished } from 'vitest'
 import { connectToDemoDatabase, remoteStore, storeOperations } from '../../../src/cli/demo/remote-store.js'
 import { serveRpc } from '../../../src/cli/demo/rpc.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
-import { place } from '../harness.js'
+import { createWorkspace } from '../harness.js'
 
 async function connected() {
-  const path = place().file('db.sock')
+  const path = createWorkspace().file('db.sock')
   const local = memoryStore()
   const server = createServer().listen(path)
   onTestFinished(() => void server.close())

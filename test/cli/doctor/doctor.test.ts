@@ -7,9 +7,9 @@ import { serverFindings } from '../../../src/cli/stores/redis/doctor-server.js'
 import { clusterFindings, sentinelFindings } from '../../../src/cli/stores/redis/doctor-topology.js'
 import { detectFileSystemType } from '../../../src/cli/stores/sqlite/doctor.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
-import { cli, RedisServer, waitUntil } from '../../servers/redis.js'
-import { place } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { RedisServer, redisCli, waitUntil } from '../../servers/redis.js'
+import { createWorkspace } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 let server: RedisServer
 beforeAll(async () => {
@@ -17,7 +17,7 @@ beforeAll(async () => {
 })
 afterAll(() => server.stop())
 
-const set = (...settings: string[]) => cli(server.port, 'config', 'set', ...settings)
+const set = (...settings: string[]) => redisCli(server.port, 'config', 'set', ...settings)
 
 interface Report {
   readonly code: number | null
@@ -27,7 +27,7 @@ interface Report {
 
 async function doctor(query = '', port = server.port, credentials = ''): Promise<Report> {
   const url = `redis://${credentials}127.0.0.1:${port}${query}`
-  const { code, stdout, stderr } = await inProcess(place(), 'doctor', '--json', '--store', url)
+  const { code, stdout, stderr } = await runCliInProcess(createWorkspace(), 'doctor', '--json', '--store', url)
   expect(stderr).toBe('')
   const { findings, problems } = JSON.parse(stdout) as { findings: Finding[]; problems: number }
   expect(problems).toBe(findings.filter(({ level }) => level === 'problem').length)
@@ -43,7 +43,7 @@ async function doctor(query = '', port = server.port, credentials = ''): Promise
 describe('doctor on one server', () => {
   const changed = new Map<string, string>()
   const change = async (name: string, value: string) => {
-    if (!changed.has(name)) changed.set(name, (await cli(server.port, 'config', 'get', name)).split('\n')[1] ?? '')
+    if (!changed.has(name)) changed.set(name, (await redisCli(server.port, 'config', 'get', name)).split('\n')[1] ?? '')
     await set(name, value)
   }
   afterEach(async () => {
@@ -69,12 +69,12 @@ describe('doctor on one server', () => {
     expect(get('maxmemory')).toMatchObject({ level: 'note' })
     expect(get('replicas')).toMatchObject({ level: 'note', read: '0 connected, min-replicas-to-write 0' })
     expect(new Set(findings.map(({ what }) => what)).size).toBe(findings.length)
-    await waitUntil('the probe is gone', async () => (await cli(server.port, 'keys', '*')) === '')
+    await waitUntil('the probe is gone', async () => (await redisCli(server.port, 'keys', '*')) === '')
   })
 
   it('prints aligned columns, then the advice, then the totals', async () => {
     await change('maxmemory-policy', 'volatile-ttl')
-    const { code, stdout } = await place().holdfast('doctor', '--store', `redis://127.0.0.1:${server.port}`)
+    const { code, stdout } = await createWorkspace().holdfast('doctor', '--store', `redis://127.0.0.1:${server.port}`)
     expect(code).toBe(78)
     const lines = stdout.split('\n')
     expect(lines[0]).toBe(`redis://127.0.0.1:${server.port}/0`)
@@ -120,7 +120,7 @@ describe('doctor on one server', () => {
     })
     await change(
       'maxmemory',
-      String(Number(/used_memory:(\d+)/.exec(await cli(server.port, 'info', 'memory'))?.[1]) + 20_000),
+      String(Number(/used_memory:(\d+)/.exec(await redisCli(server.port, 'info', 'memory'))?.[1]) + 20_000),
     )
     expect((await doctor()).get('maxmemory')).toMatchObject({ level: 'warning' })
   })
@@ -172,7 +172,7 @@ describe('doctor as a user with few permissions', () => {
   const rules =
     '~holdfast:* &holdfast:* +evalsha +eval +get +getrange +set +setrange +del +type +pttl +time +publish +subscribe +unsubscribe +scan +info +wait'
   const user = async (name: string, ...more: string[]) => {
-    await cli(server.port, 'acl', 'setuser', name, 'reset', 'on', '>pw', ...rules.split(' '), ...more)
+    await redisCli(server.port, 'acl', 'setuser', name, 'reset', 'on', '>pw', ...rules.split(' '), ...more)
     return doctor('', server.port, `${name}:pw@`)
   }
 
@@ -217,7 +217,7 @@ describe('doctor as a user with few permissions', () => {
 
 describe('doctor on SQLite', () => {
   it('reads its journal and its file system', async () => {
-    const at = place()
+    const at = createWorkspace()
     expect((await at.holdfast('doctor')).stdout).toMatch(/version +SQLite 3\..*\nnote +file +not created yet/)
     await at.holdfast('run', 'k', '--', 'true')
     const { code, stdout } = await at.holdfast('doctor')

@@ -1,11 +1,11 @@
 // Reads what `doctor` says about stored routines, and runs the first half of the command that it advises.
 import { execFileSync } from 'node:child_process'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
-import { place } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 export async function routinesAt(url: string): Promise<{ code: number | null; findings: Finding[] }> {
-  const { code, stdout } = await inProcess(place(), 'doctor', '--json', '--store', url)
+  const { code, stdout } = await runCliInProcess(createWorkspace(), 'doctor', '--json', '--store', url)
   const { findings } = JSON.parse(stdout) as { findings: Finding[] }
   return { code, findings: findings.filter(({ what }) => what.startsWith('routines')) }
 }
@@ -14,5 +14,5 @@ export async function routinesAt(url: string): Promise<{ code: number | null; fi
 export async function printedSql(finding: Finding | undefined): Promise<string> {
   const [, words] = /run: holdfast (.*) \| /.exec(finding?.advice ?? '') ?? []
   const args = execFileSync('sh', ['-c', `printf '%s\\n' ${words}`], { encoding: 'utf8' })
-  return (await inProcess(place(), ...args.trimEnd().split('\n'))).stdout
+  return (await runCliInProcess(createWorkspace(), ...args.trimEnd().split('\n'))).stdout
 }

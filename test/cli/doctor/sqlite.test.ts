@@ -6,7 +6,7 @@ import Libsql from 'libsql'
 import { expect, it } from 'vitest'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
 import { findLostTables } from '../../../src/stores/sqlite/leases/schema.js'
-import { place } from '../harness.js'
+import { createWorkspace } from '../harness.js'
 
 /** Makes the file grow. */
 async function use(store: LeaseStore): Promise<void> {
@@ -18,7 +18,7 @@ it.each<[string, SqliteDatabaseClass, Partial<Finding>]>([
   ['libsql', Libsql, { level: 'warning', read: expect.stringContaining('3.45.1 in the file header') }],
   ['@photostructure/sqlite', DatabaseSync, { level: 'ok', advice: '' }],
 ])('an application that uses %s', async (_, Database, finding) => {
-  const here = place()
+  const here = createWorkspace()
   const path = here.file('application.db')
   const store = sqliteStore({ path, Database })
   await use(store)
@@ -32,7 +32,7 @@ it.each<[string, SqliteDatabaseClass, Partial<Finding>]>([
 it.each(['DELETE FROM holdfast_file', 'DROP TABLE holdfast_file; DROP TABLE holdfast_lease'])(
   'doctor reports the loss after "%s", and leaves the repair to the application',
   async (damage) => {
-    const here = place()
+    const here = createWorkspace()
     const path = here.file('leases.db')
     await sqliteStore({ path, Database: DatabaseSync }).close()
     const db = new DatabaseSync(path)

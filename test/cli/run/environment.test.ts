@@ -2,12 +2,12 @@
 import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
 import { programPath, requires } from '../../servers/programs.js'
-import { hold, MAIN, type Place, place, waitUntil } from '../harness.js'
+import { createWorkspace, hold, MAIN, type Workspace, waitUntil } from '../harness.js'
 
 const NODE = process.execPath
 
 /** Runs holdfast as a user who has no entry in /etc/passwd, as containers often do. */
-const asUnknownUser = (at: Place, env: NodeJS.ProcessEnv, ...args: string[]) => {
+const asUnknownUser = (at: Workspace, env: NodeJS.ProcessEnv, ...args: string[]) => {
   requires('root')
   chmodSync(at.folder, 0o755)
   const user = ['--reuid=12345', '--regid=12345', '--clear-groups']
@@ -15,7 +15,7 @@ const asUnknownUser = (at: Place, env: NodeJS.ProcessEnv, ...args: string[]) => 
 }
 
 /** Runs holdfast as a user who may read the test's folder and its files, and may not write them. */
-async function asReader(at: Place, env: NodeJS.ProcessEnv, ...args: string[]) {
+async function asReader(at: Workspace, env: NodeJS.ProcessEnv, ...args: string[]) {
   for (const name of readdirSync(at.folder)) chmodSync(at.file(name), 0o444)
   if (process.getuid?.() === 0) return asUnknownUser(at, env, ...args)
   chmodSync(at.folder, 0o555)
@@ -23,13 +23,13 @@ async function asReader(at: Place, env: NodeJS.ProcessEnv, ...args: string[]) {
 }
 
 it('without a home directory it asks for a store', async () => {
-  const at = place()
+  const at = createWorkspace()
   const homeless = await asUnknownUser(at, { PATH: at.env.PATH }, 'run', 'k', '--', 'true')
   expect(homeless).toMatchObject({ code: 69, stderr: expect.stringMatching(/no home directory.*HOLDFAST_STORE\n$/) })
 })
 
 it('without the right to write in the home directory it asks for a store', async () => {
-  const at = place()
+  const at = createWorkspace()
   const locked = await asReader(at, { PATH: at.env.PATH, HOME: at.folder }, 'run', 'k', '--', 'true')
   expect(locked).toMatchObject({
     code: 69,
@@ -38,7 +38,7 @@ it('without the right to write in the home directory it asks for a store', async
 })
 
 it('a read-only file that another process has open can be listed, not written, and doctor says so', async () => {
-  const at = place()
+  const at = createWorkspace()
   await hold(at, 'k')
   const holdfast = (...args: string[]) => asReader(at, at.env, ...args)
   expect((await holdfast('ls', '--all')).stdout).toMatch(/\nk /)
@@ -50,7 +50,7 @@ it('a read-only file that another process has open can be listed, not written, a
 })
 
 it('a read-only file that no process has open cannot be listed, and the message says why', async () => {
-  const at = place()
+  const at = createWorkspace()
   await at.holdfast('run', 'k', '--', 'true')
   // The driver of Node deletes these files when it closes the database. Other drivers leave them behind.
   for (const ending of ['wal', 'shm']) rmSync(at.file(`leases.db-${ending}`), { force: true })
@@ -61,7 +61,7 @@ it('a read-only file that no process has open cannot be listed, and the message 
 })
 
 it('a working directory that has been deleted does not matter', async () => {
-  const at = place()
+  const at = createWorkspace()
   mkdirSync(at.file('gone'))
   const script = `cd gone && rmdir ../gone && "${NODE}" "${MAIN}" run k -- echo done`
   const run = at.spawn('sh', ['-c', script])
@@ -71,7 +71,7 @@ it('a working directory that has been deleted does not matter', async () => {
 
 it('output that cannot be written is an error in one line', async () => {
   requires('/dev/full')
-  const run = await place().spawn('sh', ['-c', `"${NODE}" "${MAIN}" ls > /dev/full`]).ended
+  const run = await createWorkspace().spawn('sh', ['-c', `"${NODE}" "${MAIN}" ls > /dev/full`]).ended
   expect(run).toMatchObject({
     code: 70,
     stderr: expect.stringMatching(/holdfast: the output cannot be written: ENOSPC.*\n/),
@@ -82,7 +82,7 @@ it.each([
   ['./my job', '#!/missing/bash\n'],
   ['job', '#!/bin/sh\r\n'],
 ])('if the interpreter of %s is missing (%j), the message names the #! line', async (command, text) => {
-  const at = place()
+  const at = createWorkspace()
   at.env.PATH += `:${at.folder}`
   writeFileSync(at.file(command), text, { mode: 0o755 })
   expect(await at.holdfast('run', 'k', '--', command)).toMatchObject({
@@ -93,7 +93,7 @@ it.each([
 
 it("a daemon does not inherit a script's copy of its output pipe, so the pipeline ends with the script", async () => {
   requires('linux')
-  const at = place()
+  const at = createWorkspace()
   const daemon = 'setsid sleep 600 </dev/null >/dev/null 2>&1 &'
   const script = `{ exec 5>&1; "${NODE}" "${MAIN}" run k -- sh -c '${daemon}' && echo ran; } | cat; echo ended`
   const pipeline = at.spawn('sh', ['-c', script])
@@ -101,7 +101,7 @@ it("a daemon does not inherit a script's copy of its output pipe, so the pipelin
 })
 
 it('COMMAND gets its grace period with a TTL that is longer than the timers of Node can wait', async () => {
-  const at = place()
+  const at = createWorkspace()
   const command = at.script(
     'job',
     "trap 'sleep 0.2; echo cleaned; exit' TERM; echo ready; while :; do sleep 0.05; done",

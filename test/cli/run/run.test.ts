@@ -2,12 +2,12 @@
 import { existsSync, mkdirSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import { requires } from '../../servers/programs.js'
-import { MAIN, place, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, MAIN, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 describe('run', () => {
   it('gives the command its key, token and holder, its arguments and its streams', async () => {
-    const { start } = place()
+    const { start } = createWorkspace()
     const script = 'cat; echo "$HOLDFAST_KEY|$HOLDFAST_TOKEN|$HOLDFAST_HOLDER|$1|$2"; echo err >&2'
     const run = start('run', 'nightly report', '--holder', 'me', '--', 'sh', '-c', script, 'x', '--ttl', 'a  b')
     run.write('from stdin\n')
@@ -25,17 +25,17 @@ describe('run', () => {
     ['kill -9 $$', 137],
     ['kill -TERM $$', 143],
   ])('passes on how the command ended: %s', async (script, code) => {
-    expect((await place().holdfast('run', 'k', '--', 'sh', '-c', script)).code).toBe(code)
+    expect((await createWorkspace().holdfast('run', 'k', '--', 'sh', '-c', script)).code).toBe(code)
   })
 
   it('gives the command all that follows the first --, any -- included', async () => {
-    const { stdout } = await place().holdfast('run', 'k', '--', 'printf', '[%s]', 'test', '--', '--grep', 'x')
+    const { stdout } = await createWorkspace().holdfast('run', 'k', '--', 'printf', '[%s]', 'test', '--', '--grep', 'x')
     expect(stdout).toBe('[test][--][--grep][x]')
   })
 
   it('gives the command the files that are open beyond stderr, under their numbers', async () => {
     requires('linux')
-    const { spawn, script, read, env } = place()
+    const { spawn, script, read, env } = createWorkspace()
     const command = `"${process.execPath}" "${MAIN}" run k -- sh -c 'cat <&3; cat <&5; cat <&9; echo out >&8'`
     const caller = script('caller', `echo a >a; echo b >b; echo c | ${command} 3<a 5<b 8>d 9<&0 </dev/null`)
     const { stdout, stderr } = await spawn('sh', caller.slice(1), env).ended
@@ -43,7 +43,7 @@ describe('run', () => {
   })
 
   it('says like a shell that a command is not there or cannot be executed', async () => {
-    const { holdfast, folder, file, env } = place()
+    const { holdfast, folder, file, env } = createWorkspace()
     mkdirSync(file('unreadable'), { mode: 0o400 }) // root can search it anyway
     env.PATH += `:${file('unreadable')}`
     const missing = await holdfast('run', 'k', '--', 'no-such-command')
@@ -59,7 +59,7 @@ describe('run', () => {
   })
 
   it('passes the environment on exactly, odd names included', async () => {
-    const { spawn, env } = place()
+    const { spawn, env } = createWorkspace()
     const odd = {
       ...env,
       NODE_OPTIONS: undefined,
@@ -74,7 +74,7 @@ describe('run', () => {
   })
 
   it('exits with 75 when another holds the lease and the wait is over, and names the holder', async () => {
-    const { start, holdfast, file } = place()
+    const { start, holdfast, file } = createWorkspace()
     const first = start(
       'run',
       'k',
@@ -97,7 +97,7 @@ describe('run', () => {
   })
 
   it('keeps the lease until the processes that the command leaves behind have ended', async () => {
-    const { start, holdfast, file, lines } = place()
+    const { start, holdfast, file, lines } = createWorkspace()
     const run = start(
       'run',
       'k',
@@ -116,7 +116,7 @@ describe('run', () => {
   })
 
   it('keeps the key taken for --min-hold, also when the command has long ended', async () => {
-    const { holdfast } = place()
+    const { holdfast } = createWorkspace()
     const run = await holdfast('run', 'k', '--ttl', '30s', '--min-hold', '1h', '--', 'true')
     expect(run.code).toBe(0)
     const left = JSON.parse((await holdfast('show', 'k', '--json')).stdout) as { state: string; remainingMs: number }
@@ -126,14 +126,14 @@ describe('run', () => {
   })
 
   it('keeps the key taken for --min-hold and no longer, whatever the ttl', async () => {
-    const { holdfast } = place()
+    const { holdfast } = createWorkspace()
     expect((await holdfast('run', 'k', '--ttl', '1h', '--min-hold', '1s', '--', 'true')).code).toBe(0)
     const next = await holdfast('run', 'k', '--wait', '20s', '--', 'true')
     expect([next.code, next.stderr]).toEqual([0, ''])
   })
 
   it('exits with 69 when the store cannot be reached, and does not run the command', async () => {
-    const { holdfast, file } = place()
+    const { holdfast, file } = createWorkspace()
     const run = await holdfast('run', 'k', '--store', `sqlite:${file('no/such/folder/x.db')}`, '--', 'touch', 'ran')
     expect(run.code).toBe(69)
     expect(run.stderr).toMatch(/^holdfast: .*\n$/)
@@ -167,8 +167,8 @@ describe('run refuses, before it asks any store, naming option and value', () =>
     ['an option in place of a value', ['--wait', '--ttl', '3s'], /--wait needs a value, but is followed by --ttl/],
     ['an unknown store', ['--store', 'couchdb://user:secret@host'], /unknown store scheme couchdb:/],
   ])('%s', async (_, options, message) => {
-    const at = place()
-    const run = await inProcess(at, 'run', 'k', ...options, '--', 'touch', 'ran')
+    const at = createWorkspace()
+    const run = await runCliInProcess(at, 'run', 'k', ...options, '--', 'touch', 'ran')
     expect(run.stderr).toMatch(message)
     expect(run.stderr).not.toContain('secret')
     expect(run.stderr.trimEnd().split('\n')).toHaveLength(1)
@@ -193,15 +193,24 @@ describe('run refuses, before it asks any store, naming option and value', () =>
     ],
     ['a key of several words', ['nightly', 'report', '--', 'touch', 'ran'], /only KEY .*"nightly" "report"/],
   ])('%s', async (_, args, message) => {
-    const at = place()
-    const run = await inProcess(at, 'run', ...args)
+    const at = createWorkspace()
+    const run = await runCliInProcess(at, 'run', ...args)
     expect(run.stderr).toMatch(message)
     expect(run.code).toBe(64)
     expect(existsSync(at.file('leases.db'))).toBe(false)
   })
 
   it('takes the smallest ttl with the biggest grace', async () => {
-    const { code, stderr } = await place().holdfast('run', 'k', '--ttl', '3s', '--grace', '750ms', '--', 'true')
+    const { code, stderr } = await createWorkspace().holdfast(
+      'run',
+      'k',
+      '--ttl',
+      '3s',
+      '--grace',
+      '750ms',
+      '--',
+      'true',
+    )
     // A busy machine can lose so short a lease, which also shows that the options were accepted.
     expect([0, 79], stderr).toContain(code)
   })

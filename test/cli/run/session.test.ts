@@ -2,12 +2,12 @@
 import { describe, it } from 'vitest'
 import { requires } from '../../servers/programs.js'
 import {
+  createWorkspace,
   letGo,
   lives,
   type OnTestFinished,
-  type Place,
-  place,
   SHORT_TTL,
+  type Workspace,
   waitForNoProcess,
   waitUntil,
 } from '../harness.js'
@@ -17,15 +17,16 @@ const UNTIL_GO = 'while [ ! -e go ]; do sleep 0.05; done'
 
 /** Starts holdfast with a script that has one step under `timeout`. The step records signals, and exits only at `letGo`. */
 function start(onTestFinished: OnTestFinished, words: string, script = 'timeout 600 sh step; echo finished') {
-  const at = place(onTestFinished)
+  const at = createWorkspace(onTestFinished)
   const traps = ['INT', 'TERM', 'QUIT', 'HUP'].map((name) => `trap 'echo SIG${name} >> got' ${name}`)
   at.script('step', `${traps.join('; ')}; echo $$ >> pids; ${UNTIL_GO}`)
   return { at, job: at.start(...words.split(' '), '--', 'bash', '-c', script) }
 }
 
-const stepOf = (at: Place): Promise<number> => waitUntil('the step runs', () => Number(at.lines('pids')[0]) || false)
+const stepOf = (at: Workspace): Promise<number> =>
+  waitUntil('the step runs', () => Number(at.lines('pids')[0]) || false)
 
-const watchdogOf = (at: Place): number =>
+const watchdogOf = (at: Workspace): number =>
   at.processes().find(({ command }) => command.includes('watchdog'))?.pid ?? Number.NaN
 
 describe.concurrent('a step under timeout', () => {

@@ -3,15 +3,15 @@
 import { existsSync, writeFileSync } from 'node:fs'
 import { describe, expect, it } from 'vitest'
 import {
+  createWorkspace,
   hold,
   letGo,
   lives,
   MAIN,
-  type Place,
-  place,
   type Running,
   SHORT_TTL,
   shellOnTerminal,
+  type Workspace,
   waitForNoProcess,
   waitForWaiter,
   waitUntil,
@@ -19,7 +19,7 @@ import {
 import { lockStore } from '../store-lock.js'
 
 /** A shell with job control on a terminal of its own. */
-function terminal(at: Place): Running {
+function terminal(at: Workspace): Running {
   return shellOnTerminal(at, 'bash --norc --noprofile -i', { ...at.env, PS1: 'prompt> ', TERM: 'dumb' })
 }
 
@@ -27,7 +27,7 @@ const holdfast = `"${process.execPath}" "${MAIN}"`
 
 describe('signals', () => {
   it('SIGTSTP suspends a run that waits, and after SIGCONT it gets the key', async () => {
-    const at = place()
+    const at = createWorkspace()
     await hold(at, 'k')
     const waiting = at.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'true')
     await waitForWaiter(at, 'k', 'second')
@@ -41,7 +41,7 @@ describe('signals', () => {
   it.each(['SIGINT', 'SIGTERM', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2', 'SIGWINCH'] as const)(
     '%s reaches every process of the group, and the exit code is that of the command',
     async (signal) => {
-      const at = place()
+      const at = createWorkspace()
       // This is a Node program because a shell's background jobs ignore SIGINT and SIGQUIT.
       writeFileSync(
         at.file('inner.mjs'),
@@ -64,7 +64,7 @@ describe('signals', () => {
   )
 
   it('SIGTERM does not interrupt the release', async () => {
-    const at = place()
+    const at = createWorkspace()
     const run = at.start('run', 'k', '--', 'sh', '-c', 'touch started; while [ ! -e go ]; do sleep 0.05; done')
     await waitUntil('it runs', () => existsSync(at.file('started')))
     const unlock = lockStore(at)
@@ -81,7 +81,7 @@ describe('signals', () => {
   })
 
   it('ends with 128 + n when a signal comes while it waits, and a claim that waited holds nothing', async () => {
-    const at = place()
+    const at = createWorkspace()
     const first = at.start('run', 'k', '--', 'sh', '-c', 'touch started; while [ ! -e go ]; do sleep 0.05; done')
     await waitUntil('the first runs', () => existsSync(at.file('started')))
     const second = at.start('run', 'k', '--holder', 'second', '--wait', 'forever', '--', 'touch', 'ran')
@@ -97,7 +97,7 @@ describe('signals', () => {
 
 describe('on a terminal', () => {
   it('Ctrl-C ends the command, and leaves no process behind', async () => {
-    const at = place()
+    const at = createWorkspace()
     const shell = terminal(at)
     shell.write(
       `${holdfast} run k -- sh -c 'trap "echo caught it; exit 9" INT; touch started; while :; do sleep 0.01; done'; echo code is $?\n`,
@@ -112,7 +112,7 @@ describe('on a terminal', () => {
   })
 
   it('Ctrl-Z stops the command and holdfast but not the watchdog, and fg continues them', async () => {
-    const at = place()
+    const at = createWorkspace()
     const shell = terminal(at)
     const script = 'trap "echo x > got" WINCH; while [ ! -e go ]; do echo x >> beats; sleep 0.01; done; exit 4'
     shell.write(`${holdfast} run k -- sh -c '${script}'\n`)
@@ -140,7 +140,7 @@ describe('on a terminal', () => {
   })
 
   it('a job that is stopped by Ctrl-Z past its ttl is ended, and fg says that the lease was lost', async () => {
-    const at = place()
+    const at = createWorkspace()
     const shell = terminal(at)
     const script = 'echo $$ > pid; while :; do echo x >> beats; sleep 0.05; done'
     shell.write(`${holdfast} run k ${SHORT_TTL.join(' ')} -- sh -c '${script}'\n`)
@@ -154,7 +154,7 @@ describe('on a terminal', () => {
   })
 
   it('the command reads from the terminal and writes to it', async () => {
-    const at = place()
+    const at = createWorkspace()
     const shell = terminal(at)
     shell.write(
       `${holdfast} run k -- sh -c 'test -t 0 && test -t 1 && echo is a terminal; read -r line; echo "read <$line>"'\n`,

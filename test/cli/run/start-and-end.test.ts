@@ -2,10 +2,11 @@
 import { existsSync } from 'node:fs'
 import { DatabaseSync } from '@photostructure/sqlite'
 import { describe, expect, it } from 'vitest'
-import { hold, letGo, type Place, place, preload } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, hold, letGo, preload, type Workspace } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
-const inWatchdog = (at: Place, code: string) => preload(at, `if (process.argv[1].endsWith('watchdog.js')) { ${code} }`)
+const inWatchdog = (at: Workspace, code: string) =>
+  preload(at, `if (process.argv[1].endsWith('watchdog.js')) { ${code} }`)
 
 describe('at the start', () => {
   it.each([
@@ -19,22 +20,22 @@ describe('at the start', () => {
       /the lease on "k" was lost before COMMAND could start/,
     ],
   ])('if the watchdog %s, the command is not run and the key is freed', async (_, fault, code, message) => {
-    const at = place()
+    const at = createWorkspace()
     inWatchdog(at, fault)
     const result = await at.holdfast('run', 'k', '--', 'touch', 'ran')
     expect(result).toMatchObject({ code, stderr: expect.stringMatching(message) })
     expect(existsSync(at.file('ran'))).toBe(false)
-    expect((await inProcess(at, 'ls', '--json')).stdout.trim()).toBe('[]')
+    expect((await runCliInProcess(at, 'ls', '--json')).stdout.trim()).toBe('[]')
   })
 
   it('a signal that arrives while the command starts is passed on to it', async () => {
-    const at = place()
+    const at = createWorkspace()
     inWatchdog(at, "process.on('message', ({ is }) => is === 'start' && process.kill(process.ppid, 'SIGTERM'))")
     expect((await at.holdfast('run', 'k', '--', 'sleep', '600')).code).toBe(143)
   })
 
   it('a path that leads through a file exits with 126', async () => {
-    expect(await place().holdfast('run', 'k', '--', './leases.db/job')).toMatchObject({
+    expect(await createWorkspace().holdfast('run', 'k', '--', './leases.db/job')).toMatchObject({
       code: 126,
       stderr: expect.stringMatching(
         /^holdfast: ".\/leases.db\/job" cannot be executed: .*ENOTDIR; check that it is an executable file\n$/,
@@ -45,7 +46,7 @@ describe('at the start', () => {
 
 describe('at the end', () => {
   it('a lease that was freed by force since its last renewal exits with 79, though the command succeeded', async () => {
-    const at = place()
+    const at = createWorkspace()
     const run = await hold(at, 'k', '--ttl', '1h')
     expect((await at.holdfast('revoke', 'k', '--force')).code).toBe(0)
     letGo(at)
@@ -56,7 +57,7 @@ describe('at the end', () => {
   })
 
   it("a release that the store refuses is reported, and the exit code stays the command's", async () => {
-    const at = place()
+    const at = createWorkspace()
     const run = await hold(at, 'k')
     const db = new DatabaseSync(at.file('leases.db'))
     db.exec(`PRAGMA busy_timeout = 30000;

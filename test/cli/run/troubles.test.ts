@@ -1,15 +1,16 @@
 // `--timeout`, the end of a scheduled run at a shutdown, and the warnings that the command prints.
 import { writeFileSync } from 'node:fs'
 import { expect, it } from 'vitest'
-import { type Place, place, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 const UNTIL_GO = 'echo start >> log; while [ ! -e go ]; do sleep 0.05; done'
-const lastRun = async (at: Place) => JSON.parse((await inProcess(at, 'show', 'k', '--json')).stdout).schedule.lastRun
-const started = (at: Place, count = 1) => waitUntil('the command runs', () => at.lines('log').length >= count)
+const lastRun = async (at: Workspace) =>
+  JSON.parse((await runCliInProcess(at, 'show', 'k', '--json')).stdout).schedule.lastRun
+const started = (at: Workspace, count = 1) => waitUntil('the command runs', () => at.lines('log').length >= count)
 
 it('run --timeout kills a command that ignores SIGTERM, frees the key, and exits with 124', async () => {
-  const at = place()
+  const at = createWorkspace()
   const script = `trap '' TERM; ${UNTIL_GO}`
   const { code, stderr } = await at.holdfast(
     'run',
@@ -31,7 +32,7 @@ it('run --timeout kills a command that ignores SIGTERM, frees the key, and exits
 })
 
 it.each([['elect k'], ['schedule k --every 500ms']])('%s --timeout ends a hung command, and goes on', async (words) => {
-  const at = place()
+  const at = createWorkspace()
   const job = at.start(...words.split(' '), '--timeout', '200ms', '--', 'sh', '-c', UNTIL_GO)
   await started(at, 2)
   await expect.poll(job.stderr, { timeout: 30_000 }).toContain('COMMAND was terminated after its --timeout of 200ms')
@@ -41,7 +42,7 @@ it.each([
   [0, 'ok', 0],
   [1, 'interrupted', 1],
 ])('a run that exits with %i at a shutdown is %s, and is reported %i times', async (code, outcome, reports) => {
-  const at = place()
+  const at = createWorkspace()
   const script = `trap 'exit ${code}' TERM; ${UNTIL_GO}`
   const job = at.start(
     'schedule',
@@ -63,7 +64,7 @@ it.each([
 })
 
 it('with --finish-on-shutdown, a run does not get a request that comes as two signals, and finishes', async () => {
-  const at = place()
+  const at = createWorkspace()
   const script = `trap 'echo usr2 >> log' USR2; ${UNTIL_GO}`
   const job = at.start('schedule', 'k', '--every', '200ms', '--finish-on-shutdown', '--', 'sh', '-c', script)
   await started(at)
@@ -71,14 +72,14 @@ it('with --finish-on-shutdown, a run does not get a request that comes as two si
   job.kill('SIGTERM')
   job.kill('SIGUSR2')
   await started(at, 2)
-  expect((await inProcess(at, 'show', 'k')).stdout).toMatch(/^outcome +running$/m)
+  expect((await runCliInProcess(at, 'show', 'k')).stdout).toMatch(/^outcome +running$/m)
   writeFileSync(at.file('go'), '')
   expect((await job.ended).code).toBe(0)
   expect([at.lines('log'), (await lastRun(at)).outcome]).toEqual([['start', 'usr2'], 'ok'])
 })
 
 it('with --finish-on-shutdown, a later request ends the run', async () => {
-  const at = place()
+  const at = createWorkspace()
   const job = at.start('schedule', 'k', '--every', '200ms', '--finish-on-shutdown', '--', 'sh', '-c', UNTIL_GO)
   await started(at)
   const requests = setInterval(() => job.kill('SIGTERM'), 300)
@@ -87,7 +88,7 @@ it('with --finish-on-shutdown, a later request ends the run', async () => {
 })
 
 it('with --finish-on-shutdown, a run that fails by itself during the shutdown is failed, with its exit code', async () => {
-  const at = place()
+  const at = createWorkspace()
   const script = `trap 'echo usr2 >> log' USR2; ${UNTIL_GO}; exit 3`
   const flags = ['--every', '200ms', '--finish-on-shutdown', '--restart-interrupted']
   const job = at.start('schedule', 'k', ...flags, '--', 'sh', '-c', script)
@@ -103,7 +104,7 @@ it('with --finish-on-shutdown, a run that fails by itself during the shutdown is
 })
 
 it("the library's warning for a run that was given up is printed once", async () => {
-  const at = place()
+  const at = createWorkspace()
   const script = 'echo start >> log; if [ $(wc -l < log) -le 3 ]; then kill -9 $$; fi'
   const job = at.start('schedule', 'k', '--every', '500ms', '--restart-interrupted', '--', 'sh', '-c', script)
   await started(at, 4)
@@ -113,7 +114,7 @@ it("the library's warning for a run that was given up is printed once", async ()
 })
 
 it('a pattern that AWS reads differently still runs, with a warning', async () => {
-  const job = place().start('schedule', 'k', '0 12 * * ? *', '--', 'true')
+  const job = createWorkspace().start('schedule', 'k', '0 12 * * ? *', '--', 'true')
   await waitUntil('the warning', () => job.stderr().includes('is ambiguous: AWS'))
   job.kill('SIGTERM')
 })

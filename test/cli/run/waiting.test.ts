@@ -1,6 +1,6 @@
 // The output of `run` and `elect` while another process holds the key.
 import { expect, it } from 'vitest'
-import { hold, letGo, onTerminal, place, waitForWaiter, waitUntil } from '../harness.js'
+import { createWorkspace, hold, letGo, onTerminal, waitForWaiter, waitUntil } from '../harness.js'
 
 const ERASE = '\r\x1b[K'
 
@@ -8,7 +8,7 @@ it.each([
   ['run k --wait 1m', 'up to 1m'],
   ['elect k', 'no time limit'],
 ])('on a terminal %s updates one line, and erases it before the command starts', async (args, limit) => {
-  const at = place()
+  const at = createWorkspace()
   await hold(at, 'k', '--holder', 'first\x07')
   const waiting = onTerminal(at, `${args} -- echo done`)
   await waitUntil('the time has advanced', () => new Set(waiting.stdout().match(/waiting \d+ s/g)).size > 1)
@@ -22,7 +22,7 @@ it.each([
 })
 
 it('a terminal without cursor control gets one plain line', async () => {
-  const at = place()
+  const at = createWorkspace()
   await hold(at, 'k', '--holder', 'first')
   at.env.TERM = 'dumb'
   const waiting = onTerminal(at, 'run k --wait 1m -- true')
@@ -31,7 +31,7 @@ it('a terminal without cursor control gets one plain line', async () => {
 })
 
 it('--quiet prints nothing for a skipped or waiting run, keeps exit code 75, and still prints errors', async () => {
-  const at = place()
+  const at = createWorkspace()
   delete at.env.HOLDFAST_STORE // the default store would otherwise be announced
   await hold(at, 'k')
   const skipped = await at.holdfast('run', 'k', '--wait', '0s', '--quiet', '--', 'true')

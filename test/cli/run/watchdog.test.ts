@@ -7,7 +7,7 @@ import { addMs, type Instant, minInstant, msUntil, now } from '../../../src/cli/
 import { isGroupGone, signalGroup } from '../../../src/cli/run/process-group.js'
 import { fastStart } from '../../runner/fast-start.js'
 import { threadStates } from '../../servers/ps.js'
-import { lives, place, waitUntil } from '../harness.js'
+import { createWorkspace, lives, waitUntil } from '../harness.js'
 
 Object.assign(process.env, fastStart())
 
@@ -20,7 +20,7 @@ describe('the watchdog', () => {
     ['the monotonic clock', (at) => ({ ...addMs(at, 60_000), monoMs: at.monoMs - 1 })],
     ['the wall clock', (at) => ({ ...addMs(at, 60_000), wallMs: at.wallMs - 1 })],
   ])('does not start a command whose deadline has passed by %s', async (_, deadline) => {
-    const at = place()
+    const at = createWorkspace()
     const command = { file: 'touch', args: [at.file('ran')], env: {}, files: [] }
     expect(await (await guard()).run(command, deadline(now()))).toMatchObject({ is: 'not started', why: 'late' })
     expect(existsSync(at.file('ran'))).toBe(false)
@@ -30,7 +30,7 @@ describe('the watchdog', () => {
     ['the monotonic clock', (at) => ({ monoMs: at.monoMs + 500, wallMs: at.wallMs + 600_000 })],
     ['the wall clock', (at) => ({ monoMs: at.monoMs + 600_000, wallMs: at.wallMs + 500 })],
   ])('ends the command at its deadline by %s', async ([, deadline], { expect, onTestFinished }) => {
-    const { env } = place(onTestFinished)
+    const { env } = createWorkspace(onTestFinished)
     const command = { file: 'sleep', args: ['600'], env: { ...env } as Record<string, string>, files: [] }
     const started = await waitUntil('a watchdog gets the command before its deadline', async () => {
       const attempt = await (await guard()).run(command, deadline(now()))
@@ -40,7 +40,7 @@ describe('the watchdog', () => {
   })
 
   it.concurrent('uses the latest deadline, and exits with its command', async ({ expect, onTestFinished }) => {
-    const at = place(onTestFinished)
+    const at = createWorkspace(onTestFinished)
     const watch = await guard()
     const command = {
       file: 'sh',
@@ -59,7 +59,12 @@ describe('the watchdog', () => {
   })
 
   it("reports how the command ended even if Node sees the watchdog's exit before its last message", async () => {
-    const command = { file: 'sleep', args: ['600'], env: { ...place().env } as Record<string, string>, files: [] }
+    const command = {
+      file: 'sleep',
+      args: ['600'],
+      env: { ...createWorkspace().env } as Record<string, string>,
+      files: [],
+    }
     const started = await (await guard()).run(command, addMs(now(), 60_000))
     if (started.is !== 'started') throw new Error('it did not start')
     const watchdog = Number(execFileSync('ps', ['-o', 'ppid=', '-p', `${started.pgid}`]))

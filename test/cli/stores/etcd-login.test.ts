@@ -7,8 +7,8 @@ import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import type { Finding } from '../../../src/cli/doctor/finding.js'
 import { diagnoseEtcd } from '../../../src/cli/stores/etcd/doctor.js'
 import { EtcdServer, enableUsers } from '../../servers/etcd.js'
-import { place } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 const HOST = '127.0.0.1'
 const UNKNOWN = 'unknown: permission denied'
@@ -48,7 +48,7 @@ async function memberWith(rule: Rule, { port }: EtcdServer = server): Promise<st
 
 /** Expects no problem, and returns the value of each finding. */
 async function doctor(url: string): Promise<Record<string, string>> {
-  const { code, stdout, stderr } = await inProcess(place(), 'doctor', '--json', '--store', url)
+  const { code, stdout, stderr } = await runCliInProcess(createWorkspace(), 'doctor', '--json', '--store', url)
   expect(code, stdout + stderr).toBe(0)
   const findings: Finding[] = JSON.parse(stdout).findings
   return Object.fromEntries(findings.map(({ what, read }) => [what, read]))
@@ -56,7 +56,7 @@ async function doctor(url: string): Promise<Record<string, string>> {
 
 it.each(['app:p', 'root:r'])('run and doctor work on the server itself with the login %s', async (login) => {
   const url = `etcd://${login}@${HOST}:${server.port}`
-  const result = await place().holdfast('run', 'report', '--store', url, '--', 'echo', 'done')
+  const result = await createWorkspace().holdfast('run', 'report', '--store', url, '--', 'echo', 'done')
   expect(result).toMatchObject({ code: 0, stdout: 'done\n' })
   expect(await doctor(url)).toMatchObject({ endpoints: '1 of 1 responding' })
 })
@@ -94,7 +94,12 @@ it.each([
   ['missing', '', 'the server requires a user and a password'],
   ['wrong', 'app:tulip@', 'check the user name and password'],
 ])('a %s login is reported if the status requires one', async (_, login, advice) => {
-  const { code, stderr } = await inProcess(place(), 'ls', '--store', `etcd://${login}${await memberWith(needsLogin)}`)
+  const { code, stderr } = await runCliInProcess(
+    createWorkspace(),
+    'ls',
+    '--store',
+    `etcd://${login}${await memberWith(needsLogin)}`,
+  )
   expect({ code, stderr }).toEqual({ code: 69, stderr: expect.stringContaining(advice) })
   expect(stderr).not.toContain('tulip')
 })

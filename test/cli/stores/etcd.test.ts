@@ -2,8 +2,8 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { diagnoseEtcd, leaderFinding, versionFinding } from '../../../src/cli/stores/etcd/doctor.js'
 import { EtcdServer, etcdctl, post } from '../../servers/etcd.js'
-import { type Place, place } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, type Workspace } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 describe('etcd:', () => {
   let server: EtcdServer
@@ -11,8 +11,8 @@ describe('etcd:', () => {
     server = await EtcdServer.start()
   })
   afterAll(() => server?.stop())
-  const here = (): Place => {
-    const at = place()
+  const here = (): Workspace => {
+    const at = createWorkspace()
     at.env.HOLDFAST_STORE = `etcd://127.0.0.1:${server.port}`
     return at
   }
@@ -33,7 +33,7 @@ describe('etcd:', () => {
     const memberID = BigInt(`0x${await server.id()}`).toString()
     const alarm = (action: string) => post(server.url, '/v3/maintenance/alarm', { action, memberID, alarm: 'NOSPACE' })
     await alarm('ACTIVATE')
-    const { code, stdout } = await inProcess(here(), 'doctor')
+    const { code, stdout } = await runCliInProcess(here(), 'doctor')
     await alarm('DEACTIVATE')
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +alarms +NOSPACE/)
@@ -51,7 +51,7 @@ describe('etcd:', () => {
     ['etcd://me@db', /both a user and a password/],
     ['etcd://db?nothing=1', /no parameter/],
   ])('%s is refused', async (wrong, why) => {
-    const { code, stderr } = await inProcess(place(), 'ls', '--store', wrong)
+    const { code, stderr } = await runCliInProcess(createWorkspace(), 'ls', '--store', wrong)
     expect(code).toBe(64)
     expect(stderr).toMatch(why)
     expect(stderr).not.toContain('secret')

@@ -10,8 +10,8 @@ import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
 import { freePort } from '../../servers/ports.js'
 import { type Mounted, mount } from '../../stores/kubernetes/harness.js'
 import { readAll } from '../commands/read-all.js'
-import { type Place, place, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 const CLIENTS = fileURLToPath(new URL('../../clients/node_modules', import.meta.url))
 
@@ -29,8 +29,8 @@ afterAll(async () => {
 })
 
 /** A project in which the client is installed, and a kubeconfig. */
-function byKubeconfig(token = jobs.token): Place {
-  const at = place()
+function byKubeconfig(token = jobs.token): Workspace {
+  const at = createWorkspace()
   symlinkSync(CLIENTS, at.file('node_modules'))
   const config = {
     apiVersion: 'v1',
@@ -49,8 +49,8 @@ function byKubeconfig(token = jobs.token): Place {
   return at
 }
 
-function inPod({ folder } = pod, namespace = 'jobs'): Place {
-  const at = place()
+function inPod({ folder } = pod, namespace = 'jobs'): Workspace {
+  const at = createWorkspace()
   Object.assign(at.env, {
     KUBERNETES_SERVICE_HOST: '127.0.0.1',
     KUBERNETES_SERVICE_PORT: String(server.port),
@@ -70,14 +70,14 @@ describe.each([
     const held = at.start('run', key, '--ttl', '10m', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
     expect((await jobs.lease(key))?.spec).toMatchObject({ leaseTransitions: 1, leaseDurationSeconds: 600 })
-    const shown = await inProcess(at, 'show', key, '--json')
+    const shown = await runCliInProcess(at, 'show', key, '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ key, state: 'held', token: Number(held.stdout()) })
-    expect((await inProcess(at, 'ls')).stdout).toContain(key)
+    expect((await runCliInProcess(at, 'ls')).stdout).toContain(key)
     const watching = at.start('watch', key)
     await waitUntil('it watches', () => watching.stdout().includes('held by'))
-    expect((await inProcess(at, 'revoke', key)).code).toBe(0)
+    expect((await runCliInProcess(at, 'revoke', key)).code).toBe(0)
     await waitUntil('watch shows the change', () => watching.stdout().includes('revoked'))
-    expect((await inProcess(at, 'revoke', key, '--force')).code).toBe(0)
+    expect((await runCliInProcess(at, 'revoke', key, '--force')).code).toBe(0)
     held.endInput()
     expect((await held.ended).code).toBe(79)
     watching.kill('SIGINT')
@@ -102,7 +102,7 @@ describe.each([
 
   it('doctor says which permissions the account has', async () => {
     const { gitVersion } = await server.ask<{ gitVersion: string }>('GET', '/version')
-    const { code, stdout } = await inProcess(here(), 'doctor')
+    const { code, stdout } = await runCliInProcess(here(), 'doctor')
     expect(code).toBe(0)
     for (const what of [
       `Kubernetes ${gitVersion}`,
@@ -138,13 +138,13 @@ describe('kubernetes:', () => {
 
   it('doctor names each missing permission and the Role, or reports it as unknown', async () => {
     const some = await jobs.account(['get', 'update', 'list'])
-    const { code, stdout } = await inProcess(byKubeconfig(some.token), 'doctor')
+    const { code, stdout } = await runCliInProcess(byKubeconfig(some.token), 'doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/right to create leases +no/)
     expect(stdout).toMatch(/right to watch leases +no/)
     expect(stdout).toMatch(/problem: right to create leases: .*kubectl create role holdfast -n jobs --verb=get,create,/)
     // Without a token the client is anonymous, and may not ask for its permissions.
-    const unknown = await inProcess(byKubeconfig(''), 'doctor')
+    const unknown = await runCliInProcess(byKubeconfig(''), 'doctor')
     expect(unknown.stdout).toMatch(/right to get leases +unknown: this account cannot query its permissions/)
   })
 
@@ -159,21 +159,21 @@ describe('kubernetes:', () => {
   it('the URL selects a context and a kubeconfig, and missing ones are reported', async () => {
     const at = byKubeconfig()
     const file = encodeURIComponent(at.file('kubeconfig'))
-    const other = await inProcess(at, 'doctor', '--store', `kubernetes:?context=other&kubeconfig=${file}`)
+    const other = await runCliInProcess(at, 'doctor', '--store', `kubernetes:?context=other&kubeconfig=${file}`)
     expect(other.stdout).toContain(`kubernetes:default (${server.url})`)
-    const none = await inProcess(at, 'ls', '--store', 'kubernetes:?context=nothing')
+    const none = await runCliInProcess(at, 'ls', '--store', 'kubernetes:?context=nothing')
     expect([none.code, none.stderr]).toEqual([
       64,
       expect.stringMatching(/no context "nothing"; it has "here", "other"/),
     ])
-    const missing = await inProcess(at, 'ls', '--store', 'kubernetes:?kubeconfig=%2Fnowhere')
+    const missing = await runCliInProcess(at, 'ls', '--store', 'kubernetes:?kubeconfig=%2Fnowhere')
     expect([missing.code, missing.stderr]).toEqual([64, expect.stringMatching(/the kubeconfig cannot be read: ENOENT/)])
   })
 
   it('a kubeconfig without a cluster is refused, with the ways to name another', async () => {
     const at = byKubeconfig()
     writeFileSync(at.file('kubeconfig'), JSON.stringify({ apiVersion: 'v1', kind: 'Config', clusters: [] }))
-    const { code, stderr } = await inProcess(at, 'ls', '--store', 'kubernetes:?kubeconfig=kubeconfig')
+    const { code, stderr } = await runCliInProcess(at, 'ls', '--store', 'kubernetes:?kubeconfig=kubeconfig')
     expect([code, stderr]).toEqual([
       64,
       expect.stringContaining('the kubeconfig has no current cluster: add ?kubeconfig='),
@@ -181,7 +181,7 @@ describe('kubernetes:', () => {
   })
 
   it('without the client it says what to install', async () => {
-    const at = place()
+    const at = createWorkspace()
     const { code, stderr } = await at.holdfast('ls', '--store', 'kubernetes:jobs')
     expect(code).toBe(69)
     expect(stderr).toMatch(
@@ -192,7 +192,7 @@ describe('kubernetes:', () => {
   it('an unreachable server is reported in one line', async () => {
     const at = inPod()
     at.env.KUBERNETES_SERVICE_PORT = String(await freePort())
-    const { code, stderr } = await inProcess(at, 'ls')
+    const { code, stderr } = await runCliInProcess(at, 'ls')
     expect(code).toBe(69)
     expect(stderr).toMatch(/^holdfast: cannot reach kubernetes:jobs \(the cluster of this pod\): .*ECONNREFUSED.*\n$/)
   })
@@ -209,7 +209,7 @@ describe('kubernetes:', () => {
 it('a kubeconfig that is not valid YAML is refused without its token', async () => {
   const at = byKubeconfig()
   writeFileSync(at.file('kubeconfig'), 'user:\n  token: tulip\n broken: [')
-  const { code, stderr } = await inProcess(at, 'ls')
+  const { code, stderr } = await runCliInProcess(at, 'ls')
   expect({ code, stderr }).toEqual({ code: 64, stderr: expect.stringContaining('the kubeconfig cannot be read') })
   expect(stderr).not.toContain('tulip')
 })
@@ -217,7 +217,7 @@ it('a kubeconfig that is not valid YAML is refused without its token', async () 
 // A process prints each warning once a minute. So the silent cases come first, and the others run in new processes.
 describe('a choice that can differ from that of kubectl', () => {
   /** Lists files that only set a current context, and then the full kubeconfig, whose context is "here". */
-  function afterContexts(...contexts: string[]): Place {
+  function afterContexts(...contexts: string[]): Workspace {
     const at = byKubeconfig()
     const files = contexts.map((context, i) => {
       writeFileSync(at.file(`config${i}`), JSON.stringify({ 'current-context': context }))
@@ -227,7 +227,7 @@ describe('a choice that can differ from that of kubectl', () => {
     return at
   }
 
-  function inPodWithHomeConfig(kubeconfig: string): Place {
+  function inPodWithHomeConfig(kubeconfig: string): Workspace {
     const at = inPod()
     mkdirSync(at.file('.kube'))
     for (const file of ['.kube/config', 'listed']) writeFileSync(at.file(file), 'current-context: other')
@@ -235,7 +235,7 @@ describe('a choice that can differ from that of kubectl', () => {
     return at
   }
 
-  it.each<[string, () => Place, string]>([
+  it.each<[string, () => Workspace, string]>([
     ['the files set the same context', () => afterContexts('here'), ''],
     ['the first file sets no context', () => afterContexts(''), ''],
     ['the URL names a context', () => afterContexts('other'), '?context=here'],
@@ -243,7 +243,10 @@ describe('a choice that can differ from that of kubectl', () => {
     ["a pod's KUBECONFIG is an empty file", () => inPodWithHomeConfig('/dev/null'), ''],
     ["a pod's KUBECONFIG is a missing file", () => inPodWithHomeConfig('missing'), ''],
   ])('the command does not warn if %s', async (_, here, query) => {
-    expect(await inProcess(here(), 'doctor', '--store', `kubernetes:${query}`)).toMatchObject({ code: 0, stderr: '' })
+    expect(await runCliInProcess(here(), 'doctor', '--store', `kubernetes:${query}`)).toMatchObject({
+      code: 0,
+      stderr: '',
+    })
   })
 
   it('with several kubeconfigs, the command uses the last context, and warns that kubectl uses the first', async () => {

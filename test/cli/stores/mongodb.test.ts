@@ -9,8 +9,8 @@ import { SOAK } from '../../runner/soak.js'
 import { MongodbServer } from '../../servers/mongodb.js'
 import { freePort } from '../../servers/ports.js'
 import { optionsOnPage } from '../../stores/page-options.js'
-import { type Place, place, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 const PASSWORD = 'tulip4711'
 
@@ -57,8 +57,8 @@ describe('on a server', () => {
   let admin: MongoClient
   const urlOf = (login: string, database: string, more = '') =>
     `mongodb://${login}${server.host}/${database}?authSource=admin${more}`
-  function as(user: string, database: string, more?: string): Place {
-    const at = place()
+  function as(user: string, database: string, more?: string): Workspace {
+    const at = createWorkspace()
     at.env.HOLDFAST_STORE = urlOf(`${user}:${PASSWORD}@`, database, more)
     return at
   }
@@ -93,15 +93,15 @@ describe('on a server', () => {
     const held = writer.start('run', 'report', '--ttl', '10m', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
     const watching = reader.start('watch', 'report')
-    const shown = await inProcess(reader, 'show', 'report', '--json')
+    const shown = await runCliInProcess(reader, 'show', 'report', '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ state: 'held', token: Number(held.stdout()) })
-    expect(await inProcess(reader, 'ls')).toMatchObject({ code: 0, stdout: expect.stringContaining('report') })
-    expect(await inProcess(reader, 'check')).toMatchObject({ code: 0 })
-    expect(await inProcess(reader, 'doctor')).toMatchObject({
+    expect(await runCliInProcess(reader, 'ls')).toMatchObject({ code: 0, stdout: expect.stringContaining('report') })
+    expect(await runCliInProcess(reader, 'check')).toMatchObject({ code: 0 })
+    expect(await runCliInProcess(reader, 'doctor')).toMatchObject({
       code: 0,
       stdout: expect.stringContaining('read-only'),
     })
-    expect(await inProcess(reader, 'revoke', 'report')).toMatchObject({
+    expect(await runCliInProcess(reader, 'revoke', 'report')).toMatchObject({
       code: 69,
       stderr: expect.stringContaining('not authorized on shop; log in as a user with the role readWrite'),
     })
@@ -116,7 +116,7 @@ describe('on a server', () => {
     const findings = await examine(url)
     expect(findings['rights of this user']).toMatchObject({ level: 'ok' })
     expect(findings.topology).toMatchObject({ level: 'note', read: 'standalone' })
-    expect((await inProcess(as('readWrite', 'empty'), 'revoke', 'k')).code).toBe(1)
+    expect((await runCliInProcess(as('readWrite', 'empty'), 'revoke', 'k')).code).toBe(1)
     expect(await contentsOf(admin.db('empty'))).toEqual([])
   })
 

@@ -10,8 +10,8 @@ import { isMysql, MysqlServer } from '../../servers/mysql.js'
 import { programPath } from '../../servers/programs.js'
 import { folderOf } from '../../stores/older-clients.js'
 import { expectWarningOfClock } from '../doctor/clock-offset.js'
-import { letGo, type Place, place, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, letGo, type Workspace, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 let server: MysqlServer
 beforeAll(async () => {
@@ -19,8 +19,8 @@ beforeAll(async () => {
 })
 afterAll(() => server.stop())
 
-function here(parameters = ''): Place {
-  const at = place()
+function here(parameters = ''): Workspace {
+  const at = createWorkspace()
   at.env.HOLDFAST_STORE = `mysql://root@127.0.0.1:${server.port}/test${parameters}`
   return at
 }
@@ -46,7 +46,7 @@ describe('on one server', () => {
     // The server needs no key for a user who has logged in before, so this user is new.
     await sql("CREATE USER keyless IDENTIFIED WITH caching_sha2_password BY 'secret'")
     await sql('GRANT ALL ON test.* TO keyless')
-    const at = place()
+    const at = createWorkspace()
     const url = `mysql://keyless:secret@127.0.0.1:${server.port}/test?sslmode=disable`
     const ls = (parameter: string) => at.holdfast('ls', '--store', url + parameter)
     expect(await ls('')).toMatchObject({ code: 69, stderr: expect.stringContaining('?allowPublicKeyRetrieval=true') })
@@ -65,7 +65,7 @@ describe('on one server', () => {
     expect(manifestOf('packages/cli').dependencies.mysql2).toBe(manifestOf(folderOf('mysql324')).version)
     await sql("CREATE USER shipped IDENTIFIED WITH caching_sha2_password BY 'secret'")
     await sql('GRANT ALL ON test.* TO shipped')
-    const at = place()
+    const at = createWorkspace()
     mkdirSync(at.file('node_modules'))
     symlinkSync(folderOf('mysql324'), at.file('node_modules/mysql2'))
     const url = `mysql://shipped:secret@127.0.0.1:${server.port}/test?sslmode=disable`
@@ -80,9 +80,11 @@ describe('on one server', () => {
     await waitUntil('it runs', () => at.lines('started').length > 0)
     const waiting = at.start('run', 'jobs/k', '--holder', 'second', '--wait', '1m', '--', 'true')
     await waitUntil('it is seen to wait', () => /1 waiting/.test(watch.stdout()))
-    expect((await inProcess(at, 'ls')).stdout).toMatch(/\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/)
-    expect((await inProcess(at, 'show', 'none')).code).toBe(1)
-    expect((await inProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
+    expect((await runCliInProcess(at, 'ls')).stdout).toMatch(
+      /\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/,
+    )
+    expect((await runCliInProcess(at, 'show', 'none')).code).toBe(1)
+    expect((await runCliInProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
     expect((await waiting.ended).code).toBe(0)
     letGo(at)
     expect((await run.ended).code).toBe(79)
@@ -99,7 +101,7 @@ describe('on one server', () => {
   })
 
   it('doctor reports a problem only if there is one', async () => {
-    const { stdout } = await inProcess(here(), 'doctor', '--json')
+    const { stdout } = await runCliInProcess(here(), 'doctor', '--json')
     const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string }[] }
     // The level of the round trip depends on the load of this machine.
     const settings = findings.filter(({ what }) => what !== 'round trip')
@@ -109,14 +111,14 @@ describe('on one server', () => {
     )
     await sql('SET GLOBAL innodb_flush_log_at_trx_commit = 2')
     await sql('SET GLOBAL wait_timeout = 5')
-    const worse = await inProcess(here(), 'doctor')
+    const worse = await runCliInProcess(here(), 'doctor')
     await sql('SET GLOBAL innodb_flush_log_at_trx_commit = 1')
     await sql('SET GLOBAL wait_timeout = 28800')
     expect(worse.stdout).toMatch(/warning +innodb_flush_log_at_trx_commit +2/)
     expect(worse.stdout).toMatch(/warning +wait_timeout +5 s/)
     expect(worse.code).toBe(0)
     await sql('SET GLOBAL read_only = 1')
-    const replica = await inProcess(here(), 'doctor')
+    const replica = await runCliInProcess(here(), 'doctor')
     await sql('SET GLOBAL read_only = 0')
     expect(replica.stdout).toMatch(/problem +read_only +ON/)
     expect(replica.code).toBe(78)
@@ -126,7 +128,8 @@ describe('on one server', () => {
     await sql('CREATE DATABASE fresh')
     await sql('CREATE USER newcomer')
     await sql('GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, INDEX, CREATE ROUTINE ON fresh.* TO newcomer')
-    const doctor = () => inProcess(place(), 'doctor', '--store', `mysql://newcomer@127.0.0.1:${server.port}/fresh`)
+    const doctor = () =>
+      runCliInProcess(createWorkspace(), 'doctor', '--store', `mysql://newcomer@127.0.0.1:${server.port}/fresh`)
     expect(await doctor()).toMatchObject({
       code: 0,
       stdout: expect.stringMatching(/^warning: rights of this user: .*EXECUTE/m),
@@ -141,7 +144,7 @@ describe('on one server', () => {
 
   it('doctor compares the clocks of the nodes of a quorum', async () => {
     const nodes = ['a', 'b'].map((table) => here(`?holdfast.table=${table}`).env.HOLDFAST_STORE)
-    const { stdout } = await inProcess(place(), 'doctor', '--store', `quorum:${nodes.join(',')}`)
+    const { stdout } = await runCliInProcess(createWorkspace(), 'doctor', '--store', `quorum:${nodes.join(',')}`)
     expect(stdout).toMatch(/spread of clocks +[\d.]+ ms \(±/)
   })
 
@@ -149,13 +152,13 @@ describe('on one server', () => {
     const client = ['--no-defaults', '-h', '127.0.0.1', '-P', String(server.port), '-u', 'root', 'test']
     const there = ['--schema', 'other `one`', '--table', 't']
     for (const args of [[], ['--fence'], ['--records'], there, [...there, '--records', '--table', 'r'], []]) {
-      const { code, stdout } = await inProcess(here(), 'schema', 'mysql', ...args)
+      const { code, stdout } = await runCliInProcess(here(), 'schema', 'mysql', ...args)
       expect(code).toBe(0)
       execFileSync(programPath('mariadb'), client, { input: stdout, stdio: ['pipe', 'ignore', 'pipe'] })
     }
     const sql = 'DESCRIBE holdfast_record; DESCRIBE holdfast_fence; DESCRIBE `other ``one```.r'
     execFileSync(programPath('mariadb'), client, { input: sql, stdio: ['pipe', 'ignore', 'pipe'] })
-    expect(await inProcess(here(), 'schema', 'mysql', '--table', '')).toMatchObject({ code: 64 })
+    expect(await runCliInProcess(here(), 'schema', 'mysql', '--table', '')).toMatchObject({ code: 64 })
     const by = await here('?holdfast.database=other%20%60one%60&holdfast.table=t').holdfast('run', 'k', '--', 'true')
     expect(by).toMatchObject({ code: 0 })
   })
@@ -178,13 +181,13 @@ describe.skipIf(isMysql)('doctor on a server whose settings are awkward', () => 
   it('reports the binary log, replicas, timeouts and the clock offset', async () => {
     const url = `mysql://root@127.0.0.1:${other.port}/test`
     const doctor = async () => {
-      const { stdout, stderr } = await inProcess(place(), 'doctor', '--json', '--store', url)
+      const { stdout, stderr } = await runCliInProcess(createWorkspace(), 'doctor', '--json', '--store', url)
       expect(stderr).toBe('')
       const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string; read: string }[] }
       return Object.fromEntries(findings.map(({ what, level, read }) => [what, `${level}: ${read}`]))
     }
     // It makes the tables, and is refused the first write.
-    expect((await place().holdfast('run', 'k', '--store', url, '--wait', '0s', '--', 'true')).code).toBe(69)
+    expect((await createWorkspace().holdfast('run', 'k', '--store', url, '--wait', '0s', '--', 'true')).code).toBe(69)
     other.step(3)
     const found = await doctor()
     other.step(0)
@@ -262,7 +265,7 @@ describe('URLs', () => {
     ['mysql://me:secret@db/a?tabl=a', /no parameter/],
     ['mysql://me:secret@db/a?retentionMs=x', /whole number/],
   ])('%s is refused without its password', async (url, message) => {
-    const { code, stderr } = await inProcess(place(), 'ls', '--store', url)
+    const { code, stderr } = await runCliInProcess(createWorkspace(), 'ls', '--store', url)
     expect(code).toBe(64)
     expect(stderr).toMatch(message)
     expect(stderr).not.toContain('secret')

@@ -11,8 +11,8 @@ import { parseNatsUrl } from '../../../src/cli/stores/nats/open.js'
 import { natsStore } from '../../../src/stores/nats/index.js'
 import { NatsServer } from '../../servers/nats.js'
 import { revocableLogin } from '../../stores/nats/harness.js'
-import { hold, type OnTestFinished, type Place, place, waitUntil } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, hold, type OnTestFinished, type Workspace, waitUntil } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 describe('nats:', () => {
   let server: NatsServer
@@ -20,8 +20,8 @@ describe('nats:', () => {
     server = await NatsServer.start()
   })
   afterAll(() => server?.stop())
-  const here = (bucket: string, onTestFinished?: OnTestFinished): Place => {
-    const at = place(onTestFinished)
+  const here = (bucket: string, onTestFinished?: OnTestFinished): Workspace => {
+    const at = createWorkspace(onTestFinished)
     at.env.HOLDFAST_STORE = `nats://127.0.0.1:${server.port}/${bucket}`
     return at
   }
@@ -40,14 +40,14 @@ describe('nats:', () => {
     const at = here('leases')
     const held = at.start('run', 'report', '--ttl', '10m', '--', 'sh', '-c', 'echo $HOLDFAST_TOKEN; read x')
     await waitUntil('it holds', () => held.stdout() !== '')
-    const shown = await inProcess(at, 'show', 'report', '--json')
+    const shown = await runCliInProcess(at, 'show', 'report', '--json')
     expect(JSON.parse(shown.stdout)).toMatchObject({ key: 'report', state: 'held', token: Number(held.stdout()) })
-    expect((await inProcess(at, 'ls')).stdout).toContain('report')
+    expect((await runCliInProcess(at, 'ls')).stdout).toContain('report')
     const watching = at.start('watch', 'report')
     await waitUntil('it watches', () => watching.stdout().includes('held by'))
-    expect((await inProcess(at, 'revoke', 'report')).code).toBe(0)
+    expect((await runCliInProcess(at, 'revoke', 'report')).code).toBe(0)
     await waitUntil('watch shows the change', () => watching.stdout().includes('revoked'))
-    expect((await inProcess(at, 'revoke', 'report', '--force')).code).toBe(0)
+    expect((await runCliInProcess(at, 'revoke', 'report', '--force')).code).toBe(0)
     held.endInput()
     expect((await held.ended).code).toBe(79)
     watching.kill('SIGINT')
@@ -106,7 +106,7 @@ describe('nats:', () => {
     onTestFinished,
   }) => {
     const login = await revocableLogin(server, onTestFinished)
-    const at = place(onTestFinished)
+    const at = createWorkspace(onTestFinished)
     at.env.HOLDFAST_STORE = `nats://app:secret@127.0.0.1:${login.port}/refused`
     const { store, consumers } = await withHeldKey('refused', onTestFinished)
     const waiting = at.start('run', 'k', '--wait', '1h', '--', 'true')
@@ -129,7 +129,7 @@ describe('nats:', () => {
   it('ls leaves no consumer, even if it closes its connection right after the listing', async ({ onTestFinished }) => {
     const { consumers } = await withHeldKey('listed', onTestFinished)
     for (const command of [['ls'], ['ls', '--prefix', 'other']])
-      expect((await inProcess(here('listed'), ...command)).code).toBe(0)
+      expect((await runCliInProcess(here('listed'), ...command)).code).toBe(0)
     await expect.poll(consumers).toBe(0)
   })
 
@@ -137,14 +137,14 @@ describe('nats:', () => {
     const at = here('scheduled')
     at.start('schedule', 'k', '--every', '1s', '--', 'sh', '-c', 'echo x >> runs')
     await waitUntil('it has run', () => at.lines('runs').length > 0)
-    expect((await inProcess(at, 'ls')).stdout).not.toContain('k#last')
-    const { stdout } = await inProcess(at, 'ls', '--all')
+    expect((await runCliInProcess(at, 'ls')).stdout).not.toContain('k#last')
+    const { stdout } = await runCliInProcess(at, 'ls', '--all')
     expect(stdout).toMatch(/\nSCHEDULE .*\nk /)
     expect(stdout).not.toContain('k#last')
   })
 
   it('runs the demo, without a fence', async () => {
-    const at = place()
+    const at = createWorkspace()
     const { code, stdout } = await at.holdfast('demo', '--store', `nats://127.0.0.1:${server.port}/demo`)
     expect(code).toBe(0)
     expect(stdout).toContain('the demo has no fence for this store')
@@ -152,11 +152,11 @@ describe('nats:', () => {
 
   it('doctor reads the bucket, before it is there and after', async () => {
     const at = here('examined')
-    const before = await inProcess(at, 'doctor')
+    const before = await runCliInProcess(at, 'doctor')
     expect(before.code).toBe(0)
     expect(before.stdout).toMatch(/not created yet/)
     expect((await at.holdfast('run', 'a', '--', 'true')).code).toBe(0)
-    const { code, stdout } = await inProcess(at, 'doctor')
+    const { code, stdout } = await runCliInProcess(at, 'doctor')
     expect(code).toBe(0)
     for (const what of [
       /nats-server 2\./,
@@ -177,7 +177,10 @@ describe('nats:', () => {
     await kvm.create('original', hasKeyTtl ? { markerTTL: 60_000 } : {})
     await kvm.create('copy', { mirror: { name: 'original' } })
     await connection.close()
-    const [original, copy] = [await inProcess(here('original'), 'doctor'), await inProcess(here('copy'), 'doctor')]
+    const [original, copy] = [
+      await runCliInProcess(here('original'), 'doctor'),
+      await runCliInProcess(here('copy'), 'doctor'),
+    ]
     expect(/note +ttl of single keys +on/.test(original.stdout)).toBe(hasKeyTtl)
     expect(copy.stdout).toMatch(/problem +mirror +of KV_original/)
   })
@@ -187,20 +190,20 @@ describe('nats:', () => {
   }) => {
     const plain = await NatsServer.start('accounts { plain: { users: [{ user: me, password: pw }] } }')
     onTestFinished(() => plain.stop())
-    const at = place()
+    const at = createWorkspace()
     at.env.HOLDFAST_STORE = `nats://me:pw@127.0.0.1:${plain.port}`
-    expect(await inProcess(at, 'doctor')).toMatchObject({
+    expect(await runCliInProcess(at, 'doctor')).toMatchObject({
       code: 78,
       stdout: expect.stringContaining('problem: bucket: cannot read its status'),
     })
-    expect((await inProcess(at, 'ls')).code).toBe(69)
+    expect((await runCliInProcess(at, 'ls')).code).toBe(69)
   })
 
   it('doctor warns of a bucket that is limited by max_bytes, and still exits with 0', async () => {
     const connection = await connect({ servers: server.url })
     await new Kvm(connection).create('limited', { max_bytes: 1_000_000 })
     await connection.close()
-    const { code, stdout } = await inProcess(here('limited'), 'doctor')
+    const { code, stdout } = await runCliInProcess(here('limited'), 'doctor')
     expect(code).toBe(0)
     expect(stdout).toMatch(/warning +when full.*jsm\.streams\.update\('KV_limited', \{ max_bytes: -1, max_msgs/s)
   })
@@ -215,7 +218,7 @@ describe('nats:', () => {
     const jsm = await jetstreamManager(connection)
     await jsm.streams.update(`KV_${bucket}`, { max_bytes: -1, max_msgs: 100 })
     await connection.close()
-    const { stdout } = await inProcess(here(bucket), 'doctor')
+    const { stdout } = await runCliInProcess(here(bucket), 'doctor')
     expect(stdout).toMatch(/note +when full +100 messages/)
     expect(/^note: when full: .*held leases/m.test(stdout)).toBe(isAtRisk)
   })
@@ -225,7 +228,7 @@ describe('nats:', () => {
     const kvm = new Kvm(connection)
     await kvm.create('wrong', { storage: 'memory' as never, ttl: 60_000, maxValueSize: 1_000 })
     await connection.close()
-    const { code, stdout } = await inProcess(here('wrong'), 'doctor', '--json')
+    const { code, stdout } = await runCliInProcess(here('wrong'), 'doctor', '--json')
     expect(code).toBe(78)
     const { findings } = JSON.parse(stdout) as { findings: { what: string; level: string }[] }
     const problems = findings.filter(({ level }) => level === 'problem').map(({ what }) => what)
@@ -247,7 +250,7 @@ describe('a URL', () => {
   })
 
   it('names files', () => {
-    const at = place()
+    const at = createWorkspace()
     writeFileSync(at.file('ca.pem'), 'CA')
     expect(parseNatsUrl(`nats://h?ca=${at.file('ca.pem')}`).options.tls).toEqual({ ca: 'CA' })
   })

@@ -6,15 +6,15 @@ import { SOAK } from '../../runner/soak.js'
 import { freePort } from '../../servers/ports.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
-import { addNodeOption, MAIN, type Place, place } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { addNodeOption, createWorkspace, MAIN, type Workspace } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 const ROOT = new URL('../../../', import.meta.url)
 const HOST = '127.0.0.1'
 
 /** A project with one client, and a store. */
-function project(client: string, url: string, folder = 'node_modules'): Place {
-  const at = place()
+function project(client: string, url: string, folder = 'node_modules'): Workspace {
+  const at = createWorkspace()
   mkdirSync(at.file('node_modules'))
   symlinkSync(fileURLToPath(new URL(`${folder}/${client}`, ROOT)), at.file(`node_modules/${client}`))
   if (url !== '') at.env.HOLDFAST_STORE = url
@@ -30,10 +30,10 @@ afterAll(async () => {
  * Uses each command once; the second `run` has to wait for nothing. The demo waits for a lease to expire, so outside
  * the soak it runs only on request. With `node`, the commands that read also get processes of their own.
  */
-async function useAll(at: Place, { node, withDemo = false }: { node?: string; withDemo?: boolean } = {}) {
+async function useAll(at: Workspace, { node, withDemo = false }: { node?: string; withDemo?: boolean } = {}) {
   const program = node ?? process.execPath
   const holdfast = (...args: string[]) => at.spawn(program, [MAIN, ...args]).ended
-  const read = (...args: string[]) => (node === undefined ? inProcess(at, ...args) : holdfast(...args))
+  const read = (...args: string[]) => (node === undefined ? runCliInProcess(at, ...args) : holdfast(...args))
   expect(await read('ls')).toMatchObject({ code: 0, stderr: 'holdfast: no leases are held\n' })
   const again = [program, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
   expect(await holdfast('run', 'k', '--', ...again)).toMatchObject({
@@ -59,7 +59,7 @@ describe('node-redis', () => {
     const server = await RedisServer.start('--requirepass', 's3cret')
     stops.push(() => server.stop())
     await useAll(project('redis', `redis://:s3cret@${HOST}:${server.port}/3`), { withDemo: true })
-    const { code, stderr } = await inProcess(project('redis', `redis://${HOST}:${server.port}`), 'ls')
+    const { code, stderr } = await runCliInProcess(project('redis', `redis://${HOST}:${server.port}`), 'ls')
     expect({ code, stderr }).toEqual({ code: 69, stderr: expect.stringMatching(/the server requires a password/) })
   })
 

@@ -8,12 +8,12 @@ import { KubernetesServer } from '../../servers/kubernetes.js'
 import { elect, MongodbServer, primaryOf } from '../../servers/mongodb.js'
 import { NatsServer } from '../../servers/nats.js'
 import { mount } from '../../stores/kubernetes/harness.js'
-import { type Place, place, waitUntil } from '../harness.js'
+import { createWorkspace, type Workspace, waitUntil } from '../harness.js'
 
 const OPTIONS = { concurrent: true, timeout: 240_000 }
 
 /** Runs a schedule through `outage`, and then stops it. */
-async function expectToResume(at: Place, store: string, outage: () => unknown): Promise<void> {
+async function expectToResume(at: Workspace, store: string, outage: () => unknown): Promise<void> {
   const job = ['sh', '-c', 'echo "$HOLDFAST_TOKEN" >> runs']
   const command = at.start('schedule', 'report', '--every', '1s', '--store', store, '--', ...job)
   await waitUntil('the first run', () => at.lines('runs').length > 0, 60_000)
@@ -37,7 +37,7 @@ it.runIf(SOAK).for([
     const server = await start()
     const address = await Address.of(server)
     onTestFinished(async () => void (await Promise.all([address.stop(), server.stop()])))
-    const at = place(onTestFinished)
+    const at = createWorkspace(onTestFinished)
     if (server instanceof KubernetesServer) {
       const { folder, remove } = mount(server, await server.namespace())
       onTestFinished(remove)
@@ -60,7 +60,7 @@ it.runIf(SOAK)(
     const address = await Address.of(toOld)
     onTestFinished(async () => void (await Promise.all([address, ...members].map((one) => one.stop()))))
     const url = `mongodb://127.0.0.1:${address.port}/app?directConnection=true`
-    await expectToResume(place(onTestFinished), url, async () => {
+    await expectToResume(createWorkspace(onTestFinished), url, async () => {
       await elect(members.filter((member) => member !== old))
       // The address moves late, so the command's first new client still reaches the old primary.
       const { accepted } = toOld.counts

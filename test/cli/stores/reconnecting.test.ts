@@ -19,12 +19,12 @@ import { tcpProxy } from '../../../src/testing/proxy.js'
 import { ROOT } from '../../runner/projects.js'
 import { SOAK } from '../../runner/soak.js'
 import { PostgresServer } from '../../servers/postgres.js'
-import { cli, RedisServer } from '../../servers/redis.js'
+import { RedisServer, redisCli } from '../../servers/redis.js'
 import { RedisAddress } from '../../servers/redis-address.js'
 import { folderOf } from '../../stores/older-clients.js'
 import { clientKind } from '../../stores/redis/clients.js'
-import { granted, grantOf, HOUR_MS, request } from '../../stores/redis/harness.js'
-import { place, waitUntil } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../../stores/redis/harness.js'
+import { createWorkspace, waitUntil } from '../harness.js'
 
 vi.setConfig({ maxConcurrency: 8 })
 
@@ -39,7 +39,7 @@ const oldest = (...names: string[]): Client[] => (SOAK ? names.map((name) => ({ 
 
 /** Starts `holdfast schedule` in a project with one client. Resolves with a function that waits for new runs. */
 async function scheduleWith({ name, isOldest }: Client, url: string, { onTestFinished }: TestContext) {
-  const at = place(onTestFinished)
+  const at = createWorkspace(onTestFinished)
   mkdirSync(at.file('node_modules'))
   symlinkSync(isOldest ? folderOf(name) : `${ROOT}/node_modules/${name}`, at.file(`node_modules/${name}`))
   const worker = at.start('schedule', 'job', '--every', '1s', '--ttl', '4s', '--store', url, '--', 'echo', 'run')
@@ -116,9 +116,9 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
       const server = await RedisServer.clustered()
       const proxy = await tcpProxy({ port: server.port })
       test.onTestFinished(async () => void (await Promise.all([proxy.close(), server.stop()])))
-      await cli(server.port, 'config', 'set', 'cluster-announce-port', String(proxy.port))
+      await redisCli(server.port, 'config', 'set', 'cluster-announce-port', String(proxy.port))
       await waitUntil('the node names the proxy', async () =>
-        (await cli(server.port, 'cluster', 'slots')).includes(String(proxy.port)),
+        (await redisCli(server.port, 'cluster', 'slots')).includes(String(proxy.port)),
       )
       const { runsAgain } = await scheduleWith(client, `redis+cluster://${proxy.host}:${proxy.port}`, test)
       proxy.halfOpen('server')
@@ -248,14 +248,17 @@ describe.concurrent('holdfast schedule', { timeout: 4 * RESUME_MS }, () => {
       await direct.close()
     })
     await connection.ready(address.url)
-    await granted(holder, 'key', 'a')
-    await store.acquire(request('key', 'b', { queue: { pollMs: HOUR_MS } }))
+    await acquireOrThrow(holder, 'key', 'a')
+    await store.acquire(makeAcquireRequest('key', 'b', { queue: { pollMs: HOUR_MS } }))
     const wakeUps = store.watch('key', { claim: 'b', signal: test.signal })[Symbol.asyncIterator]()
     await wakeUps.next() // the subscription is in place
     address.silence()
     store.inspect('key').catch(() => {})
-    await waitUntil('a new subscription', async () => (await cli(address.primary.port, 'pubsub', 'channels')) !== '')
-    await holder.release(grantOf('key', 'a'))
+    await waitUntil(
+      'a new subscription',
+      async () => (await redisCli(address.primary.port, 'pubsub', 'channels')) !== '',
+    )
+    await holder.release(makeGrant('key', 'a'))
     test.expect(await wakeUps.next()).toMatchObject({ done: false })
   })
 })

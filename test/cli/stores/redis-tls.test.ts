@@ -9,8 +9,8 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { ROOT } from '../../runner/projects.js'
 import { RedisServer } from '../../servers/redis.js'
 import { Authority, type TlsServers, tlsCluster, tlsSentinels } from '../../servers/redis-tls.js'
-import { MAIN, place } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { createWorkspace, MAIN } from '../harness.js'
+import { runCliInProcess } from '../in-process.js'
 
 let authority: Authority
 beforeAll(async () => {
@@ -31,7 +31,7 @@ describe.each([
     `${scheme}://${servers.ports.map((port) => `127.0.0.1:${port}`).join(',')}${path}${query}`
 
   it('run holds, a second one is refused, ls and doctor look, with ?ca=', async () => {
-    const at = place()
+    const at = createWorkspace()
     at.env.HOLDFAST_STORE = url(`?ca=${encodeURIComponent(authority.file)}`)
     const again = [process.execPath, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
     expect(await at.holdfast('run', 'k', '--', ...again)).toMatchObject({
@@ -43,12 +43,12 @@ describe.each([
       stdout: expect.stringMatching(/\nk /),
       stderr: '',
     })
-    const { code, stdout } = await inProcess(at, 'doctor')
+    const { code, stdout } = await runCliInProcess(at, 'doctor')
     expect({ code, stdout }).toMatchObject({ code: 0, stdout: expect.stringMatching(/ok +(-|127\S+) +rights /) })
   })
 
   it('without ?ca= the certificate is not trusted, and the line says what to do', async () => {
-    const { code, stderr } = await inProcess(place(), 'ls', '--store', url(''))
+    const { code, stderr } = await runCliInProcess(createWorkspace(), 'ls', '--store', url(''))
     expect(code).toBe(69)
     expect(stderr).toMatch(/^holdfast: cannot reach [^\n]*certificates are trusted \(\?ca=FILE\)\n$/)
   })
@@ -82,13 +82,13 @@ describe('rediss: behind a proxy that has another certificate for handshakes wit
       ['an IP address gets the default certificate', '127.0.0.1', '', () => fallback],
       ['an unchecked name gets the default certificate', 'localhost', '&ssl_check_hostname=false', () => fallback],
     ])('a URL with %s', async (_, host, more, trusted) => {
-      const at = place()
+      const at = createWorkspace()
       mkdirSync(at.file('node_modules'))
       symlinkSync(join(ROOT, 'node_modules', client), at.file(`node_modules/${client}`))
       const { port } = proxy.address() as AddressInfo
       const url = `rediss://${host}:${port}?family=4&ca=${encodeURIComponent(trusted().file)}${more}`
       const listed = { code: 0, stderr: 'holdfast: no leases are held\n' }
-      expect(await inProcess(at, 'ls', '--store', url)).toMatchObject(listed)
+      expect(await runCliInProcess(at, 'ls', '--store', url)).toMatchObject(listed)
     })
   })
 })

@@ -5,36 +5,36 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { SOAK } from '../../runner/soak.js'
 import { freePort } from '../../servers/ports.js'
 import { programPath } from '../../servers/programs.js'
-import { cli, RedisCluster, RedisReplication, RedisServer } from '../../servers/redis.js'
+import { RedisCluster, RedisReplication, RedisServer, redisCli } from '../../servers/redis.js'
 import {
   beating,
+  createWorkspace,
   letGo,
   lives,
   MAIN,
   type OnTestFinished,
-  type Place,
-  place,
   SHORT_TTL,
   tokensInTurn,
+  type Workspace,
   waitForNoProcess,
   waitUntil,
 } from '../harness.js'
-import { inProcess } from '../in-process.js'
+import { runCliInProcess } from '../in-process.js'
 
 const SECRET = 'pa/ss@wörd,%'
 
 let server: RedisServer
 beforeAll(async () => {
   server = await RedisServer.start()
-  await cli(server.port, 'acl', 'setuser', 'worker', 'on', `>${SECRET}`, 'allkeys', 'allchannels', 'allcommands')
+  await redisCli(server.port, 'acl', 'setuser', 'worker', 'on', `>${SECRET}`, 'allkeys', 'allchannels', 'allcommands')
 })
 afterAll(() => server.stop())
 
 const urlOf = (port: number) => `redis://127.0.0.1:${port}`
 
 /** A test folder that uses this store. */
-function placeOn(url: string, onTestFinished?: OnTestFinished): Place {
-  const at = place(onTestFinished)
+function placeOn(url: string, onTestFinished?: OnTestFinished): Workspace {
+  const at = createWorkspace(onTestFinished)
   at.env.HOLDFAST_STORE = url
   return at
 }
@@ -54,18 +54,18 @@ describe('on one server', () => {
     await waitUntil('it runs', () => at.lines('started').length > 0)
     const waiting = at.start('run', 'jobs/k', '--holder', 'second', '--wait', '1m', '--', 'true')
     await waitUntil('it is seen to wait', () => /1 waiting/.test(watch.stdout()))
-    expect((await inProcess(at, 'ls', '--prefix', 'jobs/')).stdout).toMatch(
+    expect((await runCliInProcess(at, 'ls', '--prefix', 'jobs/')).stdout).toMatch(
       /\njobs\/k +first +\d+ +[\d.]+ s +1 +second +[\d.]+ \w+\n$/,
     )
-    expect((await inProcess(at, 'ls', '--prefix', 'other/')).stderr).toBe('holdfast: no leases are held\n')
-    const shown = JSON.parse((await inProcess(at, 'show', 'jobs/k', '--json')).stdout) as {
+    expect((await runCliInProcess(at, 'ls', '--prefix', 'other/')).stderr).toBe('holdfast: no leases are held\n')
+    const shown = JSON.parse((await runCliInProcess(at, 'show', 'jobs/k', '--json')).stdout) as {
       token: number
       claim?: string
     }
     expect(shown.token).toBe(Number(at.lines('started')[0]))
     expect(shown).not.toHaveProperty('claim')
-    expect((await inProcess(at, 'show', 'none')).code).toBe(1)
-    expect((await inProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
+    expect((await runCliInProcess(at, 'show', 'none')).code).toBe(1)
+    expect((await runCliInProcess(at, 'revoke', 'jobs/k', '--force')).code).toBe(0)
     expect((await waiting.ended).code).toBe(0)
     letGo(at)
     expect((await run.ended).code).toBe(79)
@@ -127,7 +127,7 @@ describe('on one server', () => {
     const { code, stdout, stderr } = await at.holdfast('demo', '--store')
     expect({ code, stderr }).toEqual({ code: 0, stderr: '' })
     expect(stdout).toMatch(/writes to the fenced record: rejected as stale, because the fence has seen token/)
-    expect((await cli({ port: server.port, db: databases }, 'keys', '*')).split('\n').sort()).toEqual([
+    expect((await redisCli({ port: server.port, db: databases }, 'keys', '*')).split('\n').sort()).toEqual([
       'holdfast:\0floor',
       expect.stringMatching(/^holdfast:holdfast-demo-[0-9a-f]+$/),
     ])
@@ -143,7 +143,7 @@ describe('on one server', () => {
       demo.kill(signal)
       await demo.ended
       await waitForNoProcess(at)
-      expect(await cli({ port: server.port, db: databases }, 'keys', '*fence*')).toBe('')
+      expect(await redisCli({ port: server.port, db: databases }, 'keys', '*fence*')).toBe('')
     },
   )
 
@@ -151,9 +151,9 @@ describe('on one server', () => {
     const url = own()
     const at = placeOn(`${url}?holdfast.prefix=%7Bbilling%7D%3A`)
     expect((await at.holdfast('run', 'k', '--', 'true')).code).toBe(0)
-    const keys = (await cli({ port: server.port, db: databases }, 'keys', '*')).split('\n')
+    const keys = (await redisCli({ port: server.port, db: databases }, 'keys', '*')).split('\n')
     expect(keys.sort()).toEqual(['{billing}:\0floor', '{billing}:k'])
-    expect((await inProcess(at, 'ls', '--all', '--store', url)).stdout).not.toContain('k ')
+    expect((await runCliInProcess(at, 'ls', '--all', '--store', url)).stdout).not.toContain('k ')
   })
 })
 
@@ -188,7 +188,7 @@ describe('a server that cannot be used gives 69 in one line:', () => {
   /** A concurrent test passes its `onTestFinished`, and gets a process of its own. */
   const failing = async (url: string, onTestFinished?: OnTestFinished) => {
     const [at, args] = [placeOn(url, onTestFinished), ['run', 'k', '--', 'true']]
-    const { code, stdout, stderr } = await (onTestFinished ? at.holdfast(...args) : inProcess(at, ...args))
+    const { code, stdout, stderr } = await (onTestFinished ? at.holdfast(...args) : runCliInProcess(at, ...args))
     expect({ code, stdout }).toEqual({ code: 69, stdout: '' })
     expect(stderr).toMatch(/^holdfast: cannot reach [^\n]*\n$/)
     return stderr
@@ -200,7 +200,7 @@ describe('a server that cannot be used gives 69 in one line:', () => {
     ['a socket that is not there', 'redis://?socket=SOCKET', /ENOENT/],
     ['a quorum without a majority', 'quorum:redis://HOST/1,redis://HOST/2', /no majority \(2\) of its 2 nodes/],
   ] as const)('%s', async ([, pattern, message], { expect, onTestFinished }) => {
-    const socket = place(onTestFinished).file('missing.sock')
+    const socket = createWorkspace(onTestFinished).file('missing.sock')
     const url = pattern.replace('SOCKET', socket).replaceAll('HOST', `127.0.0.1:${await freePort()}`)
     expect(await failing(url, onTestFinished)).toMatch(message)
   })
@@ -217,7 +217,7 @@ describe('a server that cannot be used gives 69 in one line:', () => {
 
   it('a database that it does not have: nothing is kept in another one', async () => {
     expect(await failing(`${urlOf(server.port)}/99`)).toMatch(/DB index is out of range; check the database number/)
-    expect(await cli(server.port, 'keys', '*')).toBe('')
+    expect(await redisCli(server.port, 'keys', '*')).toBe('')
   })
 
   it('one that is no Cluster', async () => {
@@ -240,7 +240,7 @@ describe('a server that cannot be used gives 69 in one line:', () => {
 
 describe('TLS and sockets', () => {
   it('rediss: trusts the authority that the URL names, and no other', async () => {
-    const at = place()
+    const at = createWorkspace()
     const [cert, key] = [at.file('cert.pem'), at.file('key.pem')]
     execFileSync(
       programPath('openssl'),
@@ -267,7 +267,7 @@ describe('TLS and sockets', () => {
       const store = (query: string) => `rediss://127.0.0.1:${port}${query}`
       const mine = `?ca=${encodeURIComponent(cert)}&cert=${encodeURIComponent(cert)}&key=${encodeURIComponent(key)}`
       expect(await at.holdfast('run', 'k', '--store', store(mine), '--', 'true')).toMatchObject({ code: 0, stderr: '' })
-      const { code, stderr } = await inProcess(at, 'ls', '--store', store(''))
+      const { code, stderr } = await runCliInProcess(at, 'ls', '--store', store(''))
       expect(code).toBe(69)
       expect(stderr).toMatch(/certificate.*\?ca=FILE, or /)
     } finally {
@@ -276,7 +276,7 @@ describe('TLS and sockets', () => {
   })
 
   it('rediss: accepts a self-signed certificate for another name only if a parameter says so', async () => {
-    const at = place()
+    const at = createWorkspace()
     const [cert, key] = [at.file('cert.pem'), at.file('key.pem')]
     const request = 'req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 -subj /CN=other'
     execFileSync(programPath('openssl'), [...request.split(' '), '-keyout', key, '-out', cert], { stdio: 'ignore' })
@@ -285,7 +285,7 @@ describe('TLS and sockets', () => {
       ...['--tls-port', String(port), '--tls-cert-file', cert, '--tls-key-file', key, '--tls-auth-clients', 'no'],
     )
     try {
-      const ls = (query: string) => inProcess(at, 'ls', '--store', `rediss://127.0.0.1:${port}?${query}`)
+      const ls = (query: string) => runCliInProcess(at, 'ls', '--store', `rediss://127.0.0.1:${port}?${query}`)
       const ca = `ca=${encodeURIComponent(cert)}`
       const refused = (advice: string) => ({ code: 69, stderr: expect.stringContaining(advice) })
       expect(await ls('ssl_cert_reqs=none')).toMatchObject({ code: 0 })
@@ -298,12 +298,12 @@ describe('TLS and sockets', () => {
   })
 
   it('redis://?socket= is a socket of this machine', async () => {
-    const at = place()
+    const at = createWorkspace()
     const local = await RedisServer.start('--unixsocket', join(at.folder, 'redis.sock'))
     try {
       at.env.HOLDFAST_STORE = `redis://?socket=${join(at.folder, 'redis.sock')}`
       expect(await at.holdfast('run', 'k', '--', 'true')).toMatchObject({ code: 0, stderr: '' })
-      expect((await inProcess(at, 'ls', '--all')).stdout).toMatch(/\nk /)
+      expect((await runCliInProcess(at, 'ls', '--all')).stdout).toMatch(/\nk /)
     } finally {
       await local.stop()
     }
@@ -316,7 +316,7 @@ describe('through Sentinel', () => {
     try {
       // doctor accepts this much, and a stall of the primary causes no failover.
       for (const port of replication.sentinelPorts)
-        await cli(port, 'sentinel', 'set', replication.name, 'down-after-milliseconds', '10000')
+        await redisCli(port, 'sentinel', 'set', replication.name, 'down-after-milliseconds', '10000')
       const hosts = replication.sentinelPorts.map((port) => `127.0.0.1:${port}`)
       const at = placeOn(
         `redis+sentinel://127.0.0.1:${await freePort()},${hosts.join(',')}/${replication.name}?replicas=1`,
@@ -326,12 +326,12 @@ describe('through Sentinel', () => {
         stdout: expect.stringMatching(/state {8}held/),
         stderr: '',
       })
-      expect((await inProcess(at, 'ls', '--all')).stdout).toMatch(/\nk /)
-      const { stdout } = await inProcess(at, 'doctor')
+      expect((await runCliInProcess(at, 'ls', '--all')).stdout).toMatch(/\nk /)
+      const { stdout } = await runCliInProcess(at, 'doctor')
       expect(stdout).toMatch(/warning +127\.0\.0\.1:\d+ +sentinel +no response: connect ECONNREFUSED/)
       expect(stdout).toMatch(/ok +127\.0\.0\.1:\d+ +sentinel +quorum 2 of 3, down after 10 s, failover-timeout 5 s/)
       expect(stdout).toMatch(/note +- +replicas +1 connected, min-replicas-to-write 0/)
-      const unknown = await inProcess(at, 'ls', '--store', `redis+sentinel://${hosts[0]}/other`)
+      const unknown = await runCliInProcess(at, 'ls', '--store', `redis+sentinel://${hosts[0]}/other`)
       expect(unknown.code).toBe(69)
       expect(unknown.stderr).toMatch(/check the addresses of the sentinels and the name of the primary\n$/)
     } finally {
@@ -344,16 +344,16 @@ describe('in a Cluster', () => {
   it('run, ls and doctor work in a Cluster, and in the soak the demo', async () => {
     const cluster = await RedisCluster.start()
     try {
-      for (const port of cluster.ports) await cli(port, 'config', 'set', 'cluster-node-timeout', '10000')
+      for (const port of cluster.ports) await redisCli(port, 'config', 'set', 'cluster-node-timeout', '10000')
       const at = placeOn(`redis+cluster://127.0.0.1:${await freePort()},127.0.0.1:${cluster.ports[0]}`)
       for (const key of ['a', 'b', 'c']) expect((await at.holdfast('run', key, '--', 'true')).code).toBe(0)
-      expect((await inProcess(at, 'ls', '--all')).stdout).toMatch(/\na [^\n]*\nb [^\n]*\nc /)
+      expect((await runCliInProcess(at, 'ls', '--all')).stdout).toMatch(/\na [^\n]*\nb [^\n]*\nc /)
       if (SOAK) {
         const demo = await at.holdfast('demo', '--store')
         expect(demo).toMatchObject({ code: 0, stderr: '' })
         expect(demo.stdout).toContain('rejected as stale')
       }
-      const { code, stdout } = await inProcess(at, 'doctor')
+      const { code, stdout } = await runCliInProcess(at, 'doctor')
       expect(code).toBe(0)
       expect(stdout).toMatch(/ok +- +cluster +ok, 16384 of 16384 slots, 3 primaries/)
       expect(stdout).toMatch(/ok +- +cluster-node-timeout +10000 ms/)
@@ -380,7 +380,7 @@ describe('a quorum', () => {
       })
       const again = [process.execPath, MAIN, 'run', 'k', '--wait', '0s', '--', 'true']
       expect((await at.holdfast('run', 'k', '--', ...again)).code).toBe(75) // held, though one node fails at once
-      const { code, stdout } = await inProcess(at, 'doctor')
+      const { code, stdout } = await runCliInProcess(at, 'doctor')
       expect(stdout).toMatch(/warning +- +nodes +2 of 3 responding, 2 required/)
       expect(stdout).toMatch(/warning +node 1 +node +cannot reach/)
       expect(stdout).toMatch(/warning +- +waitAfterLossMs +0 ms/)
@@ -390,7 +390,7 @@ describe('a quorum', () => {
       const down = await at.holdfast('run', 'k', '--', 'true')
       expect(down.code).toBe(69)
       expect(down.stderr).toMatch(/no majority \(2\) of its 3 nodes can be reached: node 1: .*; node 2: /)
-      const none = await inProcess(at, 'doctor')
+      const none = await runCliInProcess(at, 'doctor')
       expect(none.code).toBe(78)
       expect(none.stdout).toMatch(/problem: nodes: no lease is granted or renewed until a majority \(2\) responds/)
       expect(none.stdout).toMatch(/^G1 = mutual exclusion, .*A3 = durable store/m)
@@ -404,7 +404,7 @@ describe('a quorum', () => {
     const run = await at.holdfast('run', 'k', '--', 'true')
     expect(run.code).toBe(64)
     expect(run.stderr).toMatch(/must not be the same server as/)
-    const { code, stdout } = await inProcess(at, 'doctor')
+    const { code, stdout } = await runCliInProcess(at, 'doctor')
     expect(code).toBe(78)
     expect(stdout).toMatch(/problem +- +same server +node 0 and node 1 +G1/)
     expect(stdout).toMatch(/warning +- +nodes +2 of 2 responding, 2 required/)

@@ -9,7 +9,7 @@ import { NatsServer } from '../../servers/nats.js'
 import { freePort } from '../../servers/ports.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
-import { place } from '../harness.js'
+import { createWorkspace } from '../harness.js'
 
 const HOST = '127.0.0.1'
 
@@ -23,7 +23,7 @@ async function silentPort(server: { port: number }): Promise<number> {
 
 /** Runs a command with two unresponsive hosts before the server. With `client`, no other client is installed. */
 async function runBehindSilent(url: string, server: { port: number }, client?: string): Promise<void> {
-  const at = place()
+  const at = createWorkspace()
   if (client !== undefined) {
     mkdirSync(at.file('node_modules'))
     const installed = new URL(`../../../node_modules/${client}`, import.meta.url)

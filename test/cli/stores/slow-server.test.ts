@@ -10,7 +10,7 @@ import { MysqlServer } from '../../servers/mysql.js'
 import { NatsServer } from '../../servers/nats.js'
 import { PostgresServer } from '../../servers/postgres.js'
 import { RedisServer } from '../../servers/redis.js'
-import { place } from '../harness.js'
+import { createWorkspace } from '../harness.js'
 
 interface Started {
   readonly servers: readonly { readonly port: number; stop(): Promise<unknown> }[]
@@ -65,7 +65,7 @@ it.for(Object.entries({ postgres, ...(isSoak && OTHERS) }))(
     })
     await holder.acquire(['report', 'export'], { waitMs: 60_000 })
 
-    const at = place()
+    const at = createWorkspace()
     const commands = [['ls'], ...(isSoak ? MORE_COMMANDS : [])]
     const results = Promise.all(
       commands.map(([command = '', ...args]) => at.holdfast(command, '--store', slowUrl, ...args)),

@@ -2,7 +2,7 @@
 import { afterAll, beforeEach, expect, it, vi } from 'vitest'
 import { warnAboutUrlTypos } from '../../../src/cli/stores/url-warnings.js'
 import { systemClock } from '../../../src/core/clock.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 
 // A warning is printed only once a minute.
 let minutes = 0
@@ -19,7 +19,7 @@ it.each([
   ['sqlite:secret.db\n', 'a line break'],
   ['sqlite:secret.db ', 'ends with a space'],
 ])('the typo in %j prints a warning that quotes nothing of the URL', (url, text) => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   warnAboutUrlTypos(url)
   expect(printed).toEqual([expect.stringContaining(text)])
   expect(printed.join()).toContain('first stop the jobs')
@@ -29,7 +29,7 @@ it.each([
 it.each(['postgres://me:a?b=c@db/a?sslmode=require', 'redis://db?password=why?', 'sqlite:my leases.db'])(
   '%s is not taken for a typo',
   (url) => {
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     warnAboutUrlTypos(url)
     expect(printed).toEqual([])
   },

@@ -6,8 +6,8 @@ import { parseMysqlUrl } from '../../../src/cli/stores/mysql/url.js'
 import { parsePostgresUrl } from '../../../src/cli/stores/postgres/url.js'
 import { parseQuorumUrl } from '../../../src/cli/stores/quorum/open.js'
 import { parseRedisUrl } from '../../../src/cli/stores/redis/open.js'
-import { printedWarnings } from '../../core/printed.js'
-import { place } from '../harness.js'
+import { captureWarnings } from '../../core/printed.js'
+import { createWorkspace } from '../harness.js'
 
 const server = (host: string, port = 6_379) => ({ is: 'server', host: { host, port } })
 
@@ -192,7 +192,7 @@ describe('is refused with 64, with the part and what to do:', () => {
     ['quorum:redis://:secret@a,nodeTimeoutMs=5,nodeTimeoutMs=6', /is given twice/],
     ['quorum:sqlite:FOLDER/a.db,sqlite:FOLDER/b.db,waitAfterLossMs=5', /^in the quorum: URL, .*keptForMs/],
   ])('%s', async (url, message) => {
-    const error = await openStoreUrl(url.replaceAll('FOLDER', place().folder)).then(
+    const error = await openStoreUrl(url.replaceAll('FOLDER', createWorkspace().folder)).then(
       ({ store }) => store.close(),
       (thrown: unknown) => thrown,
     )
@@ -212,7 +212,7 @@ it.each<[string, (url: string) => unknown, string]>([
     'does not check the host name .* sslmode=VERIFY_IDENTITY',
   ],
 ])('%s is weaker than it looks, so a warning names the spelling that works', (url, read, text) => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   read(url)
   expect(printed).toEqual([expect.stringMatching(text)])
 })

@@ -6,7 +6,7 @@ import type { Page } from 'playwright-core'
 import { expect, it } from 'vitest'
 import { SOAK } from '../../runner/soak.js'
 import { closePages, expectAccessible, newPage } from '../../ui/browser.js'
-import { place, waitUntil } from '../harness.js'
+import { createWorkspace, waitUntil } from '../harness.js'
 
 const path = (name: string): string => fileURLToPath(new URL(`../../../${name}`, import.meta.url))
 
@@ -37,7 +37,7 @@ async function tabTo(page: Page, text: string): Promise<void> {
 
 it('the demo shows its staged problems, in every size and scheme and by keyboard, and leaves nothing behind', async () => {
   const page = await newPage()
-  const at = place()
+  const at = createWorkspace()
   const demo = at.start('ui', '--demo', '--port', '0')
   const url = await waitUntil('it listens', () => /http:\S+/.exec(demo.stdout())?.[0])
   await page.goto(url)

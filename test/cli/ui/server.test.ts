@@ -5,7 +5,7 @@ import { get } from 'node:http'
 import { expect, it, onTestFinished } from 'vitest'
 import { requires } from '../../servers/programs.js'
 import { RedisServer } from '../../servers/redis.js'
-import { hold, place, waitUntil } from '../harness.js'
+import { createWorkspace, hold, waitUntil } from '../harness.js'
 
 async function statusFor(port: string, host: string): Promise<number> {
   const [response] = await once(get({ host: '127.0.0.1', port, path: '/?data=list', headers: { host } }), 'response')
@@ -15,7 +15,7 @@ async function statusFor(port: string, host: string): Promise<number> {
 it('it answers only to its own host names, has no actions, hides the password, and names a taken port', async () => {
   const redis = await RedisServer.start('--requirepass', 'hunter2')
   onTestFinished(() => redis.stop())
-  const at = place()
+  const at = createWorkspace()
   at.env.HOLDFAST_STORE = `redis://:hunter2@127.0.0.1:${redis.port}`
   const ui = at.start('ui', '--port', '0')
   await hold(at, 'backup')
@@ -38,7 +38,7 @@ it('it answers only to its own host names, has no actions, hides the password, a
 
 it('it listens on 127.0.0.1 only', async () => {
   requires('linux')
-  const ui = place().start('ui', '--port', '0')
+  const ui = createWorkspace().start('ui', '--port', '0')
   const port = await waitUntil('it listens', () => /localhost:(\d+)/.exec(ui.stdout())?.[1])
   const listening = new RegExp(`(\\w+):${Number(port).toString(16).toUpperCase().padStart(4, '0')} 0+:0000 0A`, 'g')
   expect(Array.from(readFileSync('/proc/net/tcp', 'utf8').matchAll(listening), ([, address]) => address)).toEqual([
@@ -47,7 +47,7 @@ it('it listens on 127.0.0.1 only', async () => {
 })
 
 it('a wrong port, and a store for the demo, are refused', async () => {
-  const at = place()
+  const at = createWorkspace()
   expect(await at.holdfast('ui', '--port', 'http')).toMatchObject({
     code: 64,
     stderr: expect.stringContaining('--port must'),
@@ -56,7 +56,7 @@ it('a wrong port, and a store for the demo, are refused', async () => {
 })
 
 it('actions reach a SQLite file that was created after the web UI had started', async () => {
-  const at = place()
+  const at = createWorkspace()
   const ui = at.start('ui', '--actions', '--port', '0')
   const port = await waitUntil('it listens', () => /localhost:(\d+)/.exec(ui.stdout())?.[1])
   at.start('schedule', 'mail', '--every', '1s', '--', 'sh', '-c', 'echo x >> sent')

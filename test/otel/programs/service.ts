@@ -11,7 +11,7 @@ import { postgresJournal } from 'holdfast/postgres'
 import { redisFence, redisStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
 import pg from 'pg'
-import { pass } from '../../servers/waiting.js'
+import { realSleep } from '../../servers/waiting.js'
 
 const [role, port, redisPort, postgresUrl] = process.argv.slice(2)
 const exporter = new PrometheusExporter({ host: '127.0.0.1', port: Number(port) })
@@ -23,7 +23,7 @@ const forever = (lease: Lease) => once(lease.signal, 'abort')
 async function repeat(pauseMs: number, call: () => Promise<unknown>): Promise<never> {
   for (;;) {
     await call().catch(() => {})
-    await pass(pauseMs)
+    await realSleep(pauseMs)
   }
 }
 
@@ -33,7 +33,7 @@ if (role !== 'busy') {
     return forever(lease)
   })
   leases.schedule('healthy-job', 86_400_000, () => {})
-  void repeat(300, () => leases.hold('healthy-lock:1', { waitMs: 60_000 }, () => pass(10)))
+  void repeat(300, () => leases.hold('healthy-lock:1', { waitMs: 60_000 }, () => realSleep(10)))
 }
 if (role === 'cache') {
   const pool = new pg.Pool({ connectionString: postgresUrl })
@@ -46,7 +46,7 @@ if (role === 'cache') {
     writeBehind: postgresJournal(pool, { save }),
   })
   const changes = new PassThrough({ objectMode: true })
-  await cache.follow(changes, { users: () => pass(3_600_000) })
+  await cache.follow(changes, { users: () => realSleep(3_600_000) })
   process.stdin.once('data', () => {
     changes.write({ table: 'users', row: { id: 1 } })
     void views.set(1, 1)
@@ -67,7 +67,7 @@ if (role === 'candidate') {
   leases.schedule('billing', { nextRun }, () => Promise.reject(new Error('no')))
   leases.partition('orders', { count: 2 })
 }
-if (role === 'caller' || role === 'candidate') leases.elect('flapping', () => pass(1_050))
+if (role === 'caller' || role === 'candidate') leases.elect('flapping', () => realSleep(1_050))
 if (role === 'hung') {
   const fence = redisFence(redis)
   await fence.install()
@@ -82,7 +82,7 @@ if (role === 'busy') {
   void repeat(1_000, () =>
     leases.hold(keys, { ttlMs: 2_000 }, () => {
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_600) // blocks the event loop
-      return pass(300)
+      return realSleep(300)
     }),
   )
 }

@@ -3,7 +3,7 @@ import { afterAll, beforeAll, vi } from 'vitest'
 import type { LeaseStore } from '../../../src/index.js'
 import { KubernetesServer } from '../../servers/kubernetes.js'
 import type { KubernetesNamespace } from '../../servers/kubernetes-namespace.js'
-import { pass } from '../../servers/waiting.js'
+import { realSleep } from '../../servers/waiting.js'
 import { conformanceOnServer } from '../../testing/conformance/on-server.js'
 import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
 
@@ -26,7 +26,7 @@ export function kubernetesConformance(name: string, connect: Connect, cases = ow
     async create() {
       // In a shared namespace, each watch and list would carry the Leases of all cases.
       const open = connect(server, await server.namespace())
-      return { store: open(), open, passMs: pass, ttlMs: 4_000 }
+      return { store: open(), open, passMs: realSleep, ttlMs: 4_000 }
     },
   })
 }

@@ -65,17 +65,17 @@ export function useMongodb(start = () => MongodbServer.replicaSet([{}])): Harnes
 }
 
 let names = 0
-export const fresh = (): string => `name_${++names}`
+export const uniqueName = (): string => `name_${++names}`
 
-export const asking = (key: string, more: Partial<AcquireRequest> = {}): AcquireRequest => ({
+export const makeAcquireRequest = (key: string, more: Partial<AcquireRequest> = {}): AcquireRequest => ({
   key,
-  claim: fresh(),
+  claim: uniqueName(),
   holder: 'a test',
   ttlMs: 600_000,
   ...more,
 })
 
-export async function granted(store: LeaseStore, request: AcquireRequest): Promise<Grant & { ttlMs: number }> {
+export async function acquireOrThrow(store: LeaseStore, request: AcquireRequest): Promise<Grant & { ttlMs: number }> {
   const answer = await store.acquire(request)
   if (answer.is !== 'granted') throw new Error(`not granted: ${JSON.stringify(answer)}`)
   return { ...request, token: answer.token }
@@ -90,7 +90,7 @@ export const grantOf = (key: string, token: number): Grant => ({
 
 /** A collection whose `_id` is a string. */
 // biome-ignore lint/suspicious/noExplicitAny: each test stores its own fields
-export const named = (db: Db, name: string) => db.collection<{ _id: string; [field: string]: any }>(name)
+export const stringIdCollection = (db: Db, name: string) => db.collection<{ _id: string; [field: string]: any }>(name)
 
 /** Makes the server fail or delay commands of the client with this `appName`. Returns the function that ends that. */
 export async function failCommand(server: MongodbServer, mode: unknown, data: object): Promise<() => Promise<unknown>> {

@@ -5,14 +5,14 @@ import { type MysqlStore, type MysqlStoreOptions, mysqlStore } from '../../../sr
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
 import { MysqlServer, type MysqlServerOptions, waitUntil } from '../../servers/mysql.js'
 
-export { granted, grantOf, HOUR_MS, request } from '../shared/requests.js'
+export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 
 let names = 0
 /** A name that no other test of this process uses. */
-export const fresh = (what = 'key') => `${what}_${++names}`
+export const uniqueName = (what = 'key') => `${what}_${++names}`
 
 /** The error with which a promise rejects. Throws if it resolves. */
-export const reasonOf = (promise: Promise<unknown>): Promise<unknown> =>
+export const expectRejection = (promise: Promise<unknown>): Promise<unknown> =>
   promise.then(
     (value) => {
       throw new Error(`should have rejected, but gave ${JSON.stringify(value)}`)
@@ -27,13 +27,13 @@ export function untilIdle({ pool }: Pool): Promise<unknown> {
 }
 
 /** A server for the tests of one `describe`, and everything that they open on it. */
-export class Bench {
+export class MysqlFixture {
   #server: MysqlServer | undefined
   #closing: (() => unknown)[] = []
   #shared: Pool | undefined
 
-  static here(options: MysqlServerOptions = {}): Bench {
-    const bench = new Bench()
+  static forSuite(options: MysqlServerOptions = {}): MysqlFixture {
+    const bench = new MysqlFixture()
     beforeAll(async () => {
       bench.#server = await MysqlServer.start(options)
     })
@@ -57,13 +57,13 @@ export class Bench {
   }
 
   /** A pool for tests that need no special one. */
-  get shared(): Pool {
+  get sharedPool(): Pool {
     this.#shared ??= this.pool()
     return this.#shared
   }
 
   /** A store. Unless `options` names a table, all stores of the server share one. */
-  store(options: MysqlStoreOptions = {}, pool = this.shared): MysqlStore {
+  store(options: MysqlStoreOptions = {}, pool = this.sharedPool): MysqlStore {
     const store = mysqlStore(pool, options)
     this.#closing.push(() => store.close())
     return store

@@ -6,17 +6,17 @@ import { createCache } from '../../../src/cache/index.js'
 import { mysqlChanges, mysqlRecords } from '../../../src/stores/mysql/index.js'
 import { printedSql, routinesAt } from '../../cli/doctor/routines.js'
 import { programPath } from '../../servers/programs.js'
-import { Bench, fresh, granted } from './harness.js'
+import { acquireOrThrow, MysqlFixture, uniqueName } from './harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 const WRITES = 'SELECT, INSERT, UPDATE, DELETE'
 
 /** A database, and a user `guest` of the same name with these privileges. */
 async function database(privileges = `${WRITES}, EXECUTE`) {
-  const name = fresh('install')
-  await bench.shared.query(`CREATE DATABASE ${name}`)
-  await bench.shared.query(`CREATE USER ${name}@'127.0.0.1'`)
-  await bench.shared.query(`GRANT ${privileges} ON ${name}.* TO ${name}@'127.0.0.1'`)
+  const name = uniqueName('install')
+  await bench.sharedPool.query(`CREATE DATABASE ${name}`)
+  await bench.sharedPool.query(`CREATE USER ${name}@'127.0.0.1'`)
+  await bench.sharedPool.query(`GRANT ${privileges} ON ${name}.* TO ${name}@'127.0.0.1'`)
   const urlOf = (user: string) => `mysql://${user}@127.0.0.1:${bench.server.port}/${name}`
   return { name, urlOf, owner: bench.pool({ database: name }), guest: bench.pool({ database: name, user: name }) }
 }
@@ -24,7 +24,7 @@ async function database(privileges = `${WRITES}, EXECUTE`) {
 /** The server also counts the statements that it rejects. */
 async function ddlCountOf(step: () => Promise<unknown>): Promise<number> {
   const count = async () => {
-    const [rows] = await bench.shared.query<RowDataPacket[]>(
+    const [rows] = await bench.sharedPool.query<RowDataPacket[]>(
       "SHOW GLOBAL STATUS WHERE Variable_name RLIKE '^Com_(create|drop|alter)'",
     )
     return rows.reduce((sum, row) => sum + Number(row.Value), 0)
@@ -53,7 +53,7 @@ it('install() adds a missing marker and a missing procedure', async () => {
   for (const name of ['record_installed', 'lease_v2_acquire']) await owner.query(`DROP PROCEDURE holdfast_${name}`)
   expect(await ddlCountOf(() => mysqlRecords(owner).install())).toBe(1)
   await bench.store({}, owner).install()
-  await granted(bench.store({ migrate: false }, owner), 'k', 'a')
+  await acquireOrThrow(bench.store({ migrate: false }, owner), 'k', 'a')
 })
 
 it('the second start of a change log sends no DDL', async () => {

@@ -3,14 +3,14 @@ import type { Pool, RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import { type MysqlRecords, mysqlRecords, mysqlStore } from '../../../src/stores/mysql/index.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { lenientClock } from '../shared/sql/timing.js'
-import { Bench, fresh, granted } from './harness.js'
+import { acquireOrThrow, MysqlFixture, uniqueName } from './harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 const clock = lenientClock()
 
-const numberOf = async (sql: string, pool = bench.shared) =>
+const numberOf = async (sql: string, pool = bench.sharedPool) =>
   Number(Object.values((await pool.query<RowDataPacket[]>(sql))[0][0] ?? {}).at(-1))
 const countOf = (table: string, where = 'TRUE') => numberOf(`SELECT COUNT(*) FROM ${table} WHERE ${where}`)
 const keys = (prefix: string, count: number) => Array.from({ length: count }, (_, i) => `${prefix}-${1_000 + i}`)
@@ -18,15 +18,15 @@ const run = (records: MysqlRecords, key: string) => once(records, { key, fingerp
 
 /** Creates a table of records. Tables of the first releases have no index on the expiry. */
 async function recordsTable({ indexed = true, expired = 0, live = 0 }): Promise<string> {
-  const table = fresh('records')
-  await bench.shared.query(`CREATE TABLE ${table} (
+  const table = uniqueName('records')
+  await bench.sharedPool.query(`CREATE TABLE ${table} (
     record_key VARBINARY(512) NOT NULL PRIMARY KEY, state TINYINT NOT NULL, fingerprint VARBINARY(2048) NOT NULL,
     claim VARBINARY(255) NOT NULL, holder VARBINARY(1024) NOT NULL, token BIGINT NOT NULL, attempt INT NOT NULL,
     after_unknown TINYINT NOT NULL, term_us BIGINT NOT NULL, keep_us BIGINT NOT NULL, end_text LONGBLOB)`)
   const row = (keepUs: number) => (key: string) => [key, 2, 'same', key, 'gone', 1, 1, 0, 0, keepUs, '1']
   const rows = [...keys('live', live).map(row(2 ** 52)), ...keys('old', expired).map(row(1))]
-  if (rows.length > 0) await bench.shared.query(`INSERT INTO ${table} VALUES ?`, [rows])
-  if (indexed) await mysqlRecords(bench.shared, { table }).install()
+  if (rows.length > 0) await bench.sharedPool.query(`INSERT INTO ${table} VALUES ?`, [rows])
+  if (indexed) await mysqlRecords(bench.sharedPool, { table }).install()
   return table
 }
 
@@ -47,22 +47,22 @@ async function shortLife<Store extends { close?(): Promise<void> }>(
 
 describe('pruning in MySQL', () => {
   it('processes with one acquire each delete the unused keys that come after many held ones', async () => {
-    const table = fresh('leases')
+    const table = uniqueName('leases')
     await bench.store({ table }).install()
     const held = keys('held', 250).map((key) => [key, 'claim', 2 ** 52])
     const rows = [...held, ...keys('old', 250).map((key) => [key, '', 1])]
-    await bench.shared.query(`INSERT INTO ${table} (lease_key, claim, expires_us) VALUES ?`, [rows])
+    await bench.sharedPool.query(`INSERT INTO ${table} (lease_key, claim, expires_us) VALUES ?`, [rows])
     const open = (pool: Pool) => mysqlStore(pool, { table, clock })
-    for (const key of keys('new', 6)) await shortLife(open, (store) => granted(store, key, 'a'))
+    for (const key of keys('new', 6)) await shortLife(open, (store) => acquireOrThrow(store, key, 'a'))
     expect([await countOf(table, "claim = ''"), await countOf(table)]).toEqual([0, 256])
   })
 
   it('processes that prune at the same time take different pages', async () => {
-    const table = fresh('leases')
+    const table = uniqueName('leases')
     await bench.store({ table }).install()
-    await bench.shared.query(`INSERT INTO ${table} (lease_key) VALUES ?`, [keys('old', 600).map((key) => [key])])
+    await bench.sharedPool.query(`INSERT INTO ${table} (lease_key) VALUES ?`, [keys('old', 600).map((key) => [key])])
     const stores = keys('young', 6).map((key) => ({ key, store: bench.store({ table, clock }) }))
-    await Promise.all(stores.map(({ key, store }) => granted(store, key, 'a').then(() => store.close())))
+    await Promise.all(stores.map(({ key, store }) => acquireOrThrow(store, key, 'a').then(() => store.close())))
     expect(await countOf(table, "claim = ''")).toBe(0)
   })
 
@@ -77,8 +77,8 @@ describe('pruning in MySQL', () => {
     const table = await recordsTable({ indexed: false, expired: 50 })
     // The index waits one second for the commit. On this clock, that is 20 s.
     const slowed = { ...clock, monoMs: () => clock.monoMs() / 20 }
-    const records = mysqlRecords(bench.shared, { table, clock: slowed })
-    const tx = await bench.shared.getConnection()
+    const records = mysqlRecords(bench.sharedPool, { table, clock: slowed })
+    const tx = await bench.sharedPool.getConnection()
     await tx.beginTransaction()
     await onceInTransaction(tx, records, { key: 'transfer', fingerprint: 'same' }, async () => 'done')
     await tx.commit()
@@ -89,20 +89,20 @@ describe('pruning in MySQL', () => {
 
   it('a user who may not add the index prunes without it', async () => {
     const table = await recordsTable({ indexed: false, expired: 3 })
-    await bench.shared.query("CREATE USER plain@'127.0.0.1'")
-    await bench.shared.query("GRANT SELECT, INSERT, UPDATE, DELETE, CREATE ON test.* TO plain@'127.0.0.1'")
+    await bench.sharedPool.query("CREATE USER plain@'127.0.0.1'")
+    await bench.sharedPool.query("GRANT SELECT, INSERT, UPDATE, DELETE, CREATE ON test.* TO plain@'127.0.0.1'")
     const records = mysqlRecords(bench.pool({ user: 'plain' }), { table, clock })
     await records.install()
     expect([await records.prune(), await hasIndex(table)]).toEqual([3, false])
   })
 
   it('a pruning restores the row that keeps its cursor', async () => {
-    printedWarnings()
-    const table = fresh('leases')
+    captureWarnings()
+    const table = uniqueName('leases')
     const store = bench.store({ table }) // The lenient clock would stretch the repair's wait beyond the timeout.
     await store.install()
     await store.prune()
-    await bench.shared.query(`DELETE FROM ${table}_meta`)
+    await bench.sharedPool.query(`DELETE FROM ${table}_meta`)
     expect([await store.prune(), await countOf(`${table}_meta`)]).toEqual([0, 1])
   })
 
@@ -119,10 +119,10 @@ describe('pruning in MySQL', () => {
 
   it.each([true, false])('pruning and other keys pass an open transaction (index: %s)', async (indexed) => {
     const table = await recordsTable({ indexed, expired: 1_200, live: 10 })
-    const tx = await bench.shared.getConnection()
+    const tx = await bench.sharedPool.getConnection()
     await tx.beginTransaction()
     await tx.query(`SELECT 1 FROM ${table} WHERE record_key = 'old-1005' FOR UPDATE`)
-    const records = mysqlRecords(bench.shared, { table, clock })
+    const records = mysqlRecords(bench.sharedPool, { table, clock })
     await onceInTransaction(tx, records, { key: 'transfer', fingerprint: 'same' }, async () => 'done')
     for (const key of keys('order', 20)) expect(await run(records, key)).toBe('done')
     await records.prune({ timeoutMs: 10_000 })

@@ -53,7 +53,7 @@ export async function revocableLogin(server: NatsServer, defer: (cleanUp: () => 
   }
 }
 
-export class NatsBench {
+export class NatsFixture {
   readonly server: NatsServer
   readonly #connections: NatsConnection[] = []
   readonly #proxies: TcpProxy[] = []
@@ -62,8 +62,8 @@ export class NatsBench {
     this.server = server
   }
 
-  static async start(): Promise<NatsBench> {
-    return new NatsBench(await NatsServer.start())
+  static async start(): Promise<NatsFixture> {
+    return new NatsFixture(await NatsServer.start())
   }
 
   async connection(port = this.server.port): Promise<NatsConnection> {

@@ -2,10 +2,14 @@
 import type pg from 'pg'
 import { onTestFinished } from 'vitest'
 import { waitUntil } from '../../servers/waiting.js'
-import type { Bench } from './harness.js'
+import type { PostgresFixture } from './harness.js'
 
 /** Opens a transaction, which is rolled back after the test, and runs `sql` in it. */
-export async function begin(bench: Bench, sql?: string, values: readonly unknown[] = []): Promise<pg.PoolClient> {
+export async function begin(
+  bench: PostgresFixture,
+  sql?: string,
+  values: readonly unknown[] = [],
+): Promise<pg.PoolClient> {
   const tx = await bench.pool({ max: 1 }).connect()
   onTestFinished(() => tx.release(true))
   await tx.query('begin')
@@ -14,7 +18,7 @@ export async function begin(bench: Bench, sql?: string, values: readonly unknown
 }
 
 /** Resolves with the awaited locks once `count` statements wait. Rejects if `call` settles without having waited. */
-export async function untilBlocked(bench: Bench, call: Promise<unknown>, count = 1): Promise<string[]> {
+export async function untilBlocked(bench: PostgresFixture, call: Promise<unknown>, count = 1): Promise<string[]> {
   let outcome: PromiseSettledResult<unknown> | undefined
   void Promise.allSettled([call]).then(([settled]) => (outcome = settled))
   return waitUntil('a wait for a lock', async () => {
@@ -25,7 +29,7 @@ export async function untilBlocked(bench: Bench, call: Promise<unknown>, count =
 }
 
 /** Commits `tx` once `call` waits for a lock, and returns the result of `call`. */
-export async function commitAhead<T>(bench: Bench, tx: pg.PoolClient, call: Promise<T>): Promise<T> {
+export async function commitAhead<T>(bench: PostgresFixture, tx: pg.PoolClient, call: Promise<T>): Promise<T> {
   await untilBlocked(bench, call)
   await tx.query('commit')
   return call

@@ -2,7 +2,7 @@
 // pruning concerns all keys of a table. The tables are created in advance, because that would delay running cases.
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { postgresStore } from '../../../src/stores/postgres/index.js'
-import { pass } from '../../servers/postgres.js'
+import { realSleep } from '../../servers/postgres.js'
 import { conformanceOnServer } from '../../testing/conformance/on-server.js'
 import type { Connected } from './clients.js'
 
@@ -37,7 +37,7 @@ export function postgresConformance<Servers>(
         return {
           store,
           open: () => postgresStore(connected.client, own),
-          passMs: pass,
+          passMs: realSleep,
           // Some cases leave only half a ttl for a call, which must be enough on a busy machine.
           ttlMs: 4_000,
           prune: () => store.prune({ olderThanMs: 0 }),

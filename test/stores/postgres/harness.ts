@@ -6,11 +6,11 @@ import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
 import { PostgresServer, type ServerOptions, waitUntil } from '../../servers/postgres.js'
 import { pgPool } from './clients.js'
 
-export { granted, grantOf, HOUR_MS, request } from '../shared/requests.js'
+export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 
 let names = 0
 /** A name that no other test of this process uses. */
-export const fresh = (what = 'key') => `${what}_${++names}`
+export const uniqueName = (what = 'key') => `${what}_${++names}`
 
 /** The error with which a promise rejects; undefined if it resolves. */
 export const errorOf = (promise: Promise<unknown>): Promise<unknown> =>
@@ -24,12 +24,12 @@ export const untilIdle = (pool: pg.Pool): Promise<unknown> =>
   waitUntil('idle connections', () => pool.waitingCount === 0 && pool.idleCount === pool.totalCount)
 
 /** A server for the tests of one `describe`, and everything that they open on it. */
-export class Bench {
+export class PostgresFixture {
   #server: PostgresServer | undefined
   readonly #closing: (() => unknown)[] = []
 
-  static here(options: ServerOptions = {}): Bench {
-    const bench = new Bench()
+  static forSuite(options: ServerOptions = {}): PostgresFixture {
+    const bench = new PostgresFixture()
     beforeAll(async () => {
       bench.#server = await PostgresServer.start(options)
     })

@@ -19,9 +19,18 @@ import {
 import { RESTORE_POLL_MS } from '../../../src/stores/shared/sql/restore.js'
 import { waitUntil } from '../../servers/postgres.js'
 import { clientKinds } from './clients.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from './harness.js'
+import {
+  acquireOrThrow,
+  errorOf,
+  HOUR_MS,
+  makeAcquireRequest,
+  makeGrant,
+  PostgresFixture,
+  uniqueName,
+  untilIdle,
+} from './harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const sql = (text: string) => bench.server.sql(text)
 
 /** Each test has its own schema. */
@@ -30,7 +39,7 @@ let repairs: string[] = []
 let passedMs = 0
 
 beforeEach(() => {
-  schema = fresh('heal')
+  schema = uniqueName('heal')
   repairs = []
   // Repeats of a warning are only counted for a minute, so each test starts later than that.
   passedMs += 120_000
@@ -57,17 +66,17 @@ const FEATURES: Record<string, (client: PostgresClient) => () => Promise<unknown
   leases(client) {
     const store = postgresStore(client, { schema })
     return async () => {
-      await granted(store, fresh(), 'a')
+      await acquireOrThrow(store, uniqueName(), 'a')
       await store.prune() // also lets background work end
     }
   },
   records(client) {
     const records = postgresRecords(client, { schema })
-    return () => once(records, { key: fresh(), fingerprint: 'f' }, () => 1)
+    return () => once(records, { key: uniqueName(), fingerprint: 'f' }, () => 1)
   },
   fence(client) {
     const fence = postgresFence({ schema })
-    return () => fence.transaction(client, grantOf('k', 'a'))
+    return () => fence.transaction(client, makeGrant('k', 'a'))
   },
   journal(client) {
     const journal = postgresJournal(client, { schema, save: async () => {} }) as JournalBackend<string, string>
@@ -127,20 +136,20 @@ describe.each(clientKinds)('$name', ({ open }) => {
 it('after the whole schema is dropped, a holder loses its lease at the renewal, and the next token is bigger', async () => {
   const pool = bench.pool({ max: 1 })
   const store = bench.store({ schema }, pool)
-  const token = await granted(store, 'k', 'a')
+  const token = await acquireOrThrow(store, 'k', 'a')
   await untilIdle(pool) // a pruning pass could deadlock with the drop
   await sql(`drop schema ${schema} cascade`)
   expect(await store.renew([{ key: 'k', claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'lost' }])
   expectRepairOf('holdfast_lease')
-  expect(await granted(store, 'k', 'b')).toBeGreaterThan(token)
+  expect(await acquireOrThrow(store, 'k', 'b')).toBeGreaterThan(token)
 })
 
 it('a process that uses only known keys repairs an empty meta table too', async () => {
   const first = bench.store({ schema })
-  await granted(first, 'k', 'a')
+  await acquireOrThrow(first, 'k', 'a')
   await first.close()
   await sql(`delete from ${schema}.holdfast_lease_meta`)
-  await granted(bench.store({ schema }), 'k', 'a')
+  await acquireOrThrow(bench.store({ schema }), 'k', 'a')
   await waitUntil('the repair', () => repairs.length > 0)
   expectRepairOf('holdfast_lease_meta')
 })
@@ -156,21 +165,23 @@ it('a first installation reports nothing if the store has already tested its wak
   const store = bench.store({ schema }, bench.pool({ max: 1 }))
   store.watch?.('k', { claim: 'a', signal: new AbortController().signal })
   await waitUntil('the tables', async () => (await tableNames()).length > 0)
-  await granted(store, 'k', 'a')
+  await acquireOrThrow(store, 'k', 'a')
   expect(repairs).toEqual([])
 })
 
 it('tables of version 1 are upgraded without a report, and work with a limit after their meta table is dropped', async () => {
   const golden = readFileSync(new URL('golden/version-1.sql', import.meta.url), 'utf8')
   for (const damage of ['select', 'drop table holdfast_lease_meta']) {
-    const database = fresh('version_1')
+    const database = uniqueName('version_1')
     await sql(`create database ${database}`)
     const pool = bench.pool({ max: 1 }, bench.server.url.replace(/postgres$/, database))
     await pool.query(`${golden}; ${damage}`)
     const store = bench.store({}, pool)
-    await granted(store, 'k', 'a', { limit: 2 })
-    await granted(store, 'k', 'b', { limit: 2 })
-    expect(await store.acquire(request('k', 'c', { limit: 2, queue: { pollMs: 100 } }))).toMatchObject({ is: 'held' })
+    await acquireOrThrow(store, 'k', 'a', { limit: 2 })
+    await acquireOrThrow(store, 'k', 'b', { limit: 2 })
+    expect(await store.acquire(makeAcquireRequest('k', 'c', { limit: 2, queue: { pollMs: 100 } }))).toMatchObject({
+      is: 'held',
+    })
     expect(repairs).toHaveLength(damage === 'select' ? 0 : 1)
   }
   expect(repairs[0]).not.toContain('holdfast_lease_holder')
@@ -213,9 +224,9 @@ it('with migrate: false, the error is permanent and names the command', async ()
   await store.install()
   await records.install()
   await sql(`truncate ${schema}.holdfast_lease_meta`)
-  await expectError(store.acquire(request('k', 'a')), '')
+  await expectError(store.acquire(makeAcquireRequest('k', 'a')), '')
   await drop(...(await tableNames()))
-  await expectError(store.acquire(request('k', 'a')), '')
+  await expectError(store.acquire(makeAcquireRequest('k', 'a')), '')
   await expectError(store.inspect('k'), '')
   await expectError(records.inspect('k'), '--records ')
   const tx = await bench.session()
@@ -248,13 +259,13 @@ it("a fence's table is never created in the application's transaction", async ()
   await drop('holdfast_fence')
   const tx = await bench.session()
   await tx.query('begin')
-  expect(await errorOf(fence.admit(tx, grantOf('k', 'a')))).toMatchObject({
+  expect(await errorOf(fence.admit(tx, makeGrant('k', 'a')))).toMatchObject({
     permanent: true,
     message: expect.stringMatching(/fence.install.*holdfast schema postgres --fence/),
   })
   await tx.query('rollback')
   const failure = new Error('the work fails')
-  expect(await errorOf(fence.transaction(pool, grantOf('k', 'a'), () => Promise.reject(failure)))).toBe(failure)
+  expect(await errorOf(fence.transaction(pool, makeGrant('k', 'a'), () => Promise.reject(failure)))).toBe(failure)
   expect(await tableNames()).toEqual(['holdfast_fence'])
 })
 

@@ -12,15 +12,15 @@ import {
   postgresSchema,
 } from '../../../src/stores/postgres/index.js'
 import { printedSql, routinesAt } from '../../cli/doctor/routines.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { programPath } from '../../servers/programs.js'
-import { Bench, fresh, granted } from './harness.js'
+import { acquireOrThrow, PostgresFixture, uniqueName } from './harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 /** A database that logs its DDL, with a role `guest` that may use all tables and create nothing. */
 async function database() {
-  const name = fresh('install')
+  const name = uniqueName('install')
   await bench.server.sql(`create database ${name}`)
   const url = bench.server.url.replace(/postgres$/, name)
   const owner = bench.pool({}, url)
@@ -48,7 +48,7 @@ describe.each<[string, (pool: pg.Pool) => Promise<void>, string]>([
   ['holdfast_record', (pool) => postgresRecords(pool).install(), 'holdfast schema postgres --records'],
 ])('the installation of %s', (table, install, command) => {
   it('names the command if a privilege is missing, and runs no DDL once everything exists', async () => {
-    const [{ owner, guest, ddlOf }, printed] = [await database(), printedWarnings()]
+    const [{ owner, guest, ddlOf }, printed] = [await database(), captureWarnings()]
     await expect(install(guest)).rejects.toThrow(new RegExp(`missing privileges.*\`${command}\` prints`))
     expect(await ddlOf(() => install(owner))).toContain('CREATE TABLE')
     expect(await ddlOf(() => Promise.all([install(owner), install(guest)]))).toEqual([])
@@ -56,7 +56,7 @@ describe.each<[string, (pool: pg.Pool) => Promise<void>, string]>([
   })
 
   it('restores row security, or warns if it may not', async () => {
-    const [{ owner, guest, ddlOf }, printed] = [await database(), printedWarnings()]
+    const [{ owner, guest, ddlOf }, printed] = [await database(), captureWarnings()]
     await install(owner)
     await owner.query(`alter table ${table} disable row level security`)
     await install(guest)
@@ -75,7 +75,7 @@ it('install() adds a missing marker if it may, and a missing function', async ()
   expect(await ddlOf(() => postgresRecords(owner).install())).toEqual(['CREATE FUNCTION'])
   await expect(bench.store({}, guest).install()).rejects.toThrow('missing privileges')
   await bench.store({}, owner).install()
-  await granted(bench.store({ migrate: false }, guest), 'k', 'a')
+  await acquireOrThrow(bench.store({ migrate: false }, guest), 'k', 'a')
 })
 
 it('the second start of a journal and a change log runs no DDL', async () => {
@@ -92,13 +92,13 @@ it('the second start of a journal and a change log runs no DDL', async () => {
 })
 
 it('only an install() of their owner replaces functions with another body or other settings', async () => {
-  const [{ owner, guest, ddlOf }, printed] = [await database(), printedWarnings()]
+  const [{ owner, guest, ddlOf }, printed] = [await database(), captureWarnings()]
   await bench.store({}, owner).install()
   await changeFunction(owner, 'holdfast_lease_v2_has_room')
   await owner.query(
     `alter function holdfast_lease_v2_prune reset all; alter function holdfast_lease_v2_look set search_path = ''`,
   )
-  expect(await ddlOf(() => granted(bench.store({}, owner), 'k', 'a', { limit: 2 }))).toEqual([])
+  expect(await ddlOf(() => acquireOrThrow(bench.store({}, owner), 'k', 'a', { limit: 2 }))).toEqual([])
   await bench.store({}, guest).install()
   expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_SCHEMA_OUTDATED.*has_room.*`holdfast schema postgres`/)])
   expect(await ddlOf(() => bench.store({}, owner).install())).toEqual(['CREATE FUNCTION', 'CREATE FUNCTION'])
@@ -109,7 +109,7 @@ it('only an install() of their owner replaces functions with another body or oth
 })
 
 it('a function whose body the role may not read counts as current', async () => {
-  const [{ owner, guest }, printed] = [await database(), printedWarnings()]
+  const [{ owner, guest }, printed] = [await database(), captureWarnings()]
   await bench.store({}, owner).install()
   await changeFunction(owner, 'holdfast_lease_v2_wake')
   await owner.query(

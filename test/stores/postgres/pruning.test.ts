@@ -4,9 +4,9 @@ import { expect, it } from 'vitest'
 import { once, onceInTransaction } from '../../../src/idempotency/index.js'
 import { postgresRecords, postgresStore } from '../../../src/stores/postgres/index.js'
 import { pgPool } from './clients.js'
-import { Bench, fresh, granted } from './harness.js'
+import { acquireOrThrow, PostgresFixture, uniqueName } from './harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const OLD = 1_000
 
 const addOldRecords = (table: string, rows = OLD) =>
@@ -37,7 +37,7 @@ const FEATURES: Record<string, Feature> = {
     },
     async callOnce(pool, table, key) {
       const store = postgresStore(pool, { table, migrate: false })
-      await granted(store, key, 'a')
+      await acquireOrThrow(store, key, 'a')
       await store.close()
     },
   },
@@ -66,7 +66,7 @@ const FEATURES: Record<string, Feature> = {
 it.each(Object.entries(FEATURES))(
   'processes with one %s each delete old rows, and keep the others',
   async (_, feature) => {
-    const table = fresh('short')
+    const table = uniqueName('short')
     await feature.fill(table)
     let starts = 0
     for (; starts < 80 && (await count(table, 'old-')) > OLD / 10; starts++) {
@@ -80,7 +80,7 @@ it.each(Object.entries(FEATURES))(
 )
 
 it('a pass over a big table of records deletes a bounded number of rows, and reads no more than a sample', async () => {
-  const table = fresh('big')
+  const table = uniqueName('big')
   await fillRecords(table, 50_000)
   const pool = bench.pool({ max: 1 })
   // The statistics of an open transaction are exact.
@@ -95,7 +95,7 @@ it('a pass over a big table of records deletes a bounded number of rows, and rea
 })
 
 it('pruning skips a record that a transaction has locked', async () => {
-  const table = fresh('locked')
+  const table = uniqueName('locked')
   await fillRecords(table)
   const locker = await bench.session()
   await locker.query(`begin; select from ${table} where key = 'old-1' for update`)
@@ -104,14 +104,14 @@ it('pruning skips a record that a transaction has locked', async () => {
 })
 
 it.each([0, 1, 30])('records that were analyzed with %i rows use the index after the table has grown', async (size) => {
-  const [table, pool] = [fresh('grown'), bench.pool({ max: 1 })]
+  const [table, pool] = [uniqueName('grown'), bench.pool({ max: 1 })]
   const records = bench.closing(postgresRecords(pool, { table }))
   const addLive = (count: number) =>
     pool.query(`insert into ${table} select md5(random()::text), 2, 'same', 'c', 'h', n, 1, false, 0, 2 ^ 52, '1'
       from generate_series(1, ${count}) n`)
   const run = (key: string) => once(records, { key, fingerprint: 'same' }, () => 1)
   async function useEachStatement(): Promise<void> {
-    const [key, ...batch] = [fresh(), fresh(), fresh(), fresh(), fresh()] as const
+    const [key, ...batch] = [uniqueName(), uniqueName(), uniqueName(), uniqueName(), uniqueName()] as const
     for (const _ of ['first run', 'repeat']) await run(key).then(() => Promise.all(batch.map(run)))
     await records.inspect(key)
     await records.extend({ key, claim: 'other' }, 1_000, 1_000)

@@ -12,9 +12,9 @@ import {
   tokensThatFell,
   type Written,
 } from '../../faults/checkers.js'
-import { cli, pass, RedisServer } from '../../servers/redis.js'
+import { RedisServer, realSleep, redisCli } from '../../servers/redis.js'
 import { type Connected, clientKind } from '../redis/clients.js'
-import { HOUR_MS, request } from '../redis/harness.js'
+import { HOUR_MS, makeAcquireRequest } from '../redis/harness.js'
 import { connectAll, Masters } from './masters.js'
 import type { MakeQuorum } from './world.js'
 
@@ -34,7 +34,7 @@ export class Quorums {
   readonly #closing: (() => unknown)[] = []
 
   /** `count` masters for all tests of this `describe`. */
-  static here(count: number): Quorums {
+  static forSuite(count: number): Quorums {
     const quorums = new Quorums()
     beforeAll(async () => {
       quorums.#masters = await Masters.start(count)
@@ -101,7 +101,7 @@ export class Registers {
   /** Writes to both. The fence may refuse: then it throws, after the plain register was written. */
   async write(grant: Grant): Promise<void> {
     const line = `${grant.token} ${grant.holder}`
-    await cli(this.#server.port, 'rpush', `plain of ${grant.key}`, line)
+    await redisCli(this.#server.port, 'rpush', `plain of ${grant.key}`, line)
     const script = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
     await this.#fence.run(grant, { script, keys: [`fenced of ${grant.key}`], args: [line] })
   }
@@ -110,7 +110,7 @@ export class Registers {
   async written(key: string): Promise<Written[]> {
     const all: Written[] = []
     for (const register of ['plain', 'fenced']) {
-      const lines = (await cli(this.#server.port, 'lrange', `${register} of ${key}`, '0', '-1')).split('\n')
+      const lines = (await redisCli(this.#server.port, 'lrange', `${register} of ${key}`, '0', '-1')).split('\n')
       for (const line of lines.filter(Boolean)) {
         const [token = '', holder = ''] = line.split(/ (.*)/)
         all.push({ register, token: Number(token), holder })
@@ -158,7 +158,7 @@ export async function workOn(
       // The time is read first, so that a stall cannot extend the period beyond the lease.
       for (let atUs = nowUs(); lease.held && atUs < untilMs * 1_000; atUs = nowUs()) {
         untilUs = atUs
-        await pass(1)
+        await realSleep(1)
       }
       if (untilUs !== undefined) work.periods.push({ token, holder, fromUs, untilUs })
       await lease.release()
@@ -182,7 +182,7 @@ export async function expectSound(key: string, work: Work, registers: Registers)
 
 /** Acquires a key that must be free. Gives the token. */
 export async function granted(store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<number> {
-  const answer = await store.acquire(request(key, claim, { ttlMs }))
+  const answer = await store.acquire(makeAcquireRequest(key, claim, { ttlMs }))
   if (answer.is !== 'granted') throw new Error(`not granted: ${JSON.stringify(answer)}`)
   return answer.token
 }

@@ -77,15 +77,15 @@ export interface ClientOptions extends QuorumStoreOptions {
 
 /** One process: a connection to each server, each with faults of its own, and the quorum over them. */
 export class Client {
-  readonly to: readonly FaultyStore[]
+  readonly connections: readonly FaultyStore[]
   readonly store: LeaseStore
   readonly #clock: VirtualClock
 
   constructor(servers: readonly Server[], clock: VirtualClock, make: MakeQuorum, given: ClientOptions) {
     const { answersLate = false, ...options } = given
     this.#clock = clock
-    this.to = servers.map((server) => faultyStore(server.connect(), { clock }))
-    this.store = make(answersLate ? this.to.map(withoutTimeouts) : this.to, {
+    this.connections = servers.map((server) => faultyStore(server.connect(), { clock }))
+    this.store = make(answersLate ? this.connections.map(withoutTimeouts) : this.connections, {
       clock,
       nodeTimeoutMs: NODE_TIMEOUT_MS,
       closeStores: false,
@@ -98,7 +98,7 @@ export class Client {
   }
 
   /** Lets time pass until the promise settles. Gives its value or error, and how long it took. */
-  async ask<T>(answer: Promise<T>): Promise<{ answer: T | Error; tookMs: number }> {
+  async advanceUntilSettled<T>(answer: Promise<T>): Promise<{ answer: T | Error; tookMs: number }> {
     const startMs = this.#clock.monoMs()
     const either = answer.catch((error: Error) => error)
     const got = await this.#clock.advanceUntil(either)
@@ -110,7 +110,7 @@ export class Client {
     over: Partial<AcquireRequest> = {},
     call?: CallOptions,
   ): Promise<Granted | Refused | Error> {
-    return (await this.ask(this.store.acquire(this.request(claim, over), call))).answer
+    return (await this.advanceUntilSettled(this.store.acquire(this.request(claim, over), call))).answer
   }
 
   async granted(claim: string, over: Partial<AcquireRequest> = {}): Promise<Granted> {
@@ -120,26 +120,26 @@ export class Client {
   }
 
   async renewed(claim: string): Promise<string> {
-    const { answer } = await this.ask(this.store.renew([{ key: 'k', claim, ttlMs: TTL_MS }]))
+    const { answer } = await this.advanceUntilSettled(this.store.renew([{ key: 'k', claim, ttlMs: TTL_MS }]))
     if (answer instanceof Error) throw answer
     const outcome = answer[0]
     return outcome?.is === 'lost' ? `lost: ${outcome.reason}` : (outcome?.is ?? 'nothing')
   }
 
-  async released(claim: string): Promise<string> {
+  async release(claim: string): Promise<string> {
     const grant = { key: 'k', claim, token: 1, holder: claim }
-    const { answer } = await this.ask(this.store.release(grant))
+    const { answer } = await this.advanceUntilSettled(this.store.release(grant))
     if (answer instanceof Error) throw answer
     return answer.is === 'lost' ? `lost: ${answer.reason}` : answer.is
   }
 
   /** Cuts the connection to these servers: requests stay on their way. */
-  cut(...indexes: number[]): void {
-    for (const index of indexes) this.to[index]?.hang()
+  hangConnections(...indexes: number[]): void {
+    for (const index of indexes) this.connections[index]?.hang()
   }
 
   heal(...indexes: number[]): void {
-    for (const index of indexes) this.to[index]?.heal()
+    for (const index of indexes) this.connections[index]?.heal()
   }
 }
 
@@ -147,7 +147,7 @@ export const show = (value: unknown) =>
   value instanceof Error ? `${value.name}: ${value.message}` : JSON.stringify(value)
 
 /** Servers and clients that share one clock. */
-export function world(nodes: number, make: MakeQuorum = quorumStore, options: QuorumStoreOptions = {}) {
+export function createVirtualQuorum(nodes: number, make: MakeQuorum = quorumStore, options: QuorumStoreOptions = {}) {
   const clock = new VirtualClock()
   const servers = Array.from({ length: nodes }, (_, i) => new Server(`server ${i}`, clock))
   let clients = 0

@@ -1,7 +1,7 @@
 // Runs the conformance suite on real Redis servers. Its cases run concurrently, each with its own prefix.
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { redisStore } from '../../../src/stores/redis/index.js'
-import { pass } from '../../servers/redis.js'
+import { realSleep } from '../../servers/redis.js'
 import { conformanceOnServer } from '../../testing/conformance/on-server.js'
 import { ownConformance } from '../../testing/conformance/renewed-ttl.js'
 import type { Connected } from './clients.js'
@@ -33,7 +33,7 @@ export function redisConformance<Servers extends { stop(): Promise<void> }>(
         return {
           store,
           open: () => redisStore(connected.client, { prefix }),
-          passMs: pass,
+          passMs: realSleep,
           ttlMs: 4_000,
           prune: () => store.prune({ olderThanMs: 0 }),
         }

@@ -8,12 +8,12 @@ import {
   redisStore,
 } from '../../../src/stores/redis/index.js'
 import { openCache } from '../../cache/helpers.js'
-import { cli, isRedis6, RedisCluster, waitUntil } from '../../servers/redis.js'
+import { isRedis6, RedisCluster, redisCli, waitUntil } from '../../servers/redis.js'
 import { sectionWith } from '../page-section.js'
 import { clientKinds } from './clients.js'
-import { Bench, fresh, granted, HOUR_MS } from './harness.js'
+import { acquireOrThrow, HOUR_MS, RedisFixture, uniqueName } from './harness.js'
 
-const bench = Bench.here()
+const bench = RedisFixture.forSuite()
 let cluster: RedisCluster
 beforeAll(async () => {
   cluster = await RedisCluster.start()
@@ -34,8 +34,9 @@ async function documentedRules(page: string, isCluster: boolean): Promise<string
 }
 
 async function createUser(ports: number[], rules: string[]): Promise<{ username: string; password: string }> {
-  const username = fresh('user')
-  for (const port of ports) expect(await cli(port, 'acl', 'setuser', username, 'on', '>secret', ...rules)).toBe('OK')
+  const username = uniqueName('user')
+  for (const port of ports)
+    expect(await redisCli(port, 'acl', 'setuser', username, 'on', '>secret', ...rules)).toBe('OK')
   return { username, password: 'secret' }
 }
 
@@ -49,9 +50,9 @@ function connect(createClient: () => RedisClient): RedisConnection {
 async function useLock(client: RedisConnection, key: string): Promise<() => Promise<void>> {
   const store = redisStore(client)
   onTestFinished(() => store.close())
-  const token = await granted(store, key, 'a')
+  const token = await acquireOrThrow(store, key, 'a')
   await store.release({ key, claim: 'a', holder: 'a', token })
-  expect(await granted(store, key, 'b')).toBeGreaterThan(token)
+  expect(await acquireOrThrow(store, key, 'b')).toBeGreaterThan(token)
   return async () => expect(await store.renew([{ key, claim: 'b', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
 }
 
@@ -72,10 +73,10 @@ async function useCache(client: RedisConnection, key: string): Promise<() => Pro
 
 /** The slot of the Redis key that contains `name`. */
 async function findSlot(name: string): Promise<number> {
-  const lists = await Promise.all(cluster.ports.map((port) => cli(port, 'keys', `*${name}*`)))
+  const lists = await Promise.all(cluster.ports.map((port) => redisCli(port, 'keys', `*${name}*`)))
   const [key = ''] = lists.join('\n').trim().split('\n')
   expect(key).toContain(name)
-  return Number(await cli(cluster.ports[0] ?? 0, 'cluster', 'keyslot', key))
+  return Number(await redisCli(cluster.ports[0] ?? 0, 'cluster', 'keyslot', key))
 }
 
 describe.each([
@@ -85,16 +86,16 @@ describe.each([
   it.each(clientKinds)('lets $name work in database 2', async ({ create }) => {
     const user = await createUser([bench.port], await documentedRules(page, false))
     const client = connect(() => create.standalone(bench.port, { ...user, db: 2, database: 2 }))
-    const name = fresh()
+    const name = uniqueName()
     const useAgain = await use(client, name)
     await useAgain()
-    expect(await cli({ port: bench.port, db: 2 }, 'keys', '*')).toContain(name)
+    expect(await redisCli({ port: bench.port, db: 2 }, 'keys', '*')).toContain(name)
   })
 
   it.each(clientKinds)('lets $name work on a Cluster, also while a slot moves', async ({ create }) => {
     const user = await createUser(cluster.ports, await documentedRules(page, true))
     const client = connect(() => create.cluster(cluster, user))
-    const name = fresh()
+    const name = uniqueName()
     const useAgain = await use(client, name)
     await cluster.moveSlot(await findSlot(name), useAgain)
   })

@@ -7,20 +7,20 @@ import type { LeaseStore } from '../../../src/protocol/contract.js'
 import { type RedisClient, type RedisStoreOptions, redisStore } from '../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../src/testing/proxy.js'
 import { isRedis6, RedisServer, waitUntil } from '../../servers/redis.js'
-import { granted, HOUR_MS, request } from '../shared/requests.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest } from '../shared/requests.js'
 import { type ClientKind, type Connected, clientKind } from './clients.js'
 
-export { granted, grantOf, HOUR_MS, request } from '../shared/requests.js'
+export { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant } from '../shared/requests.js'
 
 let names = 0
 /** A name that no other test of this process uses. */
-export const fresh = (what = 'key') => `${what}-${++names}`
+export const uniqueName = (what = 'key') => `${what}-${++names}`
 
 /** Acquires a new key with a short ttl. If a quorum answers too late for that ttl, another key is taken. */
 export const grantedBriefly = (store: LeaseStore, claim: string, ttlMs: number) =>
   waitUntil('a grant within its ttl', async () => {
-    const key = fresh()
-    const token = await granted(store, key, claim, { ttlMs }).catch(() => undefined)
+    const key = uniqueName()
+    const token = await acquireOrThrow(store, key, claim, { ttlMs }).catch(() => undefined)
     return token === undefined ? undefined : { key, token }
   })
 
@@ -30,7 +30,7 @@ export const grantedBriefly = (store: LeaseStore, claim: string, ttlMs: number) 
  */
 export async function waitInQueue(client: RedisClient, key: string, claim: string, storeOf = redisStore) {
   const store = storeOf(client)
-  const asks = request(key, claim, { queue: { pollMs: HOUR_MS } })
+  const asks = makeAcquireRequest(key, claim, { queue: { pollMs: HOUR_MS } })
   const first = await store.acquire(asks)
   if (first.is !== 'held') throw new Error(`not held by another: ${JSON.stringify(first)}`)
   const wakeUps = store.watch(key, { claim, signal: new AbortController().signal })[Symbol.asyncIterator]()
@@ -50,12 +50,12 @@ export async function waitInQueue(client: RedisClient, key: string, claim: strin
 }
 
 /** A server for the tests of one `describe`, and what they open on it. All of it is closed afterwards. */
-export class Bench {
+export class RedisFixture {
   #server: RedisServer | undefined
   readonly #closing: (() => unknown)[] = []
 
-  static here(...args: string[]): Bench {
-    const bench = new Bench()
+  static forSuite(...args: string[]): RedisFixture {
+    const bench = new RedisFixture()
     beforeAll(async () => {
       bench.#server = await RedisServer.start(...args)
     })

@@ -1,8 +1,8 @@
 // Counts the resources that a Redis server holds for its clients.
-import { cli } from '../../servers/redis.js'
+import { redisCli } from '../../servers/redis.js'
 
 export async function resourcesOf(port: number): Promise<Record<string, number>> {
-  const info = await cli(port, 'info')
+  const info = await redisCli(port, 'info')
   const field = (name: string) => new RegExp(`^${name}:(\\d+)`, 'm').exec(info)?.[1]
   return {
     connections: Number(field('connected_clients')),

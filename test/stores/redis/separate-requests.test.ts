@@ -6,9 +6,9 @@ import { once } from '../../../src/idempotency/index.js'
 import { createLeases } from '../../../src/index.js'
 import { redisCacheStore, redisRecords, redisStore } from '../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, request } from './harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from './harness.js'
 
-const bench = Bench.here()
+const bench = RedisFixture.forSuite()
 const realSetImmediate = setImmediate
 const KEYS = Array.from({ length: 10 }, (_, i) => `item-${i}`)
 
@@ -30,16 +30,16 @@ function connect() {
 
 /** A store whose scripts are loaded, so that each operation is one command. */
 async function warmStore(client: Redis) {
-  const store = redisStore(client, { prefix: fresh() })
-  await granted(store, 'warm', 'a')
-  await store.release(grantOf('warm', 'a'))
+  const store = redisStore(client, { prefix: uniqueName() })
+  await acquireOrThrow(store, 'warm', 'a')
+  await store.release(makeGrant('warm', 'a'))
   await Promise.all([store.withdraw('warm', 'b'), store.inspect('warm'), store.revoke('warm')])
   return store
 }
 
 async function warmCache(client: Redis, options = {}) {
   const cache = createCache({
-    store: redisCacheStore(client, { prefix: fresh() }),
+    store: redisCacheStore(client, { prefix: uniqueName() }),
     storeTimeoutMs: HOUR_MS,
     ...options,
   })
@@ -51,12 +51,15 @@ async function warmCache(client: Redis, options = {}) {
 const features = {
   async acquires(client: Redis) {
     const store = await warmStore(client)
-    return { call: (key: string) => granted(store, key, fresh(), { holder: 'web' }), close: () => store.close() }
+    return {
+      call: (key: string) => acquireOrThrow(store, key, uniqueName(), { holder: 'web' }),
+      close: () => store.close(),
+    }
   },
   async 'claims of idempotency keys'(client: Redis) {
-    const records = redisRecords(client, { prefix: fresh() })
+    const records = redisRecords(client, { prefix: uniqueName() })
     const common = { fingerprint: 'f', holder: 'web', ttlMs: HOUR_MS, retentionMs: HOUR_MS, takeOver: false }
-    const call = (key: string) => records.begin({ ...common, key, claim: fresh() })
+    const call = (key: string) => records.begin({ ...common, key, claim: uniqueName() })
     await call('warm')
     return { call, close: () => records.close() }
   },
@@ -88,28 +91,32 @@ describe.each(Object.entries(features))('%s', (name, open) => {
 describe('the order of calls', () => {
   it('an acquire does not overtake the release of its key by joining an earlier batch', async () => {
     const store = await warmStore(connect().client)
-    const acquire = (key: string) => () => store.acquire(request(key, fresh(), { holder: 'web' }))
-    const token = await granted(store, 'k', 'old')
-    const release = () => store.release(grantOf('k', 'old', token))
+    const acquire = (key: string) => () => store.acquire(makeAcquireRequest(key, uniqueName(), { holder: 'web' }))
+    const token = await acquireOrThrow(store, 'k', 'old')
+    const release = () => store.release(makeGrant('k', 'old', token))
     const answers = await inOneTurn([acquire('in flight'), acquire('collected'), release, acquire('k')])
     expect(answers.at(-1)).toMatchObject({ is: 'granted' })
   })
 
   it.each(['inspect', 'revoke'] as const)('%s sees a collected acquire', async (operation) => {
     const store = await warmStore(connect().client)
-    const calls = [() => granted(store, 'in flight', 'a'), () => granted(store, 'k', 'b'), () => store[operation]('k')]
+    const calls = [
+      () => acquireOrThrow(store, 'in flight', 'a'),
+      () => acquireOrThrow(store, 'k', 'b'),
+      () => store[operation]('k'),
+    ]
     expect(JSON.stringify((await inOneTurn(calls)).at(-1))).toContain('holder of b')
   })
 
   it('a withdrawal follows the collected acquire that it undoes', async () => {
     const store = await warmStore(connect().client)
     const calls = [
-      () => granted(store, 'in flight', 'a'),
-      () => granted(store, 'k', 'b'),
+      () => acquireOrThrow(store, 'in flight', 'a'),
+      () => acquireOrThrow(store, 'k', 'b'),
       () => store.withdraw('k', 'b'),
     ]
     await inOneTurn(calls)
-    expect(await store.acquire(request('k', 'c'))).toMatchObject({ is: 'granted' })
+    expect(await store.acquire(makeAcquireRequest('k', 'c'))).toMatchObject({ is: 'granted' })
   })
 
   it('a read does not join the command in flight for the same key', async () => {
@@ -130,8 +137,8 @@ it.each(['fake timers', 'a VirtualClock'])(
     const options = time === 'fake timers' ? {} : { clock: new VirtualClock() }
     if (time === 'fake timers') vi.useFakeTimers()
     onTestFinished(() => void vi.useRealTimers())
-    const leases = createLeases({ store: redisStore(client, { prefix: fresh(), ...options }), ...options })
-    const records = redisRecords(client, { prefix: fresh() })
+    const leases = createLeases({ store: redisStore(client, { prefix: uniqueName(), ...options }), ...options })
+    const records = redisRecords(client, { prefix: uniqueName() })
     const { cache, items } = await warmCache(client, options)
     const handle = (key: string) =>
       once(records, { key, fingerprint: 'f' }, () => leases.hold(key, () => items.get(key)))
@@ -145,7 +152,7 @@ it('a read that was collected behind a hung command falls back to its loader wit
   const { client } = connect()
   const clock = Object.assign(new VirtualClock(), { soon: () => {} })
   const { cache, items } = await warmCache(client, { clock, storeTimeoutMs: 500, onEvent: () => {} })
-  client.blpop(fresh(), 0).catch(() => {}) // blocks the connection
+  client.blpop(uniqueName(), 0).catch(() => {}) // blocks the connection
   const values: unknown[] = []
   await inOneTurn(['a', 'b'].map((key) => () => void items.get(key).then((value) => values.push(value))))
   await clock.advance(600) // the timeout is checked in steps of a fifth

@@ -1,6 +1,6 @@
 // Loses a lease to a fault on a real server, without waiting for its TTL.
 import { createLeases, type LeaseStore } from '../../../src/index.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { skippingClock } from '../../servers/skipping-clock.js'
 import { waitUntil } from '../../servers/waiting.js'
 
@@ -15,7 +15,7 @@ export async function loseLease(
   failsBy: 'timeout' | 'error',
   fault: () => unknown,
 ): Promise<{ outcome: unknown; warning: string | undefined }> {
-  const [clock, printed] = [skippingClock(), printedWarnings()]
+  const [clock, printed] = [skippingClock(), captureWarnings()]
   let outcome: unknown
   const leases = createLeases({
     store,

@@ -3,7 +3,7 @@ import type { LeaseStore } from '../../../src/protocol/contract.js'
 
 export const HOUR_MS = 3_600_000
 
-export const request = (key: string, claim: string, more: object = {}) => ({
+export const makeAcquireRequest = (key: string, claim: string, more: object = {}) => ({
   key,
   claim,
   holder: `holder of ${claim}`,
@@ -11,11 +11,21 @@ export const request = (key: string, claim: string, more: object = {}) => ({
   ...more,
 })
 
-export const grantOf = (key: string, claim: string, token = 1) => ({ key, claim, token, holder: `holder of ${claim}` })
+export const makeGrant = (key: string, claim: string, token = 1) => ({
+  key,
+  claim,
+  token,
+  holder: `holder of ${claim}`,
+})
 
 /** Acquires a lease and returns its token. Throws if it was not granted. */
-export async function granted(store: LeaseStore, key: string, claim: string, more: object = {}): Promise<number> {
-  const answer = await store.acquire(request(key, claim, more))
+export async function acquireOrThrow(
+  store: LeaseStore,
+  key: string,
+  claim: string,
+  more: object = {},
+): Promise<number> {
+  const answer = await store.acquire(makeAcquireRequest(key, claim, more))
   if (answer.is !== 'granted') throw new Error(`not granted: ${JSON.stringify(answer)}`)
   return answer.token
 }

@@ -3,7 +3,7 @@ import { beforeEach, expect, it, onTestFinished, vi } from 'vitest'
 import { ClosedError, DrainTimeoutError, noRetry, StoreError } from '../../../src/index.js'
 import { isLeaderClaim } from '../../../src/protocol/claims.js'
 import { memoryStore } from '../../../src/stores/memory/index.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { Cluster, untilAborted } from '../cluster.js'
 
 let cluster: Cluster
@@ -206,7 +206,7 @@ it('a leader that gets its lease from another candidate of its client is marked 
 })
 
 it('a candidate leads again after an error whose stack is an array', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const work = vi.fn(() => Promise.reject(Object.assign(new Error('broken'), { stack: ['frame'] })))
   cluster.start({ onEvent: undefined }).leases.elect('mailer', work)
   await cluster.until(() => work.mock.calls.length === 2)

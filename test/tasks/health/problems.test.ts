@@ -3,11 +3,11 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { type Lease, StoreError } from '../../../src/index.js'
 import { HealthReader } from '../../../src/tasks/health/health-reader.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
-import { contextOf, DAY, HOUR, MINUTE, pause, SECOND, World } from './world.js'
+import { contextOf, DAY, HOUR, MINUTE, ObservedCluster, pause, SECOND } from './world.js'
 
-let world: World
+let world: ObservedCluster
 beforeEach(() => {
-  world = new World()
+  world = new ObservedCluster()
 })
 
 const fails = (message: string) => () => Promise.reject(new TypeError(message))

@@ -13,7 +13,7 @@ export const contextOf = ({ leases }: Pick<Node, 'leases'>): ClientContext => Ob
 
 export const pause = ({ process }: Node, ms: number): Promise<void> => sleep(process.clock, ms)
 
-export class World extends Cluster {
+export class ObservedCluster extends Cluster {
   readonly observer = this.start({ holder: 'operator' })
 
   /** Lets time pass until `ms` after midnight. */

@@ -2,7 +2,7 @@
 import { beforeEach, expect, it } from 'vitest'
 import { createCache } from '../../../src/cache/index.js'
 import type { PartitionOptions, Partitions } from '../../../src/index.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { Cluster, untilAborted } from '../cluster.js'
 
 let cluster: Cluster
@@ -89,7 +89,7 @@ it('the last owner takes a partition back if its next owner, a member of long st
 })
 
 it('a call that blocks a move is printed, the other ids are served, and the move follows when it ends', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const prepared: number[] = []
   const old = join({ prepare: ({ partition }) => prepared.push(partition) }, cluster.start({ onEvent: undefined }))
   const { end, results } = await hang(old.partitions)
@@ -126,7 +126,7 @@ it('with forceMoves, the next owner takes over after drainMs, and the hung call 
 })
 
 it('a call that keeps the next one for its id waiting is printed, but a long queue of short calls is not', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const { partitions, process } = join({}, cluster.start({ onEvent: undefined }))
   await cluster.until(() => partitions.owned.length === 2)
   await cluster.finish(Promise.all([1, 2, 3].map(() => partitions.run('a', () => process.wait(35_000)))))

@@ -10,18 +10,18 @@ import {
   type Situation,
 } from '../../../src/index.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
-import { HOUR, MINUTE, pause, SECOND, sinceMidnight, World } from '../health/world.js'
+import { HOUR, MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../health/world.js'
 
 type Work = (run: CurrentRun, node: Node) => unknown
 
-let world: World
+let world: ObservedCluster
 /** Each start, as its scheduled time and the time of the start, in minutes after midnight. */
 let starts: string[]
 let work: Work
 const broken = new Error('broken')
 const fail = () => Promise.reject(broken)
 beforeEach(() => {
-  world = new World()
+  world = new ObservedCluster()
   starts = []
   work = fail
 })

@@ -6,15 +6,15 @@ import { createLeases, fixed, type LeaseStore, type ScheduleOptions, type system
 import { memoryStore } from '../../../src/stores/memory/index.js'
 import { VirtualClock } from '../../../src/testing/index.js'
 import { type Node, untilAborted } from '../cluster.js'
-import { HOUR, MINUTE, pause, SECOND, World } from '../health/world.js'
+import { HOUR, MINUTE, ObservedCluster, pause, SECOND } from '../health/world.js'
 
-let world: World
+let world: ObservedCluster
 let runners: Node[]
 /** Each call to the store. */
 let calls: { operation: string; key: string; atMs: number }[]
 
 beforeEach(() => {
-  world = new World()
+  world = new ObservedCluster()
   runners = []
   calls = []
 })

@@ -1,14 +1,14 @@
 // Processes with different patterns for one job, and the cost of noticing them, in virtual time.
 import { expect, it, vi } from 'vitest'
-import { HOUR, MINUTE, SECOND, World } from '../health/world.js'
+import { HOUR, MINUTE, ObservedCluster, SECOND } from '../health/world.js'
 
-const patternIn = async (world: World) => (await world.task('schedule')).pattern
+const patternIn = async (world: ObservedCluster) => (await world.task('schedule')).pattern
 
 it.each([
   ['runs last', 4.5 * MINUTE],
   ['starts last, as in a deploy that is rolled back', 0],
 ])('a deploy shows no problem and ends with the new pattern if the old process %s', async (_, newStartMs) => {
-  const world = new World()
+  const world = new ObservedCluster()
   const [old, current] = [world.start(), world.start()]
   world.time.after(SECOND, () => old.leases.schedule('job', 5 * MINUTE, () => {}))
   world.time.after(newStartMs, () => current.leases.schedule('job', HOUR, () => {}))
@@ -19,7 +19,7 @@ it.each([
 })
 
 it.each([false, true])('two live patterns do not keep overwriting each other (paused: %s)', async (isPaused) => {
-  const world = new World()
+  const world = new ObservedCluster()
   const writes = vi.fn(world.store.acquire.bind(world.store))
   world.store = { ...world.store, acquire: writes }
   for (const everyMs of [7 * MINUTE, 10 * MINUTE]) world.start().leases.schedule('job', everyMs, () => {})
@@ -32,7 +32,7 @@ it.each([false, true])('two live patterns do not keep overwriting each other (pa
 })
 
 it('a client with over 1,000 idle jobs reads their progress only at every second poll', async () => {
-  const world = new World()
+  const world = new ObservedCluster()
   const reads = vi.fn(world.store.inspect.bind(world.store))
   world.store = { ...world.store, inspect: reads }
   const { leases } = world.start({ faults: () => ({}) })

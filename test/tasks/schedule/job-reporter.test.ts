@@ -1,7 +1,7 @@
 // The warnings about a run say whether it starts again, and that a fence does not stop a repeat.
 import { beforeEach, expect, it } from 'vitest'
 import { fixed, type ScheduleOptions } from '../../../src/index.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { MINUTE, SECOND } from '../health/world.js'
 import { Tenants } from './each/tenants.js'
 
@@ -12,7 +12,7 @@ const WILL_NOT = expect.stringMatching(/will not start again.*`holdfast run-now 
 let world: Tenants
 let printed: string[]
 beforeEach(() => {
-  printed = printedWarnings()
+  printed = captureWarnings()
   world = new Tenants()
   world.add('1 0 1 1 *', 1)
   world.runMs = 10 * MINUTE

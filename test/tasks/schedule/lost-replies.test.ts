@@ -3,11 +3,11 @@ import { describe, expect, it } from 'vitest'
 import { createLeases, type OperatorClient, StoreError } from '../../../src/index.js'
 import type { Fault } from '../../../src/testing/index.js'
 import { MIDNIGHT, untilAborted } from '../cluster.js'
-import { DAY, MINUTE, SECOND, World } from '../health/world.js'
+import { DAY, MINUTE, ObservedCluster, SECOND } from '../health/world.js'
 
 const PAST = new Date(MIDNIGHT - DAY)
 
-class Scene extends World {
+class Scene extends ObservedCluster {
   readonly node = this.start()
   readonly worker = this.node.leases as OperatorClient
   runs = 0

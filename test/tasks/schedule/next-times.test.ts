@@ -3,7 +3,7 @@ import { Cron } from 'croner'
 import { expect, it } from 'vitest'
 import { nextTimes, type Schedule } from '../../../src/index.js'
 import { MIDNIGHT } from '../cluster.js'
-import { MINUTE, pause, SECOND, World } from '../health/world.js'
+import { MINUTE, ObservedCluster, pause, SECOND } from '../health/world.js'
 
 const after = new Date('2026-03-28T00:00:00Z')
 const textsOf = (times: Date[]) => times.map((time) => time.toISOString().slice(5, 16))
@@ -41,7 +41,7 @@ it.each<Schedule>(['61 * * * *', '0 0 30 2 *', { cron: '0 3 * * *', timezone: 'M
       return expect.unreachable()
     }
     expect(errorOf(() => nextTimes(when))).toEqual(
-      errorOf(() => new World().start().leases.schedule('job', when, () => {})),
+      errorOf(() => new ObservedCluster().start().leases.schedule('job', when, () => {})),
     )
   },
 )
@@ -62,7 +62,7 @@ it('nextTimes rejects an unknown column', () => {
 })
 
 function warningsOf(when: Schedule): string[] {
-  const world = new World()
+  const world = new ObservedCluster()
   world.start().leases.schedule('job', when, () => {})
   return world.events('schedule-misconfigured').map(({ problem }) => problem)
 }
@@ -119,7 +119,7 @@ it('nextTimes takes the earliest valid Date as `after`', () => {
 
 /** A job that runs every minute, and whose `nextRun` throws while `state.isBroken`. */
 function jobWith(work: (state: { isBroken: boolean }, markDone: () => void) => void) {
-  const world = new World()
+  const world = new ObservedCluster()
   const node = world.start()
   const state = { isBroken: false }
   const minutes: number[] = []
@@ -159,7 +159,7 @@ it.each([false, true])('a nextRun that throws as a run ends does not repeat the 
 })
 
 it('a nextRun that returns undefined after its last date runs that date', async () => {
-  const world = new World()
+  const world = new ObservedCluster()
   const dates = [1, 2].map((minute) => new Date(MIDNIGHT + minute * MINUTE))
   const runs: Date[] = []
   const timetable = { nextRun: (time: Date) => dates.find((date) => date > time) as Date }

@@ -3,15 +3,15 @@ import { beforeEach, describe, expect, it } from 'vitest'
 import { type OperatorClient, type ScheduleOptions, StoreError } from '../../../src/index.js'
 import { seededRandom } from '../../../src/testing/index.js'
 import { type Node, untilAborted } from '../cluster.js'
-import { HOUR, MINUTE, pause, SECOND, sinceMidnight, World } from '../health/world.js'
+import { HOUR, MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../health/world.js'
 
-let world: World
+let world: ObservedCluster
 /** The scheduled time of each start, in ms after midnight. */
 let starts: number[]
 let running: number
 let mostRunning: number
 beforeEach(() => {
-  world = new World()
+  world = new ObservedCluster()
   starts = []
   running = mostRunning = 0
 })

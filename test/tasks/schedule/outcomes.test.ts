@@ -1,7 +1,7 @@
 // The outcome of a scheduled run is recorded and reported: after a shutdown, a crash, a failure, or a run that hangs.
 import { beforeEach, expect, it } from 'vitest'
 import { type CurrentRun, type ScheduleOptions, StoreError } from '../../../src/index.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { Cluster, MIDNIGHT, type Node } from '../cluster.js'
 
 const [MINUTE, HOUR, DAY] = [60_000, 3_600_000, 86_400_000]
@@ -65,7 +65,7 @@ it("list shows a stopped schedule under its name, in order, and keeps the user's
 })
 
 it('a healthy job prints nothing, also at a shutdown between two runs', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const [first] = [worker(lasting(20_000), {}, silent()), worker(lasting(20_000), {}, silent())]
   await advanceTo(2.5)
   await cluster.finish(first.leases.close())
@@ -74,7 +74,7 @@ it('a healthy job prints nothing, also at a shutdown between two runs', async ()
 })
 
 it('a failed run is recorded, and its warning has the causes and the command that reruns it', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   worker(() => Promise.reject(new Error('fetch failed', { cause: new Error('certificate has expired') })), {}, silent())
   await advanceTo(1.5)
   expect((await shown())?.lastRun?.outcome).toBe('failed')
@@ -96,7 +96,7 @@ it('an only process that keeps failing still runs at every time, even with maxLa
 })
 
 it('a run that close cuts off is printed and recorded, and not repeated', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const { leases } = worker(lasting(20_000), {}, silent())
   await advanceTo(1.1)
   await cluster.finish(leases.close())
@@ -136,7 +136,7 @@ it('a run is finished although five shutdowns in a row interrupt it', async () =
 })
 
 it('a run that is interrupted three times is given up, with one report', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   for (let i = 0; i < 2; i++)
     worker(lasting(HOUR), { everyMs: HOUR, restartInterrupted: true, maxHoldMs: MINUTE }, silent())
   await advanceTo(90)
@@ -281,14 +281,14 @@ it('each time that passes during a hung run is reported when it passes, and prin
   await advanceTo(4.01)
   expect(cluster.events('run-skipped')).toHaveLength(3)
 
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   silent().leases.schedule('other', MINUTE, () => new Promise(() => {}))
   await advanceTo(6.01)
   expect(printed).toEqual([expect.stringMatching(/^HOLDFAST_RUN_SKIPPED: the run of "other" .* still in progress/)])
 })
 
 it('with maxHoldMs, a hung run is reported, and its process goes on with later runs', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   worker(hangsOnce, { maxHoldMs: 30_000 }, silent())
   await advanceTo(4.5)
   expect(minutes()).toEqual([1, 2, 3, 4])

@@ -2,16 +2,16 @@
 import { beforeEach, expect, it } from 'vitest'
 import type { OperatorClient, ScheduleOptions } from '../../../src/index.js'
 import { detectProblems } from '../../../src/tasks/health/problems.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { MIDNIGHT, type Node, untilAborted } from '../cluster.js'
-import { HOUR, MINUTE, pause, SECOND, sinceMidnight, World } from '../health/world.js'
+import { HOUR, MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../health/world.js'
 
-let world: World
+let world: ObservedCluster
 /** The scheduled time of each start, in hours after midnight. */
 let starts: number[]
 let isBroken: boolean
 beforeEach(() => {
-  world = new World()
+  world = new ObservedCluster()
   starts = []
   isBroken = false
 })
@@ -152,7 +152,7 @@ it.each([
 const printing = () => world.start({ prefix: 'shop/', onEvent: undefined })
 
 it("warnings and problems give the command with the time and the client's prefix", async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   await workUntil(2 * HOUR + SECOND, {}, printing())
   await world.advanceTo(5.5 * HOUR)
   expect(detectProblems(await world.facts()).map(({ name, command }) => [name, command])).toEqual([
@@ -165,7 +165,7 @@ it("warnings and problems give the command with the time and the client's prefix
 })
 
 it('a warning gives no command for a run that restarts by itself, until that run is abandoned', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   isBroken = true
   await workUntil(2 * HOUR + SECOND, { restartInterrupted: true }, printing())
   expect(printed).toEqual(Array(2).fill(expect.not.stringContaining('run-now')))
@@ -193,7 +193,7 @@ it.each([
   ['a timestamp', hour(-2).getTime(), 1],
   ["an array's index", 3, 0],
 ])('%s in place of the options runs the present time, and only a time gets a warning', async (_, second, count) => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   worker()
   await world.advanceTo(HOUR)
   await world.finish(operator().runNow('job', second as never))

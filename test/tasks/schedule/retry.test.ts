@@ -2,14 +2,14 @@
 import { beforeEach, expect, it } from 'vitest'
 import type { LeaseEvent, OperatorClient, ScheduleOptions } from '../../../src/index.js'
 import { type Node, untilAborted } from '../cluster.js'
-import { DAY, MINUTE, pause, SECOND, sinceMidnight, World } from '../health/world.js'
+import { DAY, MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../health/world.js'
 
-let world: World
+let world: ObservedCluster
 /** The scheduled time of each start, in minutes after midnight. */
 let starts: number[]
 let isBroken: boolean
 beforeEach(() => {
-  world = new World()
+  world = new ObservedCluster()
   starts = []
   isBroken = true
 })

@@ -1,7 +1,7 @@
 // Schedules on machines with wrong clocks, and schedules that a deploy changes.
 import { beforeEach, expect, it } from 'vitest'
 import type { Schedule } from '../../../src/index.js'
-import { printedWarnings } from '../../core/printed.js'
+import { captureWarnings } from '../../core/printed.js'
 import { Cluster, MIDNIGHT } from '../cluster.js'
 
 const [MINUTE, HOUR, DAY] = [60_000, 3_600_000, 86_400_000]
@@ -29,7 +29,7 @@ it.each([30 * MINUTE, 2 * HOUR, -30 * MINUTE, -2 * HOUR])(
   'a machine that is %i ms ahead warns, and each time runs once: beside it, on it alone, and after it',
   async (aheadMs) => {
     tellsTime()
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     const correct = worker(MINUTE)
     await advanceTo(1.5)
     const wrong = worker(MINUTE, cluster.start({ aheadMs, onEvent: undefined }))

@@ -3,7 +3,7 @@ import { once } from 'node:events'
 import { createLeases, type Lease } from 'holdfast'
 import { redisStore } from 'holdfast/redis'
 import { Redis } from 'ioredis'
-import { pass } from '../../servers/waiting.js'
+import { realSleep } from '../../servers/waiting.js'
 
 const [holder = '', port] = process.argv.slice(2)
 const leases = createLeases({ store: redisStore(new Redis(Number(port), '127.0.0.1')), holder, renewEveryMs: 300 })
@@ -16,7 +16,7 @@ const hang = (message: string) => (lease: Lease) => {
 const FAULTS: Record<string, () => unknown> = {
   hung: () => leases.hold('invoice:42', hang('waiting for the bank')).catch(() => {}),
   broken: () => leases.elect('mailer', () => Promise.reject(new Error('the mail server refuses the login'))),
-  returning: () => leases.elect('relay', () => pass(1_050)),
+  returning: () => leases.elect('relay', () => realSleep(1_050)),
   failing: () => leases.schedule('report', 1_000, () => Promise.reject(new Error('<b>the disk</b> is full'))),
   frozen: () => leases.elect('import', { ttlMs: 20_000 }, hang('importing')),
 }

@@ -4,7 +4,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import type { CallOptions } from '../../../../src/protocol/contract.js'
 import { type EtcdStore, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdCluster, type EtcdServer, PATIENT_MS, pass, post, waitUntil } from '../../../servers/etcd.js'
+import { EtcdCluster, type EtcdServer, PATIENT_MS, post, realSleep, waitUntil } from '../../../servers/etcd.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 import { naiveSharing } from './naive.js'
 
@@ -33,7 +33,7 @@ describe('etcd with a leader that was deposed while paused', () => {
     cluster.cutOff(leader) // else it could learn of the new leader as soon as it wakes
     await leader.freeze()
     await waitUntil('another leader', async () => (await cluster.leader()) !== leader)
-    await pass(forMs)
+    await realSleep(forMs)
     leader.thaw()
     await work()
     cluster.heal()
@@ -66,10 +66,10 @@ describe('etcd with a leader that was deposed while paused', () => {
     const renewing = (async () => {
       while (!isOver) {
         await Promise.all(plain.map((one) => one.renew().catch(() => {})))
-        await pass(200)
+        await realSleep(200)
       }
     })()
-    await depose(leader, TTL_MS, () => pass(800))
+    await depose(leader, TTL_MS, () => realSleep(800))
     const isOneGone = async () => (await Promise.all(plain.map((one) => one.standing().catch(() => 1)))).includes(0)
     const hasRevoked = await waitUntil('the end of etcd leases that are kept alive', isOneGone, 15_000).catch(
       () => false,

@@ -7,7 +7,7 @@ import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { Gateway } from '../../../../src/stores/etcd/driver/gateway.js'
 import { etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { EtcdServer, etcdctl, pass, post, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, etcdctl, post, realSleep, waitUntil } from '../../../servers/etcd.js'
 import { freePort } from '../../../servers/ports.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { waitingFor } from '../../shared/watches/signals.js'
@@ -277,7 +277,7 @@ describe('etcd behind a proxy', () => {
     const line = { key: btoa(`holdfast/h/${key}\0`), range_end: btoa(`holdfast/h/${key}\x01`) }
     await post(server.url, '/v3/kv/deleterange', line)
     await waitUntil('the place again', async () => (await far.inspect(key))?.waiters.length === 1)
-    await pass(12_000) // two ttls of the waiter
+    await realSleep(12_000) // two ttls of the waiter
     await far.release(grant(key, 'holder'))
     const lease = await waiting
     await lease.renew()
@@ -318,7 +318,7 @@ describe('etcd behind a proxy', () => {
     const watching = (async () => {
       for await (const _ of store.watch(key, { claim: 'b', signal: ending.signal })) wakeUps++
     })()
-    await pass(3_000)
+    await realSleep(3_000)
     expect(asked).toBeLessThan(30)
     expect(wakeUps).toBe(0)
     await far.release(grant(key, 'a'))

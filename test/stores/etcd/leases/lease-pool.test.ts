@@ -3,7 +3,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type Clock, systemClock } from '../../../../src/core/clock.js'
 import { type EtcdStore, type EtcdStoreOptions, etcdStore } from '../../../../src/stores/etcd/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { askForUsers, EtcdServer, pass, waitUntil } from '../../../servers/etcd.js'
+import { askForUsers, EtcdServer, realSleep, waitUntil } from '../../../servers/etcd.js'
 import { useFirstEndpoint } from '../first-endpoint.js'
 
 const SLEEP_MS = 5_000
@@ -34,7 +34,7 @@ describe.concurrent('etcd leases', () => {
     let sleptMs = 0
     const clock: Clock = { ...systemClock, monoMs: () => systemClock.monoMs() - sleptMs }
     const sleep = async () => {
-      await pass(SLEEP_MS)
+      await realSleep(SLEEP_MS)
       sleptMs += SLEEP_MS
     }
     return { store: open({ clock }), sleep }

@@ -1,7 +1,7 @@
 // Naive locks on etcd, as negative controls: they must fail the tests that Holdfast passes.
 
 import { PATIENT_MS, post } from '../../../servers/etcd.js'
-import { pass } from '../../../servers/redis.js'
+import { realSleep } from '../../../servers/redis.js'
 
 type Answer = {
   succeeded?: boolean
@@ -92,7 +92,7 @@ export async function naivePlace(url: string, name: string, ttlMs: number) {
       for (;;) {
         const { kvs = [] } = await ask(url, '/v3/kv/range', line)
         if (!kvs.some(({ mod_revision }) => Number(mod_revision) < revision)) return 'in'
-        await pass(20)
+        await realSleep(20)
       }
     },
     /** Whether its key is there. */

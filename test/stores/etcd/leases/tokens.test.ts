@@ -7,7 +7,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import type { LeaseEvent } from '../../../../src/index.js'
 import { createLeases } from '../../../../src/index.js'
 import { type EtcdFetch, etcdStore } from '../../../../src/stores/etcd/index.js'
-import { EtcdServer, enableUsers, etcdctl, pass, waitUntil } from '../../../servers/etcd.js'
+import { EtcdServer, enableUsers, etcdctl, realSleep, waitUntil } from '../../../servers/etcd.js'
 import { programPath } from '../../../servers/programs.js'
 
 /** For so long a token of the tests is valid; a simple one counts from its last use, a jwt from a whole second. */
@@ -87,12 +87,12 @@ describe.concurrent('etcd with users', () => {
     const waiting = waiter.client.acquire(key, { waitMs: 60_000 })
     await waitUntil('two tokens have expired', () => holder.seen.logins > 2)
     expect(lease.held).toBe(true)
-    await pass(1_200 * TOKEN_S)
+    await realSleep(1_200 * TOKEN_S)
     expect(await holder.store.inspect(key)).toMatchObject({ state: 'held', token: lease.token })
     await lease.release()
     const next = await waiting
     expect(next.token).toBeGreaterThan(lease.token)
-    await pass(1_200 * TOKEN_S)
+    await realSleep(1_200 * TOKEN_S)
     await next.release()
     await (await holder.client.acquire(key)).release()
     expect([...holder.seen.lost, ...waiter.seen.lost]).toEqual([])

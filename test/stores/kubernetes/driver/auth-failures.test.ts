@@ -4,7 +4,7 @@ import { expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { kubernetesStore } from '../../../../src/stores/kubernetes/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
-import { expectedWarnings } from '../../../core/expected-warnings.js'
+import { captureWarningsWithCode } from '../../../core/expected-warnings.js'
 import { virtualApi } from '../virtual.js'
 
 /** Clients of one API server, in as many processes. */
@@ -22,7 +22,7 @@ const reasonFor = (code: number): unknown =>
   expect.stringContaining(code === 401 ? 'rejected the credentials' : 'permission to get leases')
 
 it.each([401, 403])('a wait that begins while a server that has just started answers %i goes on', async (code) => {
-  const warnings = expectedWarnings('HOLDFAST_STORE_FAILING')
+  const warnings = captureWarningsWithCode('HOLDFAST_STORE_FAILING')
   const { clock, refuse, open } = world()
   refuse.code = code
   const waiting = open().acquire('k', { waitMs: Number.POSITIVE_INFINITY })
@@ -33,7 +33,7 @@ it.each([401, 403])('a wait that begins while a server that has just started ans
 })
 
 it.each([401, 403])('a wait during which a server restarts, and answers %i, goes on', async (code) => {
-  const warnings = expectedWarnings('HOLDFAST_STORE_FAILING', 'HOLDFAST_STORE_RECOVERED')
+  const warnings = captureWarningsWithCode('HOLDFAST_STORE_FAILING', 'HOLDFAST_STORE_RECOVERED')
   const { clock, refuse, open } = world()
   const held = await clock.advanceUntil(open().acquire('k', { ttlMs: 60_000 }))
   const waiting = open().acquire('k', { waitMs: Number.POSITIVE_INFINITY })
@@ -51,7 +51,7 @@ it.each([401, 403])('a wait during which a server restarts, and answers %i, goes
 it.each(['get', 'create', 'update'] as const)(
   'without the right to %s a wait ends within 20 s, and the next at once',
   async (verb) => {
-    const warnings = expectedWarnings('HOLDFAST_STORE_FAILING')
+    const warnings = captureWarningsWithCode('HOLDFAST_STORE_FAILING')
     const { clock, refuse, open } = world()
     Object.assign(refuse, { code: 403, verb })
     const client = open()

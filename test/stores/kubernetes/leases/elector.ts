@@ -1,7 +1,7 @@
 // An elector that decides as client-go's, driven by hand: what shares a Lease with Holdfast in clusters. Written after
 // `tryAcquireOrRenew` and `release` of tools/leaderelection/leaderelection.go, and `LeaseLock` of
 // tools/leaderelection/resourcelock/leaselock.go, in kubernetes/client-go. Its rules changed with these versions, and
-// `CLIENT_GO` has one of each kind:
+// `CLIENT_GO_VERSIONS` has one of each kind:
 //   0.17  compares the record as JSON, in which times are whole seconds (metav1.Time); before that every digit
 //   0.27  waits for the `leaseDurationSeconds` that stand in the Lease; before that for its own duration
 //   0.30  renews over what it wrote last, without reading it first
@@ -10,14 +10,14 @@ import type { KubernetesLease, KubernetesLeaseSpec, KubernetesLeases } from '../
 import { fromMicroTime, toMicroTime } from '../../../../src/stores/kubernetes/leases/micro-time.js'
 
 /** Versions of client-go, one of each set of rules; the numbers are those of Kubernetes 1.x. */
-export const CLIENT_GO = [16, 26, 29, 35] as const
+export const CLIENT_GO_VERSIONS = [16, 26, 29, 35] as const
 
 export interface ElectorOptions {
   readonly identity: string
   /** LeaseDuration. */
   readonly seconds: number
   /** The version of client-go: 35 is 0.35. Default: the newest. */
-  readonly version?: (typeof CLIENT_GO)[number]
+  readonly version?: (typeof CLIENT_GO_VERSIONS)[number]
   readonly clock?: Clock
   readonly namespace?: string
 }
@@ -41,12 +41,12 @@ export class Elector {
     this.#api = api
     this.#at = { name, namespace: options.namespace ?? 'default' }
     this.#options = options
-    this.#version = options.version ?? Math.max(...CLIENT_GO)
+    this.#version = options.version ?? Math.max(...CLIENT_GO_VERSIONS)
     this.#clock = options.clock ?? systemClock
   }
 
   /** One turn, which client-go takes every RetryPeriod: whether it leads. */
-  async turn(): Promise<boolean> {
+  async tryAcquireOrRenew(): Promise<boolean> {
     const nowMs = this.#clock.monoMs()
     const { identity, seconds } = this.#options
     const now = this.#now()

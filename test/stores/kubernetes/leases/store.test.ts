@@ -81,12 +81,12 @@ describe.concurrent('a Lease shared with client-go', () => {
   it('is not taken from an elector that renews, and is when it stops; the elector is kept out likewise', async () => {
     const [key, store] = [name(), open()]
     const elector = new Elector(client.api, key, { namespace, identity: 'host_1234', seconds: 3 })
-    expect(await elector.turn()).toBe(true)
+    expect(await elector.tryAcquireOrRenew()).toBe(true)
     const mine = ask(key, 3_000)
     const untilMs = performance.now() + 6_500
     await waitUntil('two ttls and more', async () => {
       expect(await store.acquire(mine)).toMatchObject({ is: 'held', holder: 'host' })
-      expect(await elector.turn()).toBe(true)
+      expect(await elector.tryAcquireOrRenew()).toBe(true)
       return performance.now() > untilMs
     })
     const granted = await waitUntil('the elector is dead', async () => {
@@ -96,11 +96,11 @@ describe.concurrent('a Lease shared with client-go', () => {
     const untilRenewedMs = performance.now() + 6_500
     await waitUntil('two ttls and more', async () => {
       expect(await store.renew([mine])).toMatchObject([{ is: 'renewed' }])
-      expect(await elector.turn()).toBe(false)
+      expect(await elector.tryAcquireOrRenew()).toBe(false)
       return performance.now() > untilRenewedMs
     })
     await store.revoke(key) // the mark stays behind in the annotation, and says nothing of the next
-    await waitUntil('the elector leads', () => elector.turn())
+    await waitUntil('the elector leads', () => elector.tryAcquireOrRenew())
     expect(await store.renew([mine])).toMatchObject([{ is: 'lost' }])
     expect(await store.inspect(key)).toMatchObject({ state: 'held', revoked: false, holder: 'host' })
     await elector.release()
@@ -111,14 +111,14 @@ describe.concurrent('a Lease shared with client-go', () => {
   it('that client-go has made itself is shown, and freed by force, as any other', async () => {
     const [key, store] = [name(), open()]
     const elector = new Elector(client.api, key, { namespace, identity: 'host_1234', seconds: 60 })
-    expect(await elector.turn()).toBe(true)
+    expect(await elector.tryAcquireOrRenew()).toBe(true)
     const held = { key, state: 'held', holder: 'host', changes: 1 }
     expect(await store.inspect(key)).toMatchObject(held)
     expect(await store.revoke(key, { force: true })).toMatchObject(held)
     expect(await store.revoke(key, { force: true })).toBeNull()
     expect((await leaseAt(key))?.spec?.holderIdentity).toBe('')
     expect(await store.acquire(ask(key))).toMatchObject({ is: 'granted' })
-    expect(await elector.turn()).toBe(false)
+    expect(await elector.tryAcquireOrRenew()).toBe(false)
     expect(await store.inspect(key)).toMatchObject({ state: 'held', holder: 'pod', changes: 1 })
   })
 })

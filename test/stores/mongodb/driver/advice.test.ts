@@ -3,7 +3,7 @@ import { expect, it } from 'vitest'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { Address } from '../../../servers/address.js'
 import { optionsOnPage } from '../../page-options.js'
-import { asking, failCommand, granted, useMongodb } from '../harness.js'
+import { acquireOrThrow, failCommand, makeAcquireRequest, useMongodb } from '../harness.js'
 
 const h = useMongodb()
 
@@ -45,10 +45,10 @@ it.each([
 
 it('a write to a former primary names directConnection', async () => {
   const store = mongodbStore(h.connect({ appName: 'demoted' }))
-  await granted(store, asking('first'))
+  await acquireOrThrow(store, makeAcquireRequest('first'))
   const data = { failCommands: ['findAndModify', 'insert', 'update'], errorCode: 10_107, appName: 'demoted' }
   h.defer(await failCommand(h.server, 'alwaysOn', data))
-  await expect(store.acquire(asking('second'))).rejects.toMatchObject({
+  await expect(store.acquire(makeAcquireRequest('second'))).rejects.toMatchObject({
     permanent: false,
     message: expect.stringContaining('remove directConnection=true'),
   })

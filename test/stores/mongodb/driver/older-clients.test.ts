@@ -6,7 +6,7 @@ import { createLeases, StaleTokenError } from '../../../../src/index.js'
 import { mongodbFence, mongodbRecords, mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { MongodbServer } from '../../../servers/mongodb.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { applicationWith, older, runCommand } from '../../older-clients.js'
+import { createAppWithPackages, requireOldClient, runCommand } from '../../older-clients.js'
 import { updateOneCases } from '../fence/update-one-cases.js'
 
 const NEEDED = 'mongodb 6 or Mongoose 8'
@@ -24,7 +24,7 @@ describe.each([
   ['mongoose7', 'connection'],
   ['mongoose7', 'driver'],
 ])('with %s, through its %s', (name, through) => {
-  const mongoose = older<typeof import('mongoose')>(name)
+  const mongoose = requireOldClient<typeof import('mongoose')>(name)
 
   /** The connection is still opening when Holdfast gets it. */
   function open() {
@@ -67,7 +67,8 @@ describe.each([
   })
 })
 
-describe('the forms of updateOne with Mongoose 8.0', () => updateOneCases(older('mongoose'), () => server.url))
+describe('the forms of updateOne with Mongoose 8.0', () =>
+  updateOneCases(requireOldClient('mongoose'), () => server.url))
 
 it.for([
   [6, '../../../clients/oldest/'],
@@ -98,7 +99,7 @@ it.for([
 )
 
 it('with mongodb 5, doctor names the version that is needed', async () => {
-  const application = applicationWith({ mongodb: 'mongoose7/node_modules/mongodb' })
+  const application = createAppWithPackages({ mongodb: 'mongoose7/node_modules/mongodb' })
   const { output } = await runCommand(application, 'doctor', '--json', '--store', server.url)
   expect(output).toContain(NEEDED)
 })

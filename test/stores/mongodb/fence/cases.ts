@@ -7,10 +7,10 @@ import { StaleTokenError } from '../../../../src/index.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { failCommand, fresh, grantOf, type Harness, named } from '../harness.js'
+import { failCommand, grantOf, type Harness, stringIdCollection, uniqueName } from '../harness.js'
 
 export function fenceCases(h: Harness): void {
-  const registers = (db = h.db) => named(db, 'registers')
+  const registers = (db = h.db) => stringIdCollection(db, 'registers')
   const storedValue = async (_id: string) => (await registers().findOne({ _id }))?.value
   const set = (_id: string, value: string, session: ClientSession, db = h.db) =>
     registers(db).updateOne({ _id }, { $set: { value } }, { session, upsert: true })
@@ -29,16 +29,16 @@ export function fenceCases(h: Harness): void {
   }
 
   it('the first fenced transactions of a database all commit, although their collection is missing', async () => {
-    const fence = mongodbFence(h.db, { collection: fresh() })
+    const fence = mongodbFence(h.db, { collection: uniqueName() })
     await h.db.createCollection('registers')
-    await Promise.all(Array.from({ length: 6 }, () => fence.transaction(grantOf(fresh(), 1))))
+    await Promise.all(Array.from({ length: 6 }, () => fence.transaction(grantOf(uniqueName(), 1))))
   })
 
   for (const [way, fenced] of Object.entries(WAYS)) {
     const write = (grant: Grant, value: string) => fenced(grant, (session) => set(grant.key, value, session))
 
     it(`${way}: a lower token, and the same token of another claim, are rejected before the work`, async () => {
-      const key = fresh()
+      const key = uniqueName()
       await write(grantOf(key, 2), 'new')
       // Each attempt reads another of the resource's documents.
       for (let n = 0; n < 16; n++) await expect(write(grantOf(key, 1), 'old')).rejects.toThrow(StaleTokenError)
@@ -47,7 +47,7 @@ export function fenceCases(h: Harness): void {
     })
 
     it(`${way}: an error of the work rolls back its writes and the token`, async () => {
-      const key = fresh()
+      const key = uniqueName()
       const failing = fenced(grantOf(key, 3), (session) => set(key, 'x', session).then(() => Promise.reject('mine')))
       await expect(failing).rejects.toBe('mine')
       expect(await storedValue(key)).toBe(undefined)
@@ -55,7 +55,7 @@ export function fenceCases(h: Harness): void {
     })
 
     it(`${way}: the next holder waits for an open transaction of the old one, and sees its write`, async () => {
-      const key = fresh()
+      const key = uniqueName()
       await write(grantOf(key, 1), 'first')
       let next: Promise<unknown> | undefined
       const conflicts = async () => (await h.server.admin({ serverStatus: 1 })).transactions.totalAborted
@@ -69,7 +69,7 @@ export function fenceCases(h: Harness): void {
     })
 
     it(`${way}: a new holder gets in while the transactions of the old one overlap without a gap`, async () => {
-      const key = fresh()
+      const key = uniqueName()
       const old = mongodbFence(h.db)
       await old.transaction(grantOf(key, 1))
       // Each transaction stays open until the next one has been admitted or rejected.
@@ -94,7 +94,7 @@ export function fenceCases(h: Harness): void {
     })
 
     it(`${way}: several grants are admitted together or not at all, and a grant with a limit never`, async () => {
-      const [a, b] = [fresh(), fresh()]
+      const [a, b] = [uniqueName(), uniqueName()]
       const admit = (...grants: Grant[]) => fenced(grants, async () => {})
       await Promise.all([admit(grantOf(a, 1), grantOf(b, 1)), admit(grantOf(b, 1), grantOf(a, 1))])
       await admit(grantOf(b, 3))
@@ -105,7 +105,7 @@ export function fenceCases(h: Harness): void {
   }
 
   it('sixteen transactions of one holder are open at once, also if they are its first', async () => {
-    const [fence, grant] = [mongodbFence(h.db), grantOf(fresh(), 1)]
+    const [fence, grant] = [mongodbFence(h.db), grantOf(uniqueName(), 1)]
     let open = 0
     const meet = () => {
       open++
@@ -115,7 +115,7 @@ export function fenceCases(h: Harness): void {
   })
 
   it('the work runs once if it meets a write conflict, and once if the server has aborted its transaction', async () => {
-    const [fence, key] = [mongodbFence(h.db), fresh()]
+    const [fence, key] = [mongodbFence(h.db), uniqueName()]
     let runs = 0
     const conflicting = fence.transaction(grantOf(key, 1), async (session) => {
       runs++
@@ -135,7 +135,7 @@ export function fenceCases(h: Harness): void {
 
   it.each(['returns', 'throws'])('a write never lands after the work %s, even with one connection', async (ending) => {
     const db = h.connect({ maxPoolSize: 1 })
-    const key = fresh()
+    const key = uniqueName()
     const outcomes: Promise<unknown>[] = []
     const writeOn = async (session: ClientSession, branch: number) => {
       for (let n = 0; ; n++) await registers(db).insertOne({ _id: `${key} ${branch} ${n}`, key }, { session })
@@ -155,16 +155,16 @@ export function fenceCases(h: Harness): void {
   })
 
   it('work that ends the transaction itself is reported', async () => {
-    const ending = mongodbFence(h.db).transaction(grantOf(fresh(), 1), (session) => session.abortTransaction())
+    const ending = mongodbFence(h.db).transaction(grantOf(uniqueName(), 1), (session) => session.abortTransaction())
     await expect(ending).rejects.toThrow('ended the fenced transaction itself')
   })
 
   it('a commit is repeated if the driver has used up its attempts, and reports a network error without a label', async () => {
-    const appName = fresh()
+    const appName = uniqueName()
     const failCommands = ['commitTransaction']
     let runs = 0
     const committing = mongodbFence(h.connect({ appName, maxAdaptiveRetries: 0 })).transaction(
-      grantOf(fresh(), 1),
+      grantOf(uniqueName(), 1),
       async () => {
         h.defer(await failCommand(h.server, { times: 2 }, { appName, failCommands, closeConnection: true }))
         return ++runs
@@ -174,19 +174,19 @@ export function fenceCases(h: Harness): void {
   })
 
   it('the check and the commit are repeated after lost connections, and the work runs once', async () => {
-    const appName = fresh()
+    const appName = uniqueName()
     const fence = mongodbFence(h.connect({ appName }))
     const lose = (command: string, times: number) =>
       failCommand(h.server, { times }, { appName, failCommands: [command], closeConnection: true })
     let runs = 0
     h.defer(await lose('findAndModify', 1))
-    expect(await fence.transaction(grantOf(fresh(), 1), () => ++runs)).toBe(1)
+    expect(await fence.transaction(grantOf(uniqueName(), 1), () => ++runs)).toBe(1)
     await lose('commitTransaction', 5)
-    expect(await fence.transaction(grantOf(fresh(), 1), () => ++runs)).toBe(2)
+    expect(await fence.transaction(grantOf(uniqueName(), 1), () => ++runs)).toBe(2)
   })
 
   it('a commit is repeated after a write concern timeout, and a late write stays out', async () => {
-    const [appName, key] = [fresh(), fresh()]
+    const [appName, key] = [uniqueName(), uniqueName()]
     const db = h.connect({ appName, monitorCommands: true })
     const writeConcernError = { code: 64, errmsg: 'waiting for replication timed out' }
     h.defer(
@@ -205,7 +205,7 @@ export function fenceCases(h: Harness): void {
   })
 
   it('concurrent fenced transactions commit after their database was dropped, and run their work once', async () => {
-    const db = h.db.client.db(fresh())
+    const db = h.db.client.db(uniqueName())
     const fence = mongodbFence(db)
     for (const _ of ['before', 'after']) {
       let runs = 0
@@ -220,7 +220,7 @@ export function fenceCases(h: Harness): void {
   })
 
   it('admit rejects a session without a transaction, a session of another client, and what is no session', async () => {
-    const [fence, grant] = [mongodbFence(h.db), grantOf(fresh(), 1)]
+    const [fence, grant] = [mongodbFence(h.db), grantOf(uniqueName(), 1)]
     await h.db.client.withSession(async (session) => {
       await expect(fence.admit(session, grant)).rejects.toThrow('with an open transaction')
     })
@@ -231,14 +231,16 @@ export function fenceCases(h: Harness): void {
   })
 
   it('admit stores the token under `resource`', async () => {
-    const [fence, resource] = [mongodbFence(h.db), fresh()]
-    await inOwn((session) => fence.admit(session, grantOf(fresh(), 2), { resource }))
-    await expect(inOwn((session) => fence.admit(session, grantOf(fresh(), 1), { resource }))).rejects.toThrow(resource)
+    const [fence, resource] = [mongodbFence(h.db), uniqueName()]
+    await inOwn((session) => fence.admit(session, grantOf(uniqueName(), 2), { resource }))
+    await expect(inOwn((session) => fence.admit(session, grantOf(uniqueName(), 1), { resource }))).rejects.toThrow(
+      resource,
+    )
   })
 
   it('a client with w: 0, secondary reads and wrapped numbers is fenced too', async () => {
     const db = h.connect({ w: 0, readPreference: 'secondary', promoteValues: false, promoteLongs: false })
-    const [fence, key] = [mongodbFence(db), fresh()]
+    const [fence, key] = [mongodbFence(db), uniqueName()]
     await fence.transaction(grantOf(key, 2 ** 52), (session) => set(key, 'new', session, db))
     await fence.transaction(grantOf(key, 2 ** 52))
     await expect(fence.transaction(grantOf(key, 2 ** 52 - 1))).rejects.toThrow(StaleTokenError)
@@ -248,10 +250,10 @@ export function fenceCases(h: Harness): void {
   it('with transactionAsyncLocalStorage, models join the transaction, and a late write of a model is rejected', async () => {
     const { odm, connection, open } = h.mongoose({ transactionAsyncLocalStorage: true })
     const fence = mongodbFence(connection)
-    const Note = odm.model(fresh(), new Schema({ text: String, fence: Number }))
-    await Promise.all([open(), fence.transaction(grantOf(fresh(), 1)), Note.init()])
+    const Note = odm.model(uniqueName(), new Schema({ text: String, fence: Number }))
+    await Promise.all([open(), fence.transaction(grantOf(uniqueName(), 1)), Note.init()])
     const { _id } = await Note.create({ text: 'first' })
-    const grant = grantOf(fresh(), 1)
+    const grant = grantOf(uniqueName(), 1)
     const ended = deferred()
     let late: Promise<unknown> | undefined
     const failing = fence.transaction(grant, async () => {

@@ -10,7 +10,7 @@ import { runInTransaction } from '../../../../src/stores/mongodb/fence/transacti
 import { type FenceEvent, mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { failCommand, fresh, grantOf, named, useMongodb } from '../harness.js'
+import { failCommand, grantOf, stringIdCollection, uniqueName, useMongodb } from '../harness.js'
 import { fenceCases } from './cases.js'
 import { updateOneCases } from './update-one-cases.js'
 
@@ -19,7 +19,7 @@ const h = useMongodb()
 describe('fenced transactions', () => fenceCases(h))
 
 it('install creates the collection only if it is missing', async () => {
-  const [db, collection] = [h.connect({ monitorCommands: true }), fresh()]
+  const [db, collection] = [h.connect({ monitorCommands: true }), uniqueName()]
   let creations = 0
   db.client.on('commandStarted', ({ commandName }) => commandName === 'create' && creations++)
   await mongodbFence(db, { collection }).install()
@@ -28,14 +28,14 @@ it('install creates the collection only if it is missing', async () => {
 })
 
 it('install rejects if the creation of the collection is denied', async () => {
-  const appName = fresh()
+  const appName = uniqueName()
   h.defer(await failCommand(h.server, 'alwaysOn', { appName, failCommands: ['create'], errorCode: 13 }))
-  const fence = mongodbFence(h.connect({ appName }), { collection: fresh() })
+  const fence = mongodbFence(h.connect({ appName }), { collection: uniqueName() })
   await expect(fence.install()).rejects.toMatchObject({ cause: { code: 13 } })
 })
 
 it('a wait is not reported after it has ended with an admission', async () => {
-  const [appName, collection, grant] = [fresh(), fresh(), grantOf(fresh(), 1)]
+  const [appName, collection, grant] = [uniqueName(), uniqueName(), grantOf(uniqueName(), 1)]
   const [db, clock, events] = [h.connect({ appName }), new VirtualClock(), [] as FenceEvent[]]
   await mongodbFence(db, { collection }).transaction(grant)
   const admissions = new FenceChecker(new MongodbDriver(db, collection, clock), {
@@ -54,7 +54,7 @@ it('a wait is not reported after it has ended with an admission', async () => {
 })
 
 it('a frozen holder is reported to both kinds of waiter, until the server ends its transaction', async () => {
-  const key = fresh()
+  const key = uniqueName()
   const events: FenceEvent[] = []
   const fenceOf = () => mongodbFence(h.db, { onEvent: (event) => events.push(event) })
   await fenceOf().transaction(grantOf(key, 1))
@@ -74,7 +74,7 @@ it('a frozen holder is reported to both kinds of waiter, until the server ends i
 })
 
 it("a new holder's waiting transactions use at most two connections", async () => {
-  const [key, clock, db] = [fresh(), new VirtualClock(), h.connect({ monitorCommands: true })]
+  const [key, clock, db] = [uniqueName(), new VirtualClock(), h.connect({ monitorCommands: true })]
   const fence = mongodbFence(db, { [RESPONSE_CLOCK_OPTION]: clock, onEvent() {} } as object)
   await fence.transaction(grantOf(key, 1))
   const seen = { inUse: 0, most: 0, checks: 0 }
@@ -95,11 +95,11 @@ it.each([
   ['two minutes have passed', { writeConcernError: { code: 64, errmsg: 'timed out' } }, 3],
   ['its maxTimeMS has expired', { errorCode: 50 }, 1],
 ])('a commit is not repeated once %s, and has an unknown outcome', async (_, failure, attempts) => {
-  const appName = fresh()
+  const appName = uniqueName()
   const db = h.connect({ appName, monitorCommands: true })
   let commits = 0
   db.client.on('commandStarted', ({ commandName }) => commandName === 'commitTransaction' && commits++)
-  const driver = new MongodbDriver(db, fresh(), { ...systemClock, monoMs: () => 50_000 * commits })
+  const driver = new MongodbDriver(db, uniqueName(), { ...systemClock, monoMs: () => 50_000 * commits })
   h.defer(await failCommand(h.server, 'alwaysOn', { appName, failCommands: ['commitTransaction'], ...failure }))
   const committing = runInTransaction(driver, (session) => driver.getCollection(db as never).findOne({}, { session }))
   await expect(committing).rejects.toMatchObject({ outcome: 'unknown' })
@@ -107,7 +107,7 @@ it.each([
 })
 
 it('a commit has an unknown outcome if the client is closed before it is repeated', async () => {
-  const appName = fresh()
+  const appName = uniqueName()
   const db = h.connect({ appName })
   const writeConcernError = { code: 64, errmsg: 'timed out' }
   h.defer(
@@ -116,7 +116,7 @@ it('a commit has an unknown outcome if the client is closed before it is repeate
   // The only timer is the pause before the repetition.
   const setTimer: typeof systemClock.setTimer = (_, repeat) =>
     systemClock.setTimer(0, () => db.client.close().then(repeat))
-  const driver = new MongodbDriver(db, fresh(), { ...systemClock, setTimer })
+  const driver = new MongodbDriver(db, uniqueName(), { ...systemClock, setTimer })
   const committing = runInTransaction(driver, (session) => driver.getCollection(db as never).findOne({}, { session }))
   await expect(committing).rejects.toMatchObject({ outcome: 'unknown' })
 })
@@ -135,8 +135,8 @@ describe('updateOne', () => {
   it.each([{}, { w: 0, readPreference: 'secondary', promoteValues: false, ignoreUndefined: true }] as const)(
     'writes a document without the field, rejects a lower token, and says why nothing matched, with the options %o',
     async (options) => {
-      const name = fresh()
-      await named(h.db, name).insertOne({ _id: 'a', state: 'open' })
+      const name = uniqueName()
+      await stringIdCollection(h.db, name).insertOne({ _id: 'a', state: 'open' })
       const db = h.connect(options)
       const update = (grant = next, filter: object = { _id: 'a' }, change: object = { $set: { state: 'paid' } }) =>
         mongodbFence(db).updateOne(db.collection(name), grant, filter, change)
@@ -149,7 +149,9 @@ describe('updateOne', () => {
       expect(await update(next, { _id: 'b' })).toBe('no such row')
       expect(await update(next, { _id: 'a' }, [{ $project: { was: '$state' } }])).toBe('written')
       await expect(update(next, { _id: undefined })).rejects.toMatchObject({ option: 'filter' })
-      expect(await named(h.db, name).find().toArray()).toEqual([{ _id: 'a', was: 'paid', fence: next.token }])
+      expect(await stringIdCollection(h.db, name).find().toArray()).toEqual([
+        { _id: 'a', was: 'paid', fence: next.token },
+      ])
     },
   )
 
@@ -158,7 +160,7 @@ describe('updateOne', () => {
     async (type) => {
       const { odm, connection, open } = h.mongoose({ sanitizeFilter: true, strictQuery: true })
       await open()
-      const Price = odm.model(fresh(), new Schema({ cents: Number, token: { type, select: false } }))
+      const Price = odm.model(uniqueName(), new Schema({ cents: Number, token: { type, select: false } }))
       const { id } = await Price.create({ cents: 1 })
       const update = (grant: typeof old, change: object) =>
         mongodbFence(connection).updateOne(Price, grant, { _id: id }, change, { field: 'token' })
@@ -172,9 +174,9 @@ describe('updateOne', () => {
   )
 
   it('joins a transaction through `session`', async () => {
-    const [fence, prices] = [mongodbFence(h.db), named(h.db, fresh())]
+    const [fence, prices] = [mongodbFence(h.db), stringIdCollection(h.db, uniqueName())]
     await prices.insertOne({ _id: 'a' })
-    const failing = fence.transaction(grantOf(fresh(), 1), async (session) => {
+    const failing = fence.transaction(grantOf(uniqueName(), 1), async (session) => {
       await fence.updateOne(prices, next, { _id: 'a' }, { $set: { cents: 1 } }, { session })
       await fence.updateOne(prices, old, { _id: 'a' }, { $set: { cents: 2 } }, { session })
     })
@@ -185,7 +187,8 @@ describe('updateOne', () => {
   it('rejects a model that would drop the token, an upsert, and a document instead of its model', async () => {
     const { odm, connection } = h.mongoose()
     const fence = mongodbFence(connection)
-    const modelOf = (fields: object) => odm.model(fresh(), new Schema(fields, { autoCreate: false, autoIndex: false }))
+    const modelOf = (fields: object) =>
+      odm.model(uniqueName(), new Schema(fields, { autoCreate: false, autoIndex: false }))
     for (const fields of [{ cents: Number }, { fence: String }, { fence: { type: Number, immutable: true } }]) {
       await expect(fence.updateOne(modelOf(fields), old, {}, {})).rejects.toThrow('add { fence: Number }')
     }

@@ -4,7 +4,7 @@ import { expect, it } from 'vitest'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
 import { replicaSetUrl } from '../../../servers/mongodb.js'
 import { lateTable, outcomeOf } from '../../shared/sql/late-table.js'
-import { fresh, grantOf, useMongodb } from '../harness.js'
+import { grantOf, uniqueName, useMongodb } from '../harness.js'
 
 const h = useMongodb()
 const cell = lateTable().get('Mongoose')?.branch
@@ -16,12 +16,12 @@ it.each([false, true])(
     // With one connection, the abort runs between two writes of the branch.
     await odm.connect(replicaSetUrl([h.server]), { maxPoolSize: 1 })
     const fence = mongodbFence(connection)
-    const Note = odm.model(fresh(), new Schema({}))
+    const Note = odm.model(uniqueName(), new Schema({}))
     await Promise.all([fence.install(), Note.init()])
     const failure = new Error('another branch has failed')
     let [during, after] = [Promise.resolve<unknown>(undefined), Promise.resolve<unknown>(undefined)]
     const running: Promise<unknown> = connection.transaction(async (session) => {
-      await fence.admit(session, grantOf(fresh(), 1))
+      await fence.admit(session, grantOf(uniqueName(), 1))
       const write = () => Note.create([{}], transactionAsyncLocalStorage ? {} : { session })
       during = write().then(write).then(write)
       after = running.catch(write)

@@ -3,7 +3,7 @@ import type { Mongoose, Query, SchemaOptions } from 'mongoose'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/index.js'
 import { mongodbFence } from '../../../../src/stores/mongodb/index.js'
-import { fresh, grantOf } from '../harness.js'
+import { grantOf, uniqueName } from '../harness.js'
 
 const [older, newer] = [grantOf('orders', 2 ** 51), grantOf('orders', 2 ** 51 + 1)]
 const paid = () => ({ $set: { status: 'paid' } })
@@ -126,7 +126,7 @@ const FORMS_OF_MODELS: Record<string, Form> = {
 
 export function updateOneCases(odm: Mongoose, url: () => string): void {
   const { Schema } = odm
-  const name = fresh()
+  const name = uniqueName()
   const connection = odm.createConnection()
   const fence = mongodbFence(connection)
   const orders = () => connection.getClient().db().collection<{ _id: string }>(name)
@@ -160,13 +160,17 @@ export function updateOneCases(odm: Mongoose, url: () => string): void {
         hook(this)
       })
     }
-    const Order = connection.model(fresh(), schema, name)
-    Order.discriminator(fresh(), new Schema({ _id: String, greeting: String, box: { size: Number }, ...child }), 'Gift')
+    const Order = connection.model(uniqueName(), schema, name)
+    Order.discriminator(
+      uniqueName(),
+      new Schema({ _id: String, greeting: String, box: { size: Number }, ...child }),
+      'Gift',
+    )
     return Order
   }
 
   async function newOrder(form: Form, through = 'a model', token = older.token) {
-    const [_id, Order] = [fresh(), modelOf(form)]
+    const [_id, Order] = [uniqueName(), modelOf(form)]
     await orders().insertOne({ _id, ...STORED, ...{ fence: token } })
     const order = Object.assign(await Order.findById(_id, form.select).orFail(), { status: 'paid' })
     const target = through === 'a model' ? Order : orders()

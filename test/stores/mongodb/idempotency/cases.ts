@@ -2,16 +2,16 @@
 import type { ClientSession, Db } from 'mongodb'
 import { expect, it } from 'vitest'
 import { mongodbRecords } from '../../../../src/stores/mongodb/index.js'
-import { asks, ran } from '../../../idempotency/record-cases.js'
+import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
 import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
-import { pass } from '../../../servers/waiting.js'
+import { realSleep } from '../../../servers/waiting.js'
 import { lenientClock } from '../../shared/sql/timing.js'
-import { fresh, type Harness, named } from '../harness.js'
+import { type Harness, stringIdCollection, uniqueName } from '../harness.js'
 
 export function recordsCases(h: Harness): void {
   runRecordCases('mongodb', () => {
-    const collection = fresh()
+    const collection = uniqueName()
     const open = () => mongodbRecords(h.db, { collection, clock: lenientClock() })
     const [records, other] = [open(), open()]
     const close = async () => void (await Promise.all([records.close(), other.close()]))
@@ -19,17 +19,17 @@ export function recordsCases(h: Harness): void {
   })
 
   it("a run expires by the server's clock, although nothing is written meanwhile", async () => {
-    const records = mongodbRecords(h.db, { collection: fresh() })
+    const records = mongodbRecords(h.db, { collection: uniqueName() })
     h.defer(() => records.close())
-    await ran(records, asks({ ttlMs: 500 }))
-    await pass(1_000)
-    expect(await records.begin(asks())).toMatchObject({ is: 'unknown' })
+    await ran(records, makeBeginRequest({ ttlMs: 500 }))
+    await realSleep(1_000)
+    expect(await records.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
   })
 
   runTransactionCases<ClientSession>('mongodb', async () => {
-    const accounts = named(h.db, fresh())
+    const accounts = stringIdCollection(h.db, uniqueName())
     await accounts.insertOne({ _id: 'a', balance: 1000 })
-    const records = mongodbRecords(h.db, { collection: fresh() })
+    const records = mongodbRecords(h.db, { collection: uniqueName() })
     const outside = h.db.client.startSession()
     return {
       records,
@@ -44,7 +44,7 @@ export function recordsCases(h: Harness): void {
 
 /** Moves the expiries of all records back, as if this time had passed. */
 async function age(db: Db, collection: string, ms: number): Promise<void> {
-  const records = named(db, collection)
+  const records = stringIdCollection(db, collection)
   for (const { _id, state } of await records.find({ state: { $type: 'string' } }).toArray()) {
     const record = JSON.parse(state)
     record.keepMs -= ms

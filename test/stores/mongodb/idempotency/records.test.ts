@@ -7,7 +7,7 @@ import {
   mongodbRecords,
   mongodbStore,
 } from '../../../../src/stores/mongodb/index.js'
-import { asking, fresh, grantOf, useMongodb } from '../harness.js'
+import { grantOf, makeAcquireRequest, uniqueName, useMongodb } from '../harness.js'
 import { recordsCases } from './cases.js'
 
 const h = useMongodb()
@@ -17,7 +17,7 @@ recordsCases(h)
 it('twelve concurrent transactions of Mongoose with one key all get the result of one run', async () => {
   const { connection, open } = h.mongoose()
   await open()
-  const collection = fresh()
+  const collection = uniqueName()
   await h.db.collection(collection).createIndex({ keepMs: 1 })
   const records = mongodbRecords(connection, { collection })
   let runs = 0
@@ -30,8 +30,8 @@ it('twelve concurrent transactions of Mongoose with one key all get the result o
 })
 
 it('the first record commits in a fenced transaction, although pruning runs before the commit', async () => {
-  const records = mongodbRecords(h.db, { collection: fresh() })
-  await mongodbFence(h.db).transaction(grantOf(fresh(), 1), async (session) => {
+  const records = mongodbRecords(h.db, { collection: uniqueName() })
+  await mongodbFence(h.db).transaction(grantOf(uniqueName(), 1), async (session) => {
     await onceInTransaction(session, records, { key: 'k', fingerprint: 'f' }, () => 1)
     await records.prune()
   })
@@ -40,7 +40,7 @@ it('the first record commits in a fenced transaction, although pruning runs befo
 })
 
 it('once creates the collection with its index, and no call builds the index beside an open transaction', async () => {
-  const [created, existing] = [fresh(), fresh()]
+  const [created, existing] = [uniqueName(), uniqueName()]
   const records = [created, existing].map((collection) => mongodbRecords(h.db, { collection }))
   const [own, shared] = records as [MongodbRecords, MongodbRecords]
   await once(own, { key: 'k', fingerprint: 'f' }, () => 1)
@@ -50,20 +50,20 @@ it('once creates the collection with its index, and no call builds the index bes
     mongodbFence(h.db).transaction(grantOf(key, 1), (session) =>
       onceInTransaction(session, shared, { key, fingerprint: 'f' }, work),
     )
-  await run(fresh())
-  await run(fresh(), async () => {
+  await run(uniqueName())
+  await run(uniqueName(), async () => {
     await once(shared, { key: 'k', fingerprint: 'f' }, () => 1)
     await shared.prune()
-    await run(fresh())
+    await run(uniqueName())
   })
   expect(await h.db.collection(existing).indexExists('keepMs_1')).toBe(false)
   await Promise.all(records.map((one) => one.close()))
 })
 
 it('records in the collection of the leases are rejected, and leave the lease alone', async () => {
-  const collection = fresh()
+  const collection = uniqueName()
   const [store, records] = [mongodbStore(h.db, { collection }), mongodbRecords(h.db, { collection })]
-  await store.acquire(asking('k'))
+  await store.acquire(makeAcquireRequest('k'))
   const options = { key: 'k', fingerprint: 'f' }
   await expect(once(records, options, () => 1)).rejects.toMatchObject({ permanent: true })
   const inTransaction = h.db.client.withSession((session) =>

@@ -4,7 +4,7 @@ import { createLeases } from '../../../../src/index.js'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { SOAK } from '../../../runner/soak.js'
 import { MongodbServer } from '../../../servers/mongodb.js'
-import { pass } from '../../../servers/waiting.js'
+import { realSleep } from '../../../servers/waiting.js'
 import { useMongodb } from '../harness.js'
 
 describe.runIf(SOAK)('on three members', () => {
@@ -14,7 +14,7 @@ describe.runIf(SOAK)('on three members', () => {
     const leases = createLeases({ store: mongodbStore(h.connect()), onEvent() {} })
     h.defer(() => leases.close())
     const held = await Promise.all(Array.from({ length: 1_000 }, (_, n) => leases.acquire(`k${n}`, { waitMs: 60_000 })))
-    await pass(50_000)
+    await realSleep(50_000)
     expect(held.filter((lease) => !lease.held)).toHaveLength(0)
     await Promise.all(held.map((lease) => lease.release()))
   })

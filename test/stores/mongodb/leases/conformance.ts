@@ -2,7 +2,7 @@
 import { beforeAll, describe } from 'vitest'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import type { ConformanceCase } from '../../../../src/testing/index.js'
-import { pass } from '../../../servers/waiting.js'
+import { realSleep } from '../../../servers/waiting.js'
 import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 import { type Harness, SIDE_BY_SIDE } from '../harness.js'
@@ -30,7 +30,7 @@ export function runMongodbConformance(
         return {
           store,
           open,
-          passMs: pass,
+          passMs: realSleep,
           ttlMs: 4_500, // Some cases wait for half of it, and a busy machine must not use up the rest.
           prune: () => store.prune({ olderThanMs: 0 }),
           close: () => collections.push(collection),

@@ -5,20 +5,22 @@ import { systemClock } from '../../../../src/index.js'
 import { LEADER_CLAIM_SUFFIX } from '../../../../src/protocol/claims.js'
 import { mongodbStore } from '../../../../src/stores/mongodb/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { asking, fresh, granted, named, useMongodb } from '../harness.js'
+import { acquireOrThrow, makeAcquireRequest, stringIdCollection, uniqueName, useMongodb } from '../harness.js'
 
 const h = useMongodb()
 
 /** Queues one claim for each of `length` locked keys, and waits until a poll has found no change. */
 async function queued(length: number) {
-  const [collection, db] = [fresh(), h.connect({ monitorCommands: true, maxPoolSize: 8 })]
+  const [collection, db] = [uniqueName(), h.connect({ monitorCommands: true, maxPoolSize: 8 })]
   // Only the server's time passes, so a wake-up comes from a document and not from an estimate.
   const time = { monoMs: 0 }
   const clock = { ...systemClock, monoMs: () => time.monoMs }
   const [holder, store] = [mongodbStore(h.db, { collection }), mongodbStore(db, { collection, clock })]
   h.defer(() => Promise.all([holder.close(), store.close()]))
-  const grants = await Promise.all(Array.from({ length }, () => granted(holder, asking(fresh()))))
-  const requests = grants.map(({ key }) => asking(key, { queue: { pollMs: 600_000 } }))
+  const grants = await Promise.all(
+    Array.from({ length }, () => acquireOrThrow(holder, makeAcquireRequest(uniqueName()))),
+  )
+  const requests = grants.map(({ key }) => makeAcquireRequest(key, { queue: { pollMs: 600_000 } }))
   await Promise.all(requests.map((request) => store.acquire(request)))
   const polls: number[] = []
   const writes: { name: string; w: unknown }[] = []
@@ -37,10 +39,13 @@ async function queued(length: number) {
   await waitUntil('a poll without documents', () => polls.includes(0))
   /** Changes a stored lease, but not its version, as the passing of time does. */
   const expire = async (_id: string) => {
-    const state = JSON.parse((await named(h.db, collection).findOne({ _id }))?.state)
-    await named(h.db, collection).updateOne({ _id }, { $set: { state: JSON.stringify({ ...state, expiresMs: 1 }) } })
+    const state = JSON.parse((await stringIdCollection(h.db, collection).findOne({ _id }))?.state)
+    await stringIdCollection(h.db, collection).updateOne(
+      { _id },
+      { $set: { state: JSON.stringify({ ...state, expiresMs: 1 }) } },
+    )
   }
-  const stored = () => named(h.db, collection).findOne()
+  const stored = () => stringIdCollection(h.db, collection).findOne()
   return { holder, store, grants, requests, polls, writes, wakeUps, time, expire, stored, watching }
 }
 
@@ -53,8 +58,9 @@ it('the repeated acquires of 100 queued claims share one write, and polls return
 
   await Promise.all(grants.map((grant) => holder.release(grant)))
   for (const wakeUp of await Promise.all(wakeUps)) expect(wakeUp.done).toBe(false)
-  for (const { key } of grants) expect(await holder.acquire(asking(key))).toMatchObject({ because: 'reserved' })
-  await Promise.all(requests.map((request) => granted(store, request)))
+  for (const { key } of grants)
+    expect(await holder.acquire(makeAcquireRequest(key))).toMatchObject({ because: 'reserved' })
+  await Promise.all(requests.map((request) => acquireOrThrow(store, request)))
 })
 
 it('a repeated acquire refreshes its queue entry', async () => {
@@ -94,12 +100,15 @@ it('a repeated acquire that arrives after the expiry is granted only with a majo
 })
 
 it('standbys are not polled, and their repeated acquires share three commands even if others write the keys', async () => {
-  const [collection, db] = [fresh(), h.connect({ monitorCommands: true })]
+  const [collection, db] = [uniqueName(), h.connect({ monitorCommands: true })]
   const [others, store] = [mongodbStore(h.db, { collection }), mongodbStore(db, { collection })]
   h.defer(() => Promise.all([others.close(), store.close()]))
-  const grants = await Promise.all(Array.from({ length: 20 }, () => granted(others, asking(fresh()))))
+  const grants = await Promise.all(
+    Array.from({ length: 20 }, () => acquireOrThrow(others, makeAcquireRequest(uniqueName()))),
+  )
   const queue = { pollMs: 600_000 }
-  const standbys = () => grants.map(({ key }) => asking(key, { claim: fresh() + LEADER_CLAIM_SUFFIX, queue }))
+  const standbys = () =>
+    grants.map(({ key }) => makeAcquireRequest(key, { claim: uniqueName() + LEADER_CLAIM_SUFFIX, queue }))
   const [own, rivals] = [standbys(), standbys()]
   await Promise.all(own.map((request) => store.acquire(request)))
   const commands: string[] = []
@@ -115,5 +124,5 @@ it('standbys are not polled, and their repeated acquires share three commands ev
     expect(commands.splice(0)).toEqual(['find', 'update', 'find'])
   }
   await Promise.all(grants.map((grant) => others.release(grant)))
-  await Promise.all(own.map((request) => granted(store, request)))
+  await Promise.all(own.map((request) => acquireOrThrow(store, request)))
 })

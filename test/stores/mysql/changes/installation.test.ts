@@ -7,7 +7,7 @@ import { changeLogFinding } from '../../../../src/cli/stores/mysql/doctor-change
 import { type MysqlChangesOptions, mysqlChanges } from '../../../../src/stores/mysql/index.js'
 import { hurriedCache } from '../../../cache/follow/helpers.js'
 import { LASTING } from '../../../cache/patterns/world.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { MysqlServer, waitUntil } from '../../../servers/mysql.js'
 
 let server: MysqlServer
@@ -94,7 +94,7 @@ it.each([
   'TRUNCATE holdfast_changes',
   "INSERT INTO holdfast_changes_log VALUES (2, 1, '[]'), (3, 2, '[]')",
 ])('after "%s", the repair and the pruning in MySQL need no lock that an open write has', async (migration) => {
-  printedWarnings()
+  captureWarnings()
   const pool = await newDatabase()
   const log = await openLog(pool)
   await log.end()
@@ -112,7 +112,7 @@ it.each([
 it.each(['triggers', 'inbox'])(
   'writes in MySQL pass while the creation of the %s waits for an open transaction',
   async (what) => {
-    printedWarnings()
+    captureWarnings()
     const pool = await newDatabase()
     if (what === 'inbox') await openLog(pool).then(() => pool.query('DROP TABLE holdfast_changes'))
     const other = await pool.getConnection()
@@ -183,7 +183,7 @@ it('a running follower that may list the accounts replaces the triggers of a dro
 })
 
 it('with a binary log, a user who may not replace outdated triggers goes on with them, and warns once', async () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   const admin = await newDatabase()
   await openLog(admin)
   await admin.query('SET GLOBAL log_bin_trust_function_creators = 0; ALTER TABLE items ADD city TEXT')

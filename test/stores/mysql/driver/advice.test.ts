@@ -5,9 +5,9 @@ import { toStoreError } from '../../../../src/stores/mysql/driver/failure.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { fullPool, loseLease, NO_RESPONSE } from '../../shared/lost-lease.js'
 import { adviceCases } from '../../shared/sql/advice.js'
-import { Bench } from '../harness.js'
+import { MysqlFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 
 adviceCases('mysql', {
   place: () => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` }),

@@ -6,11 +6,11 @@ import { describe, expect, it, onTestFinished } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { A_WEEK, grantAt, OLD } from '../../../fence/prune-cases.js'
-import { Bench, granted, reasonOf, request } from '../harness.js'
+import { grantWithToken, OLD_TOKEN, OLDER_THAN_A_WEEK } from '../../../fence/prune-cases.js'
+import { acquireOrThrow, expectRejection, MysqlFixture, makeAcquireRequest } from '../harness.js'
 
-const before = Bench.here({ args: ['--read-only'] })
-const after = Bench.here()
+const before = MysqlFixture.forSuite({ args: ['--read-only'] })
+const after = MysqlFixture.forSuite()
 
 const pools: Record<string, (options: PoolOptions) => Pool> = {
   'a pool of mysql2/promise': createPool,
@@ -25,7 +25,7 @@ async function poolBehindAddress(name: string, connections: number) {
     await admin.query('GRANT ALL ON test.* TO app@`%`')
     await mysqlStore(admin).install()
     await mysqlRecords(admin).install()
-    await mysqlFence().transaction(admin, grantAt(name, OLD))
+    await mysqlFence().transaction(admin, grantWithToken(name, OLD_TOKEN))
     await admin.query('CREATE TABLE IF NOT EXISTS orders (id INT)')
     await admin.end()
   }
@@ -40,16 +40,16 @@ async function poolBehindAddress(name: string, connections: number) {
 }
 
 const FENCE_CALLS: Record<string, (pool: Pool, key: string) => Promise<unknown>> = {
-  'a transaction of a new holder': (pool, key) => mysqlFence().transaction(pool, grantAt(`${key} 2`, OLD)),
+  'a transaction of a new holder': (pool, key) => mysqlFence().transaction(pool, grantWithToken(`${key} 2`, OLD_TOKEN)),
   'a transaction of the same holder': (pool, key) =>
-    mysqlFence().transaction(pool, grantAt(key, OLD), (tx) => tx.query('INSERT INTO orders VALUES (1)')),
+    mysqlFence().transaction(pool, grantWithToken(key, OLD_TOKEN), (tx) => tx.query('INSERT INTO orders VALUES (1)')),
   'a transaction that only reads': (pool, key) =>
-    mysqlFence().transaction(pool, grantAt(key, OLD), (tx) => tx.query('SELECT id FROM orders')),
+    mysqlFence().transaction(pool, grantWithToken(key, OLD_TOKEN), (tx) => tx.query('SELECT id FROM orders')),
   'a transaction whose function replaces its errors': (pool, key) =>
-    mysqlFence().transaction(pool, grantAt(key, OLD), (tx) =>
+    mysqlFence().transaction(pool, grantWithToken(key, OLD_TOKEN), (tx) =>
       tx.query('INSERT INTO orders VALUES (1)').catch(() => Promise.reject(new Error('saving failed'))),
     ),
-  prune: (pool) => mysqlFence().prune(pool, A_WEEK),
+  prune: (pool) => mysqlFence().prune(pool, OLDER_THAN_A_WEEK),
 }
 
 describe.each(Object.keys(pools))('%s', (name) => {
@@ -66,12 +66,12 @@ describe.each(Object.keys(pools))('%s', (name) => {
   ])('%s to a read-only server: they are replaced, and the next acquire works', async (_, connections) => {
     const { pool, address } = await poolBehindAddress(name, connections)
     const store = mysqlStore(pool)
-    expect(await reasonOf(store.acquire(request(name, 'a')))).toMatchObject({
+    expect(await expectRejection(store.acquire(makeAcquireRequest(name, 'a')))).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/read-only/),
     })
     address.port = after.server.port
-    expect(await granted(store, name, 'a')).toBeGreaterThan(0)
+    expect(await acquireOrThrow(store, name, 'a')).toBeGreaterThan(0)
     expect(await once(mysqlRecords(pool), { key: name, fingerprint: 'a' }, async () => 'paid')).toBe('paid')
   })
 })

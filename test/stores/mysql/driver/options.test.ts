@@ -4,12 +4,12 @@ import mysql2, { type PoolOptions, type TypeCast } from 'mysql2'
 import { beforeEach, describe, expect, it, onTestFinished, vi } from 'vitest'
 import { fingerprintOf, once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { older } from '../../older-clients.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { requireOldClient } from '../../older-clients.js'
+import { acquireOrThrow, HOUR_MS, MysqlFixture, makeAcquireRequest, makeGrant, uniqueName } from '../harness.js'
 
 const PACKET_BYTES = 2 ** 20
-const bench = Bench.here({ args: [`--max-allowed-packet=${PACKET_BYTES}`] })
-const oldest = older<typeof mysql2>('mysql2')
+const bench = MysqlFixture.forSuite({ args: [`--max-allowed-packet=${PACKET_BYTES}`] })
+const oldest = requireOldClient<typeof mysql2>('mysql2')
 
 // A row parser that mysql2 has compiled for an earlier pool can hide the options of the next.
 beforeEach(() => {
@@ -60,8 +60,11 @@ describe.each(pools)('%s', (name, driver, own) => {
     const store = mysqlStore(pool)
     const records = mysqlRecords(pool)
     onTestFinished(() => Promise.all([store.close(), records.close()]).then(() => pool.end()))
-    const token = await granted(store, name, 'a')
-    expect(await store.acquire(request(name, 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({ is: 'held', token })
+    const token = await acquireOrThrow(store, name, 'a')
+    expect(await store.acquire(makeAcquireRequest(name, 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({
+      is: 'held',
+      token,
+    })
     expect(await store.renew([{ key: name, claim: 'a', ttlMs: HOUR_MS }])).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])
     expect(await store.inspect(name)).toMatchObject({ state: 'held', token, revoked: false, waiters: [{}] })
     const keys = []
@@ -69,7 +72,7 @@ describe.each(pools)('%s', (name, driver, own) => {
     expect(keys).toEqual([name])
     await store.withdraw(name, 'b')
     expect(await store.revoke(name)).toMatchObject({ claim: 'a' })
-    expect(await store.release(grantOf(name, 'a'))).toEqual({ is: 'released' })
+    expect(await store.release(makeGrant(name, 'a'))).toEqual({ is: 'released' })
 
     const asked = { key: name, fingerprint: fingerprintOf(name) }
     for (const said of ['paid', 'paid twice']) expect(await once(records, asked, async () => said)).toBe('paid')
@@ -78,7 +81,7 @@ describe.each(pools)('%s', (name, driver, own) => {
     const fence = mysqlFence()
     await fence.install(pool)
     const key = `${name} inside`
-    const grant = grantOf(key, 'a', await granted(store, key, 'a'))
+    const grant = makeGrant(key, 'a', await acquireOrThrow(store, key, 'a'))
     const tx = await pool.getConnection()
     await tx.beginTransaction()
     await fence.admit(tx, grant)
@@ -103,11 +106,11 @@ const ormOn = (own: PoolOptions) => new Kysely({ dialect: new MysqlDialect({ poo
 it.each(Object.entries(casts).filter(([, own]) => !own.nestTables))(
   'an ORM whose pool has a %s replays an outcome, and its fence names the stale resource',
   async (_, own) => {
-    const [orm, records, fence, key] = [ormOn(own), mysqlRecords(bench.shared), mysqlFence(), fresh('é')]
+    const [orm, records, fence, key] = [ormOn(own), mysqlRecords(bench.sharedPool), mysqlFence(), uniqueName('é')]
     await Promise.all([fence.install(orm), records.install()])
     const pay = (token: number, result: string) =>
       orm.transaction().execute(async (tx) => {
-        await fence.admit(tx, grantOf(key, 'a', token))
+        await fence.admit(tx, makeGrant(key, 'a', token))
         return onceInTransaction(tx, records, { key, fingerprint: 'abcdefghi123456789' }, () => result)
       })
     expect([await pay(2, 'payé'), await pay(2, 'twice')]).toEqual(['payé', 'payé'])
@@ -116,7 +119,7 @@ it.each(Object.entries(casts).filter(([, own]) => !own.nestTables))(
 )
 
 it('a transaction replays an outcome whose hex digits would exceed max_allowed_packet', async () => {
-  const [records, asked] = [mysqlRecords(bench.shared), { key: fresh(), fingerprint: 'f' }]
+  const [records, asked] = [mysqlRecords(bench.sharedPool), { key: uniqueName(), fingerprint: 'f' }]
   const long = await once(records, asked, () => 'é'.repeat(PACKET_BYTES / 4))
   const replay = await ormOn({})
     .transaction()
@@ -127,7 +130,7 @@ it('a transaction replays an outcome whose hex digits would exceed max_allowed_p
 it("a pool's typeCast function converts the application's rows, and sees none of the store's", async () => {
   const typeCast = vi.fn((_: unknown, next: () => unknown) => `cast ${next()}`)
   const pool = bench.pool({ typeCast })
-  await granted(bench.store({}, pool), fresh(), 'a')
+  await acquireOrThrow(bench.store({}, pool), uniqueName(), 'a')
   expect((await pool.query('SELECT 1 AS n'))[0]).toEqual([{ n: 'cast 1' }])
   expect(typeCast).toHaveBeenCalledOnce()
 })
@@ -137,6 +140,6 @@ it('on a pool without a typeCast function, the statements of a lock have none ei
   const only = await pool.getConnection()
   const execute = vi.spyOn(only.connection, 'execute')
   only.release()
-  await granted(bench.store({}, pool), fresh(), 'a')
+  await acquireOrThrow(bench.store({}, pool), uniqueName(), 'a')
   expect(execute.mock.lastCall?.[0]).toMatchObject({ typeCast: true })
 })

@@ -3,11 +3,11 @@ import type { RowDataPacket } from 'mysql2/promise'
 import { expect, it } from 'vitest'
 import { mysqlFence, mysqlRecords } from '../../../../src/stores/mysql/index.js'
 import { isMysql } from '../../../servers/mysql.js'
-import { Bench, granted, grantOf, HOUR_MS } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, MysqlFixture, makeGrant } from '../harness.js'
 
 /** Only MariaDB has a query cache. */
 const queryCache = isMysql ? [] : ['--query-cache-type=1', '--query-cache-size=1M']
-const bench = Bench.here({ args: ['--general-log', '--log-output=TABLE', ...queryCache] })
+const bench = MysqlFixture.forSuite({ args: ['--general-log', '--log-output=TABLE', ...queryCache] })
 
 const twice = async (ask: () => Promise<unknown>) => {
   await ask()
@@ -20,7 +20,7 @@ it('a repeated operation never sends the same SELECT with the same parameters', 
   const fence = mysqlFence()
   await fence.install(pool)
   const store = bench.store({}, pool)
-  const grant = grantOf('held', 'a', await granted(store, 'held', 'a'))
+  const grant = makeGrant('held', 'a', await acquireOrThrow(store, 'held', 'a'))
   const connection = await pool.getConnection()
   const transaction = async (work: () => Promise<unknown>) => {
     await connection.beginTransaction()

@@ -4,11 +4,11 @@ import { describe, expect, it, vi } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { once } from '../../../../src/idempotency/index.js'
 import { mysqlChanges, mysqlFence, mysqlRecords } from '../../../../src/stores/mysql/index.js'
-import { asks } from '../../../idempotency/record-cases.js'
+import { makeBeginRequest } from '../../../idempotency/record-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { Bench, fresh, granted, grantOf, reasonOf, request } from '../harness.js'
+import { acquireOrThrow, expectRejection, MysqlFixture, makeAcquireRequest, makeGrant, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 
 async function isInTransaction(pool: Pool): Promise<boolean> {
   const [header] = await pool.query('DO 0')
@@ -18,7 +18,7 @@ async function isInTransaction(pool: Pool): Promise<boolean> {
 describe('the MySQL driver', () => {
   it('leaves no transaction open after a replay or a failed statement, on a session without autocommit', async () => {
     const pool = bench.pool({ connectionLimit: 1 })
-    const table = fresh('records')
+    const table = uniqueName('records')
     const records = mysqlRecords(pool, { table })
     await records.install()
     await pool.query('SET autocommit = 0, innodb_lock_wait_timeout = 1')
@@ -27,10 +27,10 @@ describe('the MySQL driver', () => {
     await pay()
     expect(await isInTransaction(pool)).toBe(false)
 
-    const blocker = await bench.shared.getConnection()
+    const blocker = await bench.sharedPool.getConnection()
     await blocker.query('START TRANSACTION')
     await blocker.query(`SELECT 1 FROM ${table} FOR UPDATE`)
-    const blocked = records.begin({ ...asks(), key: 'order' }, { timeoutMs: 60_000 })
+    const blocked = records.begin({ ...makeBeginRequest(), key: 'order' }, { timeoutMs: 60_000 })
     await pool.query('DO 0') // gets the connection after the first lock timeout
     expect(await isInTransaction(pool)).toBe(false)
     await blocker.rollback()
@@ -39,11 +39,11 @@ describe('the MySQL driver', () => {
   })
 
   it('leaves no transaction open and no setting changed after a lock timeout in a procedure', async () => {
-    const [pool, table] = [bench.pool({ connectionLimit: 1 }), fresh('leases')]
+    const [pool, table] = [bench.pool({ connectionLimit: 1 }), uniqueName('leases')]
     const store = bench.store({ table }, pool)
-    await granted(store, 'invoices', 'a')
-    await store.release(grantOf('invoices', 'a'))
-    await granted(store, 'orders', 'a')
+    await acquireOrThrow(store, 'invoices', 'a')
+    await store.release(makeGrant('invoices', 'a'))
+    await acquireOrThrow(store, 'orders', 'a')
     const session = async () => [
       await isInTransaction(pool),
       (await pool.query('SELECT @@innodb_lock_wait_timeout'))[0],
@@ -51,12 +51,12 @@ describe('the MySQL driver', () => {
     const before = await session()
 
     // This locks the gap into which the next token of `invoices` goes.
-    const blocker = await bench.shared.getConnection()
+    const blocker = await bench.sharedPool.getConnection()
     await blocker.query('START TRANSACTION')
     await blocker.query(`SELECT token FROM ${table} FORCE INDEX (by_token) WHERE lease_key > 'j' LOCK IN SHARE MODE`)
-    const blocked = store.acquire(request('invoices', 'b'), { timeoutMs: 60_000 })
+    const blocked = store.acquire(makeAcquireRequest('invoices', 'b'), { timeoutMs: 60_000 })
     const isRunning = "SELECT 1 FROM information_schema.PROCESSLIST WHERE INFO LIKE 'UPDATE%' AND COMMAND <> 'Sleep'"
-    await waitUntil('a wait', async () => (await bench.shared.query<RowDataPacket[]>(isRunning))[0].length)
+    await waitUntil('a wait', async () => (await bench.sharedPool.query<RowDataPacket[]>(isRunning))[0].length)
     expect(await session()).toEqual(before)
     await blocker.rollback()
     blocker.release()
@@ -64,28 +64,28 @@ describe('the MySQL driver', () => {
   })
 
   it('at READ COMMITTED, whileHeld does not delay the neighbouring keys', async () => {
-    const table = fresh('leases')
+    const table = uniqueName('leases')
     const store = bench.store({ table })
-    const grant = grantOf('orders', 'a', await granted(store, 'orders', 'a'))
-    const tx = await bench.shared.getConnection()
+    const grant = makeGrant('orders', 'a', await acquireOrThrow(store, 'orders', 'a'))
+    const tx = await bench.sharedPool.getConnection()
     await tx.query('SET TRANSACTION ISOLATION LEVEL READ COMMITTED')
     await tx.beginTransaction()
     await mysqlFence({ leases: { table } }).whileHeld(tx, grant)
-    for (const key of ['invoices', 'payments']) await granted(store, key, 'b')
+    for (const key of ['invoices', 'payments']) await acquireOrThrow(store, key, 'b')
     await tx.rollback()
     tx.release()
   })
 
   it('never commits a transaction that the application left open on a connection of the pool', async () => {
     const pool = bench.pool({ connectionLimit: 1 })
-    const records = mysqlRecords(pool, { table: fresh('records') })
+    const records = mysqlRecords(pool, { table: uniqueName('records') })
     await records.install()
     await pool.query('CREATE TABLE abandoned (n INT)')
     await pool.query('START TRANSACTION')
     await pool.query('INSERT INTO abandoned VALUES (1)')
     await expect(records.inspect('order')).rejects.toThrow(/returned to the pool with an open transaction/)
     expect(await once(records, { key: 'order', fingerprint: 'same' }, () => 'paid')).toBe('paid')
-    expect((await bench.shared.query<RowDataPacket[]>('SELECT * FROM abandoned'))[0]).toEqual([])
+    expect((await bench.sharedPool.query<RowDataPacket[]>('SELECT * FROM abandoned'))[0]).toEqual([])
   })
 
   it('stops waiting for a connection for the change log when the pool stays exhausted', async () => {
@@ -94,7 +94,7 @@ describe('the MySQL driver', () => {
     const setTimer = systemClock.setTimer.bind(systemClock)
     const hurried = vi.spyOn(systemClock, 'setTimer').mockImplementation((_ms, fire) => setTimer(1, fire))
     const source = mysqlChanges(pool) as unknown as { open(tables: string[]): Promise<unknown> }
-    const opening = reasonOf(source.open(['users']))
+    const opening = expectRejection(source.open(['users']))
     hurried.mockRestore()
     expect(await opening).toMatchObject({ outcome: 'none', message: expect.stringMatching(/no free connection/) })
     taken.release()

@@ -6,25 +6,25 @@ import { type FenceEvent, IDLE_LIMIT_OPTION } from '../../../../src/fence/wait-m
 import { type MysqlFenceConnection, mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { intercepting } from '../../../fence/prune-cases.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
-import { Bench, fresh, grantOf } from '../harness.js'
+import { MysqlFixture, makeGrant, uniqueName } from '../harness.js'
 
-const bench = Bench.here({ args: ['--innodb-lock-wait-timeout=300'] })
+const bench = MysqlFixture.forSuite({ args: ['--innodb-lock-wait-timeout=300'] })
 
 /** A fence with its own table. Its waiters end a marked transaction as soon as they have seen it idle. */
 async function scene() {
-  const [table, events] = [fresh('fence'), [] as FenceEvent[]]
+  const [table, events] = [uniqueName('fence'), [] as FenceEvent[]]
   const options = { table, onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 1 }
   const fence = mysqlFence(options)
-  await fence.install(bench.shared)
+  await fence.install(bench.sharedPool)
   const leftMarks = async () =>
-    (await bench.shared.query<RowDataPacket[]>(`SELECT 1 FROM ${table} WHERE token = 0`))[0].length
+    (await bench.sharedPool.query<RowDataPacket[]>(`SELECT 1 FROM ${table} WHERE token = 0`))[0].length
   return { table, events, fence, leftMarks }
 }
 
-const grant = (token: number, key = 'prices') => grantOf(key, `claim ${token}`, token)
+const grant = (token: number, key = 'prices') => makeGrant(key, `claim ${token}`, token)
 
 async function begin(...settings: string[]): Promise<PoolConnection> {
-  const tx = await bench.shared.getConnection()
+  const tx = await bench.sharedPool.getConnection()
   for (const sql of [...settings, 'BEGIN']) await tx.query(sql)
   return tx
 }
@@ -94,7 +94,7 @@ describe('without contention', () => {
     ['DELETE', 'OLD', 9],
   ])('admit goes on without marks if a trigger rejects their %s', async (verb, row, left) => {
     const { fence, table, leftMarks } = await scene()
-    await bench.shared.query(`CREATE TRIGGER ${table} BEFORE ${verb} ON ${table} FOR EACH ROW
+    await bench.sharedPool.query(`CREATE TRIGGER ${table} BEFORE ${verb} ON ${table} FOR EACH ROW
       IF ${row}.token = 0 THEN SIGNAL SQLSTATE '45000'; END IF`)
     const tx = await begin()
     for (const key of ['first', 'second']) await fence.admit(tx, grant(7, key))
@@ -117,15 +117,15 @@ describe('without contention', () => {
   it("admit gets in if only the gap of its marks stays locked until the application's limit", async () => {
     const { table } = await scene()
     const fence = mysqlFence({ table, onEvent() {} })
-    await fence.transaction(bench.shared, grant(1))
+    await fence.transaction(bench.sharedPool, grant(1))
     await (await begin()).query(`SELECT 1 FROM ${table} WHERE resource = X'ff' FOR UPDATE`)
     await expect(fence.admit(await begin('SET innodb_lock_wait_timeout = 1'), grant(1))).resolves.toBeUndefined()
   })
 })
 
 it('the first concurrent admit on a server does not fix the snapshot before the previous holder commits', async () => {
-  const database = fresh('unknown')
-  await bench.shared.query(`CREATE DATABASE ${database}`)
+  const database = uniqueName('unknown')
+  await bench.sharedPool.query(`CREATE DATABASE ${database}`)
   const [pool, fence] = [bench.pool({ database }), mysqlFence({ concurrent: true })]
   await fence.install(pool)
   await pool.query('CREATE TABLE notes (id INT PRIMARY KEY)')
@@ -145,7 +145,7 @@ describe('a waiter', () => {
     const { fence, events, leftMarks } = await scene()
     const frozen = await begin()
     await fence.admit(frozen, grant(1))
-    await fence.transaction(bench.shared, grant(2))
+    await fence.transaction(bench.sharedPool, grant(2))
     expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended', connection: frozen.threadId }))
     await expect(frozen.commit()).rejects.toThrow()
     expect(await leftMarks()).toBe(0)
@@ -165,7 +165,7 @@ describe('a waiter', () => {
     const { fence, events } = await scene()
     const tx = await begin()
     let next: Promise<unknown> | undefined
-    const connection = await fence.transaction(bench.shared, grant(1), async (old) => {
+    const connection = await fence.transaction(bench.sharedPool, grant(1), async (old) => {
       await old.query('SET SESSION wait_timeout = 300')
       next = fence.admit(tx, grant(2))
       await waitUntil('a report', () => events.some((one) => 'connections' in one && one.connections.length > 0))

@@ -9,13 +9,13 @@ import { classifyError, errorCodeOf } from '../../../../src/stores/mysql/driver/
 import { createOrmConnection } from '../../../../src/stores/mysql/driver/orm.js'
 import { type MysqlFenceConnection, mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { detectOrm } from '../../../../src/stores/shared/sql/orms.js'
-import { A_WEEK, grantAt, OLD, RECENT } from '../../../fence/prune-cases.js'
+import { grantWithToken, OLD_TOKEN, OLDER_THAN_A_WEEK, RECENT_TOKEN } from '../../../fence/prune-cases.js'
 import { SOAK } from '../../../runner/soak.js'
 import { isMysql, waitUntil } from '../../../servers/mysql.js'
 import { canStartCluster } from '../../../servers/mysql-cluster.js'
 import { loadOrms, type OrmName } from '../../shared/sql/opened-orm.js'
-import { ClusterBench, type NodeIndex, rowsOf } from '../cluster-bench.js'
-import { fresh, granted, grantOf, reasonOf, request } from '../harness.js'
+import { ClusterFixture, type NodeIndex, rowsOf } from '../cluster-fixture.js'
+import { acquireOrThrow, expectRejection, makeAcquireRequest, makeGrant, uniqueName } from '../harness.js'
 
 type Fenced = (grant: Grant, work?: (tx: MysqlFenceConnection) => Promise<unknown>) => Promise<unknown>
 
@@ -40,7 +40,7 @@ async function inTransaction<T>(pool: Pool, work: (tx: PoolConnection) => Promis
 }
 
 describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () => {
-  const bench = ClusterBench.here()
+  const bench = ClusterFixture.forSuite()
   const { cluster } = bench
 
   beforeAll(() =>
@@ -111,18 +111,18 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     ...ORMS.map((name) => [`a concurrent admit through ${name}`, through(name)] as const),
   ])('%s', (_, open) => {
     it('a stale holder cannot commit on a node that has yet to apply the write of the next holder', async () => {
-      const [near, far, key] = [await open(0), await open(1), fresh()]
-      const [old, next] = [grantOf(key, 'old', 1), grantOf(key, 'next', 2)]
+      const [near, far, key] = [await open(0), await open(1), uniqueName()]
+      const [old, next] = [makeGrant(key, 'old', 1), makeGrant(key, 'next', 2)]
       await near(old).then(() => near(old))
-      await far(grantOf(fresh(), 'opens a connection'))
+      await far(makeGrant(uniqueName(), 'opens a connection'))
       await delayOtherNode(1)
       await far(next, count(next))
-      await reasonOf(near(old, count(old)))
+      await expectRejection(near(old, count(old)))
       expect((await historyOf(key)).tokens).toEqual([2])
     })
 
     inSoak('simultaneous transactions of one holder all commit, one at a time', async () => {
-      const [fenced, grant] = [await open(0), grantOf(fresh(), 'a')]
+      const [fenced, grant] = [await open(0), makeGrant(uniqueName(), 'a')]
       for (const _round of ['raises the token', 'repeats it']) {
         await Promise.all(upTo(4).map(() => fenced(grant, count(grant))))
       }
@@ -132,13 +132,13 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     })
 
     inSoak('under forced handovers between the nodes, each transaction sees all earlier ones', async () => {
-      const [nodes, key] = [[await open(0), await open(1)], fresh()]
+      const [nodes, key] = [[await open(0), await open(1)], uniqueName()]
       const store = mysqlStore(bench.pool(0))
       const holders: Promise<void>[] = []
       let isOver = false
       try {
         for (const turn of upTo(12)) {
-          const grant = grantOf(key, `claim ${turn}`, await granted(store, key, `claim ${turn}`))
+          const grant = makeGrant(key, `claim ${turn}`, await acquireOrThrow(store, key, `claim ${turn}`))
           let commits = 0
           const write = async (): Promise<void> => {
             while (!isOver) {
@@ -163,7 +163,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   })
 
   inSoak('simultaneous transactions of one holder on both nodes either commit in order or get a conflict', async () => {
-    const [nodes, grant] = [[transacting(0), transacting(1)], grantOf(fresh(), 'a')]
+    const [nodes, grant] = [[transacting(0), transacting(1)], makeGrant(uniqueName(), 'a')]
     const outcomes = await Promise.allSettled(upTo(12).map((i) => nodes[i % 2]?.(grant, count(grant))))
     const errors = outcomes.flatMap((outcome) => (outcome.status === 'rejected' ? [outcome.reason] : []))
     expect(errors.filter((error) => !isConflict(error))).toEqual([])
@@ -175,7 +175,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
     ['transaction', transacting],
     ['admit', admitting(concurrent)],
   ])('a nested %s of the same holder is rejected, also while another transaction waits', async (_, open) => {
-    const [pool, inner, grant] = [bench.pool(0), open(0), grantOf(fresh(), 'a')]
+    const [pool, inner, grant] = [bench.pool(0), open(0), makeGrant(uniqueName(), 'a')]
     await fence.transaction(pool, grant)
     let [isOpen, isWaitedFor] = [false, false]
     const outer = fence.transaction(pool, grant, async (tx) => {
@@ -192,11 +192,11 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   })
 
   it('inside a transaction, the holder may admit on its tx, use another resource, and start a later one', async () => {
-    const [pool, grant] = [bench.pool(0), grantOf(fresh(), 'a')]
+    const [pool, grant] = [bench.pool(0), makeGrant(uniqueName(), 'a')]
     let later: Promise<unknown> | undefined
     await fence.transaction(pool, grant, async (tx) => {
       await concurrent.admit(tx, grant)
-      await fence.transaction(pool, grantOf(fresh(), 'a'))
+      await fence.transaction(pool, makeGrant(uniqueName(), 'a'))
       await count(grant)(tx)
       later = fence.transaction(pool, grant, count(grant))
     })
@@ -205,37 +205,40 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   })
 
   inSoak('a nested admit inside an admit fails at the lock timeout', async () => {
-    const [pool, grant] = [bench.pool(0), grantOf(fresh(), 'a')]
+    const [pool, grant] = [bench.pool(0), makeGrant(uniqueName(), 'a')]
     const nested = admitting(concurrent)(0)(grant, () =>
       inTransaction(pool, (tx) => tx.query('SET innodb_lock_wait_timeout = 1').then(() => concurrent.admit(tx, grant))),
     )
-    expect(errorCodeOf(await reasonOf(nested))).toBe(1205)
+    expect(errorCodeOf(await expectRejection(nested))).toBe(1205)
   })
 
   it('a user with privileges on the fence table alone also writes its row in each transaction', async () => {
     await bench.run('CREATE USER writer', 'GRANT SELECT, INSERT, UPDATE ON holdfast_fence TO writer')
     // The process remembers the kind of server for each default database, so this pool has none.
     const pool = bench.pool(1, { user: 'writer', database: '' })
-    const [limited, grant] = [mysqlFence({ database: 'test' }), grantOf(fresh(), 'a')]
+    const [limited, grant] = [mysqlFence({ database: 'test' }), makeGrant(uniqueName(), 'a')]
     for (const _ of upTo(3)) await limited.transaction(pool, grant)
     const row = 'SELECT admissions FROM test.holdfast_fence WHERE resource = ?'
     expect(await rowsOf(pool, row, [grant.key])).toEqual([{ admissions: 3 }])
   })
 
   it('prune on a lagging node keeps the token that a new holder has stored on the other node', async () => {
-    const [near, far, key] = [bench.pool(0), bench.pool(1), fresh('pruned')]
-    await fence.transaction(near, grantAt(key, OLD))
+    const [near, far, key] = [bench.pool(0), bench.pool(1), uniqueName('pruned')]
+    await fence.transaction(near, grantWithToken(key, OLD_TOKEN))
     await delayOtherNode(1)
-    await fence.transaction(far, grantAt(key, RECENT))
-    expect(await fence.prune(near, { ...A_WEEK, prefix: key }).catch(classifyError)).toBeOneOf([0, 'conflict'])
+    await fence.transaction(far, grantWithToken(key, RECENT_TOKEN))
+    expect(await fence.prune(near, { ...OLDER_THAN_A_WEEK, prefix: key }).catch(classifyError)).toBeOneOf([
+      0,
+      'conflict',
+    ])
     await cluster.caughtUp()
-    await expect(fence.transaction(near, grantAt(key, OLD))).rejects.toThrow(StaleTokenError)
+    await expect(fence.transaction(near, grantWithToken(key, OLD_TOKEN))).rejects.toThrow(StaleTokenError)
   })
 
   inSoak('onceInTransaction commits once, although a lagging node runs the function again', async () => {
     const records = mysqlRecords(bench.pool(0))
     await records.install()
-    const grant = grantOf(fresh(), 'a')
+    const grant = makeGrant(uniqueName(), 'a')
     const attempt = (node: NodeIndex) =>
       inTransaction(bench.pool(node), (tx) =>
         onceInTransaction(tx, records, { key: grant.key, fingerprint: 'same' }, () => count(grant)(tx)),
@@ -252,15 +255,15 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
   inSoak("whileHeld blocks a new grant on the store's node, and not from another node", async () => {
     const store = mysqlStore(bench.pool(0))
     async function isGrantedMeanwhile(node: NodeIndex): Promise<boolean> {
-      const key = fresh()
-      const grant = grantOf(key, 'old', await granted(store, key, 'old'))
+      const key = uniqueName()
+      const grant = makeGrant(key, 'old', await acquireOrThrow(store, key, 'old'))
       await store.release(grant)
       await cluster.caughtUp()
       const tx = await bench.pool(node).getConnection()
       await tx.beginTransaction()
       await fence.whileHeld(tx, grant)
       const answer = await store
-        .acquire(request(key, 'next'), node === 0 ? { timeoutMs: 1_000 } : {})
+        .acquire(makeAcquireRequest(key, 'next'), node === 0 ? { timeoutMs: 1_000 } : {})
         .catch(() => undefined)
       tx.destroy()
       return answer?.is === 'granted'
@@ -271,7 +274,7 @@ describe.runIf(canStartCluster && (SOAK || !isMysql))('with two primaries', () =
 
   it.runIf(isMysql)('transactions overlap with a single primary, and write the row after a switch back', async () => {
     await bench.run('CREATE DATABASE switched', 'CREATE TABLE switched.holdfast_fence LIKE holdfast_fence')
-    const [pool, grant] = [bench.pool(0, { database: 'switched' }), grantOf(fresh(), 'a')]
+    const [pool, grant] = [bench.pool(0, { database: 'switched' }), makeGrant(uniqueName(), 'a')]
     const admissions = async () => (await rowsOf(pool, 'SELECT admissions FROM holdfast_fence'))[0]?.admissions
     const [{ uuid } = {}] = (await rowsOf(pool, 'SELECT @@server_uuid AS uuid')) as { uuid?: string }[]
     await pool.query('SELECT group_replication_switch_to_single_primary_mode(?)', [uuid])

@@ -4,23 +4,23 @@ import { mysqlFence, mysqlRecords, mysqlStore } from '../../../../src/stores/mys
 import { lateStatementCases, type Subject } from '../../shared/sql/late-statements.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
 import { prismaGuardCases } from '../../shared/sql/prisma-guard-cases.js'
-import { Bench } from '../harness.js'
+import { MysqlFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 const fence = mysqlFence()
 const place = () => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` }) as const
-const rowsOf = async (sql: string) => (await bench.shared.query(sql))[0] as unknown[]
+const rowsOf = async (sql: string) => (await bench.sharedPool.query(sql))[0] as unknown[]
 
 beforeAll(async () => {
-  await bench.shared.query('CREATE TABLE notes (id VARCHAR(64) PRIMARY KEY)')
-  await fence.install(bench.shared)
+  await bench.sharedPool.query('CREATE TABLE notes (id VARCHAR(64) PRIMARY KEY)')
+  await fence.install(bench.sharedPool)
 })
 
 const subject: Subject = {
   place,
   fence,
-  pool: () => bench.shared,
-  connect: () => bench.shared.getConnection(),
+  pool: () => bench.sharedPool,
+  connect: () => bench.sharedPool.getConnection(),
   rowsOf,
 }
 

@@ -11,14 +11,14 @@ import { type Client, type Engine, entranceCases } from '../../../fence/entrance
 import { waitUntil } from '../../../servers/waiting.js'
 import { loadOrms, ORMS, type Place } from '../../shared/sql/opened-orm.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
-import { Bench, grantOf } from '../harness.js'
+import { MysqlFixture, makeGrant } from '../harness.js'
 
-const bench = Bench.here({ args: ['--max-connections=400', '--innodb-lock-wait-timeout=300'] })
-beforeAll(() => bench.shared.query('CREATE TABLE notes (id VARCHAR(64) PRIMARY KEY)'))
+const bench = MysqlFixture.forSuite({ args: ['--max-connections=400', '--innodb-lock-wait-timeout=300'] })
+beforeAll(() => bench.sharedPool.query('CREATE TABLE notes (id VARCHAR(64) PRIMARY KEY)'))
 
 const place = (): Place => ({ engine: 'mysql', url: `mysql://root@127.0.0.1:${bench.server.port}/test` })
 const has = async (id: string) =>
-  (await bench.shared.query<RowDataPacket[]>('SELECT 1 FROM notes WHERE id = ?', [id]))[0].length > 0
+  (await bench.sharedPool.query<RowDataPacket[]>('SELECT 1 FROM notes WHERE id = ?', [id]))[0].length > 0
 
 const NAMES = [...ORMS, 'Drizzle 1'] as const
 
@@ -41,9 +41,9 @@ it.each(NAMES)('fence.install through %s adds the marker to the table of a migra
   const orm = await (await loadOrms())[name](place())
   onTestFinished(async () => void (await orm.close()))
   const fence = mysqlFence({ table: 'migrated' })
-  await bench.shared.query(fence.schema)
+  await bench.sharedPool.query(fence.schema)
   await fence.install(orm.db)
-  await expect(bench.shared.query('DROP PROCEDURE migrated_installed')).resolves.toBeDefined()
+  await expect(bench.sharedPool.query('DROP PROCEDURE migrated_installed')).resolves.toBeDefined()
 })
 
 it('fence.install refuses the transaction of an ORM, which MySQL would commit', async () => {
@@ -61,7 +61,7 @@ it('admit refuses the transaction of an ORM after DDL has committed it', async (
   await fence.install(orm.db)
   const admitting = orm.transaction(async (tx) => {
     await (tx as unknown as { raw(sql: string): Promise<unknown> }).raw('CREATE TABLE other (id INT)')
-    await fence.admit(tx, grantOf('prices', 'first'))
+    await fence.admit(tx, makeGrant('prices', 'first'))
   })
   await expect(admitting).rejects.toBeInstanceOf(InvalidArgumentError)
 })
@@ -70,9 +70,9 @@ it('a Prisma extension that opens a transaction for each statement is rejected, 
   const orm = (await loadOrms()).prismaWithTenant(place())
   onTestFinished(async () => void (await orm.close()))
   const fence = mysqlFence()
-  await fence.install(bench.shared)
+  await fence.install(bench.sharedPool)
   for (const call of [fence.admit, fence.whileHeld]) {
-    const calling = orm.transaction((tx) => call(tx, grantOf('tenant', 'a')))
+    const calling = orm.transaction((tx) => call(tx, makeGrant('tenant', 'a')))
     await expect(calling).rejects.toThrow('pass a tx of the unwrapped client')
   }
 })
@@ -168,7 +168,7 @@ describe('every entrance', () => {
     await admin.query('GRANT SELECT ON test.notes TO third')
     const client = driver({ user: 'third' })
     onTestFinished(async () => void (await client.close()))
-    await client.transaction((tx) => mysqlFence().admit(tx, grantOf('no delete', 'a')))
+    await client.transaction((tx) => mysqlFence().admit(tx, makeGrant('no delete', 'a')))
     const marks = Array.from({ length: SCENES }, (_, n) => `SELECT 1 FROM scene_${n + 1} WHERE token = 0`)
     expect(await rowsOf(marks.join(' UNION ALL '))).toEqual([])
   })

@@ -8,9 +8,9 @@ import { beforeAll, describe, expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
-import { Bench, fresh, grantOf } from '../harness.js'
+import { MysqlFixture, makeGrant, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 const fence = mysqlFence()
 
 beforeAll(async () => {
@@ -86,17 +86,17 @@ const builders: Record<string, () => { write: Write; end(): Promise<unknown> }> 
 describe.each(Object.keys(builders))('%s', (name) => {
   it('the fence admits the newest holder, and a stale write is rolled back', async () => {
     const { write, end } = (builders[name] as () => { write: Write; end(): Promise<unknown> })()
-    const id = fresh()
+    const id = uniqueName()
     const body = async () => {
-      const [[row]] = await bench.shared.query<RowDataPacket[]>('SELECT body FROM reports WHERE id = ?', [id])
+      const [[row]] = await bench.sharedPool.query<RowDataPacket[]>('SELECT body FROM reports WHERE id = ?', [id])
       return row?.body
     }
-    await write(grantOf(id, 'first', 9), id, 'nine')
-    await write(grantOf(id, 'second', 10), id, 'ten')
-    await expect(write(grantOf(id, 'first', 9), id, 'late')).rejects.toBeInstanceOf(StaleTokenError)
-    await expect(write(grantOf(id, 'other', 10), id, 'other')).rejects.toBeInstanceOf(StaleTokenError)
+    await write(makeGrant(id, 'first', 9), id, 'nine')
+    await write(makeGrant(id, 'second', 10), id, 'ten')
+    await expect(write(makeGrant(id, 'first', 9), id, 'late')).rejects.toBeInstanceOf(StaleTokenError)
+    await expect(write(makeGrant(id, 'other', 10), id, 'other')).rejects.toBeInstanceOf(StaleTokenError)
     expect(await body()).toBe('ten')
-    await write(grantOf(id, 'second', 10), id, 'ten again')
+    await write(makeGrant(id, 'second', 10), id, 'ten again')
     expect(await body()).toBe('ten again')
     await end()
   })

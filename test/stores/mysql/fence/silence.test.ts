@@ -2,9 +2,9 @@
 import { describe, it } from 'vitest'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
 import { expectToWait, type SilentWay, silenceCases } from '../../../fence/silence-cases.js'
-import { Bench } from '../harness.js'
+import { MysqlFixture } from '../harness.js'
 
-const wayOn = (bench: Bench): SilentWay => ({
+const wayOn = (bench: MysqlFixture): SilentWay => ({
   port: () => bench.server.port,
   before: [/SET @holdfast_own_timeout/, /CONNECTION_ID/, /START TRANSACTION/, /SAVEPOINT/, /LOCK IN SHARE MODE/],
   reset: /@holdfast_own_timeout = NULL/,
@@ -28,10 +28,10 @@ const wayOn = (bench: Bench): SilentWay => ({
   },
 })
 
-describe('with default settings', () => silenceCases(wayOn(Bench.here())))
+describe('with default settings', () => silenceCases(wayOn(MysqlFixture.forSuite())))
 
 describe('with innodb_rollback_on_timeout', () => {
-  const bench = Bench.here({ args: ['--innodb-rollback-on-timeout'] })
+  const bench = MysqlFixture.forSuite({ args: ['--innodb-rollback-on-timeout'] })
   it("the check waits in one piece, for the application's limit of 50 seconds", () =>
     expectToWait(wayOn(bench), 55_000))
 })

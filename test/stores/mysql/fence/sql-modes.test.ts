@@ -4,11 +4,11 @@ import { it } from 'vitest'
 import { LeaseLostError, StaleTokenError } from '../../../../src/core/errors.js'
 import { IDLE_LIMIT_OPTION } from '../../../../src/fence/wait-monitor.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { A_WEEK, grantAt, OLD, RECENT } from '../../../fence/prune-cases.js'
+import { grantWithToken, OLD_TOKEN, OLDER_THAN_A_WEEK, RECENT_TOKEN } from '../../../fence/prune-cases.js'
 import { isMysql } from '../../../servers/mysql.js'
-import { Bench, fresh, granted, grantOf } from '../harness.js'
+import { acquireOrThrow, MysqlFixture, makeGrant, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 
 const MODES = [
   '',
@@ -21,7 +21,7 @@ const KEY = `it's "a\\b"`
 
 it.concurrent.for(MODES)('with sql_mode "%s", every method of the fence works', async (mode, context) => {
   const { expect, onTestFinished } = context
-  const database = fresh('mode')
+  const database = uniqueName('mode')
   const plain = bench.server.pool()
   await plain.query(`CREATE DATABASE ${database}`).finally(() => plain.end())
   const pool = bench.server.pool({ database })
@@ -31,24 +31,27 @@ it.concurrent.for(MODES)('with sql_mode "%s", every method of the fence works', 
   const options = { concurrent: true, onEvent() {}, [IDLE_LIMIT_OPTION]: 1 }
   const fence = mysqlFence(options)
 
-  for (const key of [KEY, 'mail:1', 'mail:2']) await fence.transaction(pool, grantAt(key, OLD))
-  await fence.transaction(pool, grantAt('mail:2', RECENT))
-  await fence.transaction(pool, grantAt('mail:2', RECENT))
-  await expect(fence.transaction(pool, grantAt('mail:2', OLD))).rejects.toThrow(StaleTokenError)
-  await expect(fence.transaction(pool, grantOf('mail:2', 'rival', RECENT))).rejects.toThrow(StaleTokenError)
-  expect([await fence.prune(pool, { ...A_WEEK, prefix: 'mail:' }), await fence.prune(pool, A_WEEK)]).toEqual([1, 1])
+  for (const key of [KEY, 'mail:1', 'mail:2']) await fence.transaction(pool, grantWithToken(key, OLD_TOKEN))
+  await fence.transaction(pool, grantWithToken('mail:2', RECENT_TOKEN))
+  await fence.transaction(pool, grantWithToken('mail:2', RECENT_TOKEN))
+  await expect(fence.transaction(pool, grantWithToken('mail:2', OLD_TOKEN))).rejects.toThrow(StaleTokenError)
+  await expect(fence.transaction(pool, makeGrant('mail:2', 'rival', RECENT_TOKEN))).rejects.toThrow(StaleTokenError)
+  expect([
+    await fence.prune(pool, { ...OLDER_THAN_A_WEEK, prefix: 'mail:' }),
+    await fence.prune(pool, OLDER_THAN_A_WEEK),
+  ]).toEqual([1, 1])
   await fence.install(pool)
 
   const [frozen, next] = [await pool.getConnection(), await pool.getConnection()]
   for (const tx of [frozen, next]) await tx.beginTransaction()
-  await fence.admit(frozen, grantAt(KEY, 5))
-  await fence.admit(next, grantAt(KEY, 6))
+  await fence.admit(frozen, grantWithToken(KEY, 5))
+  await fence.admit(next, grantWithToken(KEY, 6))
   await expect(frozen.commit()).rejects.toThrow()
   await next.commit()
   const [rows] = await pool.query<RowDataPacket[]>('SELECT token FROM holdfast_fence ORDER BY token')
-  expect(rows).toEqual([{ token: 6 }, { token: RECENT }])
+  expect(rows).toEqual([{ token: 6 }, { token: RECENT_TOKEN }])
 
-  const held = grantOf(KEY, 'a', await granted(store, KEY, 'a'))
+  const held = makeGrant(KEY, 'a', await acquireOrThrow(store, KEY, 'a'))
   await next.beginTransaction()
   await fence.whileHeld(next, held)
   await expect(fence.whileHeld(next, { ...held, token: held.token - 1 })).rejects.toThrow(LeaseLostError)

@@ -5,7 +5,7 @@ import { once, onceInTransaction } from '../../../../src/idempotency/index.js'
 import { mysqlRecords, mysqlRecordsSchema } from '../../../../src/stores/mysql/index.js'
 import { goldenRecords, readsGolden } from '../../../idempotency/golden.js'
 import { sameAsProtocol } from '../../../idempotency/histories.js'
-import { asks, ran } from '../../../idempotency/record-cases.js'
+import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
 import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
 import { MysqlServer } from '../../../servers/mysql.js'
@@ -96,19 +96,19 @@ describe('mysql records', () => {
   it('concurrent first uses create the database and the table once', async () => {
     const pools = Array.from({ length: 10 }, () => server.pool({ connectionLimit: 1 }))
     const all = pools.map((one) => mysqlRecords(one, { database: 'to be made', table: 'r' }))
-    const answers = await Promise.all(all.map((records) => records.begin(asks({ key: 'first' }))))
+    const answers = await Promise.all(all.map((records) => records.begin(makeBeginRequest({ key: 'first' }))))
     expect(answers.filter(({ is }) => is === 'run')).toHaveLength(1)
     await Promise.all(pools.map((one) => one.end()))
   })
 
   it('are not made without migrate; the SQL for it can be run by hand, twice', async () => {
     const records = mysqlRecords(pool, { table: 'by hand', migrate: false })
-    await expect(records.begin(asks())).rejects.toMatchObject({
+    await expect(records.begin(makeBeginRequest())).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/mysqlRecordsSchema/),
     })
     for (let i = 0; i < 2; i++) await pool.query(mysqlRecordsSchema({ table: 'by hand' }))
-    await ran(records, asks())
+    await ran(records, makeBeginRequest())
   })
 
   it('say that the table is missing if the transaction of the application holds the only connection', async () => {
@@ -116,10 +116,10 @@ describe('mysql records', () => {
     const records = mysqlRecords(small, { table: 'missing' })
     const tx = await small.getConnection()
     await tx.beginTransaction()
-    await expect(records.inTransaction.begin(tx, asks())).rejects.toThrow(/records.install\(\)/)
+    await expect(records.inTransaction.begin(tx, makeBeginRequest())).rejects.toThrow(/records.install\(\)/)
     await tx.rollback()
     tx.release()
-    await ran(records, asks())
+    await ran(records, makeBeginRequest())
     await records.close()
     await small.end()
   })
@@ -152,7 +152,7 @@ describe('mysql records', () => {
     const records = mysqlRecords(own, { table: `set up ${name}` })
     const key = 'it\'s \\ "quoted" 💶'
     for (let round = 0; round < 5; round++) {
-      const asked = Array.from({ length: 10 }, () => records.begin(asks({ key: `${key}${round}` })))
+      const asked = Array.from({ length: 10 }, () => records.begin(makeBeginRequest({ key: `${key}${round}` })))
       expect((await Promise.all(asked)).filter(({ is }) => is === 'run')).toHaveLength(1)
     }
     const receipt = { text: '\\\'"`💶' }
@@ -160,19 +160,26 @@ describe('mysql records', () => {
     expect(await once(mysqlRecords(pool, { table: `set up ${name}` }), { key, fingerprint: 'f' }, () => ({}))).toEqual(
       receipt,
     )
-    const request = asks({ key: 'dead', ttlMs: 60_000 })
+    const request = makeBeginRequest({ key: 'dead', ttlMs: 60_000 })
     await ran(records, request)
-    expect(await records.begin(asks({ key: 'dead' }))).toMatchObject({ is: 'running' })
+    expect(await records.begin(makeBeginRequest({ key: 'dead' }))).toMatchObject({ is: 'running' })
     await pool.query(`UPDATE \`set up ${name}\` SET term_us = term_us - 60000000 WHERE record_key = 'dead'`)
-    expect(await records.begin(asks({ key: 'dead' }))).toMatchObject({ is: 'unknown' })
-    expect(await ran(records, asks({ key: 'dead', takeOver: true }))).toMatchObject({ attempt: 2, afterUnknown: true })
+    expect(await records.begin(makeBeginRequest({ key: 'dead' }))).toMatchObject({ is: 'unknown' })
+    expect(await ran(records, makeBeginRequest({ key: 'dead', takeOver: true }))).toMatchObject({
+      attempt: 2,
+      afterUnknown: true,
+    })
     await own.end()
   })
 
   it('refuse calls after close, with the outcome none', async () => {
     const records = mysqlRecords(pool, { table: 'closed' })
     await records.close()
-    const calls = [records.begin(asks()), records.finish(asks(), { is: 'returned', text: '1' }, 1), records.prune()]
+    const calls = [
+      records.begin(makeBeginRequest()),
+      records.finish(makeBeginRequest(), { is: 'returned', text: '1' }, 1),
+      records.prune(),
+    ]
     const reason = { outcome: 'none', message: expect.stringContaining('these records are closed') }
     expect(await Promise.allSettled(calls)).toMatchObject(calls.map(() => ({ reason })))
   })
@@ -205,10 +212,10 @@ describe('mysql records', () => {
   ])('fail a claim %s', async (table, sql, key, message) => {
     const own = server.pool({ flags: ['-FOUND_ROWS'] })
     const records = mysqlRecords(own, { table, clock: lenientClock() })
-    await ran(records, asks({ key: 'old' }))
+    await ran(records, makeBeginRequest({ key: 'old' }))
     await own.query('UPDATE ?? SET term_us = 1', [table])
     await own.query(sql, [table])
-    await expect(records.begin(asks({ key, takeOver: true }))).rejects.toThrow(message)
+    await expect(records.begin(makeBeginRequest({ key, takeOver: true }))).rejects.toThrow(message)
     await records.close()
     await own.end()
   })

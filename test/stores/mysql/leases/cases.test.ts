@@ -9,12 +9,21 @@ import { StoreError } from '../../../../src/core/errors.js'
 import { systemRandom } from '../../../../src/core/random.js'
 import { createLeases } from '../../../../src/index.js'
 import { mysqlFence } from '../../../../src/stores/mysql/index.js'
-import { pass, waitUntil } from '../../../servers/mysql.js'
+import { realSleep, waitUntil } from '../../../servers/mysql.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { expire, lenientClock } from '../../shared/sql/timing.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
+import {
+  acquireOrThrow,
+  expectRejection,
+  HOUR_MS,
+  lockRow,
+  MysqlFixture,
+  makeAcquireRequest,
+  makeGrant,
+  uniqueName,
+} from '../harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 
 beforeAll(() => bench.store().install())
 
@@ -42,9 +51,9 @@ describe('keys', () => {
   it('keys that a collation considers equal are two leases, whatever the character set of the connection', async () => {
     const latin1 = poolWith('SET NAMES latin1')
     for (const [one, two] of PAIRS) {
-      const prefix = fresh()
-      await granted(bench.store(), prefix + one, 'a')
-      await granted(bench.store({}, latin1), prefix + two, 'b')
+      const prefix = uniqueName()
+      await acquireOrThrow(bench.store(), prefix + one, 'a')
+      await acquireOrThrow(bench.store({}, latin1), prefix + two, 'b')
       expect(await bench.store().inspect(prefix + one)).toMatchObject({ key: prefix + one, claim: 'a' })
     }
   })
@@ -52,35 +61,37 @@ describe('keys', () => {
 
 describe('other users of the database', () => {
   it("a foreign table with the name of the store's table is reported, and not changed", async () => {
-    await bench.shared.query('CREATE TABLE orders (lease_key VARCHAR(64) PRIMARY KEY, value TEXT)')
-    await bench.shared.query("INSERT INTO orders VALUES ('order:1', 'mine')")
-    expect(await reasonOf(bench.store({ table: 'orders' }).acquire(request('order:1', 'a')))).toMatchObject({
+    await bench.sharedPool.query('CREATE TABLE orders (lease_key VARCHAR(64) PRIMARY KEY, value TEXT)')
+    await bench.sharedPool.query("INSERT INTO orders VALUES ('order:1', 'mine')")
+    expect(
+      await expectRejection(bench.store({ table: 'orders' }).acquire(makeAcquireRequest('order:1', 'a'))),
+    ).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
       message: expect.stringMatching(/was not created by Holdfast/),
     })
-    expect((await bench.shared.query('SELECT * FROM orders'))[0]).toEqual([{ lease_key: 'order:1', value: 'mine' }])
+    expect((await bench.sharedPool.query('SELECT * FROM orders'))[0]).toEqual([{ lease_key: 'order:1', value: 'mine' }])
   })
 
   it('two keys with the same CRC32 are two leases, and a named lock of the application is none', async () => {
     const [one, two] = ['plumless', 'buckeroo']
     expect(crc32(one)).toBe(crc32(two))
-    await Promise.all([one, two].map((name) => granted(bench.store(), name, 'a')))
+    await Promise.all([one, two].map((name) => acquireOrThrow(bench.store(), name, 'a')))
 
     const application = bench.pool({ connectionLimit: 1 })
     expect(await select(application, "GET_LOCK('report', 0)")).toBe(1)
-    await granted(bench.store(), 'report', 'a')
+    await acquireOrThrow(bench.store(), 'report', 'a')
   })
 })
 
 describe('claims', () => {
   it('two acquisitions with the same holder name are two claims, and the late write of the first is refused', async () => {
     const store = bench.store()
-    const [key, holder] = [fresh(), 'host:1']
-    const first = await granted(store, key, 'first', { holder })
-    expect(await store.acquire(request(key, 'second', { holder }))).toMatchObject({ because: 'held' })
+    const [key, holder] = [uniqueName(), 'host:1']
+    const first = await acquireOrThrow(store, key, 'first', { holder })
+    expect(await store.acquire(makeAcquireRequest(key, 'second', { holder }))).toMatchObject({ because: 'held' })
     await expire(store, key, 'first')
-    const second = await granted(store, key, 'second', { holder })
+    const second = await acquireOrThrow(store, key, 'second', { holder })
     const fence = mysqlFence()
     const session = await bench.pool({ connectionLimit: 1 }).getConnection()
     await fence.install(session)
@@ -95,7 +106,7 @@ describe('claims', () => {
       }
     }
     await write('second', second)
-    expect(await reasonOf(write('first', first))).toMatchObject({ code: 'STALE_TOKEN', admitted: second })
+    expect(await expectRejection(write('first', first))).toMatchObject({ code: 'STALE_TOKEN', admitted: second })
     session.release()
   })
 })
@@ -107,25 +118,25 @@ describe('acquire', () => {
     const pool = bench.pool({ port: proxy.port, connectionLimit: 1 })
     const clock = skippingClock()
     const store = bench.store({ clock }, pool)
-    const [kept, given] = [fresh(), fresh()]
+    const [kept, given] = [uniqueName(), uniqueName()]
     for (const claim of ['warm', 'warmer', 'warmest']) {
       for (const key of [kept, given]) {
-        await granted(store, key, claim)
-        await store.release(grantOf(key, claim))
+        await acquireOrThrow(store, key, claim)
+        await store.release(makeGrant(key, claim))
       }
     }
     proxy.swallowReplies()
-    const error = reasonOf(store.acquire(request(kept, 'a'), { timeoutMs: HOUR_MS }))
+    const error = expectRejection(store.acquire(makeAcquireRequest(kept, 'a'), { timeoutMs: HOUR_MS }))
     await waitUntil('the acquire', async () => (await bench.store().inspect(kept))?.claim === 'a')
     clock.skip(HOUR_MS)
     expect(await error).toMatchObject({ outcome: 'unknown' })
     proxy.heal()
-    const token = await granted(store, kept, 'a')
+    const token = await acquireOrThrow(store, kept, 'a')
     expect(await bench.store().inspect(kept)).toMatchObject({ token, changes: 4 })
 
     const leases = createLeases({ store, ttlMs: 60_000, callTimeoutMs: 300, closeStore: false })
     proxy.swallowReplies()
-    expect(await reasonOf(leases.acquire(given, { waitMs: 0 }))).toBeInstanceOf(StoreError)
+    expect(await expectRejection(leases.acquire(given, { waitMs: 0 }))).toBeInstanceOf(StoreError)
     proxy.heal()
     const other = createLeases({ store: bench.store() })
     const lease = await other.acquire(given, { waitMs: 20_000 })
@@ -137,7 +148,7 @@ describe('acquire', () => {
   it('many clients acquire and release the same new keys at any isolation level without a deadlock or two holders', async () => {
     for (const level of ['REPEATABLE READ', 'READ COMMITTED']) {
       const pool = poolWith(`SET SESSION TRANSACTION ISOLATION LEVEL ${level}`, { connectionLimit: 12 })
-      const names = Array.from({ length: 8 }, () => fresh())
+      const names = Array.from({ length: 8 }, () => uniqueName())
       const stores = Array.from({ length: 6 }, () => bench.store({}, pool))
       const holders = new Map<string, string>()
       let grants = 0
@@ -147,14 +158,14 @@ describe('acquire', () => {
             await Promise.all(
               names.map(async (name) => {
                 const claim = systemRandom.claim()
-                const answer = await store.acquire(request(name, claim))
+                const answer = await store.acquire(makeAcquireRequest(name, claim))
                 if (answer.is !== 'granted') return
                 grants++
                 expect(holders.get(name)).toBeUndefined()
                 holders.set(name, claim)
                 await store.renew([{ key: name, claim, ttlMs: HOUR_MS }])
                 holders.delete(name)
-                expect(await store.release(grantOf(name, claim))).toEqual({ is: 'released' })
+                expect(await store.release(makeGrant(name, claim))).toEqual({ is: 'released' })
               }),
             )
             if (round % 4 === 3) await store.prune({ olderThanMs: 0 })
@@ -167,14 +178,14 @@ describe('acquire', () => {
 
   it('an acquire runs at READ COMMITTED, whatever the default of the session', async () => {
     const pool = poolWith('SET SESSION TRANSACTION ISOLATION LEVEL SERIALIZABLE')
-    const key = fresh()
-    const other = await bench.shared.getConnection()
+    const key = uniqueName()
+    const other = await bench.sharedPool.getConnection()
     await other.beginTransaction()
     await other.query('INSERT INTO holdfast_lease (lease_key) VALUES (?)', [Buffer.from(key)])
-    const waits = bench.store({}, pool).acquire(request(key, 'a'), { timeoutMs: 30_000 }) // waits for the row of the other transaction
+    const waits = bench.store({}, pool).acquire(makeAcquireRequest(key, 'a'), { timeoutMs: 30_000 }) // waits for the row of the other transaction
     const seen = await waitUntil('the acquire that waits', async () => {
-      await pass(150) // the server refreshes this view only if it was not read for 100 ms
-      const [rows] = await bench.shared.query<RowDataPacket[]>(
+      await realSleep(150) // the server refreshes this view only if it was not read for 100 ms
+      const [rows] = await bench.sharedPool.query<RowDataPacket[]>(
         "SELECT trx_isolation_level AS level FROM information_schema.innodb_trx WHERE trx_state = 'LOCK WAIT'",
       )
       return rows[0]?.level
@@ -187,23 +198,27 @@ describe('acquire', () => {
 
   it("a release of a locked row has no effect under the session's short lock timeout, and succeeds later", async () => {
     const store = bench.store({ clock: lenientClock() }, poolWith('SET SESSION innodb_lock_wait_timeout = 1'))
-    const key = fresh()
-    await granted(bench.store(), key, 'a')
+    const key = uniqueName()
+    await acquireOrThrow(bench.store(), key, 'a')
     const lock = await lockRow(bench.pool(), key)
-    const asked = store.release(grantOf(key, 'a'), { timeoutMs: 1_500 })
-    expect(await reasonOf(asked)).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
+    const asked = store.release(makeGrant(key, 'a'), { timeoutMs: 1_500 })
+    expect(await expectRejection(asked)).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
     await lock.end()
 
-    expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
-    await granted(bench.store(), key, 'b')
-    expect(await store.acquire(request(key, 'c'))).toMatchObject({ holder: 'holder of b' })
+    expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
+    await acquireOrThrow(bench.store(), key, 'b')
+    expect(await store.acquire(makeAcquireRequest(key, 'c'))).toMatchObject({ holder: 'holder of b' })
   })
 
   it('no operation locks a gap', async () => {
     const pool = bench.pool({ multipleStatements: true })
-    const [low, middle, high] = ['a', 'm', 'z'].map((letter) => `${fresh('gap')} ${letter}`) as [string, string, string]
+    const [low, middle, high] = ['a', 'm', 'z'].map((letter) => `${uniqueName('gap')} ${letter}`) as [
+      string,
+      string,
+      string,
+    ]
     const store = bench.store()
-    for (const key of [low, high]) await granted(store, key, 'a')
+    for (const key of [low, high]) await acquireOrThrow(store, key, 'a')
     // Calls the inner procedures in one transaction, to keep their locks.
     const connection = await pool.getConnection()
     await connection.query('SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED')
@@ -215,7 +230,7 @@ describe('acquire', () => {
        CALL holdfast_lease_v2_renew_one(X'${hex(`${low} not there`)}', 'b', 1000, 0, @is)`,
     )
     for (const ending of ['0', ' between', ' after']) {
-      for (const key of [low, high]) expect(await granted(store, key + ending, 'c')).toBeGreaterThan(0)
+      for (const key of [low, high]) expect(await acquireOrThrow(store, key + ending, 'c')).toBeGreaterThan(0)
     }
     await connection.rollback()
     connection.release()
@@ -235,7 +250,7 @@ describe('clocks', () => {
     'clients whose clocks are hours apart agree on the holder and its expiry, if its clock is %s',
     async (_, offMs) => {
       const [first, second] = [clientOffBy(offMs, 'first'), clientOffBy(-offMs, 'second')]
-      const key = fresh()
+      const key = uniqueName()
       const lease = await first.acquire(key)
       await lease.renew()
       expect(await second.tryAcquire(key)).toBeNull()
@@ -258,9 +273,9 @@ describe('clocks', () => {
       ['+09:00', '-05:00'],
       ['-05:00', '+09:00'],
     ] as const) {
-      const key = fresh()
-      const token = await granted(bench.store({}, zoned(one)), key, 'a', { ttlMs: 60_000 })
-      const held = await bench.store({}, zoned(two)).acquire(request(key, 'b'))
+      const key = uniqueName()
+      const token = await acquireOrThrow(bench.store({}, zoned(one)), key, 'a', { ttlMs: 60_000 })
+      const held = await bench.store({}, zoned(two)).acquire(makeAcquireRequest(key, 'b'))
       expect(held).toMatchObject({ because: 'held', token })
       if (held.is === 'held') expect(held.remainingMs).toBeGreaterThan(0)
       if (held.is === 'held') expect(held.remainingMs).toBeLessThanOrEqual(60_000)
@@ -276,11 +291,13 @@ describe('clocks', () => {
     const summer = poolWith(`SET time_zone = '+02:00', timestamp = ${nowSeconds}`)
     const winter = poolWith(`SET time_zone = '+01:00', timestamp = ${nowSeconds + 3_600}`)
     expect(await select(winter, 'NOW()')).toEqual(await select(summer, 'NOW()'))
-    const table = fresh('daylight')
+    const table = uniqueName('daylight')
     await bench.store({ table }).install()
-    const token = await granted(bench.store({ table }, summer), 'key', 'a', { ttlMs: 60_000 })
-    expect(await bench.store({ table }, summer).acquire(request('key', 'b'))).toMatchObject({ because: 'held' })
-    expect(await granted(bench.store({ table }, winter), 'key', 'c')).toBeGreaterThan(token)
+    const token = await acquireOrThrow(bench.store({ table }, summer), 'key', 'a', { ttlMs: 60_000 })
+    expect(await bench.store({ table }, summer).acquire(makeAcquireRequest('key', 'b'))).toMatchObject({
+      because: 'held',
+    })
+    expect(await acquireOrThrow(bench.store({ table }, winter), 'key', 'c')).toBeGreaterThan(token)
   })
 })
 
@@ -288,15 +305,15 @@ describe('sessions', () => {
   it('a lease survives when all sessions are killed', async () => {
     const pool = bench.pool({ connectionLimit: 2 })
     const store = bench.store({}, pool)
-    const key = fresh()
-    const token = await granted(store, key, 'a')
+    const key = uniqueName()
+    const token = await acquireOrThrow(store, key, 'a')
     await killAll()
-    expect(await bench.store().acquire(request(key, 'b'))).toMatchObject({ because: 'held' })
-    expect(await store.acquire(request(key, 'a'))).toMatchObject({ is: 'granted', token })
+    expect(await bench.store().acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ because: 'held' })
+    expect(await store.acquire(makeAcquireRequest(key, 'a'))).toMatchObject({ is: 'granted', token })
   })
 
   it('negative control: a named lock ends when all sessions are killed', async () => {
-    const key = fresh()
+    const key = uniqueName()
     expect(await select(bench.pool({ connectionLimit: 1 }), 'GET_LOCK(?, 0)', [key])).toBe(1)
     await killAll()
     expect(await select(bench.pool({ connectionLimit: 1 }), 'GET_LOCK(?, 30)', [key])).toBe(1)
@@ -305,17 +322,17 @@ describe('sessions', () => {
   it('a lease survives when the server ends idle sessions (wait_timeout)', async () => {
     const pool = poolWith('SET SESSION wait_timeout = 1')
     const leases = createLeases({ store: bench.store({}, pool), closeStore: false })
-    const key = fresh()
+    const key = uniqueName()
     const lease = await leases.acquire(key, { ttlMs: 60_000, renewEveryMs: 3_000 })
     // The server may have ended the first session already.
     const session = await waitUntil('a session', () => select(pool, 'CONNECTION_ID()').catch(() => undefined))
     const isOpen = () =>
-      select(bench.shared, 'EXISTS (SELECT 1 FROM information_schema.processlist WHERE id = ?)', [session])
+      select(bench.sharedPool, 'EXISTS (SELECT 1 FROM information_schema.processlist WHERE id = ?)', [session])
     await waitUntil('the end of the session', async () => (await isOpen()) === 0)
     const deadlineMs = () => performance.now() + lease.remainingMs
     const beforeMs = deadlineMs()
     await waitUntil('a renewal', () => deadlineMs() > beforeMs + 1_000)
-    expect(await bench.store().acquire(request(key, 'b'))).toMatchObject({ because: 'held' })
+    expect(await bench.store().acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ because: 'held' })
     await lease.release()
     await leases.close()
   })
@@ -323,12 +340,16 @@ describe('sessions', () => {
   it('a lease can be released over another connection than the one that acquired it', async () => {
     for (const connectionLimit of [1, 2, 10]) {
       const stores = [1, 2, 3].map(() => bench.store({}, bench.pool({ connectionLimit })))
-      const key = fresh()
+      const key = uniqueName()
       for (let round = 0; round < 10; round++) {
-        const answers = await Promise.all(stores.map((store, n) => store.acquire(request(key, `${round} ${n}`))))
+        const answers = await Promise.all(
+          stores.map((store, n) => store.acquire(makeAcquireRequest(key, `${round} ${n}`))),
+        )
         const holder = answers.findIndex(({ is }) => is === 'granted')
         expect(answers.filter(({ is }) => is === 'granted')).toHaveLength(1)
-        expect(await stores[(holder + 1) % 3]?.release(grantOf(key, `${round} ${holder}`))).toEqual({ is: 'released' })
+        expect(await stores[(holder + 1) % 3]?.release(makeGrant(key, `${round} ${holder}`))).toEqual({
+          is: 'released',
+        })
       }
       expect(await bench.store().inspect(key)).toMatchObject({ state: 'free', changes: 10 })
     }
@@ -338,27 +359,27 @@ describe('sessions', () => {
     for (const flags of [['-FOUND_ROWS'], ['FOUND_ROWS']]) {
       const pool = bench.pool({ flags, connectionLimit: 2 })
       const store = bench.store({}, pool)
-      const keys = [fresh(), fresh(), fresh()]
-      const tokens = await Promise.all(keys.map((key) => granted(store, key, 'a', { ttlMs: HOUR_MS })))
+      const keys = [uniqueName(), uniqueName(), uniqueName()]
+      const tokens = await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a', { ttlMs: HOUR_MS })))
       for (let round = 0; round < 5; round++) {
         // The ttl is shorter than the remaining time, so nothing changes.
         const leases = keys.map((key) => ({ key, claim: 'a', ttlMs: 1_000 }))
         expect((await store.renew(leases)).map(({ is }) => is)).toEqual(['renewed', 'renewed', 'renewed'])
-        expect(await Promise.all(keys.map((key) => granted(store, key, 'a', { ttlMs: 1_000 })))).toEqual(tokens)
+        expect(await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a', { ttlMs: 1_000 })))).toEqual(tokens)
       }
       for (const n of [1, 2]) {
-        const released = await Promise.all(keys.map((key) => store.release(grantOf(key, 'a'))))
+        const released = await Promise.all(keys.map((key) => store.release(makeGrant(key, 'a'))))
         expect(released, `time ${n}`).toEqual(keys.map(() => ({ is: 'released' })))
       }
-      expect(await store.acquire(request(keys[0] ?? '', 'a'))).toMatchObject({ because: 'ended' })
-      const next = await Promise.all(keys.map((key) => granted(store, key, 'b')))
+      expect(await store.acquire(makeAcquireRequest(keys[0] ?? '', 'a'))).toMatchObject({ because: 'ended' })
+      const next = await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'b')))
       for (const [n, token] of next.entries()) expect(token).toBeGreaterThan(tokens[n] ?? 0)
     }
   })
 
   it('negative control: without FOUND_ROWS, an update that changes nothing counts no row', async () => {
-    const key = fresh()
-    await granted(bench.store(), key, 'a')
+    const key = uniqueName()
+    await acquireOrThrow(bench.store(), key, 'a')
     const update = 'UPDATE holdfast_lease SET lease_key = lease_key WHERE lease_key = ?'
     for (const [flag, affectedRows] of [
       ['-FOUND_ROWS', 0],

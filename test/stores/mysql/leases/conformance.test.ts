@@ -3,7 +3,7 @@
 import type { Pool } from 'mysql2/promise'
 import { afterAll, beforeAll, describe, vi } from 'vitest'
 import { mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { isMysql, MysqlServer, pass } from '../../../servers/mysql.js'
+import { isMysql, MysqlServer, realSleep } from '../../../servers/mysql.js'
 import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 
 const SIDE_BY_SIDE = 20
@@ -31,7 +31,7 @@ describe('mysql', () => {
       return {
         store,
         open: () => mysqlStore(pool, { table }),
-        passMs: pass,
+        passMs: realSleep,
         // Some cases leave only half a ttl for a call, which must be enough on a busy machine.
         ttlMs: 4_000,
         prune: () => store.prune({ olderThanMs: 0 }),

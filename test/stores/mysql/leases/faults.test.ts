@@ -6,14 +6,23 @@ import { describe, expect, it } from 'vitest'
 import { StoreError } from '../../../../src/core/errors.js'
 import { createLeases, type Leases } from '../../../../src/index.js'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
-import { freePort, pass, waitUntil } from '../../../servers/mysql.js'
+import { freePort, realSleep, waitUntil } from '../../../servers/mysql.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { lenientClock, renewedAfterMs } from '../../shared/sql/timing.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
+import {
+  acquireOrThrow,
+  expectRejection,
+  HOUR_MS,
+  lockRow,
+  MysqlFixture,
+  makeAcquireRequest,
+  makeGrant,
+  uniqueName,
+} from '../harness.js'
 
 const fence = mysqlFence()
-const asInstalled = Bench.here()
-const otherwise = Bench.here({
+const asInstalled = MysqlFixture.forSuite()
+const otherwise = MysqlFixture.forSuite({
   args: ['--sysdate-is-now', '--default-time-zone=+05:30', '--transaction-isolation=SERIALIZABLE'],
 })
 
@@ -27,7 +36,7 @@ class Writers {
   #stop = false
   #work: Promise<unknown> = Promise.resolve()
 
-  constructor(bench: Bench, key: string, count: number) {
+  constructor(bench: MysqlFixture, key: string, count: number) {
     this.#key = key
     this.#pools = Array.from({ length: count }, () => bench.pool({ connectionLimit: 3 }))
     // Without a fence, the order holds only if no holder stalls for a whole ttl.
@@ -63,7 +72,7 @@ class Writers {
         })
       } catch (error) {
         this.problems.push(error)
-        await pass(20)
+        await realSleep(20)
       }
     }
   }
@@ -83,10 +92,10 @@ async function rises(pool: Pool, table: string): Promise<boolean> {
 }
 
 describe('a server that crashes', () => {
-  const bench = Bench.here()
+  const bench = MysqlFixture.forSuite()
 
   it('loses no lease, release or withdrawal that it has confirmed, and tokens go on rising', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const store = bench.store({}, bench.pool())
     const tokens: number[] = []
     const restart = async () => {
@@ -94,25 +103,28 @@ describe('a server that crashes', () => {
       await bench.server.start()
     }
     // held
-    tokens.push(await granted(store, key, 'a', { ttlMs: 120_000 }))
+    tokens.push(await acquireOrThrow(store, key, 'a', { ttlMs: 120_000 }))
     await restart()
-    expect(await settled(() => store.acquire(request(key, 'b')))).toMatchObject({ because: 'held', token: tokens[0] })
+    expect(await settled(() => store.acquire(makeAcquireRequest(key, 'b')))).toMatchObject({
+      because: 'held',
+      token: tokens[0],
+    })
     // renewed
     expect((await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]))[0]?.is).toBe('renewed')
     await restart()
     expect((await settled(() => store.inspect(key)))?.remainingMs).toBeGreaterThan(120_000)
     // released
-    await store.release(grantOf(key, 'a'))
+    await store.release(makeGrant(key, 'a'))
     await restart()
-    expect(await settled(() => store.release(grantOf(key, 'a')))).toEqual({ is: 'released' })
-    expect(await store.acquire(request(key, 'a'))).toMatchObject({ because: 'ended' })
+    expect(await settled(() => store.release(makeGrant(key, 'a')))).toEqual({ is: 'released' })
+    expect(await store.acquire(makeAcquireRequest(key, 'a'))).toMatchObject({ because: 'ended' })
     // withdrawn
     await store.withdraw(key, 'c')
     await restart()
-    expect(await settled(() => store.acquire(request(key, 'c')))).toMatchObject({ because: 'ended' })
+    expect(await settled(() => store.acquire(makeAcquireRequest(key, 'c')))).toMatchObject({ because: 'ended' })
     // many concurrent acquires: those that were answered are held afterwards
-    const keys = Array.from({ length: 60 }, () => fresh())
-    const answers = keys.map((name) => store.acquire(request(name, 'd')))
+    const keys = Array.from({ length: 60 }, () => uniqueName())
+    const answers = keys.map((name) => store.acquire(makeAcquireRequest(name, 'd')))
     await Promise.race(answers)
     await bench.server.kill()
     const outcomes = await Promise.allSettled(answers)
@@ -129,12 +141,12 @@ describe('a server that crashes', () => {
         ...(outcome.value.is === 'granted' && { token: outcome.value.token }),
       })
     }
-    tokens.push(await granted(store, key, 'e'))
+    tokens.push(await acquireOrThrow(store, key, 'e'))
     expect(tokens[1]).toBeGreaterThan(tokens[0] ?? 0)
   })
 
   it('while clients are working, like killed sessions: tokens are written in rising order, with a fence and without', async () => {
-    const key = fresh()
+    const key = uniqueName()
     await Writers.install(bench.pool())
     const writers = new Writers(bench, key, 4)
     writers.start()
@@ -161,20 +173,21 @@ describe('rows that another transaction has locked', () => {
   for (const [name, bench] of Object.entries(servers)) {
     it(`beyond the expiry: the next lease has its whole ttl, and the old one is not renewed (${name})`, async () => {
       const store = bench.store()
-      const [key, other] = [fresh(), fresh()]
-      const first = await granted(store, key, 'a', { ttlMs: 700 })
-      await granted(store, other, 'a')
+      const [key, other] = [uniqueName(), uniqueName()]
+      const first = await acquireOrThrow(store, key, 'a', { ttlMs: 700 })
+      await acquireOrThrow(store, other, 'a')
       const lock = await lockRow(bench.pool(), key)
       const renewal = store.renew([{ key, claim: 'a', ttlMs: 60_000 }], { timeoutMs: 30_000 })
-      const next = store.acquire(request(key, 'b', { ttlMs: 60_000 }), { timeoutMs: 30_000 })
+      const next = store.acquire(makeAcquireRequest(key, 'b', { ttlMs: 60_000 }), { timeoutMs: 30_000 })
       await waitUntil('the expiry', async () => (await store.inspect(key))?.state === 'free')
       expect(await store.renew([{ key: other, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       await lock.end()
       expect(await renewal).toMatchObject([{ is: 'lost' }])
       expect(await next).toMatchObject({ is: 'granted' })
-      const [[row]] = await bench.shared.query<RowDataPacket[]>('SELECT * FROM holdfast_lease WHERE lease_key = ?', [
-        Buffer.from(key),
-      ])
+      const [[row]] = await bench.sharedPool.query<RowDataPacket[]>(
+        'SELECT * FROM holdfast_lease WHERE lease_key = ?',
+        [Buffer.from(key)],
+      )
       expect(row?.expires_us - row?.granted_us).toBe(60_000_000)
       expect(row?.granted_us - first).toBeGreaterThanOrEqual(700_000)
     })
@@ -185,29 +198,29 @@ describe('rows that another transaction has locked', () => {
   it('for longer than the timeout: every operation rejects with outcome none, and no connection is lost', async () => {
     const pool = bench.pool({ connectionLimit: 2 })
     const store = bench.store({ clock: lenientClock() }, pool)
-    const keys = [fresh(), fresh(), fresh()]
-    for (const key of keys) await granted(store, key, 'a')
+    const keys = [uniqueName(), uniqueName(), uniqueName()]
+    for (const key of keys) await acquireOrThrow(store, key, 'a')
     const other = bench.pool()
     const locks = await Promise.all(keys.map((key) => lockRow(other, key)))
     const call = { timeoutMs: 1_500 }
     const asked = [
-      ...keys.map((key) => store.acquire(request(key, 'b'), call)),
-      ...keys.map((key) => store.release(grantOf(key, 'a'), call)),
+      ...keys.map((key) => store.acquire(makeAcquireRequest(key, 'b'), call)),
+      ...keys.map((key) => store.release(makeGrant(key, 'a'), call)),
       ...keys.map((key) => store.withdraw(key, 'c', call)),
       ...keys.map((key) => store.revoke(key, {}, call)),
     ]
-    for (const error of await Promise.all(asked.map((promise) => reasonOf(promise)))) {
+    for (const error of await Promise.all(asked.map((promise) => expectRejection(promise)))) {
       expect(error).toMatchObject({ outcome: 'none' })
     }
-    await granted(store, fresh(), 'a')
+    await acquireOrThrow(store, uniqueName(), 'a')
     await Promise.all(locks.map((lock) => lock.end()))
-    for (const key of keys) expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+    for (const key of keys) expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
   })
 
   it('a long transaction on the same pool does not end a lease', async () => {
     const pool = bench.pool({ connectionLimit: 2 })
     const leases = createLeases({ store: mysqlStore(pool), ttlMs: 60_000, renewEveryMs: 500 })
-    const key = fresh()
+    const key = uniqueName()
     await leases.hold(key, async ({ signal, grant }) => {
       const tx = await pool.getConnection()
       await tx.beginTransaction()
@@ -230,16 +243,16 @@ describe('pools', () => {
   it('without a free connection a call rejects with outcome none and names the pool; later calls work', async () => {
     const pool = bench.pool({ connectionLimit: 1 })
     const store = bench.store({}, pool)
-    const key = fresh()
-    await granted(store, key, 'a')
+    const key = uniqueName()
+    await acquireOrThrow(store, key, 'a')
     const taken = await pool.getConnection()
     for (const ask of [
-      () => store.acquire(request(fresh(), 'b'), { timeoutMs: 100 }),
-      () => store.release(grantOf(key, 'a'), { timeoutMs: 100 }),
+      () => store.acquire(makeAcquireRequest(uniqueName(), 'b'), { timeoutMs: 100 }),
+      () => store.release(makeGrant(key, 'a'), { timeoutMs: 100 }),
       () => store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 100 }),
       () => store.inspect(key, { timeoutMs: 100 }),
     ]) {
-      expect(await reasonOf(ask())).toMatchObject({
+      expect(await expectRejection(ask())).toMatchObject({
         outcome: 'none',
         message: expect.stringMatching(/was not sent|not sent/),
       })
@@ -248,7 +261,7 @@ describe('pools', () => {
     expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
     const impatient = bench.pool({ connectionLimit: 1, waitForConnections: false })
     const held = await impatient.getConnection()
-    const error = await reasonOf(bench.store({}, impatient).acquire(request(fresh(), 'a')))
+    const error = await expectRejection(bench.store({}, impatient).acquire(makeAcquireRequest(uniqueName(), 'a')))
     expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/its own pool/) })
     held.release()
   })
@@ -256,14 +269,14 @@ describe('pools', () => {
   it('with one connection hundreds of operations and a waiting client succeed', async () => {
     const pool = bench.pool({ connectionLimit: 1 })
     const store = bench.store({}, pool)
-    const keys = Array.from({ length: 300 }, () => fresh())
-    await Promise.all(keys.map((key) => granted(store, key, 'a')))
+    const keys = Array.from({ length: 300 }, () => uniqueName())
+    await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const leases = createLeases({ store: mysqlStore(pool), closeStore: false })
     const waits = leases.acquire(keys[0] ?? '', { waitMs: 20_000 })
     expect(
       (await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))).every(({ is }) => is === 'renewed'),
     ).toBe(true)
-    await Promise.all(keys.map((key) => store.release(grantOf(key, 'a'))))
+    await Promise.all(keys.map((key) => store.release(makeGrant(key, 'a'))))
     await (await waits).release()
     await leases.close()
   })
@@ -271,27 +284,31 @@ describe('pools', () => {
   it('a closed pool, an unreachable server and a refused login reject with outcome none', async () => {
     const pool = bench.server.pool()
     const store = mysqlStore(pool)
-    await granted(store, fresh(), 'a')
+    await acquireOrThrow(store, uniqueName(), 'a')
     await pool.end()
-    expect(await reasonOf(store.acquire(request(fresh(), 'a')))).toMatchObject({ outcome: 'none' })
+    expect(await expectRejection(store.acquire(makeAcquireRequest(uniqueName(), 'a')))).toMatchObject({
+      outcome: 'none',
+    })
     const nowhere = bench.pool({ port: await freePort() })
-    const error = await reasonOf(bench.store({}, nowhere).acquire(request(fresh(), 'a')))
+    const error = await expectRejection(bench.store({}, nowhere).acquire(makeAcquireRequest(uniqueName(), 'a')))
     expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/cannot be reached/) })
-    const stranger = await reasonOf(bench.store({}, bench.pool({ user: 'nobody', password: 'x' })).inspect('x'))
+    const stranger = await expectRejection(bench.store({}, bench.pool({ user: 'nobody', password: 'x' })).inspect('x'))
     expect(stranger).toMatchObject({ outcome: 'none', message: expect.stringMatching(/user and password/) })
   })
 
   it('a server that hangs: the call rejects with outcome unknown, and its connection is not used again', async () => {
     const proxy = await bench.proxy()
     const store = bench.store({}, bench.pool({ port: proxy.port, connectionLimit: 1 }))
-    const key = fresh()
+    const key = uniqueName()
     // Another store acquires: a store's first write starts a pruning pass, which would take the only connection.
-    await granted(bench.store(), key, 'a')
+    await acquireOrThrow(bench.store(), key, 'a')
     await store.inspect(key)
     proxy.hang()
-    expect(await reasonOf(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 200 }))).toMatchObject({
-      outcome: 'unknown',
-    })
+    expect(await expectRejection(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 200 }))).toMatchObject(
+      {
+        outcome: 'unknown',
+      },
+    )
     proxy.heal()
     expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
   })
@@ -305,8 +322,8 @@ describe('a lost reply', () => {
     const clock = skippingClock()
     const near = bench.store({ clock }, bench.pool({ port: proxy.port, connectionLimit: 1 }))
     const far = bench.store()
-    const key = fresh()
-    const token = await granted(near, key, 'a', { ttlMs: 600_000 })
+    const key = uniqueName()
+    const token = await acquireOrThrow(near, key, 'a', { ttlMs: 600_000 })
     const renew = (ttlMs = HOUR_MS, timeoutMs = 10_000) => near.renew([{ key, claim: 'a', ttlMs }], { timeoutMs })
     /**
      * Runs each operation twice on the connection, so that its statement is prepared: otherwise that reply would be
@@ -314,15 +331,15 @@ describe('a lost reply', () => {
      */
     const warmUp = async () => {
       for (const claim of ['one', 'two']) {
-        const warm = fresh()
-        await granted(near, warm, claim)
+        const warm = uniqueName()
+        await acquireOrThrow(near, warm, claim)
         await renew(1)
-        await near.release(grantOf(warm, claim))
+        await near.release(makeGrant(warm, claim))
       }
     }
     await warmUp()
     proxy.swallowReplies()
-    const renewal = reasonOf(renew(HOUR_MS, HOUR_MS))
+    const renewal = expectRejection(renew(HOUR_MS, HOUR_MS))
     await waitUntil('the change', async () => ((await far.inspect(key))?.remainingMs ?? 0) > 600_000)
     clock.skip(HOUR_MS)
     expect(await renewal).toMatchObject({ outcome: 'unknown' })
@@ -330,40 +347,40 @@ describe('a lost reply', () => {
     expect(await renew()).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])
     await warmUp()
     proxy.swallowReplies()
-    const release = reasonOf(near.release(grantOf(key, 'a', token), { timeoutMs: HOUR_MS }))
+    const release = expectRejection(near.release(makeGrant(key, 'a', token), { timeoutMs: HOUR_MS }))
     await waitUntil('the change', async () => (await far.inspect(key))?.state === 'free')
     clock.skip(HOUR_MS)
     expect(await release).toMatchObject({ outcome: 'unknown' })
     proxy.heal()
-    expect(await near.release(grantOf(key, 'a', token))).toEqual({ is: 'released' })
+    expect(await near.release(makeGrant(key, 'a', token))).toEqual({ is: 'released' })
   })
 })
 
 describe('the clock of the server', () => {
-  const bench = Bench.here({ stepped: true })
+  const bench = MysqlFixture.forSuite({ stepped: true })
 
   it('forward by an hour a lease expires, back by an hour it stays held, and tokens always rise', async () => {
     const [store, pruning] = [bench.store(), bench.store({ table: 'pruned' })]
     // Under faketime, creating the tables can take longer than an acquire may.
     for (const each of [store, pruning]) await each.install()
-    const [key, held] = [fresh(), fresh()]
-    const tokens = [await granted(store, key, 'a', { ttlMs: 60_000 })]
+    const [key, held] = [uniqueName(), uniqueName()]
+    const tokens = [await acquireOrThrow(store, key, 'a', { ttlMs: 60_000 })]
     bench.server.step(3_600)
     expect(await store.renew([{ key, claim: 'a', ttlMs: 60_000 }])).toEqual([{ is: 'lost', reason: 'expired' }])
-    tokens.push(await granted(store, key, 'b', { ttlMs: 60_000 }))
-    await granted(store, held, 'a', { ttlMs: 60_000 })
+    tokens.push(await acquireOrThrow(store, key, 'b', { ttlMs: 60_000 }))
+    await acquireOrThrow(store, held, 'a', { ttlMs: 60_000 })
     const names = ['k', 'l', 'm']
-    const pruned = await Promise.all(names.map((name) => granted(pruning, name, 'a')))
-    await Promise.all(names.map((name) => pruning.release(grantOf(name, 'a'))))
+    const pruned = await Promise.all(names.map((name) => acquireOrThrow(pruning, name, 'a')))
+    await Promise.all(names.map((name) => pruning.release(makeGrant(name, 'a'))))
     expect(await pruning.prune({ olderThanMs: 0 })).toBe(3)
     bench.server.step(-3_600)
-    const again = await Promise.all(names.map((name) => granted(pruning, name, 'b')))
+    const again = await Promise.all(names.map((name) => acquireOrThrow(pruning, name, 'b')))
     expect(Math.min(...again)).toBeGreaterThan(Math.max(...pruned))
-    expect(await store.acquire(request(held, 'b'))).toMatchObject({ because: 'held' })
+    expect(await store.acquire(makeAcquireRequest(held, 'b'))).toMatchObject({ because: 'held' })
     expect(await store.renew([{ key: held, claim: 'a', ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
     for (const claim of ['c', 'd']) {
-      await store.release(grantOf(key, (await store.inspect(key))?.claim ?? ''))
-      tokens.push(await granted(store, key, claim))
+      await store.release(makeGrant(key, (await store.inspect(key))?.claim ?? ''))
+      tokens.push(await acquireOrThrow(store, key, claim))
     }
     expect([...tokens].sort((a, b) => a - b)).toEqual(tokens)
     expect(new Set(tokens).size).toBe(tokens.length)
@@ -372,20 +389,22 @@ describe('the clock of the server', () => {
 })
 
 describe('a binary log', () => {
-  const bench = Bench.here({ args: ['--log-bin', '--binlog-format=STATEMENT', '--server-id=1'] })
+  const bench = MysqlFixture.forSuite({ args: ['--log-bin', '--binlog-format=STATEMENT', '--server-id=1'] })
 
   it('the format STATEMENT is refused with advice, MIXED works, and a read-only server is named', async () => {
-    const error = await reasonOf(bench.store().acquire(request(fresh(), 'a')))
+    const error = await expectRejection(bench.store().acquire(makeAcquireRequest(uniqueName(), 'a')))
     expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/binlog_format is STATEMENT/) })
-    await bench.shared.query("SET GLOBAL binlog_format = 'MIXED'")
+    await bench.sharedPool.query("SET GLOBAL binlog_format = 'MIXED'")
     const store = bench.store({}, bench.pool())
-    const keys = [fresh(), fresh(), fresh()]
-    await Promise.all(keys.map((key) => granted(store, key, 'a')))
-    await Promise.all(keys.map((key) => store.release(grantOf(key, 'a'))))
-    await bench.shared.query("CREATE USER app@'%'")
-    await bench.shared.query("GRANT ALL ON test.* TO app@'%'")
-    await bench.shared.query('SET GLOBAL read_only = 1')
-    const refused = await reasonOf(bench.store({}, bench.pool({ user: 'app' })).acquire(request(fresh(), 'a')))
+    const keys = [uniqueName(), uniqueName(), uniqueName()]
+    await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
+    await Promise.all(keys.map((key) => store.release(makeGrant(key, 'a'))))
+    await bench.sharedPool.query("CREATE USER app@'%'")
+    await bench.sharedPool.query("GRANT ALL ON test.* TO app@'%'")
+    await bench.sharedPool.query('SET GLOBAL read_only = 1')
+    const refused = await expectRejection(
+      bench.store({}, bench.pool({ user: 'app' })).acquire(makeAcquireRequest(uniqueName(), 'a')),
+    )
     expect(refused).toMatchObject({ outcome: 'none', message: expect.stringMatching(/replica or read-only/) })
   })
 })

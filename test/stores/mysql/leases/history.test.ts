@@ -1,10 +1,10 @@
 // Compares the stored procedures with the protocol in TypeScript.
 import { describe, it } from 'vitest'
 import { sameAsProtocol } from '../../shared/histories.js'
-import { Bench } from '../harness.js'
+import { MysqlFixture } from '../harness.js'
 
 describe('the procedures in the database', () => {
-  const bench = Bench.here({ args: ['--innodb-flush-log-at-trx-commit=0'] })
+  const bench = MysqlFixture.forSuite({ args: ['--innodb-flush-log-at-trx-commit=0'] })
 
   it('give the same answers as protocol/protocol.ts in random histories', async () => {
     const store = bench.store()
@@ -19,7 +19,7 @@ describe('the procedures in the database', () => {
     const passes = async (keys: readonly string[], ms: number) => {
       for (const sql of age) {
         const us = Array.from({ length: sql.split('?').length - 1 }, () => ms * 1_000)
-        await bench.shared.query(`${sql} WHERE lease_key IN (?)`, [...us, keys.map((key) => Buffer.from(key))])
+        await bench.sharedPool.query(`${sql} WHERE lease_key IN (?)`, [...us, keys.map((key) => Buffer.from(key))])
       }
     }
     await sameAsProtocol(store, passes, 60)

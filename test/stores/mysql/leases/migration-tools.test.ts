@@ -3,10 +3,10 @@ import type { RowDataPacket } from 'mysql2/promise'
 import { describe, expect, it } from 'vitest'
 import { mysqlFence, mysqlStore } from '../../../../src/stores/mysql/index.js'
 import { FILTERED, migrate, type Tool } from '../../shared/sql/migration-tools.js'
-import { Bench, fresh, granted } from '../harness.js'
+import { acquireOrThrow, MysqlFixture, uniqueName } from '../harness.js'
 
 describe.runIf(process.env.HOLDFAST_SOAK)('on MySQL', () => {
-  const bench = Bench.here()
+  const bench = MysqlFixture.forSuite()
 
   it.each<[Tool, string, object, boolean]>([
     ['drizzle-kit push', 'their own', {}, true],
@@ -18,14 +18,14 @@ describe.runIf(process.env.HOLDFAST_SOAK)('on MySQL', () => {
   ])(
     '%s, with the tables in %s database and the settings %j, leaves them alone: %s',
     async (tool, place, settings, survives) => {
-      const shop = fresh('shop')
-      const database = place === 'the same' ? shop : fresh('own')
-      for (const name of new Set([shop, database])) await bench.shared.query(`CREATE DATABASE ${name}`)
+      const shop = uniqueName('shop')
+      const database = place === 'the same' ? shop : uniqueName('own')
+      for (const name of new Set([shop, database])) await bench.sharedPool.query(`CREATE DATABASE ${name}`)
       const store = mysqlStore(bench.pool(), { database })
-      await granted(store, 'report', 'first').finally(() => store.close())
-      await mysqlFence({ database }).install(bench.shared)
+      await acquireOrThrow(store, 'report', 'first').finally(() => store.close())
+      await mysqlFence({ database }).install(bench.sharedPool)
       const tables = async (name: string, pattern: string) =>
-        (await bench.shared.query<RowDataPacket[]>(`SHOW TABLES FROM ${name} LIKE ?`, [pattern]))[0].length
+        (await bench.sharedPool.query<RowDataPacket[]>(`SHOW TABLES FROM ${name} LIKE ?`, [pattern]))[0].length
       const before = await tables(database, 'holdfast%')
       const output = await migrate(tool, `mysql://root@127.0.0.1:${bench.server.port}/${shop}`, settings)
       expect(await tables(shop, 'notes'), output).toBe(1)

@@ -2,12 +2,12 @@
 import type { RowDataPacket } from 'mysql2/promise'
 import { it } from 'vitest'
 import { expectBoundedResources } from '../../shared/resources.js'
-import { Bench } from '../harness.js'
+import { MysqlFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 
 async function status(name: string): Promise<number> {
-  const [[row]] = await bench.shared.query<RowDataPacket[]>('SHOW GLOBAL STATUS LIKE ?', [name])
+  const [[row]] = await bench.sharedPool.query<RowDataPacket[]>('SHOW GLOBAL STATUS LIKE ?', [name])
   return Number(row?.Value)
 }
 

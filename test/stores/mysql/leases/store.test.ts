@@ -15,9 +15,18 @@ import { type MysqlPool, type MysqlStore, mysqlSchema, mysqlStore } from '../../
 import { freePort, isMysql, waitUntil } from '../../../servers/mysql.js'
 import { lateClock } from '../../../servers/waiting.js'
 import { expire } from '../../shared/sql/timing.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, lockRow, reasonOf, request } from '../harness.js'
+import {
+  acquireOrThrow,
+  expectRejection,
+  HOUR_MS,
+  lockRow,
+  MysqlFixture,
+  makeAcquireRequest,
+  makeGrant,
+  uniqueName,
+} from '../harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 
 describe('arguments', () => {
   it('anything but a pool of mysql2 is refused, with advice', async () => {
@@ -40,10 +49,10 @@ describe('arguments', () => {
       expect(() => mysqlStore(pool as Pool)).toThrow(message)
       expect(() => mysqlStore(pool as Pool)).toThrow(InvalidArgumentError)
     }
-    await granted(bench.store({}, callbacks.promise() as unknown as Pool), fresh(), 'a')
-    await granted(mysqlStore(callbacks), fresh(), 'a')
-    const wrapped: MysqlPool = { pool: bench.shared.pool }
-    await granted(mysqlStore(wrapped), fresh(), 'a')
+    await acquireOrThrow(bench.store({}, callbacks.promise() as unknown as Pool), uniqueName(), 'a')
+    await acquireOrThrow(mysqlStore(callbacks), uniqueName(), 'a')
+    const wrapped: MysqlPool = { pool: bench.sharedPool.pool }
+    await acquireOrThrow(mysqlStore(wrapped), uniqueName(), 'a')
     callbacks.end()
     callbackConnection.end()
     await connection.end()
@@ -65,9 +74,9 @@ describe('arguments', () => {
   })
 
   it('a claim that is longer than its column is refused', async () => {
-    const error = await reasonOf(bench.store().acquire(request(fresh(), 'x'.repeat(256))))
+    const error = await expectRejection(bench.store().acquire(makeAcquireRequest(uniqueName(), 'x'.repeat(256))))
     expect(error).toBeInstanceOf(InvalidArgumentError)
-    await granted(bench.store(), fresh(), 'x'.repeat(255))
+    await acquireOrThrow(bench.store(), uniqueName(), 'x'.repeat(255))
   })
 
   it('server versions without the required features are refused', () => {
@@ -124,11 +133,11 @@ describe('sessions', () => {
       const read = async () => (await pool.query<RowDataPacket[]>(look))[0][0]
       const before = await read()
       const store = bench.store({}, pool)
-      const key = `${fresh()} 'ä"\\\u{1F600}`
-      const token = await granted(store, key, 'a', { holder: 'é\u{1F600}' })
-      await granted(store, key, 'a')
-      await Promise.all(['b', 'c', 'd'].map((end) => granted(store, key + end, 'a')))
-      expect(await store.acquire(request(key, 'b', { queue: { pollMs: 60_000 } }))).toMatchObject({
+      const key = `${uniqueName()} 'ä"\\\u{1F600}`
+      const token = await acquireOrThrow(store, key, 'a', { holder: 'é\u{1F600}' })
+      await acquireOrThrow(store, key, 'a')
+      await Promise.all(['b', 'c', 'd'].map((end) => acquireOrThrow(store, key + end, 'a')))
+      expect(await store.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))).toMatchObject({
         because: 'held',
         holder: 'é\u{1F600}',
         token,
@@ -138,15 +147,15 @@ describe('sessions', () => {
         { is: 'renewed', ttlMs: HOUR_MS },
       ])
       expect(await bench.store().inspect(key)).toMatchObject({ key, claim: 'a', waiters: [{ holder: 'holder of b' }] })
-      expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+      expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
       await store.withdraw(key, 'c')
-      expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'granted' })
-      expect(await store.acquire(request(key, 'c'))).toMatchObject({ because: 'ended' })
+      expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'granted' })
+      expect(await store.acquire(makeAcquireRequest(key, 'c'))).toMatchObject({ because: 'ended' })
       for (const claim of ['e', 'f', 'g']) {
-        await store.release(grantOf(`${key}d`, claim === 'e' ? 'a' : claim === 'f' ? 'e' : 'f'))
+        await store.release(makeGrant(`${key}d`, claim === 'e' ? 'a' : claim === 'f' ? 'e' : 'f'))
         const back = 'UPDATE holdfast_lease SET token = token - 7200000000 WHERE lease_key = ?' // as if it had been granted two hours ago
-        await bench.shared.query(back, [Buffer.from(`${key}d`)])
-        await granted(store, `${key}d`, claim)
+        await bench.sharedPool.query(back, [Buffer.from(`${key}d`)])
+        await acquireOrThrow(store, `${key}d`, claim)
         expect((await bench.store().inspect(`${key}d`))?.remainingMs).toBeGreaterThan(HOUR_MS / 2)
       }
       const keys: string[] = []
@@ -159,12 +168,12 @@ describe('sessions', () => {
   it('a connection with an open transaction is refused, and the transaction not changed', async () => {
     const pool = bench.pool({ connectionLimit: 1 })
     const store = bench.store({}, pool)
-    const key = fresh()
-    await granted(store, key, 'a')
+    const key = uniqueName()
+    await acquireOrThrow(store, key, 'a')
     await pool.query('CREATE TABLE IF NOT EXISTS mine (n INT)')
     await pool.query('START TRANSACTION')
     await pool.query('INSERT INTO mine VALUES (1)')
-    const error = await reasonOf(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]))
+    const error = await expectRejection(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]))
     expect(error).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/returned to the pool with an open transaction/),
@@ -176,39 +185,39 @@ describe('sessions', () => {
   it.skipIf(isMysql)('when the fast path gets such a connection, the lease is acquired over another one', async () => {
     const pool = bench.pool({ connectionLimit: 1 })
     const store = bench.store({}, pool)
-    const key = fresh()
-    await granted(store, key, 'a')
-    await store.release(grantOf(key, 'a'))
+    const key = uniqueName()
+    await acquireOrThrow(store, key, 'a')
+    await store.release(makeGrant(key, 'a'))
     await waitUntil('the plain way', async () => {
-      await granted(store, key, fresh('claim'))
+      await acquireOrThrow(store, key, uniqueName('claim'))
       const { claim = '' } = (await store.inspect(key)) ?? {}
-      await store.release(grantOf(key, claim))
+      await store.release(makeGrant(key, claim))
       return true
     })
     await pool.query('START TRANSACTION')
-    await store.acquire(request(key, 'b')) // destroys the connection, which rolls the transaction back
+    await store.acquire(makeAcquireRequest(key, 'b')) // destroys the connection, which rolls the transaction back
     expect(await bench.store().inspect(key)).toMatchObject({ claim: 'b', state: 'held' })
   })
 })
 
 describe('tables and rights', () => {
   it('when creating the tables takes too long, the call rejects with a temporary error and the next one works', async () => {
-    const store = bench.store({ table: fresh('late'), clock: lateClock() })
-    const error = await reasonOf(store.acquire(request('k', 'a')))
+    const store = bench.store({ table: uniqueName('late'), clock: lateClock() })
+    const error = await expectRejection(store.acquire(makeAcquireRequest('k', 'a')))
     expect(error).toMatchObject({
       outcome: 'none',
       permanent: false,
       message: expect.stringMatching(/were being created/),
     })
-    await granted(store, 'k', 'a')
+    await acquireOrThrow(store, 'k', 'a')
   })
 
   it('a listing reads only the rows of its prefix, which may be as long as a key', async () => {
-    const table = fresh('listed')
+    const table = uniqueName('listed')
     const keys = ['a:', 'a:'.padEnd(512, 'x'), 'a:\u{10ffff}']
-    for (const key of keys) await granted(bench.store({ table }), key, 'a')
+    for (const key of keys) await acquireOrThrow(bench.store({ table }), key, 'a')
     const others = Array.from({ length: 2_000 }, (_, n) => [`b:${n}`, 2 ** 52])
-    await bench.shared.query(`INSERT INTO ${table} (lease_key, token) VALUES ?`, [others])
+    await bench.sharedPool.query(`INSERT INTO ${table} (lease_key, token) VALUES ?`, [others])
     const pool = bench.pool({ connectionLimit: 1 })
     for (const prefix of keys) {
       const listed: string[] = []
@@ -230,14 +239,14 @@ describe('tables and rights', () => {
     // In a procedure MySQL takes no name with both a backtick and a letter beyond ASCII.
     const options = { database: "our `leases`'s", table: isMysql ? 'Ünd "die\' Tabelle' : 'Ünd "die` Tabelle' }
     const [one, two] = [bench.store(options), bench.store({ ...options, table: 'another' })]
-    const key = fresh()
-    await granted(one, key, 'a')
-    await granted(two, key, 'b')
+    const key = uniqueName()
+    await acquireOrThrow(one, key, 'a')
+    await acquireOrThrow(two, key, 'b')
     expect(await one.inspect(key)).toMatchObject({ claim: 'a' })
     expect(await one.serverId()).toBe(await bench.store(options).serverId())
     expect(await one.serverId()).not.toBe(await two.serverId())
     await bench.pool().query("DROP DATABASE `our ``leases``'s`")
-    await granted(one, key, 'a') // created again
+    await acquireOrThrow(one, key, 'a') // created again
   })
 
   // A Node process takes some 50 MB, and far more time to start than a pool.
@@ -266,7 +275,7 @@ describe('tables and rights', () => {
   })
 
   it('a deadlock is retried within the call, twice in a row', async () => {
-    const table = fresh('loses')
+    const table = uniqueName('loses')
     const pool = bench.pool({ connectionLimit: 1 })
     const store = bench.store({ table }, pool)
     await store.install()
@@ -286,44 +295,46 @@ describe('tables and rights', () => {
       return answer
     }
     for (const key of ['a', 'b']) {
-      await lost(() => granted(store, key, 'one'))
+      await lost(() => acquireOrThrow(store, key, 'one'))
       const renew = () => store.renew([{ key, claim: 'one', ttlMs: 2 * HOUR_MS }])
       expect(await lost(renew)).toMatchObject([{ is: 'renewed' }])
-      expect(await lost(() => store.release(grantOf(key, 'one')))).toEqual({ is: 'released' })
+      expect(await lost(() => store.release(makeGrant(key, 'one')))).toEqual({ is: 'released' })
     }
   })
 
   it('with migrate: false the error names mysqlSchema, whose SQL can run twice, and a user needs few rights', async () => {
     const root = bench.pool({ multipleStatements: true })
-    const table = fresh('by_hand')
+    const table = uniqueName('by_hand')
     const sql = mysqlSchema({ table })
     const run = () => root.query(sql.replaceAll(/DELIMITER \/\/\n|\nDELIMITER ;/g, '').replaceAll('END//', 'END;'))
-    const user = fresh('user')
+    const user = uniqueName('user')
     await root.query(`CREATE USER ${user}@'%'`)
     await root.query(`GRANT SELECT, INSERT, UPDATE, DELETE, EXECUTE ON test.* TO ${user}@'%'`)
     const pool = bench.pool({ user })
-    const early = await reasonOf(bench.store({ table, migrate: false }, pool).acquire(request(fresh(), 'a')))
+    const early = await expectRejection(
+      bench.store({ table, migrate: false }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')),
+    )
     expect(early).toMatchObject({
       outcome: 'none',
       permanent: true,
       message: expect.stringMatching(/`holdfast schema mysql --table \w+` prints, or the SQL from mysqlSchema\(\)/),
     })
-    const unable = await reasonOf(bench.store({ table }, pool).acquire(request(fresh(), 'a')))
+    const unable = await expectRejection(bench.store({ table }, pool).acquire(makeAcquireRequest(uniqueName(), 'a')))
     expect(unable).toMatchObject({ outcome: 'none', message: expect.stringMatching(/CREATE ROUTINE/) })
     await run()
     await run()
     const store = bench.store({ table, migrate: false }, pool)
-    const key = fresh()
-    await granted(store, key, 'a')
-    await store.release(grantOf(key, 'a'))
+    const key = uniqueName()
+    await acquireOrThrow(store, key, 'a')
+    await store.release(makeGrant(key, 'a'))
     expect(await store.prune({ olderThanMs: 0 })).toBe(1)
   })
 
   it('a refused login, a missing database or table, and missing rights end a wait at once', async () => {
     const root = bench.pool()
-    const table = fresh('permanent')
+    const table = uniqueName('permanent')
     await bench.store({ table }).install()
-    const [guarded, reader, caller] = [fresh('guarded'), fresh('reader'), fresh('caller')]
+    const [guarded, reader, caller] = [uniqueName('guarded'), uniqueName('reader'), uniqueName('caller')]
     await root.query(`CREATE USER ${guarded}@'%' IDENTIFIED BY 'right'`)
     await root.query(`CREATE USER ${reader}@'%'`)
     await root.query(`GRANT SELECT ON test.* TO ${reader}@'%'`)
@@ -333,26 +344,28 @@ describe('tables and rights', () => {
       [1045, bench.store({}, bench.pool({ user: guarded, password: 'wrong' }))],
       [1044, bench.store({}, bench.pool({ user: guarded, password: 'right' }))],
       [1049, bench.store({}, bench.pool({ database: 'nosuch' }))],
-      [1305, bench.store({ table: fresh('missing'), migrate: false })],
+      [1305, bench.store({ table: uniqueName('missing'), migrate: false })],
       [1370, bench.store({ table }, bench.pool({ user: reader }))],
       [1142, bench.store({ table }, bench.pool({ user: caller }))],
     ]
     for (const [errno, store] of troubles) {
       const leases = createLeases({ store })
-      const error = await reasonOf(leases.acquire('k', { waitMs: HOUR_MS }))
+      const error = await expectRejection(leases.acquire('k', { waitMs: HOUR_MS }))
       expect(error, String(errno)).toMatchObject({ permanent: true, outcome: 'none', cause: { errno } })
       await leases.close()
     }
   })
 
   it('an unreachable server and a read-only one are temporary errors', async () => {
-    const down = await reasonOf(bench.store({}, bench.pool({ port: await freePort() })).inspect('k'))
-    const user = fresh('user')
+    const down = await expectRejection(bench.store({}, bench.pool({ port: await freePort() })).inspect('k'))
+    const user = uniqueName('user')
     await bench.pool().query(`CREATE USER ${user}@'%'`)
     await bench.pool().query(`GRANT ALL ON test.* TO ${user}@'%'`)
     await bench.store().install()
     await bench.pool().query('SET GLOBAL read_only = 1')
-    const replica = await reasonOf(bench.store({}, bench.pool({ user })).acquire(request(fresh(), 'a')))
+    const replica = await expectRejection(
+      bench.store({}, bench.pool({ user })).acquire(makeAcquireRequest(uniqueName(), 'a')),
+    )
     await bench.pool().query('SET GLOBAL read_only = 0')
     expect(down).toMatchObject({ permanent: false, outcome: 'none' })
     expect(replica).toMatchObject({ permanent: false, outcome: 'none', cause: { errno: 1290 } })
@@ -360,54 +373,56 @@ describe('tables and rights', () => {
 
   it('a token beyond 2^53 - 1 is refused instead of rounded', async () => {
     const store = bench.store()
-    const [full, wrong, good] = [fresh(), fresh(), fresh()]
+    const [full, wrong, good] = [uniqueName(), uniqueName(), uniqueName()]
     for (const key of [full, wrong, good]) {
-      await granted(store, key, 'a')
-      await store.release(grantOf(key, 'a'))
+      await acquireOrThrow(store, key, 'a')
+      await store.release(makeGrant(key, 'a'))
     }
     const set = 'UPDATE holdfast_lease SET token = ? WHERE lease_key = ?'
     await bench.pool().query(set, ['9007199254740991', full])
     await bench.pool().query(set, ['9007199254740993', wrong])
-    const answers = await Promise.allSettled([full, good, wrong].map((key) => store.acquire(request(key, 'b'))))
+    const answers = await Promise.allSettled(
+      [full, good, wrong].map((key) => store.acquire(makeAcquireRequest(key, 'b'))),
+    )
     expect(answers.map(({ status }) => status)).toEqual(['rejected', 'fulfilled', 'rejected'])
-    expect(await reasonOf(store.acquire(request(full, 'c')))).toMatchObject({ outcome: 'none' })
+    expect(await expectRejection(store.acquire(makeAcquireRequest(full, 'c')))).toMatchObject({ outcome: 'none' })
     const look = 'SELECT claim FROM holdfast_lease WHERE lease_key = ?'
-    const [[row]] = await bench.shared.query<RowDataPacket[]>(look, [Buffer.from(full)])
+    const [[row]] = await bench.sharedPool.query<RowDataPacket[]>(look, [Buffer.from(full)])
     expect(String(row?.claim)).toBe('') // not granted
-    expect(await reasonOf(store.inspect(wrong))).toBeInstanceOf(StoreError)
+    expect(await expectRejection(store.inspect(wrong))).toBeInstanceOf(StoreError)
   })
 
   it('pruning deletes free keys, and tokens go on rising', async () => {
-    const store = bench.store({ table: fresh('pruned') })
-    const keys = Array.from({ length: 1_200 }, () => fresh())
+    const store = bench.store({ table: uniqueName('pruned') })
+    const keys = Array.from({ length: 1_200 }, () => uniqueName())
     // On a busy machine, the last of 1,200 concurrent calls would time out.
     async function inRounds<T>(all: string[], call: (key: string) => Promise<T>) {
       const results: T[] = []
       for (const round of splitIntoChunks(all, 100)) results.push(...(await Promise.all(round.map(call))))
       return results
     }
-    const tokens = await inRounds(keys, (key) => granted(store, key, 'a'))
-    await inRounds(keys.slice(1), (key) => store.release(grantOf(key, 'a')))
+    const tokens = await inRounds(keys, (key) => acquireOrThrow(store, key, 'a'))
+    await inRounds(keys.slice(1), (key) => store.release(makeGrant(key, 'a')))
     expect(await store.prune({ olderThanMs: 60_000 })).toBe(0)
     expect(await store.prune({ olderThanMs: 0 })).toBe(keys.length - 1)
-    const again = await inRounds(keys.slice(1), (key) => granted(store, key, 'b'))
+    const again = await inRounds(keys.slice(1), (key) => acquireOrThrow(store, key, 'b'))
     expect(Math.min(...again)).toBeGreaterThan(Math.max(...tokens))
   })
 
   it('pruning keeps a key with a waiter or an ended claim, a locked row, and a token ahead of the clock', async () => {
-    const table = fresh('prunes')
+    const table = uniqueName('prunes')
     const store = bench.store({ table })
-    await granted(store, 'waited for', 'one')
-    await store.acquire(request('waited for', 'two', { queue: { pollMs: HOUR_MS } }))
-    await granted(store, 'ahead', 'one', { tokenFloor: 9e15 })
-    for (const key of ['waited for', 'ahead']) await store.release(grantOf(key, 'one'))
+    await acquireOrThrow(store, 'waited for', 'one')
+    await store.acquire(makeAcquireRequest('waited for', 'two', { queue: { pollMs: HOUR_MS } }))
+    await acquireOrThrow(store, 'ahead', 'one', { tokenFloor: 9e15 })
+    for (const key of ['waited for', 'ahead']) await store.release(makeGrant(key, 'one'))
     await store.withdraw('remembers', 'late')
     expect(await store.prune({ olderThanMs: 0 })).toBe(0)
-    expect(await store.acquire(request('waited for', 'three'))).toMatchObject({ because: 'reserved' })
-    expect(await store.acquire(request('remembers', 'late'))).toMatchObject({ because: 'ended' })
-    expect(await granted(store, 'ahead', 'two')).toBe(9e15 + 1)
-    expect(await granted(store, 'another', 'one')).toBeLessThan(9e15)
-    await store.release(grantOf('another', 'one'))
+    expect(await store.acquire(makeAcquireRequest('waited for', 'three'))).toMatchObject({ because: 'reserved' })
+    expect(await store.acquire(makeAcquireRequest('remembers', 'late'))).toMatchObject({ because: 'ended' })
+    expect(await acquireOrThrow(store, 'ahead', 'two')).toBe(9e15 + 1)
+    expect(await acquireOrThrow(store, 'another', 'one')).toBeLessThan(9e15)
+    await store.release(makeGrant('another', 'one'))
     const lock = await lockRow(bench.pool(), 'another', table)
     expect(await store.prune({ olderThanMs: 0 })).toBe(0)
     await lock.end()
@@ -416,37 +431,37 @@ describe('tables and rights', () => {
 
   it('a batch gives the same answers as single operations: ended, revoked, expired, held, with a waiter', async () => {
     const store = bench.store()
-    const keys = [fresh(), fresh(), fresh()]
+    const keys = [uniqueName(), uniqueName(), uniqueName()]
     const all = <T>(ask: (key: string) => Promise<T>) => Promise.all(keys.map(ask))
     const renewed = async () => (await store.renew(keys.map((key) => ({ key, claim: 'b', ttlMs: HOUR_MS })))) as unknown
-    await all((key) => granted(store, key, 'a'))
-    await all((key) => store.release(grantOf(key, 'a')))
-    for (const answer of await all((key) => store.acquire(request(key, 'a'))))
+    await all((key) => acquireOrThrow(store, key, 'a'))
+    await all((key) => store.release(makeGrant(key, 'a')))
+    for (const answer of await all((key) => store.acquire(makeAcquireRequest(key, 'a'))))
       expect(answer).toMatchObject({ because: 'ended' })
-    await all((key) => granted(store, key, 'b'))
-    for (const answer of await all((key) => store.acquire(request(key, 'c'))))
+    await all((key) => acquireOrThrow(store, key, 'b'))
+    for (const answer of await all((key) => store.acquire(makeAcquireRequest(key, 'c'))))
       expect(answer).toMatchObject({ because: 'held' })
     await all((key) => store.revoke(key))
     expect(await renewed()).toEqual(keys.map(() => ({ is: 'lost', reason: 'revoked' })))
-    await all((key) => store.release(grantOf(key, 'b')))
-    await all((key) => granted(store, key, 'd'))
-    await all((key) => store.acquire(request(key, 'e', { queue: { pollMs: HOUR_MS } })))
+    await all((key) => store.release(makeGrant(key, 'b')))
+    await all((key) => acquireOrThrow(store, key, 'd'))
+    await all((key) => store.acquire(makeAcquireRequest(key, 'e', { queue: { pollMs: HOUR_MS } })))
     await all((key) => expire(store, key, 'd'))
-    for (const answer of await all((key) => store.release(grantOf(key, 'd'))))
+    for (const answer of await all((key) => store.release(makeGrant(key, 'd'))))
       expect(answer).toMatchObject({ is: 'lost' })
-    for (const answer of await all((key) => store.acquire(request(key, 'f'))))
+    for (const answer of await all((key) => store.acquire(makeAcquireRequest(key, 'f'))))
       expect(answer).toMatchObject({ because: 'reserved' })
-    await all((key) => granted(store, key, 'e'))
-    await all((key) => store.acquire(request(key, 'f', { queue: { pollMs: HOUR_MS } })))
-    await all((key) => store.release(grantOf(key, 'e')))
+    await all((key) => acquireOrThrow(store, key, 'e'))
+    await all((key) => store.acquire(makeAcquireRequest(key, 'f', { queue: { pollMs: HOUR_MS } })))
+    await all((key) => store.release(makeGrant(key, 'e')))
     const kept = await all(async (key) => {
       const look = 'SELECT reserved_us FROM holdfast_lease WHERE lease_key = ?'
-      return (await bench.shared.query<RowDataPacket[]>(look, [Buffer.from(key)]))[0][0]?.reserved_us
+      return (await bench.sharedPool.query<RowDataPacket[]>(look, [Buffer.from(key)]))[0][0]?.reserved_us
     })
     expect(Math.min(...kept)).toBeGreaterThan(0)
-    for (const answer of await all((key) => store.acquire(request(key, 'g'))))
+    for (const answer of await all((key) => store.acquire(makeAcquireRequest(key, 'g'))))
       expect(answer).toMatchObject({ because: 'reserved' })
-    await all((key) => granted(store, key, 'f', { ttlMs: 200 }))
+    await all((key) => acquireOrThrow(store, key, 'f', { ttlMs: 200 }))
     await waitUntil('they have expired again', async () =>
       (await all((key) => store.inspect(key))).every((it) => it?.state === 'free'),
     )
@@ -456,14 +471,14 @@ describe('tables and rights', () => {
 
   it('a locked row does not delay the other keys of its batch', async () => {
     const store = bench.store()
-    const keys = Array.from({ length: 30 }, () => fresh())
-    for (const key of keys) await granted(store, key, 'a')
+    const keys = Array.from({ length: 30 }, () => uniqueName())
+    for (const key of keys) await acquireOrThrow(store, key, 'a')
     const [locked = '', ...others] = keys
     const lock = await lockRow(bench.pool(), locked)
     const outcomes = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
     expect(outcomes.map(({ is }) => is)).toEqual(['unknown', ...others.map(() => 'renewed')])
-    const waits = store.release(grantOf(locked, 'a'))
-    for (const answer of await Promise.all(others.map((key) => store.release(grantOf(key, 'a'))))) {
+    const waits = store.release(makeGrant(locked, 'a'))
+    for (const answer of await Promise.all(others.map((key) => store.release(makeGrant(key, 'a'))))) {
       expect(answer.is).toBe('released')
     }
     await lock.end()

@@ -5,9 +5,9 @@ import { StaleTokenError } from '../../../../src/core/errors.js'
 import { mysqlFence, mysqlRecords } from '../../../../src/stores/mysql/index.js'
 import { limitCases } from '../../shared/sql/limit-cases.js'
 import { continueLeases, continueRecords, storedGrant } from '../../shared/sql/version-1.js'
-import { Bench, fresh, granted, reasonOf } from '../harness.js'
+import { acquireOrThrow, expectRejection, MysqlFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = MysqlFixture.forSuite()
 /** DELIMITER is a command of the client program. */
 const golden = readFileSync(new URL('../golden/version-1.sql', import.meta.url), 'utf8')
   .replaceAll(/DELIMITER \/\/\n|\nDELIMITER ;/g, '')
@@ -37,23 +37,23 @@ it.each(['unchanged', 'after install()'])('leases, fences and idempotency record
       tx.destroy()
     }
   }
-  expect(await reasonOf(admit(grant.token - 1, 'old'))).toBeInstanceOf(StaleTokenError)
-  expect(await reasonOf(admit(grant.token, 'old'))).toBeInstanceOf(StaleTokenError)
+  expect(await expectRejection(admit(grant.token - 1, 'old'))).toBeInstanceOf(StaleTokenError)
+  expect(await expectRejection(admit(grant.token, 'old'))).toBeInstanceOf(StaleTokenError)
   await admit(grant.token, grant.claim)
   const lower = pool.query('UPDATE reports SET fence = ?', [grant.token - 1])
-  expect(await reasonOf(lower)).toMatchObject({ message: expect.stringMatching(/stale token/) })
+  expect(await expectRejection(lower)).toMatchObject({ message: expect.stringMatching(/stale token/) })
 
   await continueLeases(store)
   await continueRecords(records)
 })
 
 async function version1() {
-  const database = fresh('version1')
-  await bench.shared.query(`CREATE DATABASE ${database}`)
+  const database = uniqueName('version1')
+  await bench.sharedPool.query(`CREATE DATABASE ${database}`)
   await bench.pool({ database, multipleStatements: true, connectionLimit: 1 }).query(golden)
   async function storeWith(rights: string) {
-    await bench.shared.query(`CREATE USER ${database} IDENTIFIED BY 'secret'`)
-    await bench.shared.query(`GRANT ${rights} ON ${database}.* TO ${database}`)
+    await bench.sharedPool.query(`CREATE USER ${database} IDENTIFIED BY 'secret'`)
+    await bench.sharedPool.query(`GRANT ${rights} ON ${database}.* TO ${database}`)
     return bench.store(KEEP_KEYS, bench.pool({ database, user: database, password: 'secret' }))
   }
   return { pool: bench.pool({ database }), storeWith }
@@ -73,6 +73,6 @@ limitCases(async () => {
 
 it('the rights that created version 1 are enough for the upgrade', async () => {
   const store = await (await version1()).storeWith(`${RIGHTS}, CREATE, INDEX, CREATE ROUTINE`)
-  for (const claim of ['a', 'b']) await granted(store, 'k', claim, { limit: 2 })
+  for (const claim of ['a', 'b']) await acquireOrThrow(store, 'k', claim, { limit: 2 })
   expect((await store.inspect('k'))?.holders).toHaveLength(2)
 })

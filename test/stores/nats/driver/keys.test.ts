@@ -3,12 +3,12 @@ import { expect, it, onTestFinished } from 'vitest'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { counted, NatsBench } from '../harness.js'
+import { counted, NatsFixture } from '../harness.js'
 
 const ask = (key: string) => ({ key, claim: key, holder: 'h', ttlMs: 600_000 })
 
 it('a listing that the server does not end stops a second after a key has arrived twice', async () => {
-  const bench = await NatsBench.start()
+  const bench = await NatsFixture.start()
   onTestFinished(() => bench.stop())
   const bucket = await bench.bucket('busy')
   const writer = natsStore(bucket)

@@ -8,14 +8,14 @@ import { createLeases } from '../../../../src/index.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { optionsOnPage } from '../../page-options.js'
-import { NatsBench, revocableLogin } from '../harness.js'
+import { NatsFixture, revocableLogin } from '../harness.js'
 
 /** What the client tries when `maxReconnectAttempts` is not given. */
 const DEFAULT_ATTEMPTS = 10
 
-let bench: NatsBench
+let bench: NatsFixture
 beforeAll(async () => {
-  bench = await NatsBench.start()
+  bench = await NatsFixture.start()
 })
 afterAll(() => bench?.stop())
 

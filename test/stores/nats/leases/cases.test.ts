@@ -8,18 +8,18 @@ import { createLeases, type LeaseEvent, type Leases } from '../../../../src/inde
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { waitUntil } from '../../../servers/redis.js'
-import { counted, NatsBench } from '../harness.js'
+import { counted, NatsFixture } from '../harness.js'
 import { naiveElector } from './naive.js'
 
 const TTL_MS = 60_000
 const CALL_MS = 2_500
 const NAIVE_MS = 3_000
 
-let bench: NatsBench
+let bench: NatsFixture
 let buckets = 0
 const clients: Leases[] = []
 beforeAll(async () => {
-  bench = await NatsBench.start()
+  bench = await NatsFixture.start()
 })
 afterAll(async () => {
   await Promise.all(clients.map((client) => client.close({ drainMs: 0 }).catch(() => {})))

@@ -6,7 +6,7 @@ import { afterAll, beforeAll, describe, vi } from 'vitest'
 import type { NatsKv } from '../../../../src/stores/nats/driver/client.js'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { NatsServer } from '../../../servers/nats.js'
-import { pass } from '../../../servers/redis.js'
+import { realSleep } from '../../../servers/redis.js'
 import { CALL_TIMEOUT_MS } from '../../../testing/conformance/long-timeouts.js'
 import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
@@ -43,7 +43,7 @@ for (const { name, start } of topologies) {
         return {
           store,
           open: () => natsStore(bucket),
-          passMs: pass,
+          passMs: realSleep,
           ttlMs: 4_500, // Some cases wait for half of it, and a busy machine must not use up the rest.
           prune: () => store.prune(),
         }

@@ -7,17 +7,17 @@ import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { type NatsKv, natsStore } from '../../../../src/stores/nats/index.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { waitUntil } from '../../../servers/redis.js'
-import { counted, NatsBench } from '../harness.js'
+import { counted, NatsFixture } from '../harness.js'
 import { naiveLock } from './naive.js'
 
 /** For leases that a test lets expire. */
 const TTL_MS = 1_500
 const LONG_MS = 600_000
 
-let bench: NatsBench
+let bench: NatsFixture
 let buckets = 0
 beforeAll(async () => {
-  bench = await NatsBench.start()
+  bench = await NatsFixture.start()
 })
 afterAll(() => bench?.stop())
 

@@ -4,11 +4,11 @@ import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
 import { isVersionOlder } from '../../../../src/cli/doctor/finding.js'
 import { systemRandom } from '../../../../src/core/random.js'
 import { type NatsKv, type NatsStore, natsStore } from '../../../../src/stores/nats/index.js'
-import { counted, NatsBench } from '../harness.js'
+import { counted, NatsFixture } from '../harness.js'
 
-let bench: NatsBench
+let bench: NatsFixture
 beforeAll(async () => {
-  bench = await NatsBench.start()
+  bench = await NatsFixture.start()
 })
 afterAll(() => bench?.stop())
 

@@ -9,14 +9,14 @@ import { natsStore } from '../../../../src/stores/nats/index.js'
 import { fromBucketKey, toBucketKey } from '../../../../src/stores/nats/leases/names.js'
 import { NatsServer } from '../../../servers/nats.js'
 import { waitUntil } from '../../../servers/redis.js'
-import { counted, NatsBench } from '../harness.js'
+import { counted, NatsFixture } from '../harness.js'
 
 const ask = (key: string, claim = systemRandom.claim()) => ({ key, claim, holder: `holder ${claim}`, ttlMs: 30_000 })
 
 describe('on a server', () => {
-  let bench: NatsBench
+  let bench: NatsFixture
   beforeAll(async () => {
-    bench = await NatsBench.start()
+    bench = await NatsFixture.start()
   })
   afterAll(() => bench?.stop())
 

@@ -2,11 +2,11 @@
 import { it, onTestFinished } from 'vitest'
 import { natsStore } from '../../../../src/stores/nats/index.js'
 import { expectLeases, sampleOf } from '../../shared/versioned/upgrade.js'
-import { NatsBench } from '../harness.js'
+import { NatsFixture } from '../harness.js'
 
 it('leases that version 0.1.0 stored in NATS are read back', async () => {
   const { stored, expected } = sampleOf<{ key: string; value: string; revision: number }>('nats')
-  const bench = await NatsBench.start()
+  const bench = await NatsFixture.start()
   onTestFinished(() => bench.stop())
   const bucket = await bench.bucket('stored')
   // Tokens are revisions, so each entry is rewritten until it has its original one.

@@ -8,7 +8,7 @@ import { redisCacheStore } from '../../../../src/stores/redis/index.js'
 import { openCache, range } from '../../../cache/helpers.js'
 import { LASTING, useServers, type World } from '../../../cache/patterns/world.js'
 import { SOAK } from '../../../runner/soak.js'
-import { cli, RedisCluster } from '../../../servers/redis.js'
+import { RedisCluster, redisCli } from '../../../servers/redis.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { pgPool } from '../clients.js'
 
@@ -273,7 +273,7 @@ describe('the position of a follower', () => {
     await Promise.all(range(10).map((id) => until(id, 1)))
     expect(old).toMatch(/\n.?0$/)
     await client.set('holdfast:cache:{items:1}', String(old))
-    for (const port of cluster.ports) await cli(port, 'cluster', 'bumpepoch')
+    for (const port of cluster.ports) await redisCli(port, 'cluster', 'bumpepoch')
     await until(1, 1)
   })
 })

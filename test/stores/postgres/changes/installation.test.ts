@@ -8,7 +8,7 @@ import { SlotStream } from '../../../../src/stores/postgres/changes/stream.js'
 import { type PostgresChangesOptions, postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { hurriedCache } from '../../../cache/follow/helpers.js'
 import { LASTING, useServers, type World } from '../../../cache/patterns/world.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { pgPool } from '../clients.js'
 
@@ -56,7 +56,7 @@ describe("the application's writes", () => {
     'drop table holdfast_changes; drop sequence holdfast_changes_missed',
     'truncate holdfast_changes_log',
   ])('work without a follower after "%s", and the next follower misses none', async (migration) => {
-    printedWarnings()
+    captureWarnings()
     const world = await newWorld()
     const { cache, follower, follow, until } = await following(world)
     await follower.close()
@@ -171,7 +171,7 @@ describe('the repair step', () => {
   })
 
   it('upgrades the function of the first version, keeps its triggers, and only warns of default readers', async () => {
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     const world = await newWorld()
     await openLog(world)
     await world.pool.query(`${FIRST_FUNCTION}; create role by_default login; create role by_name login; create role peer login;
@@ -193,7 +193,7 @@ describe('the repair step', () => {
   })
 
   it('without the right to repair warns of outdated triggers, and clears the cache while they are disabled', async () => {
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     const world = await newWorld()
     await openLog(world)
     await world.pool.query(
@@ -315,7 +315,7 @@ describe('the option columns', () => {
 const warningsIn = (printed: string[]) => printed.filter((line) => line.includes('CHILD_TABLES'))
 
 it('partitions, and children that have a copy of the trigger, get no warning', async () => {
-  const [world, printed] = [await newWorld(), printedWarnings()]
+  const [world, printed] = [await newWorld(), captureWarnings()]
   const follow = () => hurriedCache().follow(postgresChanges(world.pool), { split: () => {}, copied: () => {} })
   await world.pool.query(`create table split (id int) partition by list (id); create table copied (id int);
     create table split_1 partition of split for values in (1)`)
@@ -328,7 +328,7 @@ it('partitions, and children that have a copy of the trigger, get no warning', a
 
 describe.each(['triggers', 'replication'] as const)('a table with child tables, followed with %s', (from) => {
   it('gets a warning that names the children, and is still followed', async () => {
-    const [world, printed] = [await newWorld(), printedWarnings()]
+    const [world, printed] = [await newWorld(), captureWarnings()]
     const parent = `parent_${from}` // Repeats of a warning are only counted, so each test has its own table.
     await world.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
     const [cache, rows] = [hurriedCache(), [] as unknown[]]
@@ -339,7 +339,7 @@ describe.each(['triggers', 'replication'] as const)('a table with child tables, 
   })
 
   it('gets a warning at the next repair for a child that is added later', async () => {
-    const [world, printed, parent] = [await newWorld(), printedWarnings(), `later_${from}`]
+    const [world, printed, parent] = [await newWorld(), captureWarnings(), `later_${from}`]
     await world.pool.query(`create table ${parent} (id int); create table old () inherits (${parent})`)
     const cache = hurriedCache()
     await cache.follow(postgresChanges(world.pool, { from }), { [parent]: () => {}, old: () => {} })
@@ -350,7 +350,7 @@ describe.each(['triggers', 'replication'] as const)('a table with child tables, 
   })
 
   it('gets no warning if its children are followed too, and their changes reach the cache', async () => {
-    const [world, printed, rows] = [await newWorld(), printedWarnings(), [] as unknown[]]
+    const [world, printed, rows] = [await newWorld(), captureWarnings(), [] as unknown[]]
     await world.pool.query('create table old () inherits (items); insert into old values (100)')
     const handler = (row: ChangedRow) => rows.push(row.id)
     await hurriedCache().follow(postgresChanges(world.pool, { from }), { items: handler, old: handler })

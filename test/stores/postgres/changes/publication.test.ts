@@ -6,9 +6,9 @@ import { changeLogFindings } from '../../../../src/cli/stores/postgres/doctor-ch
 import { CacheTables } from '../../../../src/stores/postgres/driver/cache-tables.js'
 import { postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { Bench } from '../harness.js'
+import { PostgresFixture } from '../harness.js'
 
-const bench = Bench.here({ major: 18, settings: ['wal_level = logical'] })
+const bench = PostgresFixture.forSuite({ major: 18, settings: ['wal_level = logical'] })
 let pool: pg.Pool
 
 beforeAll(() => {

@@ -8,14 +8,14 @@ import { CacheTables } from '../../../../src/stores/postgres/driver/cache-tables
 import { postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { clientKind } from '../clients.js'
-import { Bench, errorOf, fresh } from '../harness.js'
+import { errorOf, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here({ major: 15, settings: ['wal_level = logical', 'max_replication_slots = 20'] })
+const bench = PostgresFixture.forSuite({ major: 15, settings: ['wal_level = logical', 'max_replication_slots = 20'] })
 const SLOT = 'pg_replication_slots where database = current_database()'
 const NO_PUBLICATION = 'publication "holdfast_changes" does not exist'
 
 async function followedDatabase(kind: 'pg' | 'postgres.js') {
-  const name = fresh('stuck')
+  const name = uniqueName('stuck')
   await bench.server.sql(`create database ${name}`)
   const url = bench.server.url.replace(/postgres$/, name)
   const pool = bench.pool({}, url)

@@ -10,9 +10,9 @@ import { CacheTables } from '../../../../src/stores/postgres/driver/cache-tables
 import type { PgClient } from '../../../../src/stores/postgres/driver/pg-pool.js'
 import { type PostgresClient, postgresChanges } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { Bench } from '../harness.js'
+import { PostgresFixture } from '../harness.js'
 
-const bench = Bench.here({ major: 18, settings: ['wal_level = logical', "transaction_timeout = '1h'"] })
+const bench = PostgresFixture.forSuite({ major: 18, settings: ['wal_level = logical', "transaction_timeout = '1h'"] })
 const followerUrl = () => bench.server.url.replace('postgres@', 'follower@')
 const changeTables = (client: PostgresClient) => new CacheTables(client, 'public', 'holdfast_changes', 'a test')
 const has = async (rows: string) => (await bench.server.sql(`select from ${rows}`)).length > 0

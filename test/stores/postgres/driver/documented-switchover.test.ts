@@ -5,7 +5,7 @@ import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { hasStandbys, PostgresServer, waitUntil } from '../../../servers/postgres.js'
 import { sectionWith } from '../../page-section.js'
-import { errorOf, granted, request } from '../harness.js'
+import { acquireOrThrow, errorOf, makeAcquireRequest } from '../harness.js'
 
 const steps = sectionWith('stores/postgres.md', 'alter database NAME').replaceAll('NAME', 'postgres')
 const [retireOldPrimary = '', ...prepareNewPrimary] = steps.match(/(?<=`)[^`]*alter database postgres[^`]*/g) ?? []
@@ -22,13 +22,15 @@ it.skipIf(!hasStandbys)('after the documented switchover, only the promoted stan
   onTestFinished(() => pool.end())
   const store = postgresStore(pool, { listen: false })
   onTestFinished(() => store.close())
-  await granted(store, 'before', 'a')
+  await acquireOrThrow(store, 'before', 'a')
 
   await primary.sql(retireOldPrimary)
   await primary.sql(`select pg_terminate_backend(pid) from pg_stat_activity
     where datname = current_database() and pid <> pg_backend_pid()`)
   await waitUntil('the end of the sessions', () => pool.totalCount === 0)
-  expect(String(await errorOf(store.acquire(request('during', 'a'))))).toContain('default_transaction_read_only')
+  expect(String(await errorOf(store.acquire(makeAcquireRequest('during', 'a'))))).toContain(
+    'default_transaction_read_only',
+  )
 
   await waitUntil('the standby', async () => (await standby.sql('select from pg_db_role_setting')).length > 0)
   await standby.promote()
@@ -36,7 +38,7 @@ it.skipIf(!hasStandbys)('after the documented switchover, only the promoted stan
   target.port = standby.port
 
   await standby.sql('create table orders (id int)') // the application can write too
-  await waitUntil('a grant from the new primary', () => granted(store, 'after', 'a').catch(() => undefined))
-  expect(await store.acquire(request('before', 'b'))).toMatchObject({ is: 'held' })
+  await waitUntil('a grant from the new primary', () => acquireOrThrow(store, 'after', 'a').catch(() => undefined))
+  expect(await store.acquire(makeAcquireRequest('before', 'b'))).toMatchObject({ is: 'held' })
   expect(await primary.sql('select key from holdfast_lease')).toEqual([{ key: 'before' }])
 })

@@ -5,9 +5,9 @@ import type { Sql } from 'postgres'
 import { expect, it, onTestFinished } from 'vitest'
 import { fullPool, loseLease, NO_RESPONSE } from '../../shared/lost-lease.js'
 import { clientKinds } from '../clients.js'
-import { Bench, errorOf, granted, request } from '../harness.js'
+import { acquireOrThrow, errorOf, makeAcquireRequest, PostgresFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 // Errors of the socket have codes too, and some look like a SQLSTATE.
 it.each(['EPIPE', 'EPERM'])(
@@ -21,10 +21,12 @@ it.each(['EPIPE', 'EPERM'])(
         return (isBroken ? answer.then(() => Promise.reject(error)) : answer) as never
       }
     }
-    await granted(bench.store(), `first ${code}`, 'a')
+    await acquireOrThrow(bench.store(), `first ${code}`, 'a')
     const pool = bench.pool({ Client: LosingAnswers as never })
     isBroken = true
-    expect(await errorOf(bench.store({}, pool).acquire(request(code, 'a')))).toMatchObject({ outcome: 'unknown' })
+    expect(await errorOf(bench.store({}, pool).acquire(makeAcquireRequest(code, 'a')))).toMatchObject({
+      outcome: 'unknown',
+    })
     expect(pool.totalCount).toBe(0)
     expect(await bench.store().inspect(code)).toMatchObject({ state: 'held' })
   },

@@ -18,14 +18,14 @@ import {
   postgresRecords,
 } from '../../../../src/stores/postgres/index.js'
 import { leaseTableNames } from '../../../../src/stores/postgres/leases/schema.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { PgBouncer, waitUntil } from '../../../servers/postgres.js'
 import { lenientClock } from '../../shared/sql/timing.js'
 import { begin } from '../blocking.js'
 import { clientKind, pgPool } from '../clients.js'
-import { Bench, fresh, granted } from '../harness.js'
+import { acquireOrThrow, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 let admin: pg.Pool
 let bouncer: PgBouncer
 
@@ -49,9 +49,9 @@ beforeAll(() => {
 type Start = (client: PostgresClient, schema: string) => Promise<unknown>
 
 const leases: Start = (client, schema) =>
-  granted(bench.store({ schema, listen: false, clock: lenientClock() }, client), fresh(), 'a')
+  acquireOrThrow(bench.store({ schema, listen: false, clock: lenientClock() }, client), uniqueName(), 'a')
 const records: Start = (client, schema) =>
-  once(postgresRecords(client, { schema, clock: lenientClock() }), { key: fresh(), fingerprint: 'a' }, () => 1)
+  once(postgresRecords(client, { schema, clock: lenientClock() }), { key: uniqueName(), fingerprint: 'a' }, () => 1)
 const journal: Start = (client, schema) =>
   (postgresJournal(client, { schema, save: async () => {} }) as JournalBackend<string, string>).append(
     { namespace: 'n', prefix: '', meets: [] },
@@ -88,7 +88,7 @@ async function restart(start: Start, client: PostgresClient, schema: string): Pr
 
 /** Returns a new schema with the feature's tables, which were created before the API's role existed. */
 async function exposedSchema(start: Start): Promise<string> {
-  const schema = fresh('api')
+  const schema = uniqueName('api')
   await admin.query('alter role anon rename to not_yet')
   await restart(start, poolAs(), schema)
   await admin.query(`alter role not_yet rename to anon;
@@ -111,7 +111,7 @@ const lockInstallation = (schema: string) =>
 
 /** Returns a function that lists the tables in the warnings about `schema`. */
 function watchWarnings(schema: string): () => string[] {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   return () =>
     printed
       .filter((line) => line.includes('HOLDFAST_SCHEMA_OUTDATED'))
@@ -163,7 +163,7 @@ describe.each(['pg', 'postgres.js'] as const)('%s', (kind) => {
       { role: 'postgres', open: 0 },
       { role: 'app', open: 5 },
     ])("a start as $role inside the application's transaction keeps its writes", async ({ role, open }) => {
-      const [schema, client, orders] = [await exposedSchema(leases), connect(), fresh('orders')]
+      const [schema, client, orders] = [await exposedSchema(leases), connect(), uniqueName('orders')]
       const application = createClientExecutor(client)
       await admin.query(`create table ${orders} (id int)`)
       await application.query('begin')
@@ -294,12 +294,12 @@ type Use = (client: PostgresClient, schema: string, clock: Clock) => Promise<{ c
 
 const usedStore: Use = async (client, schema, clock) => {
   const store = bench.store({ schema, listen: false, clock }, client)
-  await granted(store, fresh(), 'a')
+  await acquireOrThrow(store, uniqueName(), 'a')
   return store
 }
 const usedRecords: Use = async (client, schema, clock) => {
   const store = postgresRecords(client, { schema, clock })
-  await once(store, { key: fresh(), fingerprint: 'a' }, () => 1)
+  await once(store, { key: uniqueName(), fingerprint: 'a' }, () => 1)
   return store
 }
 

@@ -4,9 +4,18 @@ import { beforeAll, expect, it } from 'vitest'
 import { once } from '../../../../src/idempotency/index.js'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
 import { lenientClock } from '../../shared/sql/timing.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from '../harness.js'
+import {
+  acquireOrThrow,
+  errorOf,
+  HOUR_MS,
+  makeAcquireRequest,
+  makeGrant,
+  PostgresFixture,
+  uniqueName,
+  untilIdle,
+} from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const as = (role: string) => bench.pool({ options: `-c role=${role}` })
 
 beforeAll(async () => {
@@ -38,11 +47,11 @@ async function seenBy(role: string, table: string) {
 }
 
 it.each(['anon', 'authenticated'])('the role %s can neither read claims nor acquire a lease', async (role) => {
-  const table = fresh('leases')
+  const table = uniqueName('leases')
   const store = bench.store({ table })
-  await granted(store, 'held', 'secret')
+  await acquireOrThrow(store, 'held', 'secret')
   expect(await seenBy(role, table)).toEqual({ rows: '42501', granted: '42501' })
-  const [records, fence] = [fresh('records'), fresh('fence')]
+  const [records, fence] = [uniqueName('records'), uniqueName('fence')]
   await postgresRecords(bench.pool(), { table: records }).install()
   await postgresFence({ table: fence }).install(bench.pool())
   for (const other of [`${table}_waiter`, `${table}_holder`, `${table}_ended`, records, fence]) {
@@ -51,9 +60,9 @@ it.each(['anon', 'authenticated'])('the role %s can neither read claims nor acqu
 })
 
 it('the tables stay closed when such a role is granted all privileges later', async () => {
-  const table = fresh('leases')
+  const table = uniqueName('leases')
   const pool = bench.pool()
-  await granted(bench.store({ table }, pool), 'held', 'secret')
+  await acquireOrThrow(bench.store({ table }, pool), 'held', 'secret')
   await untilIdle(pool)
   await bench.server.sql('grant all on all tables in schema public to anon')
   expect(await seenBy('anon', table)).toEqual({ rows: 0, granted: '42501' })
@@ -63,7 +72,7 @@ it('tables from before such a role existed are closed when a process first uses 
   expect((await as('anon').query('select * from old, old_record, old_fence')).rows).toEqual([])
   // The store gives up if a table is in use. With one connection, its pruning and the next queries wait their turn.
   const [pool, clock] = [bench.pool({ max: 1 }), lenientClock()]
-  await granted(bench.store({ table: 'old', clock }, pool), 'held', 'secret')
+  await acquireOrThrow(bench.store({ table: 'old', clock }, pool), 'held', 'secret')
   await once(postgresRecords(pool, { table: 'old_record', clock }), { key: 'a', fingerprint: 'a' }, async () => 'paid')
   await postgresFence({ table: 'old_fence' }).install(pool)
   await untilIdle(pool)
@@ -74,14 +83,16 @@ it('tables from before such a role existed are closed when a process first uses 
 })
 
 it('other roles that share the tables can go on using them', async () => {
-  const table = fresh('shared')
-  await granted(bench.store({ table }), 'held', 'a')
+  const table = uniqueName('shared')
+  await acquireOrThrow(bench.store({ table }), 'held', 'a')
   const pool = as('colleague')
   const store = bench.store({ table }, pool)
-  expect(await store.acquire(request('held', 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({ is: 'held' })
+  expect(await store.acquire(makeAcquireRequest('held', 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({
+    is: 'held',
+  })
   expect(await store.renew([{ key: 'held', claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-  expect(await store.release(grantOf('held', 'a'))).toEqual({ is: 'released' })
-  const grant = grantOf('held', 'b', await granted(store, 'held', 'b'))
+  expect(await store.release(makeGrant('held', 'a'))).toEqual({ is: 'released' })
+  const grant = makeGrant('held', 'b', await acquireOrThrow(store, 'held', 'b'))
   await store.withdraw('held', 'b')
   expect(await store.inspect('held')).toMatchObject({ state: 'free' })
   expect(
@@ -95,7 +106,7 @@ it('other roles that share the tables can go on using them', async () => {
 })
 
 it('an application that inherits a later grant from such a role keeps it when the owner installs or starts', async () => {
-  const [table, records, fence] = [fresh('leases'), fresh('records'), fresh('fence')]
+  const [table, records, fence] = [uniqueName('leases'), uniqueName('records'), uniqueName('fence')]
   const [owner, clock] = [bench.pool({ max: 1 }), lenientClock()]
   async function install() {
     await bench.store({ table }, owner).install()
@@ -107,11 +118,11 @@ it('an application that inherits a later grant from such a role keeps it when th
     'create role heir in role authenticated; grant all on all tables in schema public to authenticated',
   )
   await install()
-  await granted(bench.store({ table, clock }, owner), 'first use', 'secret')
+  await acquireOrThrow(bench.store({ table, clock }, owner), 'first use', 'secret')
   await untilIdle(owner)
 
   const heir = as('heir')
-  await granted(bench.store({ table, migrate: false }, heir), 'held', 'a')
+  await acquireOrThrow(bench.store({ table, migrate: false }, heir), 'held', 'a')
   const paying = { key: 'a', fingerprint: 'a' }
   expect(await once(postgresRecords(heir, { table: records }), paying, async () => 'paid')).toBe('paid')
   await heir.query(`select from ${fence}`)

@@ -3,9 +3,9 @@
 import type pg from 'pg'
 import { beforeAll, describe, expect, it } from 'vitest'
 import type { PgPool, Query } from '../../../../src/stores/postgres/driver/pg-pool.js'
-import { Bench, fresh, granted } from '../harness.js'
+import { acquireOrThrow, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 beforeAll(() => bench.store().install())
 
 async function readIdleLimit(client: pg.Pool | pg.PoolClient): Promise<string> {
@@ -48,7 +48,7 @@ describe.each(['default_transaction_isolation=serializable', 'default_transactio
         const pool = bench.pool({ options, max: 1 })
         const { watchedPool, idleLimits } = watchCommits(pool)
 
-        await granted(bench.store({ listen: false }, watchedPool), fresh(), 'a')
+        await acquireOrThrow(bench.store({ listen: false }, watchedPool), uniqueName(), 'a')
 
         expect([...idleLimits]).toEqual([expected])
         expect(await readIdleLimit(pool)).toBe(sessionLimit)

@@ -3,7 +3,7 @@ import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { describe, expect, it, vi } from 'vitest'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/postgres.js'
-import { Bench, fresh, granted, grantOf, request } from '../harness.js'
+import { acquireOrThrow, makeAcquireRequest, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
 /** A proxy that can stop answering: it still accepts connections then. */
 async function mutableProxy(port: number) {
@@ -40,7 +40,7 @@ async function mutableProxy(port: number) {
 }
 
 describe('the connection that listens', () => {
-  const bench = Bench.here()
+  const bench = PostgresFixture.forSuite()
   const endAll = (where: string) =>
     bench.server.sql(
       `select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and ${where}`,
@@ -48,8 +48,8 @@ describe('the connection that listens', () => {
 
   it('when it is terminated while a client waits, a release still wakes the client', async () => {
     const [near, far] = [bench.store({}, bench.pool({ application_name: 'near' })), bench.store()]
-    const key = fresh()
-    const token = await granted(far, key, 'a')
+    const key = uniqueName()
+    const token = await acquireOrThrow(far, key, 'a')
     // No client is involved, so nothing polls: only a notification can end the wait.
     const left = new AbortController()
     const watch = near.watch?.(key, { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
@@ -59,9 +59,11 @@ describe('the connection that listens', () => {
     await listensAgain
     let isWoken = false
     void watch?.next().then(({ done }) => (isWoken = !done))
-    expect(await near.acquire(request(key, 'b', { queue: { pollMs: 600_000 } }))).toMatchObject({ is: 'held' })
+    expect(await near.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 600_000 } }))).toMatchObject({
+      is: 'held',
+    })
     expect(isWoken).toBe(false)
-    await far.release(grantOf(key, 'a', token))
+    await far.release(makeGrant(key, 'a', token))
     await waitUntil('the wake-up', () => isWoken)
     left.abort()
   })
@@ -77,12 +79,12 @@ describe('the connection that listens', () => {
       ).length
     const waiters = await Promise.all(
       stores.map(async (store) => {
-        const key = fresh()
-        const token = await granted(store, key, 'a')
+        const key = uniqueName()
+        const token = await acquireOrThrow(store, key, 'a')
         const left = new AbortController()
         const watch = store.watch?.(key, { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
         await watch?.next() // it is listening
-        return { store, watch, left, release: () => store.release(grantOf(key, 'a', token)) }
+        return { store, watch, left, release: () => store.release(makeGrant(key, 'a', token)) }
       }),
     )
     expect(await listening()).toBe(1)
@@ -106,7 +108,7 @@ describe('the connection that listens', () => {
       vi.resetModules()
       const { postgresStore: storeOf } = await import('../../../../src/stores/postgres/index.js')
       const left = new AbortController()
-      const watch = storeOf(pool).watch?.(fresh(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
+      const watch = storeOf(pool).watch?.(uniqueName(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
       await watch?.next() // it is listening
     }
     const listening = "application_name = 'reloaded' and query ilike 'listen%'"
@@ -117,7 +119,7 @@ describe('the connection that listens', () => {
     const address = bench.closing(await mutableProxy(bench.server.port))
     const store = bench.store({ listen: bench.pool({}, bench.by(address)) })
     const left = new AbortController()
-    const watch = store.watch?.(fresh(), { claim: 'a', signal: left.signal })[Symbol.asyncIterator]()
+    const watch = store.watch?.(uniqueName(), { claim: 'a', signal: left.signal })[Symbol.asyncIterator]()
     await watch?.next() // it is listening
     const again = watch?.next()
     address.silence()
@@ -131,7 +133,7 @@ describe('the connection that listens', () => {
     const pool = bench.pool({ application_name: 'plain', max: 3 })
     const store = postgresStore({ connect: () => pool.connect(), query: (text, values) => pool.query(text, values) })
     const left = new AbortController()
-    const watch = store.watch?.(fresh(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
+    const watch = store.watch?.(uniqueName(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
     await watch?.next() // it is listening
     const again = watch?.next()
     await endAll("application_name = 'plain' and query ilike 'listen%'")
@@ -146,7 +148,7 @@ describe('the connection that listens', () => {
     const store = bench.store({
       listen: { connect: () => pool.connect(), query: (text: string, values?: unknown[]) => pool.query(text, values) },
     })
-    store.watch?.(fresh(), { claim: 'b', signal: new AbortController().signal })
+    store.watch?.(uniqueName(), { claim: 'b', signal: new AbortController().signal })
     await waitUntil('the request for a connection', () => pool.waitingCount > 0)
     await store.close()
     busy.release()
@@ -163,7 +165,7 @@ describe('the connection that listens', () => {
     }
     const store = bench.store({ listen })
     const left = new AbortController()
-    const watch = store.watch?.(fresh(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
+    const watch = store.watch?.(uniqueName(), { claim: 'b', signal: left.signal })[Symbol.asyncIterator]()
     await watch?.next()
     await expect(watch?.next()).rejects.toThrow(/receives no notifications/)
     await store.close()

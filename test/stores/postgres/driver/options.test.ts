@@ -10,9 +10,9 @@ import {
   postgresRecords,
   postgresStore,
 } from '../../../../src/stores/postgres/index.js'
-import { Bench, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, PostgresFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 interface Opened {
   readonly client: PostgresClient
@@ -68,8 +68,11 @@ beforeAll(async () => {
 describe.each(Object.entries(clients))('%s', (name, open) => {
   it('leases work', async () => {
     const store = bench.store({}, open().client)
-    const token = await granted(store, name, 'a')
-    expect(await store.acquire(request(name, 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({ is: 'held', token })
+    const token = await acquireOrThrow(store, name, 'a')
+    expect(await store.acquire(makeAcquireRequest(name, 'b', { queue: { pollMs: HOUR_MS } }))).toMatchObject({
+      is: 'held',
+      token,
+    })
     expect(await store.renew([{ key: name, claim: 'a', ttlMs: HOUR_MS }])).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])
     expect(await store.inspect(name)).toMatchObject({ state: 'held', token, revoked: false, waiters: [{}] })
     const keys = []
@@ -78,7 +81,7 @@ describe.each(Object.entries(clients))('%s', (name, open) => {
     expect(await store.serverId()).toBe(await bench.store().serverId())
     await store.withdraw(name, 'b')
     expect(await store.revoke(name)).toMatchObject({ claim: 'a' })
-    expect(await store.release(grantOf(name, 'a'))).toEqual({ is: 'released' })
+    expect(await store.release(makeGrant(name, 'a'))).toEqual({ is: 'released' })
     expect(await store.prune({ olderThanMs: HOUR_MS })).toBe(0)
   })
 
@@ -91,7 +94,7 @@ describe.each(Object.entries(clients))('%s', (name, open) => {
     expect(await records.prune()).toBe(0)
 
     const key = `${name} inside`
-    const grant = grantOf(key, 'a', await granted(postgresStore(client, { listen: false }), key, 'a'))
+    const grant = makeGrant(key, 'a', await acquireOrThrow(postgresStore(client, { listen: false }), key, 'a'))
     await transaction(async (tx) => {
       await postgresFence().admit(tx, grant)
       await postgresFence().whileHeld(tx, grant)

@@ -13,14 +13,14 @@ import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { runInTransaction } from '../../../../src/stores/postgres/driver/transaction.js'
 import { postgresFence, postgresJournal, postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { older } from '../../older-clients.js'
-import { Bench, errorOf, fresh, grantOf } from '../harness.js'
+import { requireOldClient } from '../../older-clients.js'
+import { errorOf, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 import { distantPostgres } from './distant.js'
 
 type Tx = postgres.TransactionSql
 type Work = (tx: Tx) => Promise<unknown>
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const fence = postgresFence()
 let folder: string
 
@@ -38,26 +38,26 @@ const stored = async (name: string) => {
   const counts = 'count(*)::int as rows, count(distinct xid)::int as transactions'
   return (await bench.server.sql(`select ${counts} from register where name = $1`, [name]))[0]
 }
-const admitted = (work: Work) => (tx: Tx) => fence.admit(tx, grantOf(fresh(), 'a')).then(() => work(tx))
+const admitted = (work: Work) => (tx: Tx) => fence.admit(tx, makeGrant(uniqueName(), 'a')).then(() => work(tx))
 
 /** Each way runs `work` in a guarded transaction, and resolves after the commit. */
 const WAYS = {
-  'fence.transaction': (sql, work) => fence.transaction(sql, grantOf(fresh(), 'a'), work),
+  'fence.transaction': (sql, work) => fence.transaction(sql, makeGrant(uniqueName(), 'a'), work),
   admit: (sql, work) => sql.begin(admitted(work)),
   Drizzle: (sql, work) =>
     drizzle(sql).transaction(async (tx) => {
-      await fence.admit(tx, grantOf(fresh(), 'a'))
+      await fence.admit(tx, makeGrant(uniqueName(), 'a'))
       await work(Reflect.get(tx, 'session').client)
     }),
   async onceInTransaction(sql, work) {
     const records = bench.closing(postgresRecords(bench.pool()))
-    const options = { key: fresh(), fingerprint: 'f' }
+    const options = { key: uniqueName(), fingerprint: 'f' }
     await sql.begin((tx) => onceInTransaction(tx, records, options, async () => void (await work(tx))))
   },
   async 'the journal'(sql, work) {
     const [cache, saved] = [createCache(), deferred<unknown>()]
     const writeBehind = postgresJournal(sql, { everyMs: 10, save: (tx) => errorOf(work(tx)).then(saved.resolve) })
-    await cache.namespace(fresh(), { writeBehind }).set('a', 1)
+    await cache.namespace(uniqueName(), { writeBehind }).set('a', 1)
     expect(await saved.promise.finally(() => cache.close())).toBeUndefined()
   },
 } satisfies Record<string, (sql: postgres.Sql, work: Work) => Promise<unknown>>
@@ -78,7 +78,11 @@ const NEIGHBOURS = {
 
 describe.each([
   { version: '3.4', connect: () => postgres, ways: Object.entries(WAYS) },
-  { version: '3.0', connect: () => older<typeof postgres>('postgres'), ways: Object.entries(WAYS).slice(0, 2) },
+  {
+    version: '3.0',
+    connect: () => requireOldClient<typeof postgres>('postgres'),
+    ways: Object.entries(WAYS).slice(0, 2),
+  },
 ])('postgres.js $version', ({ connect, ways }) => {
   /** A pool of one connection, which emits `close`, and each statement as `sent`. */
   function open(options: postgres.Options<never> = {}, url = bench.server.url) {
@@ -122,7 +126,7 @@ describe.each([
 
   describe.each(ways)('%s', (_, guardedly) => {
     it.each(Object.entries(NEIGHBOURS))("keeps out another transaction's %s, and commits", async (_, neighbour) => {
-      const [name, foreign] = [fresh(), [] as string[]]
+      const [name, foreign] = [uniqueName(), [] as string[]]
       const { sql, events, resume } = await openBeside(neighbour, name)
       await guardedly(sql, async (tx) => {
         await insert(tx, name)
@@ -146,7 +150,7 @@ describe.each([
       ['admit in a savepoint', (tx, name) => tx.savepoint(admitted((inner) => insert(inner, name)))],
       ['admit through a Proxy', (tx, name) => admitted((proxy) => insert(proxy, name))(new Proxy(tx, {}))],
     ])('commits its own statements with %s, and leaves the connection to the next transaction', async (_, work) => {
-      const [name, { sql }] = [fresh(), open()]
+      const [name, { sql }] = [uniqueName(), open()]
       await guardedly(sql, (tx) => work(tx, name))
       await sql.begin((tx) => tx.savepoint((inner) => insert(inner, name)))
       expect(await stored(name)).toEqual({ rows: 2, transactions: 2 })
@@ -158,7 +162,7 @@ describe.each([
       ...ways.slice(0, 2),
       ["the journal's transaction", (sql, work) => runInTransaction(sql, {}, work as never)],
     ])('lets %s store all or nothing', async (_, guardedly) => {
-      const name = fresh()
+      const name = uniqueName()
       const { sql, events, resume } = await openBeside(NEIGHBOURS.commit, name)
       events.on('sent', (text) => text.startsWith(start) && resume())
       const error = await errorOf(guardedly(sql, (tx) => insert(tx, name).then(() => insert(tx, name))))
@@ -174,14 +178,14 @@ describe.each([
         onceInTransaction(
           tx,
           bench.closing(postgresRecords(bench.pool())),
-          { key: fresh(), fingerprint: 'f' },
+          { key: uniqueName(), fingerprint: 'f' },
           () => 1,
         ),
     ],
   ])(
     '%s rejects after a lost connection, and leaves the ordinary transaction on its replacement whole',
     async (_, enter) => {
-      const name = fresh()
+      const name = uniqueName()
       let entered: Promise<unknown> = Promise.resolve()
       const { sql, resume } = await openBeside((tx, pause) => {
         entered = pause().then(() => enter(tx))
@@ -201,7 +205,7 @@ describe.each([
     '%s rejects and rolls back if a foreign commit during the login leaves its connection in the pool',
     async (_, guardedly) => {
       const network = await distantPostgres(bench.server.port)
-      const { sql, resume } = await openBeside(NEIGHBOURS.commit, fresh(), {
+      const { sql, resume } = await openBeside(NEIGHBOURS.commit, uniqueName(), {
         url: bench.by(network),
         reconnects: false,
       })
@@ -214,19 +218,19 @@ describe.each([
   )
 
   it.each([0, 1, 2])('admit commits at index %i of an array of pipelined statements', async (index) => {
-    const [name, { sql, events }, sent] = [fresh(), open(), [] as string[]]
+    const [name, { sql, events }, sent] = [uniqueName(), open(), [] as string[]]
     events.on('sent', (text) => sent.push(text))
     await sql.begin((tx) =>
-      [0, 1, 2].map((i) => (i === index ? fence.admit(tx, grantOf(name, 'a')) : insert(tx, name))),
+      [0, 1, 2].map((i) => (i === index ? fence.admit(tx, makeGrant(name, 'a')) : insert(tx, name))),
     )
     expect(await stored(name)).toEqual({ rows: 2, transactions: 1 })
     expect(sent.filter((text) => text.includes('pg_am'))).toHaveLength(1)
   })
 
   it('admit commits in an array with a file, which is read after the check', async () => {
-    const [name, { sql }] = [fresh(), open()]
+    const [name, { sql }] = [uniqueName(), open()]
     await sql.begin((tx) => {
-      const admitting = fence.admit(tx, grantOf(name, 'a'))
+      const admitting = fence.admit(tx, makeGrant(name, 'a'))
       const file = tx.file(join(folder, 'insert.sql'), [name])
       return [admitting, admitting.then(() => file)]
     })
@@ -234,13 +238,13 @@ describe.each([
   })
 
   it('admit commits behind a pipeline that is too long for the guard to see the connection', async () => {
-    const [name, { sql }] = [fresh(), open({ max_pipeline: 1 } as never)]
+    const [name, { sql }] = [uniqueName(), open({ max_pipeline: 1 } as never)]
     await sql.begin((tx) => [tx.unsafe('select 1').execute(), admitted(() => insert(tx, name))(tx)])
     expect(await stored(name)).toEqual({ rows: 1, transactions: 1 })
   })
 
   it('a savepoint of fence.transaction works if the client rewrites identifiers', async () => {
-    const [name, { sql }] = [fresh(), open({ transform: { column: { to: postgres.toCamel } } })]
+    const [name, { sql }] = [uniqueName(), open({ transform: { column: { to: postgres.toCamel } } })]
     await WAYS['fence.transaction'](sql, (tx) => tx.savepoint((inner) => insert(inner, name)))
     expect(await stored(name)).toEqual({ rows: 1, transactions: 1 })
   })
@@ -259,7 +263,7 @@ it('postgres.js 4 sends no statement for the guard, and keeps the names of its s
   const sql = (postgres4 as unknown as typeof postgres)(bench.server.url, { debug: (_, text) => sent.push(text) })
   onTestFinished(() => sql.end({ timeout: 1 }))
   for (const guardedly of [WAYS['fence.transaction'], WAYS.admit]) {
-    await guardedly(sql, (tx) => tx.savepoint((inner) => insert(inner, fresh())))
+    await guardedly(sql, (tx) => tx.savepoint((inner) => insert(inner, uniqueName())))
   }
   expect(sent.filter((text) => text.startsWith('savepoint'))).toHaveLength(2)
   expect(sent.filter((text) => /pg_am|^savepoint.*holdfast/.test(text))).toEqual([])

@@ -13,9 +13,9 @@ import {
 } from '../../../../src/stores/postgres/index.js'
 import { PgpoolII, PostgresServer } from '../../../servers/postgres.js'
 import { pgPool } from '../clients.js'
-import { Bench, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, PostgresFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 /** Statements as they were sent, each with its values. */
 type Sent = { text: string; values: readonly unknown[] }[]
@@ -77,10 +77,10 @@ describe.each([
     const fence = postgresFence({ leases: { table: name } })
     await fence.install(bench.pool())
 
-    const token = await granted(store, 'held', 'a')
-    const grant = grantOf('held', 'a', token)
-    await twice(() => granted(store, 'held', 'a'))
-    await twice(() => store.acquire(request('held', 'b')))
+    const token = await acquireOrThrow(store, 'held', 'a')
+    const grant = makeGrant('held', 'a', token)
+    await twice(() => acquireOrThrow(store, 'held', 'a'))
+    await twice(() => store.acquire(makeAcquireRequest('held', 'b')))
     await twice(() => store.renew([{ key: 'held', claim: 'a', ttlMs: HOUR_MS }]))
     await twice(() => store.inspect('held'))
     await twice(() => store.list()[Symbol.asyncIterator]().next())
@@ -124,10 +124,10 @@ describe('behind Pgpool-II with a cache and a standby for SELECTs', () => {
     const pool = pgPool(pgpool.url, { max: 2 })
     try {
       const store = postgresStore(pool, { listen: false })
-      const token = await granted(store, 'held', 'a')
+      const token = await acquireOrThrow(store, 'held', 'a')
       expect(await store.inspect('held')).toMatchObject({ state: 'held', token })
       expect(await store.renew([{ key: 'held', claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-      expect(await store.release(grantOf('held', 'a', token))).toEqual({ is: 'released' })
+      expect(await store.release(makeGrant('held', 'a', token))).toEqual({ is: 'released' })
       expect(await store.inspect('held')).toMatchObject({ state: 'free' })
 
       const records = postgresRecords(pool)

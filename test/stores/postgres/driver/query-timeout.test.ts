@@ -10,9 +10,9 @@ import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { LATEST_FOLDER, loadOrms, type Opened, ORMS, ORMS_FOLDER, type OrmName } from '../../shared/sql/opened-orm.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS } from '../harness.js'
+import { acquireOrThrow, errorOf, HOUR_MS, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const fence = postgresFence({ onEvent() {} })
 let records: ReturnType<typeof postgresRecords>
 
@@ -66,8 +66,8 @@ const once = (tx: never, key: string) => onceInTransaction(tx, records, { key, f
 /** Each takes a lock in the transaction `other`, and returns a call that has to wait for it. */
 const WAITS: Record<string, (other: pg.PoolClient, key: string) => Promise<Call>> = {
   async admit(other, key) {
-    await fence.admit(other, grantOf(key, 'a', 1))
-    return (tx) => fence.admit(tx, grantOf(key, 'b', 2))
+    await fence.admit(other, makeGrant(key, 'a', 1))
+    return (tx) => fence.admit(tx, makeGrant(key, 'b', 2))
   },
   async onceInTransaction(other, key) {
     await once(other as never, key)
@@ -75,10 +75,10 @@ const WAITS: Record<string, (other: pg.PoolClient, key: string) => Promise<Call>
   },
   async whileHeld(other, key) {
     const store = bench.store()
-    const token = await granted(store, key, 'a')
+    const token = await acquireOrThrow(store, key, 'a')
     await store.close()
     await other.query('select from holdfast_lease where key = $1 for update', [key])
-    return (tx) => fence.whileHeld(tx, grantOf(key, 'a', token))
+    return (tx) => fence.whileHeld(tx, makeGrant(key, 'a', token))
   },
 }
 
@@ -86,7 +86,7 @@ async function block(call: string): Promise<{ waiting: Call; unblock(): Promise<
   const other = await bench.pool().connect()
   onTestFinished(() => other.release(true))
   await other.query('begin')
-  const waiting = (await WAITS[call]?.(other, fresh())) as Call
+  const waiting = (await WAITS[call]?.(other, uniqueName())) as Call
   return { waiting, unblock: () => other.query('rollback') }
 }
 

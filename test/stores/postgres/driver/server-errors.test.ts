@@ -1,16 +1,16 @@
 // What the store does with a connection, and what it advises, after the server has reported an error.
 import { expect, it } from 'vitest'
 import { toStoreError } from '../../../../src/stores/postgres/driver/failure.js'
-import { Bench, errorOf, fresh, granted, HOUR_MS } from '../harness.js'
+import { acquireOrThrow, errorOf, HOUR_MS, PostgresFixture, uniqueName } from '../harness.js'
 
 // transaction_timeout is new in Postgres 17.
-const bench = Bench.here({ major: 18 })
+const bench = PostgresFixture.forSuite({ major: 18 })
 
 it("a connection that transaction_timeout has closed is not lent to the pool's next query", async () => {
   const pool = bench.pool({ max: 1 })
   const store = bench.store({}, pool)
-  const key = fresh()
-  await granted(bench.store(), key, 'a')
+  const key = uniqueName()
+  await acquireOrThrow(bench.store(), key, 'a')
   // The table lock stalls the inspection until the server ends its session.
   const blocker = await bench.session()
   await blocker.query('begin; lock table holdfast_lease')

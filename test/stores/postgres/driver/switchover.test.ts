@@ -12,23 +12,23 @@ import {
   postgresStore,
 } from '../../../../src/stores/postgres/index.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
-import { place } from '../../../cli/harness.js'
-import { inProcess } from '../../../cli/in-process.js'
+import { createWorkspace } from '../../../cli/harness.js'
+import { runCliInProcess } from '../../../cli/in-process.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { type ClientKind, clientKind, clientKinds } from '../clients.js'
-import { Bench, errorOf, fresh, granted, HOUR_MS, request } from '../harness.js'
+import { acquireOrThrow, errorOf, HOUR_MS, makeAcquireRequest, PostgresFixture, uniqueName } from '../harness.js'
 
 const SETTING = 'default_transaction_read_only'
 const REJECTED = { outcome: 'none', permanent: false, message: expect.stringContaining(SETTING) }
 
-const blue = Bench.here({ clock: true })
-const green = Bench.here()
+const blue = PostgresFixture.forSuite({ clock: true })
+const green = PostgresFixture.forSuite()
 
 /** Each feature returns a function that writes a row with this key to the feature's table. */
 const FEATURES = {
   leases(client: PostgresClient) {
     const store = blue.closing(postgresStore(client, { listen: false }))
-    return (key: string) => granted(store, key, key)
+    return (key: string) => acquireOrThrow(store, key, key)
   },
   once(client: PostgresClient) {
     const records = blue.closing(postgresRecords(client))
@@ -51,7 +51,7 @@ beforeAll(async () => {
   }
 })
 
-async function isWritten({ server }: Bench, key: string): Promise<boolean> {
+async function isWritten({ server }: PostgresFixture, key: string): Promise<boolean> {
   const keys =
     'select key from holdfast_lease union select key from holdfast_record union select name from holdfast_journal'
   return (await server.sql(`select where $1 in (${keys})`, [key])).length > 0
@@ -103,13 +103,14 @@ describe.each(clientKinds)('with $name', (kind) => {
   ] as const)('%s of the role %s: a retired server gets no write, and the new primary does', async (feature, role) => {
     const { url, move } = await newAddress(role)
     const write = FEATURES[feature](connect(kind, url))
-    const [before, during, after] = [fresh(), fresh(), fresh()]
+    const [before, during, after] = [uniqueName(), uniqueName(), uniqueName()]
     await write(before)
     await makeReadOnly('system')
     expect(await errorOf(write(during))).toMatchObject(REJECTED)
     move()
     await write(after)
-    const writtenTo = (bench: Bench) => Promise.all([before, during, after].map((key) => isWritten(bench, key)))
+    const writtenTo = (bench: PostgresFixture) =>
+      Promise.all([before, during, after].map((key) => isWritten(bench, key)))
     expect(await writtenTo(blue)).toEqual([true, false, false])
     expect(await writtenTo(green)).toEqual([false, false, true])
   })
@@ -118,12 +119,12 @@ describe.each(clientKinds)('with $name', (kind) => {
     const startMs = performance.now()
     const { url, proxy } = await newAddress()
     const store = blue.store({ listen: false }, connect(kind, url))
-    const key = fresh()
-    await granted(store, key, 'a')
+    const key = uniqueName()
+    await acquireOrThrow(store, key, 'a')
     await makeReadOnly('system')
     for (let round = 0; round < 3; round++) {
       expect(await errorOf(store.renew([{ key, claim: 'a', ttlMs: HOUR_MS, last: true }]))).toMatchObject(REJECTED)
-      expect(await errorOf(store.acquire(request(fresh(), 'b')))).toMatchObject(REJECTED)
+      expect(await errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'b')))).toMatchObject(REJECTED)
       expect(await store.inspect(key)).toMatchObject({ state: 'held' })
     }
     expect(proxy.counts.accepted).toBeLessThanOrEqual(1 + (performance.now() - startMs) / 5_000)
@@ -138,7 +139,7 @@ describe.each(clientKinds)('with $name', (kind) => {
       const set = `set ${SETTING} = on`
       if (source === 'session') await ('unsafe' in client ? client.unsafe(set) : client.query(set))
       for (const feature of [FEATURES.leases, FEATURES.once]) {
-        const key = fresh()
+        const key = uniqueName()
         await feature(client)(key)
         expect(await isWritten(blue, key)).toBe(true)
       }
@@ -151,7 +152,7 @@ it.each(['system', 'database postgres', 'role all'])(
   async (target) => {
     await makeReadOnly(target)
     const write = FEATURES.leases(connect(clientKind('pg'), (await newAddress()).url))
-    const key = fresh()
+    const key = uniqueName()
     const error = await errorOf(write(key))
     expect(error).toMatchObject(REJECTED)
     onTestFinished(async () => void (await blue.server.sql('begin read write; alter role app reset all; commit')))
@@ -164,7 +165,7 @@ it.each(['system', 'database postgres', 'role all'])(
 
 describe.each(['pg', 'postgres'])('the command with the package %s', (driver) => {
   function project(url: string) {
-    const at = place()
+    const at = createWorkspace()
     mkdirSync(at.file('node_modules'))
     const path = `node_modules/${driver}`
     symlinkSync(fileURLToPath(new URL(`../../../../${path}`, import.meta.url)), at.file(path))
@@ -174,12 +175,15 @@ describe.each(['pg', 'postgres'])('the command with the package %s', (driver) =>
 
   it('run exits with 69 on a retired server, and a waiting run gets its lease from the new primary', async () => {
     const { url, move } = await newAddress()
-    const [at, key, store] = [project(url), fresh(), blue.store()]
-    await granted(store, key, 'a')
+    const [at, key, store] = [project(url), uniqueName(), blue.store()]
+    await acquireOrThrow(store, key, 'a')
     const waiting = at.start('run', key, '--wait', '1h', '--', 'true')
     await waitUntil('the waiter', async () => (await store.inspect(key))?.waiters.length)
     await makeReadOnly('system')
-    expect(await inProcess(at, 'run', fresh(), '--', 'true')).toMatchObject({ code: 69, stderr: REJECTED.message })
+    expect(await runCliInProcess(at, 'run', uniqueName(), '--', 'true')).toMatchObject({
+      code: 69,
+      stderr: REJECTED.message,
+    })
     move()
     expect(await waiting.ended).toMatchObject({ code: 0 })
     expect(await isWritten(green, key)).toBe(true)
@@ -187,7 +191,7 @@ describe.each(['pg', 'postgres'])('the command with the package %s', (driver) =>
 
   it("doctor rates a role's read-only default as a note, and that of the server as a problem", async () => {
     const doctor = async (role: string) => {
-      const { stdout } = await inProcess(project((await newAddress(role)).url), 'doctor', '--json')
+      const { stdout } = await runCliInProcess(project((await newAddress(role)).url), 'doctor', '--json')
       const { findings } = JSON.parse(stdout) as { findings: { what: string }[] }
       return findings.filter(({ what }) => what === 'rights of this role' || what === SETTING)
     }

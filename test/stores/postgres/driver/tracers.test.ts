@@ -7,12 +7,12 @@ import { beforeAll, describe, expect, it, onTestFinished } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { guardExistingTransaction } from '../../../../src/stores/postgres/driver/postgres-js-guard.js'
 import { postgresFence, postgresJournal } from '../../../../src/stores/postgres/index.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { ORMS_FOLDER } from '../../shared/sql/opened-orm.js'
-import { Bench, fresh, grantOf } from '../harness.js'
+import { makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const Sentry = createRequire(ORMS_FOLDER)('@sentry/core')
 const spans: string[] = []
 
@@ -46,8 +46,8 @@ const timed = (sql: postgres.Sql): postgres.Sql =>
 
 /** Runs three fenced transactions, and expects their writes. */
 async function writeFenced(sql: postgres.Sql): Promise<void> {
-  const [fence, name] = [postgresFence(), fresh()]
-  for (const token of [1, 1, 2]) await fence.transaction(sql, grantOf(name, 'a', token), (tx) => insert(tx, name))
+  const [fence, name] = [postgresFence(), uniqueName()]
+  for (const token of [1, 1, 2]) await fence.transaction(sql, makeGrant(name, 'a', token), (tx) => insert(tx, name))
   expect(await countOf(name)).toBe(3)
 }
 
@@ -66,10 +66,10 @@ describe.each([
   })
 
   it('behind Sentry commits the savepoints of fenced transactions', async () => {
-    const [fence, name, sql] = [postgresFence(), fresh(), withSentry(open(connect))]
+    const [fence, name, sql] = [postgresFence(), uniqueName(), withSentry(open(connect))]
     const nested = (tx: postgres.TransactionSql) => tx.savepoint((a) => a.savepoint('named', (b) => insert(b, name)))
-    await fence.transaction(sql, grantOf(name, 'a'), nested)
-    await sql.begin((tx) => fence.admit(tx, grantOf(name, 'a')).then(() => nested(tx)))
+    await fence.transaction(sql, makeGrant(name, 'a'), nested)
+    await sql.begin((tx) => fence.admit(tx, makeGrant(name, 'a')).then(() => nested(tx)))
     expect(await countOf(name)).toBe(2)
   })
 
@@ -78,18 +78,18 @@ describe.each([
     await fence.install(bench.pool())
     onTestFinished(Sentry.getClient().on('spanStart', (span: unknown) => unended.add(span)))
     onTestFinished(Sentry.getClient().on('spanEnd', (span: unknown) => unended.delete(span)))
-    await sql.begin((tx) => fence.admit(tx, grantOf(fresh(), 'a')))
+    await sql.begin((tx) => fence.admit(tx, makeGrant(uniqueName(), 'a')))
     expect(unended.size).toBe(0)
   })
 
   it('behind a wrapper that returns ordinary promises commits, and only admit on version 3 warns', async () => {
-    const [name, printed] = [fresh(), printedWarnings()]
+    const [name, printed] = [uniqueName(), captureWarnings()]
     const sql = timed(open(connect))
     await writeFenced(sql)
     expect(printed).toEqual([])
     await sql.begin((tx) =>
       postgresFence()
-        .admit(tx, grantOf(name, 'a'))
+        .admit(tx, makeGrant(name, 'a'))
         .then(() => insert(tx, name)),
     )
     expect(await countOf(name)).toBe(1)
@@ -106,13 +106,13 @@ describe.each([
   it("behind such a wrapper rejects admit if the guard's statement fails, without an unhandled rejection", async () => {
     const failing = timed(open(connect)).begin(async (tx) => {
       await tx`select 1 / 0`.catch(() => {})
-      await expect(postgresFence().admit(tx, grantOf(fresh(), 'a'))).rejects.toMatchObject({ code: '25P02' })
+      await expect(postgresFence().admit(tx, makeGrant(uniqueName(), 'a'))).rejects.toMatchObject({ code: '25P02' })
     })
     await expect(failing).rejects.toMatchObject({ code: '22012' })
   })
 
   it('behind Sentry is never written to by write-behind', async () => {
-    const [name, written] = [fresh(), new Set<string | symbol>()]
+    const [name, written] = [uniqueName(), new Set<string | symbol>()]
     const sql = withSentry(
       new Proxy(open(connect), {
         defineProperty: (target, key, value) => written.add(key) && Reflect.defineProperty(target, key, value),
@@ -144,6 +144,6 @@ it('fenced transactions work behind a Proxy whose wrappers look up their method 
 it('a connection of pg that is wrapped in a new Proxy at each checkout gets only one error listener', async () => {
   const [fence, pool] = [postgresFence(), bench.pool({ max: 1 })]
   const traced = { query: pool.query.bind(pool), connect: async () => new Proxy(await pool.connect(), {}) } as pg.Pool
-  const listeners = () => fence.transaction(traced, grantOf(fresh(), 'a'), (tx) => tx.listenerCount('error'))
+  const listeners = () => fence.transaction(traced, makeGrant(uniqueName(), 'a'), (tx) => tx.listenerCount('error'))
   expect([await listeners(), await listeners(), await listeners()]).toEqual([1, 1, 1])
 })

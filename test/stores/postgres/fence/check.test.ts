@@ -10,12 +10,12 @@ import { deferred } from '../../../../src/core/deferred.js'
 import { IDLE_LIMIT_OPTION } from '../../../../src/fence/wait-monitor.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { type FenceEvent, postgresFence, postgresRecords } from '../../../../src/stores/postgres/index.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { clientKinds } from '../clients.js'
-import { Bench, errorOf, fresh, granted, grantOf } from '../harness.js'
+import { acquireOrThrow, errorOf, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const fence = postgresFence()
 
 beforeAll(async () => {
@@ -46,10 +46,10 @@ it.each<[string, (tx: Tx, key: string, freeze: () => Promise<unknown>) => Promis
   ['before a savepoint', (tx, key, freeze) => freeze().then(() => tx.savepoint((inner) => insert(inner, key)))],
   ['after building a statement', (tx, key, freeze) => ((statement) => freeze().then(() => statement))(insert(tx, key))],
 ])('with postgres.js 3, an admitted holder that loses its connection %s cannot write', async (_, work) => {
-  const [key, { sql, reconnect }] = [fresh(), openPostgresJs()]
+  const [key, { sql, reconnect }] = [uniqueName(), openPostgresJs()]
   let working: Promise<unknown> | undefined
   const frozen = sql.begin(async (tx) => {
-    await fence.admit(tx, grantOf(key, 'a'))
+    await fence.admit(tx, makeGrant(key, 'a'))
     working = work(tx, key, reconnect)
     await working
   })
@@ -59,8 +59,8 @@ it.each<[string, (tx: Tx, key: string, freeze: () => Promise<unknown>) => Promis
 })
 
 it.each(['whileHeld', 'onceInTransaction'])('%s guards postgres.js 3 too, and sets no mark', async (call) => {
-  const [key, { sql, reconnect }] = [fresh(), openPostgresJs()]
-  const grant = grantOf(key, 'a', await granted(bench.store(), key, 'a'))
+  const [key, { sql, reconnect }] = [uniqueName(), openPostgresJs()]
+  const grant = makeGrant(key, 'a', await acquireOrThrow(bench.store(), key, 'a'))
   const records = bench.closing(postgresRecords(bench.pool()))
   let writing: Promise<unknown> | undefined
   const frozen = drizzle(sql).transaction(async (tx) => {
@@ -77,10 +77,10 @@ it.each(['whileHeld', 'onceInTransaction'])('%s guards postgres.js 3 too, and se
 })
 
 it('with postgres.js 3, savepoints work after admit, and a statement is rejected after the commit', async () => {
-  const [kept, undone, { sql }] = [fresh(), fresh(), openPostgresJs()]
+  const [kept, undone, { sql }] = [uniqueName(), uniqueName(), openPostgresJs()]
   const { ended } = await sql.begin(async (tx) => {
-    await Promise.all([fence.admit(tx, grantOf(kept, 'a')), fence.admit(tx, grantOf(undone, 'a'))])
-    await tx.savepoint((inner) => fence.admit(inner, grantOf(kept, 'a')).then(() => insert(inner, kept)))
+    await Promise.all([fence.admit(tx, makeGrant(kept, 'a')), fence.admit(tx, makeGrant(undone, 'a'))])
+    await tx.savepoint((inner) => fence.admit(inner, makeGrant(kept, 'a')).then(() => insert(inner, kept)))
     await expect(tx.savepoint((inner) => [insert(inner, undone), inner`select 1 / 0`])).rejects.toThrow('by zero')
     expect(await marks()).toBe(4)
     return { ended: tx }
@@ -90,8 +90,8 @@ it('with postgres.js 3, savepoints work after admit, and a statement is rejected
 })
 
 it('a transaction of postgres.js 3 that cannot be guarded gets no mark, and one warning names the upgrade', async () => {
-  const [printed, { sql }] = [printedWarnings(), openPostgresJs()]
-  const admit = (tx: Parameters<typeof fence.admit>[0]) => fence.admit(tx, grantOf(fresh(), 'a')).then(marks)
+  const [printed, { sql }] = [captureWarnings(), openPostgresJs()]
+  const admit = (tx: Parameters<typeof fence.admit>[0]) => fence.admit(tx, makeGrant(uniqueName(), 'a')).then(marks)
   expect(await sql.begin((tx) => tx.savepoint(admit))).toBe(0)
   expect(await sql.begin((tx) => admit({ unsafe: (text, values) => tx.unsafe(text, values) }))).toBe(0)
   const reserved = await sql.reserve()
@@ -109,13 +109,13 @@ it.each([
   { concurrent: false, token: 1, hasOnlyRowLock: false, outcome: 'admitted' },
 ])('after a wait at REPEATABLE READ, only a new holder gets a serialization failure: %j', async (example) => {
   const { concurrent, token, hasOnlyRowLock, outcome } = example
-  const [key, old, next] = [fresh(), await bench.session(), await bench.session()]
-  await fence.transaction(bench.pool(), grantOf(key, 'a', 1))
+  const [key, old, next] = [uniqueName(), await bench.session(), await bench.session()]
+  await fence.transaction(bench.pool(), makeGrant(key, 'a', 1))
   await Promise.all([old.query('begin'), next.query('begin isolation level repeatable read')])
   if (hasOnlyRowLock) await old.query('select from holdfast_fence where resource = $1 for share', [key])
-  else await postgresFence({ concurrent: true }).admit(old, grantOf(key, 'a', 1))
+  else await postgresFence({ concurrent: true }).admit(old, makeGrant(key, 'a', 1))
   const admitting = postgresFence({ concurrent })
-    .admit(next, grantOf(key, 'a', token))
+    .admit(next, makeGrant(key, 'a', token))
     .then(
       () => 'admitted',
       (error: pg.DatabaseError) => error.code,
@@ -131,7 +131,7 @@ it('only 64 resources of a transaction get advisory locks, so that it cannot fil
   await tx.query('begin')
   await fence.admit(
     tx,
-    Array.from({ length: 100 }, () => grantOf(fresh(), 'a')),
+    Array.from({ length: 100 }, () => makeGrant(uniqueName(), 'a')),
   )
   expect(await marks()).toBe(2 * 64)
   await tx.query('rollback')
@@ -143,7 +143,7 @@ it('long waits of whileHeld and onceInTransaction are reported', async () => {
   subscribe('holdfast:fence-blocked', listener)
   onTestFinished(() => void unsubscribe('holdfast:fence-blocked', listener))
   const records = bench.closing(postgresRecords(bench.pool()))
-  const grant = grantOf('a lease', 'a', await granted(bench.store(), 'a lease', 'a'))
+  const grant = makeGrant('a lease', 'a', await acquireOrThrow(bench.store(), 'a lease', 'a'))
   const [blocker, first, second] = [await bench.session(), await bench.session(), await bench.session()]
   const record = (tx: typeof first) => onceInTransaction(tx, records, { key: 'a record', fingerprint: 'f' }, () => 1)
   await records.install()
@@ -158,16 +158,16 @@ it('long waits of whileHeld and onceInTransaction are reported', async () => {
 })
 
 it.concurrent('a holder that froze between the messages of one statement is ended too', async () => {
-  const [key, old, events] = [fresh(), await bench.session(), [] as FenceEvent[]]
+  const [key, old, events] = [uniqueName(), await bench.session(), [] as FenceEvent[]]
   await old.query('begin')
-  await fence.admit(old, grantOf(key, 'a', 1))
+  await fence.admit(old, makeGrant(key, 'a', 1))
   // postgres.js waits in this state for the types of a statement's parameters. The server shows it as active.
   void old.query({
     submit: (connection) => connection.parse({ name: '', text: 'select 1', types: [] }, true),
     handleError() {},
   } as pg.Submittable)
   const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 500 }
-  await postgresFence(options).transaction(bench.pool(), grantOf(key, 'b', 2))
+  await postgresFence(options).transaction(bench.pool(), makeGrant(key, 'b', 2))
   expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
 })
 
@@ -177,7 +177,7 @@ const LARGE = "select repeat('x', 1000000) from generate_series(1, 30)"
 /** Starts a fenced transaction with token 1 that stops reading the result of `sql`. `resume` returns its outcome. */
 async function pausedReader(key: string, sql: string): Promise<{ resume(): Promise<string> }> {
   const paused = deferred<{ pid: number; stream: Duplex }>()
-  const reading = fence.transaction(bench.pool(), grantOf(key, 'a', 1), async (tx) => {
+  const reading = fence.transaction(bench.pool(), makeGrant(key, 'a', 1), async (tx) => {
     const { pid } = (await tx.query('select pg_backend_pid() as pid')).rows[0]
     paused.resolve({ pid, stream: Object(tx).connection.stream.pause() })
     await tx.query(sql)
@@ -198,10 +198,10 @@ async function pausedReader(key: string, sql: string): Promise<{ resume(): Promi
 }
 
 it.concurrent('a holder that froze while it received a large result is ended', async () => {
-  const [key, events] = [fresh(), [] as FenceEvent[]]
+  const [key, events] = [uniqueName(), [] as FenceEvent[]]
   const reader = await pausedReader(key, LARGE)
   const options = { onEvent: (event: FenceEvent) => events.push(event), [IDLE_LIMIT_OPTION]: 500 }
-  await postgresFence(options).transaction(bench.pool(), grantOf(key, 'b', 2))
+  await postgresFence(options).transaction(bench.pool(), makeGrant(key, 'b', 2))
   expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
   expect(await reader.resume()).toBe('failed')
 })
@@ -211,15 +211,15 @@ it.concurrent.each([
   ["an earlier holder's COPY", 2, `/* export */ COPY (${LARGE}) TO\n STDOUT`],
   ['a COPY whose text pg_stat_activity truncates', 2, `\n COPY (${LARGE}${' '.repeat(1_024)}) TO STDOUT`],
 ])('a waiter does not end a paused reader of %s', async (_, token, sql) => {
-  const [key, options] = [fresh(), { onEvent() {}, [IDLE_LIMIT_OPTION]: 1 }]
+  const [key, options] = [uniqueName(), { onEvent() {}, [IDLE_LIMIT_OPTION]: 1 }]
   const reader = await pausedReader(key, sql)
   const pool = bench.pool({ options: '-c lock_timeout=2s' })
-  const waited = await errorOf(postgresFence(options).transaction(pool, grantOf(key, 'a', token)))
+  const waited = await errorOf(postgresFence(options).transaction(pool, makeGrant(key, 'a', token)))
   expect([waited, await reader.resume()]).toMatchObject([{ code: '55P03' }, 'committed'])
 })
 
 it.concurrent('fence.transaction sets no tcp_user_timeout, which would close a current holder that pauses its reading', async () => {
-  const { rows } = await fence.transaction(bench.pool(), grantOf(fresh(), 'a'), (tx) =>
+  const { rows } = await fence.transaction(bench.pool(), makeGrant(uniqueName(), 'a'), (tx) =>
     tx.query('show tcp_user_timeout'),
   )
   expect(rows).toEqual([{ tcp_user_timeout: '0' }])
@@ -228,11 +228,11 @@ it.concurrent('fence.transaction sets no tcp_user_timeout, which would close a c
 it.runIf(process.env.HOLDFAST_SOAK === '1').concurrent(
   'with the real idle limit, a frozen holder is ended after 30 s',
   async () => {
-    const [key, old, events] = [fresh(), await bench.session(), [] as FenceEvent[]]
+    const [key, old, events] = [uniqueName(), await bench.session(), [] as FenceEvent[]]
     const sinceMs = performance.now()
     await old.query('begin')
-    await fence.admit(old, grantOf(key, 'a', 1))
-    await postgresFence({ onEvent: (event) => events.push(event) }).transaction(bench.pool(), grantOf(key, 'b', 2))
+    await fence.admit(old, makeGrant(key, 'a', 1))
+    await postgresFence({ onEvent: (event) => events.push(event) }).transaction(bench.pool(), makeGrant(key, 'b', 2))
     expect(performance.now() - sinceMs).toBeGreaterThanOrEqual(30_000)
     expect(events).toContainEqual(expect.objectContaining({ type: 'transaction-ended' }))
     await expect(old.query('commit')).rejects.toThrow()
@@ -240,11 +240,11 @@ it.runIf(process.env.HOLDFAST_SOAK === '1').concurrent(
 )
 
 it('onceInTransaction in repeated fenced transactions leaks no listeners on their connection', async () => {
-  const [pool, grant] = [bench.pool({ max: 1 }), grantOf(fresh(), 'a')]
+  const [pool, grant] = [bench.pool({ max: 1 }), makeGrant(uniqueName(), 'a')]
   const records = bench.closing(postgresRecords(bench.pool()))
   const countListeners = () =>
     fence.transaction(pool, grant, (tx) =>
-      onceInTransaction(tx, records, { key: fresh(), fingerprint: 'f' }, () => tx.listenerCount('error')),
+      onceInTransaction(tx, records, { key: uniqueName(), fingerprint: 'f' }, () => tx.listenerCount('error')),
     )
   const first = await countListeners()
   expect(await countListeners()).toBe(first)
@@ -254,7 +254,7 @@ it.each(clientKinds)(
   'with $name, concurrent calls of onceInTransaction in one transaction each run once',
   async (kind) => {
     const { client } = bench.closing(kind.open(bench.server.url))
-    const records = bench.closing(postgresRecords(client, { table: fresh('records') }))
+    const records = bench.closing(postgresRecords(client, { table: uniqueName('records') }))
     const ran: string[] = []
     const run = (tx: unknown, key: string) =>
       onceInTransaction(tx as never, records, { key, fingerprint: 'f' }, () => ran.push(key) && key)
@@ -264,7 +264,7 @@ it.each(clientKinds)(
       ['a', 'b', 'c', 'd'],
     ]) {
       const runAll = (tx: unknown) => Promise.all(keys.map((key) => run(tx, key)))
-      expect(await fence.transaction(client, grantOf(fresh(), 'a'), runAll)).toEqual(keys)
+      expect(await fence.transaction(client, makeGrant(uniqueName(), 'a'), runAll)).toEqual(keys)
     }
     await expect(run(client, 'e')).rejects.toThrow('must be an open transaction')
     expect([ran.sort(), await records.inspect('e')]).toEqual([['a', 'b', 'c', 'd'], null])

@@ -6,9 +6,17 @@ import { InvalidArgumentError, LeaseLostError, StaleTokenError } from '../../../
 import { type PostgresTransaction, postgresFence, postgresStore } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/postgres.js'
 import { expire, lenientClock } from '../../shared/sql/timing.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import {
+  acquireOrThrow,
+  errorOf,
+  HOUR_MS,
+  makeAcquireRequest,
+  makeGrant,
+  PostgresFixture,
+  uniqueName,
+} from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const fence = postgresFence()
 
 beforeAll(async () => {
@@ -65,8 +73,8 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
 
   it('admits a bigger token, and the last one again for the same claim; refuses all others', async () => {
     const { run, end } = made()
-    const key = fresh()
-    const admit = (token: number, claim: string) => run((tx) => fence.admit(tx, grantOf(key, claim, token)))
+    const key = uniqueName()
+    const admit = (token: number, claim: string) => run((tx) => fence.admit(tx, makeGrant(key, claim, token)))
     for (const [token, claim] of [
       [9, 'a'],
       [10, 'b'],
@@ -92,13 +100,13 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
 
   it('a refused write is rolled back, and a check that is rolled back has no effect', async () => {
     const { run, end } = made()
-    const key = fresh()
+    const key = uniqueName()
     const write = (token: number, claim: string, fail = false) =>
       run(async (tx, query) => {
         await query(
           `insert into register values ('${key}', '${claim}') on conflict (name) do update set value = excluded.value`,
         )
-        await fence.admit(tx, grantOf(key, claim, token))
+        await fence.admit(tx, makeGrant(key, claim, token))
         if (fail) throw new Error('mine')
       })
     await write(5, 'five')
@@ -112,10 +120,10 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
   it('when an old and a new holder write at the same time, the row ends with the write of the new one', async () => {
     const { run, end } = made()
     for (let round = 0; round < 50; round++) {
-      const key = fresh('race')
+      const key = uniqueName('race')
       const write = (token: number) =>
         run(async (tx, query) => {
-          await fence.admit(tx, grantOf(key, `claim ${token}`, token))
+          await fence.admit(tx, makeGrant(key, `claim ${token}`, token))
           await query(
             `insert into register values ('${key}', '${token}') on conflict (name) do update set value = excluded.value`,
           )
@@ -128,18 +136,18 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
   })
 
   it('rejects outside a transaction, on a pool, and for an invalid grant, which changes nothing', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const pool = bench.pool()
     const sql = postgres(bench.server.url, { max: 1, onnotice: () => {} })
     const session = await bench.session()
     const outside =
       way === 'postgres.js' ? [sql] : way === 'pg' ? [pool, session] : [queryOnly(pool), queryOnly(session)]
     for (const db of outside) {
-      await expect(fence.admit(db as never, grantOf(fresh(), 'a', 5))).rejects.toThrow(InvalidArgumentError)
-      await expect(fence.whileHeld(db as never, grantOf(key, 'a', 5))).rejects.toThrow(/transaction/)
+      await expect(fence.admit(db as never, makeGrant(uniqueName(), 'a', 5))).rejects.toThrow(InvalidArgumentError)
+      await expect(fence.whileHeld(db as never, makeGrant(key, 'a', 5))).rejects.toThrow(/transaction/)
     }
     for (const invalid of [undefined, {}, 'x', () => {}]) {
-      await expect(fence.admit(invalid as never, grantOf(key, 'a', 5))).rejects.toThrow(InvalidArgumentError)
+      await expect(fence.admit(invalid as never, makeGrant(key, 'a', 5))).rejects.toThrow(InvalidArgumentError)
     }
     const { run, end } = made()
     for (const no of [
@@ -150,7 +158,7 @@ describe.each(Object.keys(ways))('admit, in a transaction of %s', (way) => {
       { claim: '' },
       { key: '' },
     ]) {
-      const grant = { ...grantOf(key, 'a', 7), ...no } as never
+      const grant = { ...makeGrant(key, 'a', 7), ...no } as never
       await expect(run((tx) => fence.admit(tx, grant))).rejects.toThrow(InvalidArgumentError)
     }
     expect(await bench.server.sql('select * from holdfast_fence where resource = $1', [key])).toEqual([])
@@ -180,12 +188,12 @@ describe('simpler fences', () => {
 describe('statement and verify', () => {
   it('verify takes rows as objects or as arrays, and refuses anything else', async () => {
     const pool = await bench.session()
-    const key = fresh()
-    const { sql, params } = fence.statement(grantOf(key, 'a', 5))
+    const key = uniqueName()
+    const { sql, params } = fence.statement(makeGrant(key, 'a', 5))
     await pool.query('begin')
     fence.verify((await pool.query(sql, [...params])).rows)
     fence.verify((await pool.query({ text: sql, values: [...params], rowMode: 'array' })).rows)
-    const stale = fence.statement(grantOf(key, 'b', 4))
+    const stale = fence.statement(makeGrant(key, 'b', 4))
     const { rows } = await pool.query(stale.sql, [...stale.params])
     expect(() => fence.verify(rows)).toThrow(StaleTokenError)
     await pool.query('rollback')
@@ -197,7 +205,7 @@ describe('statement and verify', () => {
   it('the resource can have another name than the key', async () => {
     const pool = await bench.session()
     await pool.query('begin')
-    await fence.admit(pool, grantOf('some key', 'a', 5), { resource: 'orders' })
+    await fence.admit(pool, makeGrant('some key', 'a', 5), { resource: 'orders' })
     await pool.query('commit')
     expect(await bench.server.sql("select token from holdfast_fence where resource = 'orders'")).toEqual([
       { token: '5' },
@@ -208,7 +216,7 @@ describe('statement and verify', () => {
 describe('a fence column in the application’s own table', () => {
   const update = async (name: string, token: number, extra = 'true') => {
     const pool = await bench.session()
-    const { set, where, verify } = fence.predicate(grantOf(name, `claim ${token}`, token))
+    const { set, where, verify } = fence.predicate(makeGrant(name, `claim ${token}`, token))
     const text = `update register set value = 'by ${token}', ${set} where name = $1 and ${where} and ${extra}`
     const { rowCount } = await pool.query(text, [name])
     return verify(
@@ -218,7 +226,7 @@ describe('a fence column in the application’s own table', () => {
   }
 
   it('verify distinguishes written, stale, no such row and not matched', async () => {
-    const name = fresh()
+    const name = uniqueName()
     expect(await update(name, 5)).toBe('no such row')
     await bench.server.sql("insert into register values ($1, 'new')", [name])
     expect(await update(name, 5)).toBe('written')
@@ -253,8 +261,8 @@ describe('a fence column in the application’s own table', () => {
     const session = await bench.session()
     for (const tx of [session, queryOnly(session)]) {
       for (const [step, advice] of [
-        [() => absent.admit(tx, grantOf('k', 'a')), /call fence\.install\(pool\)/],
-        [() => absent.whileHeld(tx, grantOf('k', 'a')), /set the `leases` option/],
+        [() => absent.admit(tx, makeGrant('k', 'a')), /call fence\.install\(pool\)/],
+        [() => absent.whileHeld(tx, makeGrant('k', 'a')), /set the `leases` option/],
       ] as const) {
         await session.query('begin')
         expect(await errorOf(step())).toMatchObject({ outcome: 'none', message: expect.stringMatching(advice) })
@@ -271,7 +279,7 @@ describe('a fence column in the application’s own table', () => {
     await odd.install(bench.pool())
     const pool = await bench.session()
     await pool.query('begin')
-    await odd.admit(pool, grantOf('k', 'a', 3))
+    await odd.admit(pool, makeGrant('k', 'a', 3))
     await pool.query('commit')
     const column = `f' \\ $do$ o`
     await bench.server.sql(`create table "my ""schema"""."T's" (id int, "${column}" bigint)`)
@@ -290,17 +298,17 @@ describe('a fence column in the application’s own table', () => {
 describe('whileHeld', () => {
   it('no other client is granted the lease before the transaction ends, even after expiry; renewals go on', async () => {
     const store = bench.store()
-    const key = fresh()
-    const token = await granted(store, key, 'a')
+    const key = uniqueName()
+    const token = await acquireOrThrow(store, key, 'a')
     const pool = await bench.session()
     await pool.query('begin')
-    await fence.whileHeld(pool, grantOf(key, 'a', token))
+    await fence.whileHeld(pool, makeGrant(key, 'a', token))
     for (let i = 0; i < 3; i++) {
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toEqual([{ is: 'renewed', ttlMs: HOUR_MS }])
-      expect(await store.acquire(request(key, `other ${i}`))).toMatchObject({ is: 'held' })
+      expect(await store.acquire(makeAcquireRequest(key, `other ${i}`))).toMatchObject({ is: 'held' })
     }
     await expire(store, key, 'a')
-    const next = store.acquire(request(key, 'b', { ttlMs: 3_000 }), { timeoutMs: 20_000 })
+    const next = store.acquire(makeAcquireRequest(key, 'b', { ttlMs: 3_000 }), { timeoutMs: 20_000 })
     let done = false
     void next.then(() => {
       done = true
@@ -320,14 +328,14 @@ describe('whileHeld', () => {
     'a %s does not wait for the transaction, the next acquire does',
     async (how) => {
       const store = bench.store({ clock: lenientClock() })
-      const key = fresh()
-      const token = await granted(store, key, 'a')
+      const key = uniqueName()
+      const token = await acquireOrThrow(store, key, 'a')
       const pool = await bench.session()
       await pool.query('begin')
-      await fence.whileHeld(pool, grantOf(key, 'a', token))
-      if (how === 'release') expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+      await fence.whileHeld(pool, makeGrant(key, 'a', token))
+      if (how === 'release') expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
       if (how === 'withdrawal') await store.withdraw(key, 'a')
-      const next = request(key, 'b', how === 'handover' ? { replaces: 'a' } : {})
+      const next = makeAcquireRequest(key, 'b', how === 'handover' ? { replaces: 'a' } : {})
       expect(await errorOf(store.acquire(next, { timeoutMs: 1_000 }))).toMatchObject({ outcome: 'none' })
       expect((await store.inspect(key))?.state).toBe(how === 'handover' ? 'held' : 'free')
       await pool.query('commit')
@@ -337,20 +345,20 @@ describe('whileHeld', () => {
 
   it('in a batch of acquires only the one whose lease is tied to a transaction waits', async () => {
     const store = bench.store()
-    const keys = Array.from({ length: 6 }, () => fresh())
-    const tokens = await Promise.all(keys.map((key) => granted(store, key, 'a')))
-    await Promise.all(keys.map((key) => store.release(grantOf(key, 'a'))))
-    await Promise.all(keys.map((key) => granted(store, key, 'b')))
+    const keys = Array.from({ length: 6 }, () => uniqueName())
+    const tokens = await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
+    await Promise.all(keys.map((key) => store.release(makeGrant(key, 'a'))))
+    await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'b')))
     const [tied = '', ...others] = keys
     const record = await store.inspect(tied)
     const pool = await bench.session()
     await pool.query('begin')
-    await fence.whileHeld(pool, grantOf(tied, 'b', record?.token))
-    await Promise.all(keys.map((key) => store.release(grantOf(key, 'b'))))
-    const asked = keys.map((key) => store.acquire(request(key, 'c'), { timeoutMs: 20_000 }))
+    await fence.whileHeld(pool, makeGrant(tied, 'b', record?.token))
+    await Promise.all(keys.map((key) => store.release(makeGrant(key, 'b'))))
+    const asked = keys.map((key) => store.acquire(makeAcquireRequest(key, 'c'), { timeoutMs: 20_000 }))
     for (const answer of await Promise.all(asked.slice(1))) expect(answer).toMatchObject({ is: 'granted' })
     expect((await store.inspect(tied))?.state).toBe('free')
-    await Promise.all(others.map((key) => store.release(grantOf(key, 'c'))))
+    await Promise.all(others.map((key) => store.release(makeGrant(key, 'c'))))
     await pool.query('commit')
     const next = await asked[0]
     expect(next).toMatchObject({ is: 'granted' })
@@ -362,31 +370,31 @@ describe('whileHeld', () => {
     const pool = await bench.session()
     const reason = async (key: string, claim: string, token: number) => {
       await pool.query('begin')
-      const error = await errorOf(fence.whileHeld(pool, grantOf(key, claim, token)))
+      const error = await errorOf(fence.whileHeld(pool, makeGrant(key, claim, token)))
       await pool.query('rollback')
       expect(error).toBeInstanceOf(LeaseLostError)
       return (error as LeaseLostError).reason
     }
-    const key = fresh()
-    const first = await granted(store, key, 'a', { ttlMs: 1 })
+    const key = uniqueName()
+    const first = await acquireOrThrow(store, key, 'a', { ttlMs: 1 })
     await waitUntil('its end', async () => (await store.inspect(key))?.state === 'free')
     expect(await reason(key, 'a', first)).toBe('expired')
-    const second = await granted(store, key, 'b')
+    const second = await acquireOrThrow(store, key, 'b')
     expect(await reason(key, 'a', first)).toBe('taken')
     expect(await reason(key, 'b', second + 1)).toBe('taken')
     await store.revoke(key)
     expect(await reason(key, 'b', second)).toBe('revoked')
-    await store.release(grantOf(key, 'b'))
+    await store.release(makeGrant(key, 'b'))
     expect(await reason(key, 'b', second)).toBe('released')
-    expect(await reason(fresh(), 'x', 1)).toBe('taken')
+    expect(await reason(uniqueName(), 'x', 1)).toBe('taken')
   })
 
   it.each(['repeatable read', 'serializable'])(
     'at %s it works if the lease was renewed since the transaction began, and rejects if another client has it',
     async (level) => {
       const store = bench.store({ clock: lenientClock() })
-      const key = fresh()
-      const token = await granted(store, key, 'a')
+      const key = uniqueName()
+      const token = await acquireOrThrow(store, key, 'a')
       const setExpiry = (us: string) =>
         bench.server.sql(`update holdfast_lease set expires_us = ${us} where key = $1`, [key])
       await setExpiry('granted_us') // the transactions see a ttl that is over
@@ -397,26 +405,28 @@ describe('whileHeld', () => {
       }
       await setExpiry('granted_us + 60000000')
       expect(await store.renew([{ key, claim: 'a', ttlMs: 3_600_000 }])).toMatchObject([{ is: 'renewed' }])
-      await fence.whileHeld(early, grantOf(key, 'a', token))
-      await store.release(grantOf(key, 'a'))
-      expect(await errorOf(store.acquire(request(key, 'b'), { timeoutMs: 1_000 }))).toMatchObject({ outcome: 'none' })
+      await fence.whileHeld(early, makeGrant(key, 'a', token))
+      await store.release(makeGrant(key, 'a'))
+      expect(await errorOf(store.acquire(makeAcquireRequest(key, 'b'), { timeoutMs: 1_000 }))).toMatchObject({
+        outcome: 'none',
+      })
       await early.query('commit')
-      await granted(store, key, 'b')
-      expect(await errorOf(fence.whileHeld(late, grantOf(key, 'a', token)))).toMatchObject({ code: '40001' })
+      await acquireOrThrow(store, key, 'b')
+      expect(await errorOf(fence.whileHeld(late, makeGrant(key, 'a', token)))).toMatchObject({ code: '40001' })
       await late.query('rollback')
     },
   )
 
   it('negative control: a SELECT of the lease in the transaction does not keep others out', async () => {
     const store = bench.store()
-    const key = fresh()
-    const token = await granted(store, key, 'a')
+    const key = uniqueName()
+    const token = await acquireOrThrow(store, key, 'a')
     const pool = await bench.session()
     await pool.query('begin')
     const { rows } = await pool.query('select from holdfast_lease where key = $1 and token = $2', [key, token])
     expect(rows).toHaveLength(1)
     await expire(store, key, 'a')
-    expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'granted' })
+    expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'granted' })
     await pool.query('commit') // after another has been granted the lease
   })
 })
@@ -424,7 +434,7 @@ describe('whileHeld', () => {
 describe('a holder that pauses', () => {
   it('its late write is refused by the fence, and overwrites newer data in a table without one', async () => {
     const store = postgresStore(bench.pool())
-    const key = fresh()
+    const key = uniqueName()
     const holder = 'same-host:1'
     await bench.server.sql('create table plain_register (value text)')
     await bench.server.sql('create table fenced_register (value text)')
@@ -442,9 +452,9 @@ describe('a holder that pauses', () => {
         throw error
       }
     }
-    const first = await granted(store, key, 'first', { ttlMs: 50, holder })
+    const first = await acquireOrThrow(store, key, 'first', { ttlMs: 50, holder })
     await waitUntil('its end', async () => (await store.inspect(key))?.state === 'free')
-    const second = await granted(store, key, 'second', { ttlMs: HOUR_MS, holder })
+    const second = await acquireOrThrow(store, key, 'second', { ttlMs: HOUR_MS, holder })
     await write('second', second)
     await expect(write('first', first)).rejects.toBeInstanceOf(StaleTokenError)
     expect(await bench.server.sql('select value from plain_register')).toEqual([{ value: 'first' }])

@@ -21,9 +21,9 @@ import { loadCounters } from '../../shared/sql/opened-orm.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
 import { prismaGuardCases } from '../../shared/sql/prisma-guard-cases.js'
 import { clientKinds } from '../clients.js'
-import { Bench, fresh, grantOf } from '../harness.js'
+import { makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const fence = postgresFence()
 const place = () => ({ engine: 'postgres', url: bench.server.url }) as const
 
@@ -64,7 +64,7 @@ const inJournal =
     const failures: unknown[] = []
     const cache = createCache({ onEvent: (event) => event.type === 'save-failed' && failures.push(event.cause) })
     const writeBehind = postgresJournal<number, number>(client, { save: write, delete: write, saveTimeoutMs: 600_000 })
-    const values = cache.namespace(fresh(), { load: (_: number) => 0, writeBehind })
+    const values = cache.namespace(uniqueName(), { load: (_: number) => 0, writeBehind })
     await (call === 'save' ? values.set(1, 1) : values.delete(1)).finally(() => cache.close())
     if (failures.length > 0) throw failures[0]
   }
@@ -104,12 +104,12 @@ ormCases(['Prisma 7'], {
 it("a late statement with a predicate leaves the next holder's row unchanged", async () => {
   await bench.server.sql('create table prices (author text, fence bigint); insert into prices values (null, null)')
   const write = (tx: pg.PoolClient, author: string, token: number) => {
-    const { set, where } = fence.predicate(grantOf('prices', author, token))
+    const { set, where } = fence.predicate(makeGrant('prices', author, token))
     return tx.query(`update prices set author = $1, ${set} where ${where}`, [author])
   }
   const [old, next] = [await bench.session(), await bench.session()]
   await old.query('begin')
-  await fence.admit(old, grantOf('prices', 'old', 1))
+  await fence.admit(old, makeGrant('prices', 'old', 1))
   await old.query('rollback')
   await write(next, 'next', 2)
   await write(old, 'old', 1)
@@ -135,7 +135,7 @@ it.each<[string, (tx: pg.PoolClient, fail: (error: unknown) => void) => unknown]
 })
 
 it("with pg, a function that goes on after Drizzle's own transaction is warned of, and stores all its writes", async () => {
-  const [ids, warn] = [[fresh(), fresh()], spyOnWarnings()]
+  const [ids, warn] = [[uniqueName(), uniqueName()], spyOnWarnings()]
   await fence.transaction(bench.pool(), freshGrant(), async (tx) => {
     for (const id of ids) await drizzle(tx).transaction((inner) => inner.execute(insert(id)))
   })

@@ -10,12 +10,12 @@ import { waitUntil } from '../../../servers/waiting.js'
 import { LATEST, loadOrms, ONLY_ON_POSTGRES, ORMS } from '../../shared/sql/opened-orm.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
 import { pgPool } from '../clients.js'
-import { Bench, grantOf } from '../harness.js'
+import { makeGrant, PostgresFixture } from '../harness.js'
 import { prisma8Cases } from './prisma8-cases.js'
 import { rareStatementCases } from './rare-statement-cases.js'
 
 // The pools of all entrances are open together, with up to ten connections each.
-const bench = Bench.here({ settings: ['max_connections = 600'] })
+const bench = PostgresFixture.forSuite({ settings: ['max_connections = 600'] })
 beforeAll(() => bench.server.sql('create table notes (id text primary key)'))
 
 const place = () => ({ engine: 'postgres', url: bench.server.url }) as const
@@ -35,7 +35,7 @@ prisma8Cases(bench, has)
 it('a Prisma extension that opens a transaction for each statement is rejected, with what to pass', async () => {
   const orm = await (await loadOrms()).prismaWithTenant(place())
   onTestFinished(async () => void (await orm.close()))
-  const [fence, grant] = [postgresFence({ table: 'fence_0' }), grantOf('tenant', 'a')]
+  const [fence, grant] = [postgresFence({ table: 'fence_0' }), makeGrant('tenant', 'a')]
   await fence.install(bench.pool())
   await bench.store().acquire({ ...grant, ttlMs: 60_000 })
   const records = bench.closing(postgresRecords(bench.pool()))

@@ -7,10 +7,10 @@ import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { mysqlFence, mysqlRecords } from '../../../../src/stores/mysql/index.js'
 import * as postgres from '../../../../src/stores/postgres/index.js'
 import { sqliteFence, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
-import { A_WEEK } from '../../../fence/prune-cases.js'
+import { OLDER_THAN_A_WEEK } from '../../../fence/prune-cases.js'
 import { LATEST_FOLDER } from '../../shared/sql/opened-orm.js'
 import { reasonOf } from '../../shared/sql/orm-cases.js'
-import { type Bench, fresh, grantOf } from '../harness.js'
+import { makeGrant, type PostgresFixture, uniqueName } from '../harness.js'
 
 // biome-ignore lint/suspicious/noExplicitAny: the packages of test/clients are compiled separately
 type Untyped = any
@@ -18,7 +18,7 @@ type Untyped = any
 const ONCE = { key: 'k', fingerprint: 'f' }
 
 /** `has` says whether `notes` has a row. */
-export function prisma8Cases(bench: Bench, has: (id: string) => Promise<boolean>): void {
+export function prisma8Cases(bench: PostgresFixture, has: (id: string) => Promise<boolean>): void {
   // The name has a placeholder, at which no statement may be split.
   const fence = postgres.postgresFence({ table: 'prisma $1 \\' })
 
@@ -32,7 +32,7 @@ export function prisma8Cases(bench: Bench, has: (id: string) => Promise<boolean>
     connect({ url: bench.server.url, middleware: [{ name: 'own', familyId: 'sql', ...hooks }] })
 
   const admit = (db: Untyped, key: string, token: number): Promise<void> =>
-    db.transaction((tx: Untyped) => fence.admit(tx, grantOf(key, 'a', token)))
+    db.transaction((tx: Untyped) => fence.admit(tx, makeGrant(key, 'a', token)))
 
   describe('only Prisma 8', () => {
     beforeAll(() =>
@@ -50,7 +50,7 @@ export function prisma8Cases(bench: Bench, has: (id: string) => Promise<boolean>
         return { rows: await tx.query(raw.affectedCount().build()) }
       }
       const admitWrapped = (token: number) =>
-        db.transaction((tx: Untyped) => plain.admit(wrap(tx, queryOf(tx)), grantOf(key, 'a', token)))
+        db.transaction((tx: Untyped) => plain.admit(wrap(tx, queryOf(tx)), makeGrant(key, 'a', token)))
       await plain.install(wrap(db, queryOf(db)))
       await admitWrapped(2)
       await expect(admitWrapped(1)).rejects.toBeInstanceOf(StaleTokenError)
@@ -59,7 +59,7 @@ export function prisma8Cases(bench: Bench, has: (id: string) => Promise<boolean>
     it("a transaction of Prisma 8's runtime is rejected, with what to pass", async () => {
       const connection = await (await connect()).runtime().connection()
       const tx = await connection.transaction()
-      const error = await reasonOf(() => fence.admit(tx, grantOf('runtime', 'a')))
+      const error = await reasonOf(() => fence.admit(tx, makeGrant('runtime', 'a')))
       await tx.rollback()
       await connection.release()
       expect(error).toBeInstanceOf(InvalidArgumentError)
@@ -79,13 +79,13 @@ export function prisma8Cases(bench: Bench, has: (id: string) => Promise<boolean>
     })
 
     it('the fences and records of MySQL and SQLite say that Prisma 8 needs Postgres', async () => {
-      const [db, grant] = [await connect(), grantOf('elsewhere', 'a')]
+      const [db, grant] = [await connect(), makeGrant('elsewhere', 'a')]
       const neverConnected = createPool({ host: '127.0.0.1', port: bench.server.port })
       onTestFinished(() => neverConnected.end())
       const calls: ((tx: Untyped) => unknown)[] = [
         ...[mysqlFence(), sqliteFence()].flatMap((other: Untyped) => [
           () => other.install(db),
-          () => other.prune(db, A_WEEK),
+          () => other.prune(db, OLDER_THAN_A_WEEK),
           (tx: Untyped) => other.admit(tx, grant),
         ]),
         (tx) => mysqlFence().whileHeld(tx, grant),
@@ -120,7 +120,7 @@ export function prisma8Cases(bench: Bench, has: (id: string) => Promise<boolean>
     })
 
     it('a transaction of Prisma 8 that catches a database error resolves, and stores nothing', async () => {
-      const [db, id] = [await connect(), fresh()]
+      const [db, id] = [await connect(), uniqueName()]
       await db.transaction(async (tx: Untyped) => {
         await tx.orm.public.Note.create({ id })
         await reasonOf(() => tx.orm.public.Note.create({ id }))
@@ -129,8 +129,8 @@ export function prisma8Cases(bench: Bench, has: (id: string) => Promise<boolean>
     })
 
     it('a nested write of Prisma 8 on the client of fence.transaction survives the rollback', async () => {
-      const id = fresh()
-      const running = fence.transaction(bench.pool(), grantOf(id, 'a'), async (client) => {
+      const id = uniqueName()
+      const running = fence.transaction(bench.pool(), makeGrant(id, 'a'), async (client) => {
         const db = await connect({ pg: client })
         await db.orm.public.Note.create({ id, replies: (replies: Untyped) => replies.create([{ id }]) })
         throw new Error('the work failed')

@@ -3,14 +3,21 @@ import postgres from 'postgres'
 import { expect, it, onTestFinished } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { postgresFence } from '../../../../src/stores/postgres/index.js'
-import { A_WEEK, grantAt, intercepting, OLD, pruneCases, RECENT } from '../../../fence/prune-cases.js'
+import {
+  definePruneTests,
+  grantWithToken,
+  intercepting,
+  OLD_TOKEN,
+  OLDER_THAN_A_WEEK,
+  RECENT_TOKEN,
+} from '../../../fence/prune-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { Bench, fresh } from '../harness.js'
+import { PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
-pruneCases(() => {
-  const [table, pool] = [fresh('fence'), bench.pool()]
+definePruneTests(() => {
+  const [table, pool] = [uniqueName('fence'), bench.pool()]
   const fence = postgresFence({ table })
   return {
     write: (grant) => fence.transaction(pool, grant),
@@ -26,19 +33,22 @@ pruneCases(() => {
 })
 
 async function withOldRows() {
-  const [table, pool] = [fresh('fence'), bench.pool()]
+  const [table, pool] = [uniqueName('fence'), bench.pool()]
   const fence = postgresFence({ table })
-  await fence.transaction(pool, [grantAt('a', OLD), grantAt('b', OLD)])
+  await fence.transaction(pool, [grantWithToken('a', OLD_TOKEN), grantWithToken('b', OLD_TOKEN)])
   return { table, pool, fence }
 }
 
-it.each([OLD, RECENT])('prune through postgres.js skips the row of an open transaction (%#)', async (token) => {
-  const { pool, fence } = await withOldRows()
-  const sql = postgres(bench.server.url)
-  onTestFinished(() => sql.end())
-  expect(await fence.transaction(pool, grantAt('a', token), () => fence.prune(sql, A_WEEK))).toBe(1)
-  await expect(fence.transaction(pool, grantAt('a', token - 1))).rejects.toThrow(StaleTokenError)
-})
+it.each([OLD_TOKEN, RECENT_TOKEN])(
+  'prune through postgres.js skips the row of an open transaction (%#)',
+  async (token) => {
+    const { pool, fence } = await withOldRows()
+    const sql = postgres(bench.server.url)
+    onTestFinished(() => sql.end())
+    expect(await fence.transaction(pool, grantWithToken('a', token), () => fence.prune(sql, OLDER_THAN_A_WEEK))).toBe(1)
+    await expect(fence.transaction(pool, grantWithToken('a', token - 1))).rejects.toThrow(StaleTokenError)
+  },
+)
 
 it.each(['read committed', 'serializable'])(
   'at %s, prune keeps a row that is raised after its snapshot',
@@ -50,27 +60,27 @@ it.each(['read committed', 'serializable'])(
     create trigger pause before delete on ${table} execute function pause()`)
     await pausing.query('select pg_advisory_lock(1)')
     await pruner.query(`set default_transaction_isolation = '${level}'`)
-    const pruning = fence.prune(pruner, A_WEEK)
+    const pruning = fence.prune(pruner, OLDER_THAN_A_WEEK)
     await waitUntil('the pause', async () => (await bench.server.sql('select from pg_locks where not granted')).length)
-    await fence.transaction(pool, grantAt('a', RECENT))
+    await fence.transaction(pool, grantWithToken('a', RECENT_TOKEN))
     await pausing.query('select pg_advisory_unlock(1)')
     expect(await pruning).toBe(1)
-    await expect(fence.transaction(pool, grantAt('a', OLD))).rejects.toThrow(StaleTokenError)
+    await expect(fence.transaction(pool, grantWithToken('a', OLD_TOKEN))).rejects.toThrow(StaleTokenError)
   },
 )
 
-it.each([OLD, RECENT])(
+it.each([OLD_TOKEN, RECENT_TOKEN])(
   'a fenced transaction waits for the batch that deletes its row, and stores its token (%#)',
   async (token) => {
     const { pool, fence } = await withOldRows()
     const pruner = await bench.session()
     await pruner.query('begin')
-    await fence.prune(pruner, A_WEEK)
-    const writing = fence.transaction(pool, grantAt('a', token))
+    await fence.prune(pruner, OLDER_THAN_A_WEEK)
+    const writing = fence.transaction(pool, grantWithToken('a', token))
     await waitUntil('a wait', async () => (await bench.server.sql('select from pg_locks where not granted')).length)
     await pruner.query('commit')
     await writing
-    await expect(fence.transaction(pool, grantAt('a', token - 1))).rejects.toThrow(StaleTokenError)
+    await expect(fence.transaction(pool, grantWithToken('a', token - 1))).rejects.toThrow(StaleTokenError)
   },
 )
 
@@ -78,6 +88,8 @@ it('prune names a missing privilege, and a missing db', async () => {
   const { table, fence } = await withOldRows()
   const writer = await bench.session()
   await writer.query(`create role writer; grant select, insert, update on ${table} to writer; set role writer`)
-  await expect(fence.prune(writer, A_WEEK)).rejects.toThrow(`DELETE on "public"."${table}"`)
-  await expect(fence.prune(A_WEEK as never, undefined as never)).rejects.toThrow('fence.prune(db, { olderThanMs })')
+  await expect(fence.prune(writer, OLDER_THAN_A_WEEK)).rejects.toThrow(`DELETE on "public"."${table}"`)
+  await expect(fence.prune(OLDER_THAN_A_WEEK as never, undefined as never)).rejects.toThrow(
+    'fence.prune(db, { olderThanMs })',
+  )
 })

@@ -9,9 +9,9 @@ import { guardNewTransaction } from '../../../../src/stores/postgres/driver/post
 import { type FenceEvent, type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { begin, commitAhead, untilBlocked } from '../blocking.js'
-import { Bench, errorOf, fresh, grantOf } from '../harness.js'
+import { errorOf, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 /** Each call has a new fence, which remembers no token. On a slow machine, it may report its wait. */
 const admit = (tx: PostgresTransaction, grant: Grant, options: object = {}) =>
@@ -19,9 +19,9 @@ const admit = (tx: PostgresTransaction, grant: Grant, options: object = {}) =>
 
 /** The fence has stored the token of `old`. */
 async function grants(): Promise<{ old: Grant; next: Grant }> {
-  const old = grantOf(fresh(), 'old', 1)
+  const old = makeGrant(uniqueName(), 'old', 1)
   await postgresFence().transaction(bench.pool(), old)
-  return { old, next: grantOf(old.key, 'next', 2) }
+  return { old, next: makeGrant(old.key, 'next', 2) }
 }
 
 async function admitted(grant: Grant, concurrent = false): Promise<pg.PoolClient> {

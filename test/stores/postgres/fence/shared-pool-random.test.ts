@@ -1,7 +1,7 @@
 // Fenced and ordinary transactions share a pool, while Postgres closes connections at random.
 import { sharedPoolCases } from '../../../faults/shared-pool/cases.js'
-import { Bench } from '../harness.js'
+import { PostgresFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 sharedPoolCases('postgres', () => bench.server.url)

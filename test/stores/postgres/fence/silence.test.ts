@@ -4,13 +4,13 @@ import postgres from 'postgres'
 import postgres4 from 'postgres4'
 import { describe, expect, it, onTestFinished, vi } from 'vitest'
 import { type PostgresClient, postgresFence } from '../../../../src/stores/postgres/index.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { expectToWait, PAST_LIMIT_MS, type SilentWay, silenceCases, stage } from '../../../fence/silence-cases.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { pgPool } from '../clients.js'
-import { Bench } from '../harness.js'
+import { PostgresFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 const BEGIN = /begin ?\0/
 const CHECK = /insert into "public"."holdfast_fence"|with asked/
@@ -82,7 +82,7 @@ describe('a begin of pg without a response', () => {
     ['a new connection, because an earlier call of the same tick gets the idle one', 1, 3],
     ['a connection that has just been released', 1, 1],
   ])('on %s keeps waiting, and warns after 20 seconds', async (_, idle, max) => {
-    const [{ clock, address, client, grant, pool }, printed] = [await stageWith(idle, max), printedWarnings()]
+    const [{ clock, address, client, grant, pool }, printed] = [await stageWith(idle, max), captureWarnings()]
     const stalling = address.stallAt(BEGIN)
     const earlier = idle > 0 ? pool.connect() : undefined
     const call = client.transaction(grant, () => 'in')

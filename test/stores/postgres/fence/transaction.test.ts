@@ -6,9 +6,9 @@ import { beforeAll, describe, expect, expectTypeOf, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
 import { transactionCases, type Way } from '../../../fence/transaction-cases.js'
-import { Bench, fresh, grantOf } from '../harness.js'
+import { makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 beforeAll(async () => {
   await bench.server.sql('create table register (name text, value text)')
@@ -40,10 +40,10 @@ describe.each(['read committed', 'repeatable read'])('with pg, at %s', (isolatio
   it('the server would end it after 30 s without a statement, and the setting ends with it', async () => {
     const pool = bench.pool({ max: 1 })
     const setting = 'show idle_in_transaction_session_timeout'
-    const key = fresh()
+    const key = uniqueName()
     // A new key, a repeated token, and a new token.
     for (const token of [1, 1, 2]) {
-      const within = await fence.transaction(pool, grantOf(key, 'a', token), (tx) => tx.query(setting))
+      const within = await fence.transaction(pool, makeGrant(key, 'a', token), (tx) => tx.query(setting))
       expect(within.rows).toEqual([{ idle_in_transaction_session_timeout: '30s' }])
     }
     expect((await pool.query(setting)).rows).toEqual([{ idle_in_transaction_session_timeout: '0' }])
@@ -68,7 +68,7 @@ describe('with postgres.js', () => {
   transactionCases(() => way)
 
   it('the server would end it after 30 s without a statement', async () => {
-    const setting = await way.transaction(grantOf(fresh(), 'a'), (query) =>
+    const setting = await way.transaction(makeGrant(uniqueName(), 'a'), (query) =>
       query('show idle_in_transaction_session_timeout'),
     )
     expect(setting).toEqual([{ idle_in_transaction_session_timeout: '30s' }])
@@ -92,12 +92,12 @@ describe('with postgres.js', () => {
       },
     ],
   ])('a holder that is frozen %s cannot write after the next one', async (_, work) => {
-    const key = fresh()
-    const frozen = fence.transaction(sql, grantOf(key, 'a', 1), (tx) =>
+    const key = uniqueName()
+    const frozen = fence.transaction(sql, makeGrant(key, 'a', 1), (tx) =>
       work(tx, key, async () => {
         await Promise.all([way.nextClose?.(), tx.unsafe(way.shortIdleLimit)])
         // Makes the pool replace the closed connection.
-        await Promise.all(Array.from({ length: 12 }, () => way.transaction(grantOf(key, 'b', 2))))
+        await Promise.all(Array.from({ length: 12 }, () => way.transaction(makeGrant(key, 'b', 2))))
       }),
     )
     await expect(frozen).rejects.toThrow()
@@ -105,8 +105,8 @@ describe('with postgres.js', () => {
   })
 
   it('a savepoint returns its value, and rolls back only its own writes', async () => {
-    const [kept, undone] = [fresh(), fresh()]
-    await fence.transaction(sql, grantOf(kept, 'a'), async (tx) => {
+    const [kept, undone] = [uniqueName(), uniqueName()]
+    await fence.transaction(sql, makeGrant(kept, 'a'), async (tx) => {
       expect(await tx.savepoint((inner) => [insert(inner, kept)])).toEqual([[{ name: kept }]])
       const failed = tx.savepoint('a', (inner) => [insert(inner, undone), inner`select 1 / 0`])
       await expect(failed).rejects.toThrow('division by zero')
@@ -116,16 +116,16 @@ describe('with postgres.js', () => {
   })
 
   it('runs the statements of a returned array, as sql.begin does', async () => {
-    const names = [fresh(), fresh()]
-    await fence.transaction(sql, grantOf(fresh(), 'a'), (tx) => names.map((name) => insert(tx, name)))
+    const names = [uniqueName(), uniqueName()]
+    await fence.transaction(sql, makeGrant(uniqueName(), 'a'), (tx) => names.map((name) => insert(tx, name)))
     expect(await Promise.all(names.map(way.valueOf))).toEqual(['written', 'written'])
   })
 })
 
 it('admit takes a list of grants, and admit and whileHeld refuse a grant with a limit', async () => {
   const [fence, pool] = [postgresFence(), bench.pool()]
-  const [a, b] = [grantOf(fresh(), 'a', 2), grantOf(fresh(), 'b', 2)]
-  await fence.transaction(pool, grantOf(fresh(), 'c'), async (tx) => {
+  const [a, b] = [makeGrant(uniqueName(), 'a', 2), makeGrant(uniqueName(), 'b', 2)]
+  await fence.transaction(pool, makeGrant(uniqueName(), 'c'), async (tx) => {
     await fence.admit(tx, [b, a])
     for (const grant of [a, b]) await expect(fence.admit(tx, { ...grant, token: 1 })).rejects.toThrow(StaleTokenError)
     await expect(fence.admit(tx, [a, b], { resource: 'one' })).rejects.toThrow(/single grant/)
@@ -136,20 +136,22 @@ it('admit takes a list of grants, and admit and whileHeld refuse a grant with a 
 })
 
 it('transaction refuses a single connection', async () => {
-  const refused = postgresFence().transaction((await bench.session()) as never, grantOf(fresh(), 'a'))
+  const refused = postgresFence().transaction((await bench.session()) as never, makeGrant(uniqueName(), 'a'))
   await expect(refused).rejects.toThrow(/must be a pool/i)
 })
 
 it('the function receives the transaction of the library, with its types', () => {
   const fence = postgresFence()
-  const withPg = (pool: pg.Pool) => fence.transaction(pool, grantOf('k', 'a'), (tx) => tx)
+  const withPg = (pool: pg.Pool) => fence.transaction(pool, makeGrant('k', 'a'), (tx) => tx)
   expectTypeOf<Awaited<ReturnType<typeof withPg>>>().toEqualTypeOf<pg.PoolClient>()
-  const withPostgresJs = (sql: postgres.Sql) => fence.transaction(sql, grantOf('k', 'a'), (tx) => tx)
+  const withPostgresJs = (sql: postgres.Sql) => fence.transaction(sql, makeGrant('k', 'a'), (tx) => tx)
   expectTypeOf<Awaited<ReturnType<typeof withPostgresJs>>>().toExtend<PostgresTransaction>()
   expectTypeOf<Awaited<ReturnType<typeof withPostgresJs>>>().toHaveProperty('savepoint')
 })
 
 it('a tx whose query returns no list of rows is refused, with the supported clients', async () => {
   const tx = { query: async () => ({}) }
-  await expect(postgresFence().admit(tx as never, grantOf(fresh(), 'a'))).rejects.toThrow(/^tx must be a client of pg/)
+  await expect(postgresFence().admit(tx as never, makeGrant(uniqueName(), 'a'))).rejects.toThrow(
+    /^tx must be a client of pg/,
+  )
 })

@@ -9,12 +9,12 @@ import type { Grant } from '../../../../src/protocol/contract.js'
 import { guardTransaction } from '../../../../src/stores/postgres/driver/application-transaction.js'
 import { FenceChecker } from '../../../../src/stores/postgres/fence/check.js'
 import { type PostgresTransaction, postgresFence } from '../../../../src/stores/postgres/index.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { PgBouncer, PgpoolII, PostgresServer, waitUntil } from '../../../servers/postgres.js'
 import { pgPool } from '../clients.js'
-import { Bench, errorOf, fresh, grantOf } from '../harness.js'
+import { errorOf, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 const fence = postgresFence()
 const concurrent = postgresFence({ concurrent: true })
 
@@ -47,7 +47,7 @@ describe.each([
   { client: 'a client that hides its transaction status', extra: 1 },
 ])('the statements of an uncontended check with $client', ({ extra }) => {
   async function counts(check: (pool: never, tx: pg.PoolClient, grant: Grant) => Promise<unknown>) {
-    const [key, session] = [fresh(), await bench.session()]
+    const [key, session] = [uniqueName(), await bench.session()]
     let count = 0
     const tx = {
       ...observed(session, (text) => (count += Number(!/^(begin|commit)$/.test(text)))),
@@ -61,7 +61,7 @@ describe.each([
       const connections = [tx]
       count = 0
       const pool = { connect: async () => connections.pop() ?? idle, query: idle.query }
-      await check(pool as never, tx as never, grantOf(key, 'a', token))
+      await check(pool as never, tx as never, makeGrant(key, 'a', token))
       return count
     }
     return { newKey: await countOf(1), newToken: await countOf(2), repeatedToken: await countOf(2) }
@@ -89,7 +89,7 @@ describe.each([
 })
 
 it('the fast path takes the same advisory lock and marks as the full check', async () => {
-  const grant = grantOf(fresh(), 'a', 2 ** 50 + 5)
+  const grant = makeGrant(uniqueName(), 'a', 2 ** 50 + 5)
   const locksAt = async (isolation: string) => {
     const tx = await begin(isolation)
     await fence.admit(tx, grant)
@@ -101,23 +101,23 @@ it('the fast path takes the same advisory lock and marks as the full check', asy
 })
 
 it('a resource that is admitted repeatedly counts once among the 64 with advisory locks', async () => {
-  const [tx, grant] = [await begin(), grantOf(fresh(), 'a')]
+  const [tx, grant] = [await begin(), makeGrant(uniqueName(), 'a')]
   for (let i = 0; i < 64; i++) await fence.admit(tx, grant)
-  await fence.admit(tx, grantOf(fresh(), 'a'))
+  await fence.admit(tx, makeGrant(uniqueName(), 'a'))
   expect(await advisoryLocks(tx)).toHaveLength(6)
 })
 
 it('behind a row lock of Holdfast 0.3.0, the fast path does not wait, so that the waiter can find its blocker', async () => {
-  const [key, old, next] = [fresh(), await begin(), await begin()]
-  await fence.transaction(bench.pool(), grantOf(key, 'a', 1))
+  const [key, old, next] = [uniqueName(), await begin(), await begin()]
+  await fence.transaction(bench.pool(), makeGrant(key, 'a', 1))
   await old.query('select from holdfast_fence where resource = $1 for share', [key])
   await next.query("set local lock_timeout = '10s'")
   await fence.admit(
     observed(next, () => old.query('commit')),
-    grantOf(key, 'b', 2),
+    makeGrant(key, 'b', 2),
   )
   await next.query('commit')
-  await expect(fence.transaction(bench.pool(), grantOf(key, 'a', 1))).rejects.toThrow(StaleTokenError)
+  await expect(fence.transaction(bench.pool(), makeGrant(key, 'a', 1))).rejects.toThrow(StaleTokenError)
 })
 
 it.each([
@@ -125,10 +125,10 @@ it.each([
   { token: 2, claim: 'b', code: 'STALE_TOKEN' },
   { token: 3, claim: 'b', code: undefined },
 ])('after waiting for an uncommitted first row of Holdfast 0.3.0, the tokens are compared: %j', async (asked) => {
-  const [key, old, next] = [fresh(), await begin(), await begin()]
-  const { sql, params } = fence.statement(grantOf(key, 'a', 2))
+  const [key, old, next] = [uniqueName(), await begin(), await begin()]
+  const { sql, params } = fence.statement(makeGrant(key, 'a', 2))
   await old.query(sql, [...params])
-  const admitting = errorOf(concurrent.admit(next, grantOf(key, asked.claim, asked.token)))
+  const admitting = errorOf(concurrent.admit(next, makeGrant(key, asked.claim, asked.token)))
   await waitUntil('a wait', async () => (await bench.server.sql('select from pg_locks where not granted')).length)
   await old.query('commit')
   expect(((await admitting) as StaleTokenError | undefined)?.code).toBe(asked.code)
@@ -138,31 +138,31 @@ it.each([
   { isBlocked: true, code: '40001' },
   { isBlocked: false, code: undefined },
 ])('at REPEATABLE READ, a new holder fails only if the old one commits after the first step: %j', async (example) => {
-  const [key, old, next] = [fresh(), await begin(), await begin('repeatable read')]
-  await fence.transaction(bench.pool(), grantOf(key, 'a', 1))
-  if (example.isBlocked) await concurrent.admit(old, grantOf(key, 'a', 1))
+  const [key, old, next] = [uniqueName(), await begin(), await begin('repeatable read')]
+  await fence.transaction(bench.pool(), makeGrant(key, 'a', 1))
+  if (example.isBlocked) await concurrent.admit(old, makeGrant(key, 'a', 1))
   const tx: PostgresTransaction = observed(next, () => old.query('commit'))
-  const error = await errorOf(fence.admit(tx, grantOf(key, 'b', 2)))
+  const error = await errorOf(fence.admit(tx, makeGrant(key, 'b', 2)))
   expect((error as pg.DatabaseError | undefined)?.code).toBe(example.code)
 })
 
 it('with concurrent, only the wait takes the exclusive lock after the fast path has failed', async () => {
-  const [key, first, second] = [fresh(), await begin(), await begin()]
-  await fence.transaction(bench.pool(), grantOf(key, 'a', 1))
-  await fence.admit(first, grantOf(key, 'b', 2))
+  const [key, first, second] = [uniqueName(), await begin(), await begin()]
+  await fence.transaction(bench.pool(), makeGrant(key, 'a', 1))
+  await fence.admit(first, makeGrant(key, 'b', 2))
   const marksOnly: boolean[] = []
   const tx = observed(second, async () => {
     await first.query('rollback')
     marksOnly.push(!JSON.stringify(await advisoryLocks(second)).includes('ExclusiveLock'))
   })
-  await concurrent.admit(tx, grantOf(key, 'b', 2))
+  await concurrent.admit(tx, makeGrant(key, 'b', 2))
   expect(marksOnly.slice(0, 3)).toEqual([true, true, false])
 })
 
 it('admit rejects if a commit that was sent earlier ends the transaction before the fast path', async () => {
   const tx = await begin()
   const committing = tx.query('commit')
-  await expect(fence.admit(tx, grantOf(fresh(), 'a'))).rejects.toThrow(InvalidArgumentError)
+  await expect(fence.admit(tx, makeGrant(uniqueName(), 'a'))).rejects.toThrow(InvalidArgumentError)
   await committing
 })
 
@@ -173,27 +173,27 @@ it.each(['PgBouncer', 'Pgpool-II'])('behind %s, transactions are fenced and can 
   onTestFinished(() => standby?.stop())
   const proxy = await (standby ? PgpoolII.start(primary, standby) : PgBouncer.start(primary))
   onTestFinished(() => proxy.stop())
-  const [key, pool] = [fresh(), pgPool(proxy.url, { max: 2 })]
+  const [key, pool] = [uniqueName(), pgPool(proxy.url, { max: 2 })]
   onTestFinished(() => pool.end())
-  const write = (token: number) => fence.transaction(pool, grantOf(key, 'a', token), (tx) => tx.query('savepoint a'))
+  const write = (token: number) => fence.transaction(pool, makeGrant(key, 'a', token), (tx) => tx.query('savepoint a'))
   for (const token of [1, 1, 2]) await write(token)
   await expect(write(1)).rejects.toThrow(StaleTokenError)
-  await expect(fence.admit(pool, grantOf(fresh(), 'a'))).rejects.toThrow(InvalidArgumentError)
+  await expect(fence.admit(pool, makeGrant(uniqueName(), 'a'))).rejects.toThrow(InvalidArgumentError)
 })
 
 it('admit on a pool rejects, and leaves the token unchanged', async () => {
-  const [key, pool] = [fresh(), bench.pool()]
-  await expect(fence.admit(pool, grantOf(key, 'b', 9))).rejects.toThrow(InvalidArgumentError)
-  expect(await fence.transaction(pool, grantOf(key, 'a', 6), () => 'admitted')).toBe('admitted')
+  const [key, pool] = [uniqueName(), bench.pool()]
+  await expect(fence.admit(pool, makeGrant(key, 'b', 9))).rejects.toThrow(InvalidArgumentError)
+  expect(await fence.transaction(pool, makeGrant(key, 'a', 6), () => 'admitted')).toBe('admitted')
 })
 
 describe('a token that the fence object has admitted before', () => {
   async function remembered(): Promise<Grant> {
-    const grant = grantOf(fresh(), 'a', 2 ** 50)
+    const grant = makeGrant(uniqueName(), 'a', 2 ** 50)
     await concurrent.transaction(bench.pool(), grant)
     return grant
   }
-  const nextOf = ({ key, token }: Grant): Grant => grantOf(key, 'b', token + 1)
+  const nextOf = ({ key, token }: Grant): Grant => makeGrant(key, 'b', token + 1)
   const untilWaiting = (count: number) =>
     waitUntil('waits', async () => (await bench.server.sql('select from pg_locks where not granted')).length >= count)
 
@@ -236,7 +236,7 @@ describe('a token that the fence object has admitted before', () => {
   })
 
   it('a repeated token gets the idle limit of transaction, and advisory locks for only 64 resources', async () => {
-    const [pool, grants] = [bench.pool(), Array.from({ length: 66 }, () => grantOf(fresh(), 'a'))]
+    const [pool, grants] = [bench.pool(), Array.from({ length: 66 }, () => makeGrant(uniqueName(), 'a'))]
     await fence.transaction(pool, grants)
     expect(await fence.transaction(pool, grants, advisoryLocks)).toHaveLength(3 * 64)
     const show = (tx: pg.PoolClient) => tx.query('show idle_in_transaction_session_timeout')
@@ -246,7 +246,7 @@ describe('a token that the fence object has admitted before', () => {
   it('a repeated token is rejected outside a transaction, and sets no marks on an unguarded connection', async () => {
     const [grant, tx] = [await remembered(), await begin()]
     await expect(concurrent.admit(await bench.session(), grant)).rejects.toThrow(InvalidArgumentError)
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     await tx.query("set local application_name = 'postgres.js'")
     // Only a wrapper, which hides its driver, is judged by that name.
     await concurrent.admit({ query: tx.query.bind(tx) }, grant)
@@ -255,7 +255,7 @@ describe('a token that the fence object has admitted before', () => {
   })
 
   it('admit without concurrent locks exclusively after transaction has admitted the token', async () => {
-    const [grant, tx] = [grantOf(fresh(), 'a'), await begin()]
+    const [grant, tx] = [makeGrant(uniqueName(), 'a'), await begin()]
     await fence.transaction(bench.pool(), grant)
     await fence.admit(tx, grant)
     expect(await advisoryLocks(tx)).toContainEqual(expect.objectContaining({ mode: 'ExclusiveLock' }))

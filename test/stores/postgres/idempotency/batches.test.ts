@@ -5,7 +5,7 @@ import type { BeginRequest, Records } from '../../../../src/idempotency/contract
 import { once } from '../../../../src/idempotency/index.js'
 import { postgresRecords } from '../../../../src/stores/postgres/index.js'
 import { sameAsProtocol } from '../../../idempotency/histories.js'
-import { asks } from '../../../idempotency/record-cases.js'
+import { makeBeginRequest } from '../../../idempotency/record-cases.js'
 import { PostgresServer } from '../../../servers/postgres.js'
 import { clientKind, pgPool } from '../clients.js'
 
@@ -30,7 +30,7 @@ async function installed(table: string) {
 }
 
 const requestsFor = (length: number, name = 'key') =>
-  Array.from({ length }, (_, i) => asks({ key: `${name} ${i}`, ttlMs: HOUR_MS, retentionMs: HOUR_MS }))
+  Array.from({ length }, (_, i) => makeBeginRequest({ key: `${name} ${i}`, ttlMs: HOUR_MS, retentionMs: HOUR_MS }))
 const finish = (records: Records, request: BeginRequest, text = request.key) =>
   records.finish(request, { is: 'returned', text }, HOUR_MS)
 const kindsOf = async (answers: Promise<{ is: string }>[]) => (await Promise.all(answers)).map(({ is }) => is)
@@ -74,7 +74,7 @@ describe('batches of Postgres records', () => {
       await pool.query(age, [keys, ms * 1_000])
     }
     // The first of two concurrent operations is sent alone, and the second in a batch.
-    const other = asks({ key: 'other' })
+    const other = makeBeginRequest({ key: 'other' })
     const second = async <T>(first: Promise<unknown>, answer: Promise<T>) => (await Promise.all([first, answer]))[1]
     const batched: Records = {
       ...records,
@@ -88,7 +88,7 @@ describe('batches of Postgres records', () => {
     const records = await installed('claimed')
     const requests = requestsFor(20)
     const { blocked } = await inOpenTransaction(async (tx) => {
-      await records.inTransaction.begin(tx, asks({ key: 'key 7' }))
+      await records.inTransaction.begin(tx, makeBeginRequest({ key: 'key 7' }))
       const answers = requests.map((one) => records.begin(one, { timeoutMs: HOUR_MS }))
       const blocked = answers.splice(7, 1)
       expect(await kindsOf(answers)).toEqual(answers.map(() => 'run'))

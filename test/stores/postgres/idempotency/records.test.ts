@@ -6,10 +6,10 @@ import { once } from '../../../../src/idempotency/index.js'
 import { postgresRecords, postgresRecordsSchema } from '../../../../src/stores/postgres/index.js'
 import { goldenRecords, readsGolden } from '../../../idempotency/golden.js'
 import { sameAsProtocol } from '../../../idempotency/histories.js'
-import { asks, ran } from '../../../idempotency/record-cases.js'
+import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
 import { runTransactionCases } from '../../../idempotency/transaction-cases.js'
-import { PgBouncer, PostgresServer, pass, waitUntil } from '../../../servers/postgres.js'
+import { PgBouncer, PostgresServer, realSleep, waitUntil } from '../../../servers/postgres.js'
 import { lenientClock } from '../../shared/sql/timing.js'
 import { type Connected, clientKind, clientKinds, pgPool } from '../clients.js'
 
@@ -121,19 +121,19 @@ describe('postgres records', () => {
   it('concurrent first uses create the schema and the table once', async () => {
     const pools = Array.from({ length: 20 }, () => pgPool(server.url, { max: 1 }))
     const all = pools.map((one) => postgresRecords(one, { schema: 'to be "made"', table: 'r' }))
-    const answers = await Promise.all(all.map((records) => records.begin(asks({ key: 'first' }))))
+    const answers = await Promise.all(all.map((records) => records.begin(makeBeginRequest({ key: 'first' }))))
     expect(answers.filter(({ is }) => is === 'run')).toHaveLength(1)
     await Promise.all(pools.map((one) => one.end()))
   })
 
   it('are not made without migrate; the SQL for it can be run by hand, twice', async () => {
     const records = postgresRecords(pool, { table: 'by hand', migrate: false })
-    await expect(records.begin(asks())).rejects.toMatchObject({
+    await expect(records.begin(makeBeginRequest())).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/postgresRecordsSchema/),
     })
     for (let i = 0; i < 2; i++) await server.sql(postgresRecordsSchema({ table: 'by hand' }))
-    await ran(records, asks())
+    await ran(records, makeBeginRequest())
   })
 
   it.each(['repeatable read', 'serializable'])('hold when the default isolation is %s', async (isolation) => {
@@ -144,7 +144,7 @@ describe('postgres records', () => {
     const records = postgresRecords(strict, { table: `under ${isolation}` })
     await records.install()
     for (let round = 0; round < 10; round++) {
-      const asked = Array.from({ length: 20 }, () => records.begin(asks({ key: `k${round}` })))
+      const asked = Array.from({ length: 20 }, () => records.begin(makeBeginRequest({ key: `k${round}` })))
       expect((await Promise.all(asked)).filter(({ is }) => is === 'run')).toHaveLength(1)
     }
     await strict.end()
@@ -162,10 +162,10 @@ describe('postgres records', () => {
     const seoul = pgPool(server.url, { options: '-c timezone=Asia/Seoul' })
     const york = pgPool(server.url, { options: '-c timezone=America/New_York' })
     const [one, two] = [seoul, york].map((zone) => postgresRecords(zone, { table: 'zones' }))
-    await ran(one as never, asks({ ttlMs: 60_000 }))
-    expect(await two?.begin(asks())).toMatchObject({ is: 'running' })
+    await ran(one as never, makeBeginRequest({ ttlMs: 60_000 }))
+    expect(await two?.begin(makeBeginRequest())).toMatchObject({ is: 'running' })
     await server.sql('update zones set term_us = term_us - 60000000')
-    expect(await two?.begin(asks())).toMatchObject({ is: 'unknown' })
+    expect(await two?.begin(makeBeginRequest())).toMatchObject({ is: 'unknown' })
     await Promise.all([seoul.end(), york.end()])
   })
 
@@ -173,15 +173,15 @@ describe('postgres records', () => {
     const records = postgresRecords(pool, { table: 'locked' })
     // The record expires only after the pruning pass of its first write, which would delete it.
     const earlier = postgresRecords(pool, { table: 'locked', clock: lenientClock() })
-    await ran(earlier, asks({ key: 'a' }))
+    await ran(earlier, makeBeginRequest({ key: 'a' }))
     await earlier.close()
     await server.sql('update locked set term_us = 0, keep_us = 0')
     const locker = await pool.connect()
     await locker.query('begin')
     await locker.query(`select * from locked where key = 'a' for update`)
-    const waiting = records.begin(asks({ key: 'a', ttlMs: 700 }), PATIENT)
-    await ran(records, asks({ key: 'b' }))
-    await pass(800)
+    const waiting = records.begin(makeBeginRequest({ key: 'a', ttlMs: 700 }), PATIENT)
+    await ran(records, makeBeginRequest({ key: 'b' }))
+    await realSleep(800)
     const { rows } = await locker.query('select (extract(epoch from clock_timestamp()) * 1000000)::bigint as us')
     await locker.query('commit')
     locker.release()
@@ -193,17 +193,17 @@ describe('postgres records', () => {
   it('forget what is old while they are used', async () => {
     const records = postgresRecords(pool, { table: 'pruned' })
     for (let i = 0; i < 20; i++) {
-      const request = asks({ key: `old-${i}`, ttlMs: 1, retentionMs: 1 })
+      const request = makeBeginRequest({ key: `old-${i}`, ttlMs: 1, retentionMs: 1 })
       await ran(records, request)
       await records.finish(request, { is: 'returned', text: '1' }, 1)
     }
-    await pass(20)
+    await realSleep(20)
     // A first pass that finds little doubles the interval of 500 calls.
     // A pass samples pages. Concurrent inserts would add so many that it could miss the page with the old records.
-    for (let i = 0; i < 500; i++) await records.begin(asks({ key: 'new-0' }))
+    for (let i = 0; i < 500; i++) await records.begin(makeBeginRequest({ key: 'new-0' }))
     const left = async () => (await server.sql(`select 1 from pruned where key like 'old-%'`)).length
     await waitUntil('the pruning', async () => {
-      await records.begin(asks({ key: 'new-0' })) // if the first pass was slow, only a later call starts the second
+      await records.begin(makeBeginRequest({ key: 'new-0' })) // if the first pass was slow, only a later call starts the second
       return (await left()) === 0
     })
   })
@@ -211,7 +211,11 @@ describe('postgres records', () => {
   it('refuse calls after close, with the outcome none', async () => {
     const records = postgresRecords(pool, { table: 'closed' })
     await records.close()
-    const calls = [records.begin(asks()), records.finish(asks(), { is: 'returned', text: '1' }, 1), records.prune()]
+    const calls = [
+      records.begin(makeBeginRequest()),
+      records.finish(makeBeginRequest(), { is: 'returned', text: '1' }, 1),
+      records.prune(),
+    ]
     const reason = { outcome: 'none', message: expect.stringContaining('these records are closed') }
     expect(await Promise.allSettled(calls)).toMatchObject(calls.map(() => ({ reason })))
   })
@@ -222,8 +226,8 @@ describe('postgres records', () => {
     const records = postgresRecords(client, { table, migrate: false })
     await server.sql(postgresRecordsSchema({ table }))
     await server.sql(`alter table "${table}" add check (key <> 'bad')`)
-    await expect(records.begin(asks({ key: 'bad' }), PATIENT)).rejects.toThrow('check constraint')
-    expect(await records.begin(asks(), PATIENT)).toMatchObject({ is: 'run' })
+    await expect(records.begin(makeBeginRequest({ key: 'bad' }), PATIENT)).rejects.toThrow('check constraint')
+    expect(await records.begin(makeBeginRequest(), PATIENT)).toMatchObject({ is: 'run' })
     await records.close()
     await close()
   })
@@ -236,7 +240,7 @@ describe('postgres records', () => {
     await records.install()
     await server.sql(`create function "${table}"() returns trigger language plpgsql as 'begin ${body}; end';
       create trigger spoil before insert on "${table}" for each row execute function "${table}"()`)
-    await expect(records.begin(asks(), PATIENT)).rejects.toThrow(message)
+    await expect(records.begin(makeBeginRequest(), PATIENT)).rejects.toThrow(message)
   })
 
   it('refuse names and clients that are invalid', () => {

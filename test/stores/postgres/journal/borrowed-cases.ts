@@ -5,9 +5,9 @@ import { expect, it } from 'vitest'
 import { createCache } from '../../../../src/cache/index.js'
 import { deferred } from '../../../../src/core/deferred.js'
 import { postgresJournal } from '../../../../src/stores/postgres/index.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { waitUntil } from '../../../servers/waiting.js'
-import { fresh } from '../harness.js'
+import { uniqueName } from '../harness.js'
 
 /** `insert` stores the value of this call. `call` counts from 1. */
 type Save = (tx: pg.PoolClient, insert: string, call: number) => Promise<unknown>
@@ -16,7 +16,7 @@ const failFirst = async (call: number) => call > 1 || Promise.reject(new Error('
 
 /** Sets the values 1 and 2, waits until each has left the journal, and returns the stored values. */
 async function savedBy(pool: pg.Pool, save: Save): Promise<number[]> {
-  const table = fresh('saved')
+  const table = uniqueName('saved')
   await pool.query(`create table ${table} (value int)`)
   let calls = 0
   const writeBehind = postgresJournal<number, number, pg.Pool>(pool, {
@@ -90,7 +90,7 @@ export function borrowedClientCases(newPool: () => pg.Pool): void {
   })
 
   it('a save that fails after its own transaction loses its value, and causes a warning', async () => {
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     const save: Save = async (tx, insert, call) => {
       await tx.query('begin; commit')
       await failFirst(call)

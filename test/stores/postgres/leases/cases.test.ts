@@ -6,10 +6,10 @@ import { createLeases } from '../../../../src/index.js'
 import { postgresFence } from '../../../../src/stores/postgres/index.js'
 import { freePort, waitUntil } from '../../../servers/postgres.js'
 import { expire } from '../../shared/sql/timing.js'
-import { Bench, errorOf, fresh, granted, grantOf, request } from '../harness.js'
+import { acquireOrThrow, errorOf, makeAcquireRequest, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 import { NaiveRowLock, NaiveSessionLock } from './naive.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 beforeAll(() => NaiveRowLock.install(bench.pool()))
 
@@ -51,7 +51,7 @@ describe('keys', () => {
     )
     const [one = '', two = ''] = pair?.names ?? []
     expect(one).not.toBe(two)
-    await Promise.all([one, two].map((name) => granted(bench.store(), name, 'a')))
+    await Promise.all([one, two].map((name) => acquireOrThrow(bench.store(), name, 'a')))
 
     const naive = [1, 2].map(() => new NaiveSessionLock(bench.pool({ max: 1 })))
     expect(await naive[0]?.acquire(one)).toBe(true)
@@ -60,14 +60,14 @@ describe('keys', () => {
     const application = bench.pool({ max: 1 })
     await application.query("select pg_advisory_lock(hashtext('report'))") // the application's own use of the same number
     expect(await naive[0]?.acquire('report')).toBe(false)
-    await granted(bench.store(), 'report', 'a')
+    await acquireOrThrow(bench.store(), 'report', 'a')
     await application.query('select pg_advisory_unlock_all()')
   })
 
   it("a foreign table with the name of the store's table is reported, and not changed", async () => {
     await bench.server.sql('create table orders (key text primary key, value text)')
     await bench.server.sql("insert into orders values ('order:1', 'mine')")
-    expect(await errorOf(bench.store({ table: 'orders' }).acquire(request('order:1', 'a')))).toMatchObject({
+    expect(await errorOf(bench.store({ table: 'orders' }).acquire(makeAcquireRequest('order:1', 'a')))).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
       message: expect.stringMatching(/was not created by Holdfast/),
@@ -79,11 +79,11 @@ describe('keys', () => {
 describe('claims', () => {
   it('two acquisitions with the same holder name are two claims, and the late write of the first is refused', async () => {
     const store = bench.store()
-    const [key, holder] = [fresh(), 'host:1']
-    const first = await granted(store, key, 'first', { holder })
-    expect(await store.acquire(request(key, 'second', { holder }))).toMatchObject({ because: 'held' })
+    const [key, holder] = [uniqueName(), 'host:1']
+    const first = await acquireOrThrow(store, key, 'first', { holder })
+    expect(await store.acquire(makeAcquireRequest(key, 'second', { holder }))).toMatchObject({ because: 'held' })
     await expire(store, key, 'first')
-    const second = await granted(store, key, 'second', { holder })
+    const second = await acquireOrThrow(store, key, 'second', { holder })
     const fence = postgresFence()
     const session = await bench.session()
     await fence.install(session)
@@ -108,10 +108,10 @@ describe('claims', () => {
 
   it('of two acquires through one connection one is granted, and one release frees the key', async () => {
     const store = bench.store({}, bench.pool({ max: 1 }))
-    const key = fresh()
-    const answers = await Promise.all(['a', 'b'].map((claim) => store.acquire(request(key, claim))))
+    const key = uniqueName()
+    const answers = await Promise.all(['a', 'b'].map((claim) => store.acquire(makeAcquireRequest(key, claim))))
     expect(answers.map(({ is }) => is)).toEqual(['granted', 'held'])
-    await store.release(grantOf(key, 'a'))
+    await store.release(makeGrant(key, 'a'))
     expect((await store.inspect(key))?.state).toBe('free')
 
     const naive = new NaiveSessionLock(bench.pool({ max: 1 }))
@@ -123,8 +123,8 @@ describe('claims', () => {
 
   it('an acquire that timed out leaves neither a lease nor a connection behind', async () => {
     const pool = bench.pool({ max: 1 })
-    const key = fresh()
-    await granted(bench.store(), key, 'old', { ttlMs: 1 })
+    const key = uniqueName()
+    await acquireOrThrow(bench.store(), key, 'old', { ttlMs: 1 })
     const raw = await bench.session()
     await raw.query('begin')
     await raw.query('select from holdfast_lease where key = $1 for update', [key])
@@ -134,7 +134,7 @@ describe('claims', () => {
     await leases.close()
     await waitUntil('its connection is back', () => pool.idleCount === pool.totalCount)
     const next = bench.store()
-    await waitUntil('a grant long before the ttl expires', () => granted(next, key, 'next').catch(() => 0))
+    await waitUntil('a grant long before the ttl expires', () => acquireOrThrow(next, key, 'next').catch(() => 0))
 
     const naive = new NaiveSessionLock(bench.pool({ max: 1 }))
     await raw.query('select pg_advisory_lock(hashtext($1))', [key])

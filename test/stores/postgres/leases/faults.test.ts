@@ -7,11 +7,20 @@ import { LeaseLostError, StoreError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
 import type { Grant } from '../../../../src/protocol/contract.js'
 import { postgresStore } from '../../../../src/stores/postgres/index.js'
-import { pass, waitUntil } from '../../../servers/postgres.js'
+import { realSleep, waitUntil } from '../../../servers/postgres.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { lenientClock, renewedAfterMs } from '../../shared/sql/timing.js'
 import { clientKinds, pgPool } from '../clients.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from '../harness.js'
+import {
+  acquireOrThrow,
+  errorOf,
+  HOUR_MS,
+  makeAcquireRequest,
+  makeGrant,
+  PostgresFixture,
+  uniqueName,
+  untilIdle,
+} from '../harness.js'
 
 /** Closes a client that may still hold leases. */
 const shut = (client: { close(options: { drainMs: number }): Promise<void> }) =>
@@ -43,7 +52,7 @@ async function dyingServer(port: number) {
 }
 
 describe('a lost reply', () => {
-  const bench = Bench.here()
+  const bench = PostgresFixture.forSuite()
 
   it.concurrent.each(clientKinds)('$name: the repeated acquire, renewal or release succeeds', async (kind) => {
     const proxy = await bench.proxy()
@@ -51,27 +60,27 @@ describe('a lost reply', () => {
     const clock = skippingClock()
     const near = postgresStore(connected.client, { listen: false, clock })
     const far = bench.store()
-    const key = fresh()
+    const key = uniqueName()
     /** Runs each operation once on the connection, since postgres.js first asks for the types of a new statement. */
     const warmUp = async () => {
-      const warm = fresh()
-      await granted(near, warm, 'warm')
+      const warm = uniqueName()
+      await acquireOrThrow(near, warm, 'warm')
       await near.renew([{ key: warm, claim: 'warm', ttlMs: HOUR_MS }])
-      await near.release(grantOf(warm, 'warm'))
+      await near.release(makeGrant(warm, 'warm'))
       return true
     }
     await warmUp()
     const call = { timeoutMs: HOUR_MS }
 
     proxy.swallowReplies()
-    const lost = errorOf(near.acquire(request(key, 'a'), call))
+    const lost = errorOf(near.acquire(makeAcquireRequest(key, 'a'), call))
     const token = await waitUntil('the grant', async () => (await far.inspect(key))?.token)
     clock.skip(HOUR_MS)
     expect(await lost).toMatchObject({ outcome: 'unknown' })
     proxy.cut()
     proxy.heal()
     await waitUntil('a connection', () => warmUp().catch(() => false))
-    expect(await granted(near, key, 'a')).toBe(token)
+    expect(await acquireOrThrow(near, key, 'a')).toBe(token)
 
     proxy.swallowReplies()
     const renewal = errorOf(near.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }], call))
@@ -84,14 +93,14 @@ describe('a lost reply', () => {
     expect(await near.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
 
     proxy.swallowReplies()
-    const release = errorOf(near.release(grantOf(key, 'a'), call))
+    const release = errorOf(near.release(makeGrant(key, 'a'), call))
     await waitUntil('the release', async () => (await far.inspect(key))?.state === 'free')
     clock.skip(HOUR_MS)
     expect(await release).toMatchObject({ outcome: 'unknown' })
     proxy.cut()
     proxy.heal()
     await waitUntil('a connection', () => warmUp().catch(() => false))
-    expect(await near.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+    expect(await near.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
     await near.close()
     await connected.close()
   })
@@ -101,32 +110,32 @@ describe('a lost reply', () => {
     const pool = bench.pool({}, bench.by(proxy))
     const clock = skippingClock()
     const near = bench.store({ listen: false, clock }, pool)
-    const key = fresh()
-    await granted(near, fresh(), 'warm')
+    const key = uniqueName()
+    await acquireOrThrow(near, uniqueName(), 'warm')
     await untilIdle(pool)
     proxy.swallowReplies()
-    const naive = near.acquire(request(key, 'a'), { timeoutMs: HOUR_MS }).catch(() => ({ is: 'held' }))
+    const naive = near.acquire(makeAcquireRequest(key, 'a'), { timeoutMs: HOUR_MS }).catch(() => ({ is: 'held' }))
     const far = bench.store()
     await waitUntil('the grant', () => far.inspect(key))
     clock.skip(HOUR_MS)
     expect((await naive).is).toBe('held')
     proxy.heal()
-    expect(await far.acquire(request(key, 'b'))).toMatchObject({ is: 'held', holder: 'holder of a' })
+    expect(await far.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held', holder: 'holder of a' })
   })
 
   it.concurrent('a connection that hangs is replaced, and the pool can be used again', async () => {
     const proxy = await bench.proxy()
     const pool = bench.pool({ max: 2 }, bench.by(proxy))
     const store = bench.store({ listen: false }, pool)
-    await Promise.all([granted(store, fresh(), 'a'), pool.query('select pg_sleep(0.05)')])
+    await Promise.all([acquireOrThrow(store, uniqueName(), 'a'), pool.query('select pg_sleep(0.05)')])
     proxy.hang()
     const errors = await Promise.all(
-      [1, 2, 3].map(() => errorOf(store.acquire(request(fresh(), 'a'), { timeoutMs: 300 }))),
+      [1, 2, 3].map(() => errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'a'), { timeoutMs: 300 }))),
     )
     for (const error of errors) expect(error).toBeInstanceOf(StoreError)
     proxy.cut()
     proxy.heal()
-    await waitUntil('a connection', () => granted(store, fresh(), 'b').catch(() => 0))
+    await waitUntil('a connection', () => acquireOrThrow(store, uniqueName(), 'b').catch(() => 0))
     await waitUntil('idle connections', () => pool.idleCount === pool.totalCount)
   })
 
@@ -134,7 +143,7 @@ describe('a lost reply', () => {
     const proxy = await bench.proxy()
     const clock = skippingClock()
     const client = createLeases({ store: bench.store({}, bench.pool({}, bench.by(proxy))), closeStore: false, clock })
-    const lease = await client.acquire(fresh(), { ttlMs: HOUR_MS, marginMs: 300_000, waitMs: 30_000 })
+    const lease = await client.acquire(uniqueName(), { ttlMs: HOUR_MS, marginMs: 300_000, waitMs: 30_000 })
     proxy.hang()
     clock.skip(HOUR_MS - 300_000)
     await waitUntil('the loss', () => lease.signal.aborted)
@@ -146,7 +155,7 @@ describe('a lost reply', () => {
 
 describe('commits to disk', () => {
   // Commits that do not wait for the disk reach it after up to 10 s.
-  const bench = Bench.here({ settings: ['fsync = on', 'wal_writer_delay = 10s'] })
+  const bench = PostgresFixture.forSuite({ settings: ['fsync = on', 'wal_writer_delay = 10s'] })
 
   it('a grant and a renewal wait for the disk, a release does not, and the next grant makes the release durable', async () => {
     const pool = pgPool(bench.server.url)
@@ -162,21 +171,21 @@ describe('commits to disk', () => {
       }
       return false
     }
-    const keys = [fresh(), fresh()]
-    expect(await waitsForDisk(() => Promise.all(keys.map((key) => granted(store, key, 'a'))))).toBe(true)
+    const keys = [uniqueName(), uniqueName()]
+    expect(await waitsForDisk(() => Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a'))))).toBe(true)
     const renewal = { key: keys[0] ?? '', claim: 'a', ttlMs: HOUR_MS }
     expect(await waitsForDisk(() => store.renew([renewal]))).toBe(true)
     for (const count of [2, 1]) {
-      const some = Array.from({ length: count }, () => fresh())
+      const some = Array.from({ length: count }, () => uniqueName())
       // A background process may flush the log at any moment. A release that waits is on disk at every attempt.
       const released = await waitUntil('a release that is not on disk', async () => {
-        const claim = fresh('claim')
-        await Promise.all(some.map((key) => granted(store, key, claim)))
-        await Promise.all(some.map((key) => store.release(grantOf(key, claim))))
+        const claim = uniqueName('claim')
+        await Promise.all(some.map((key) => acquireOrThrow(store, key, claim)))
+        await Promise.all(some.map((key) => store.release(makeGrant(key, claim))))
         const at = await logAt()
         return (await isOnDisk(at)) ? undefined : at
       })
-      await Promise.all(some.map((key) => granted(store, key, 'next')))
+      await Promise.all(some.map((key) => acquireOrThrow(store, key, 'next')))
       expect(await isOnDisk(released)).toBe(true)
     }
     await pool.end()
@@ -184,16 +193,16 @@ describe('commits to disk', () => {
 })
 
 describe('a server that crashes', () => {
-  const bench = Bench.here({ settings: ['fsync = on'] })
+  const bench = PostgresFixture.forSuite({ settings: ['fsync = on'] })
 
   it('settles every call; grants that were answered survive, and tokens go on rising', async () => {
     const pool = pgPool(bench.server.url, { max: 4 })
     const store = postgresStore(pool, { listen: false })
     // The last answered grant of each key.
-    const grants = Array.from({ length: 40 }, () => grantOf(fresh(), 'none', 0))
+    const grants = Array.from({ length: 40 }, () => makeGrant(uniqueName(), 'none', 0))
     async function replace(grant: Grant): Promise<void> {
-      const claim = fresh('claim')
-      const token = await granted(store, grant.key, claim, { replaces: grant.claim })
+      const claim = uniqueName('claim')
+      const token = await acquireOrThrow(store, grant.key, claim, { replaces: grant.claim })
       expect(token).toBeGreaterThan(grant.token)
       Object.assign(grant, { claim, token })
     }
@@ -219,7 +228,9 @@ describe('a server that crashes', () => {
       killing = true
       await Promise.all(work)
       await waitUntil('the pool has noticed', () => pool.totalCount === 0)
-      expect(await errorOf(store.acquire(request(fresh(), 'x'), { timeoutMs: 500 }))).toMatchObject({ outcome: 'none' })
+      expect(await errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'x'), { timeoutMs: 500 }))).toMatchObject({
+        outcome: 'none',
+      })
       await bench.server.start()
       await waitUntil('a connection', async () =>
         store.inspect('none').then(
@@ -243,14 +254,14 @@ describe('a server that crashes', () => {
   it('a held lease survives: its holder goes on renewing, and no other client is granted the key', async () => {
     const pool = pgPool(bench.server.url)
     const client = createLeases({ store: postgresStore(pool) })
-    const key = fresh()
+    const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: 120_000, renewEveryMs: 300 })
     await bench.server.kill()
     await bench.server.start()
     await waitUntil('a renewal', async () => (await errorOf(lease.renew())) === undefined)
     expect(lease.held).toBe(true)
     const other = bench.store()
-    expect(await other.acquire(request(key, 'b'))).toMatchObject({ is: 'held', token: lease.token })
+    expect(await other.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held', token: lease.token })
     await lease.release()
     await shut(client)
     await pool.end()
@@ -258,7 +269,7 @@ describe('a server that crashes', () => {
 })
 
 describe('terminated sessions', () => {
-  const bench = Bench.here()
+  const bench = PostgresFixture.forSuite()
   const endAll = (where = 'true') =>
     bench.server.sql(
       `select pg_terminate_backend(pid) from pg_stat_activity where pid <> pg_backend_pid() and backend_type = 'client backend' and ${where}`,
@@ -266,12 +277,12 @@ describe('terminated sessions', () => {
 
   it('a lease survives when all sessions are terminated', async () => {
     const client = createLeases({ store: bench.store(), closeStore: false })
-    const key = fresh()
+    const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: HOUR_MS })
     for (let i = 0; i < 3; i++) {
       await endAll()
       await waitUntil('a renewal', async () => (await errorOf(lease.renew())) === undefined)
-      expect(await bench.store().acquire(request(key, `other ${i}`))).toMatchObject({ is: 'held' })
+      expect(await bench.store().acquire(makeAcquireRequest(key, `other ${i}`))).toMatchObject({ is: 'held' })
     }
     expect(lease.held).toBe(true)
     await shut(client)
@@ -298,11 +309,11 @@ describe('terminated sessions', () => {
     await bench.server.sql(`create function sleeps() returns trigger language plpgsql as
       'begin perform pg_sleep(60); return null; end';
       create trigger sleeps before insert on slow execute function sleeps()`)
-    const asked = errorOf(store.acquire(request('k', 'a'), { timeoutMs: HOUR_MS }))
+    const asked = errorOf(store.acquire(makeAcquireRequest('k', 'a'), { timeoutMs: HOUR_MS }))
     await waitUntil('the statement', async () => (await endAll("wait_event = 'PgSleep'")).length > 0)
     expect(await asked).toMatchObject({ outcome: 'unknown' })
     await bench.server.sql('drop trigger sleeps on slow')
-    await granted(store, 'k', 'a')
+    await acquireOrThrow(store, 'k', 'a')
   })
 
   it('by idle_session_timeout: the lease is renewed all the same', async ({ skip }) => {
@@ -310,7 +321,7 @@ describe('terminated sessions', () => {
     skip(known.length === 0, 'new in Postgres 14')
     const pool = bench.pool({ options: '-c idle_session_timeout=300', idleTimeoutMillis: 0 })
     const client = createLeases({ store: bench.store({}, pool), closeStore: false })
-    const key = fresh()
+    const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: 60_000, renewEveryMs: 1_000, waitMs: 30_000 })
     const store = bench.store()
     await waitUntil('two renewals', async () => (await renewedAfterMs(store, key)) > 1_500)
@@ -321,7 +332,7 @@ describe('terminated sessions', () => {
 })
 
 describe('rows that another transaction has locked', () => {
-  const bench = Bench.here()
+  const bench = PostgresFixture.forSuite()
   // A store that loses the race to install pauses for a second, which the lenient clock would stretch to eleven.
   beforeAll(() => bench.store().install())
 
@@ -336,7 +347,7 @@ describe('rows that another transaction has locked', () => {
   it.concurrent('a long transaction on one row costs a process no other lease', async () => {
     const clock = skippingClock()
     const client = createLeases({ store: bench.store(), closeStore: false, clock })
-    const keys = Array.from({ length: 50 }, () => fresh())
+    const keys = Array.from({ length: 50 }, () => uniqueName())
     const times = { ttlMs: 600_000, renewEveryMs: 100_000, waitMs: 30_000 }
     const leases = await Promise.all(keys.map((key) => client.acquire(key, times)))
     const lock = await lockRow(keys[7] ?? '')
@@ -360,24 +371,26 @@ describe('rows that another transaction has locked', () => {
     'a transaction that %s a row: the acquire of that key rejects, and others in its batch are granted',
     async (what, text) => {
       const store = bench.store({ clock: lenientClock() })
-      const [key, ...others] = Array.from({ length: 8 }, () => fresh()) as [string, ...string[]]
-      if (what !== 'inserts') await granted(store, key, 'a', { ttlMs: 1 })
-      await Promise.all(others.slice(0, 3).map((other) => granted(store, other, 'a', { ttlMs: 1 })))
+      const [key, ...others] = Array.from({ length: 8 }, () => uniqueName()) as [string, ...string[]]
+      if (what !== 'inserts') await acquireOrThrow(store, key, 'a', { ttlMs: 1 })
+      await Promise.all(others.slice(0, 3).map((other) => acquireOrThrow(store, other, 'a', { ttlMs: 1 })))
       const isOver = async (one: string) => (await store.inspect(one))?.state !== 'held'
       for (const one of [key, ...others]) await waitUntil('the expiry', () => isOver(one))
       const lock = await lockRow(key, text)
       const call = { timeoutMs: 3_000 }
-      const alone = store.acquire(request(key, 'b'), call)
+      const alone = store.acquire(makeAcquireRequest(key, 'b'), call)
       expect(await errorOf(alone)).toMatchObject({ outcome: 'none', message: expect.stringMatching(/pg_locks/) })
       const [refused, ...answers] = await Promise.allSettled(
-        [key, ...others].map((one) => store.acquire(request(one, 'c'), call)),
+        [key, ...others].map((one) => store.acquire(makeAcquireRequest(one, 'c'), call)),
       )
       expect(refused).toMatchObject({ status: 'rejected', reason: { outcome: 'none' } })
       for (const answer of answers) expect(answer).toMatchObject({ status: 'fulfilled', value: { is: 'granted' } })
       // An existing row is skipped at once, without the 50 ms that the server waits for the lock of a single key.
       const atOnce = async () => {
         const askedMs = performance.now()
-        const [locked, other] = [key, fresh()].map((one) => store.acquire(request(one, 'd'), { timeoutMs: 300 }))
+        const [locked, other] = [key, uniqueName()].map((one) =>
+          store.acquire(makeAcquireRequest(one, 'd'), { timeoutMs: 300 }),
+        )
         const refusal = errorOf(locked as Promise<unknown>)
         const failure = await errorOf(other as Promise<unknown>)
         const tookMs = performance.now() - askedMs
@@ -385,21 +398,21 @@ describe('rows that another transaction has locked', () => {
       }
       if (what !== 'inserts') await waitUntil('a grant at once', atOnce)
       await lock.end()
-      await granted(store, key, 'e')
+      await acquireOrThrow(store, key, 'e')
     },
   )
 
   it.concurrent('a release does not wait for another one in its batch whose row is locked', async () => {
     const store = bench.store()
-    const [locked, other] = [fresh(), fresh()]
-    await granted(store, locked, 'a')
+    const [locked, other] = [uniqueName(), uniqueName()]
+    await acquireOrThrow(store, locked, 'a')
     const lock = await lockRow(locked)
     const atOnce = async () => {
-      const claim = fresh('claim')
-      await granted(store, other, claim)
+      const claim = uniqueName('claim')
+      await acquireOrThrow(store, other, claim)
       const askedMs = performance.now()
-      const inVain = errorOf(store.release(grantOf(locked, 'a'), { timeoutMs: 300 }))
-      await store.release(grantOf(other, claim))
+      const inVain = errorOf(store.release(makeGrant(locked, 'a'), { timeoutMs: 300 }))
+      await store.release(makeGrant(other, claim))
       const tookMs = performance.now() - askedMs
       return (await inVain) !== undefined && tookMs < 50 // the server's wait for the lock of a single key
     }
@@ -411,12 +424,12 @@ describe('rows that another transaction has locked', () => {
     'a release in a batch of %i reserves the key for a waiter that joins the queue at the same time',
     async (n) => {
       const store = bench.store()
-      const keys = Array.from({ length: n }, () => fresh())
+      const keys = Array.from({ length: n }, () => uniqueName())
       const key = keys[0] ?? ''
-      for (const one of keys) await granted(store, one, 'a')
+      for (const one of keys) await acquireOrThrow(store, one, 'a')
       const ops = { k: [key], c: ['b'], h: ['holder of b'], t: [HOUR_MS], p: [HOUR_MS] }
       const joining = await lockRow(JSON.stringify(ops), "select holdfast_lease_v2_acquire($1, '1000')")
-      const released = Promise.all(keys.map((one) => store.release(grantOf(one, 'a'))))
+      const released = Promise.all(keys.map((one) => store.release(makeGrant(one, 'a'))))
       await joining.end('commit')
       expect(await released).toEqual(keys.map(() => ({ is: 'released' })))
       const reserved = 'select reserved_us > 0 as reserved from holdfast_lease where key = $1'
@@ -426,8 +439,8 @@ describe('rows that another transaction has locked', () => {
 
   it.concurrent('negative control: an UPDATE of all rows that waits for locks renews none of them', async () => {
     const store = bench.store()
-    const keys = Array.from({ length: 5 }, () => fresh())
-    await Promise.all(keys.map((key) => granted(store, key, 'a')))
+    const keys = Array.from({ length: 5 }, () => uniqueName())
+    await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const lock = await lockRow(keys[2] ?? '')
     const naive = bench.pool({ options: '-c lock_timeout=300' })
     const error = await errorOf(
@@ -439,14 +452,14 @@ describe('rows that another transaction has locked', () => {
 
   it.concurrent('with one connection, other keys are acquired, renewed and released while a row is locked', async () => {
     const store = bench.store({}, bench.pool({ max: 1 }))
-    const [locked, ...others] = Array.from({ length: 6 }, () => fresh()) as [string, ...string[]]
-    await granted(store, locked, 'a', { ttlMs: 1 })
+    const [locked, ...others] = Array.from({ length: 6 }, () => uniqueName()) as [string, ...string[]]
+    await acquireOrThrow(store, locked, 'a', { ttlMs: 1 })
     const lock = await lockRow(locked)
-    const waiting = store.acquire(request(locked, 'b'), { timeoutMs: 20_000 })
+    const waiting = store.acquire(makeAcquireRequest(locked, 'b'), { timeoutMs: 20_000 })
     for (let i = 0; i < 3; i++) {
-      await Promise.all(others.map((key) => granted(store, key, `claim ${i}`)))
+      await Promise.all(others.map((key) => acquireOrThrow(store, key, `claim ${i}`)))
       await store.renew(others.map((key) => ({ key, claim: `claim ${i}`, ttlMs: HOUR_MS })))
-      await Promise.all(others.map((key) => store.release(grantOf(key, `claim ${i}`))))
+      await Promise.all(others.map((key) => store.release(makeGrant(key, `claim ${i}`))))
     }
     await lock.end()
     expect(await waiting).toMatchObject({ is: 'granted' })
@@ -454,13 +467,13 @@ describe('rows that another transaction has locked', () => {
 
   it.concurrent('a lease granted after a wait for the lock has its whole ttl; one that expired during the wait is not renewed', async () => {
     const store = bench.store()
-    const [key, dying] = [fresh(), fresh()]
-    await granted(store, key, 'a', { ttlMs: 1 })
-    await granted(store, dying, 'a', { ttlMs: 1_000 })
+    const [key, dying] = [uniqueName(), uniqueName()]
+    await acquireOrThrow(store, key, 'a', { ttlMs: 1 })
+    await acquireOrThrow(store, dying, 'a', { ttlMs: 1_000 })
     const locks = [await lockRow(key), await lockRow(dying)]
-    const acquired = store.acquire(request(key, 'b', { ttlMs: 3_000 }), { timeoutMs: 20_000 })
+    const acquired = store.acquire(makeAcquireRequest(key, 'b', { ttlMs: 3_000 }), { timeoutMs: 20_000 })
     const renewed = store.renew([{ key: dying, claim: 'a', ttlMs: HOUR_MS }], { timeoutMs: 20_000 })
-    await pass(2_000)
+    await realSleep(2_000)
     const [unlocked] = await bench.server.sql('select (extract(epoch from clock_timestamp()) * 1000000)::bigint as us')
     for (const one of locks) await one.end()
     expect(await acquired).toMatchObject({ is: 'granted' })
@@ -479,7 +492,7 @@ describe('rows that another transaction has locked', () => {
     const naive = pool.query("update naive_wait set expires = now() + interval '1 s' returning expires")
     const waiting = "select from pg_stat_activity where query like 'update naive_wait%' and wait_event_type = 'Lock'"
     await waitUntil('the wait', async () => (await bench.server.sql(waiting)).length > 0)
-    await pass(1_100)
+    await realSleep(1_100)
     await lock.query('rollback')
     await naive
     expect((await pool.query('select expires > clock_timestamp() as live from naive_wait')).rows).toEqual([
@@ -491,11 +504,11 @@ describe('rows that another transaction has locked', () => {
     const pool = bench.pool({ max: 1 })
     const clock = lenientClock()
     const store = bench.store({ listen: false, clock }, pool)
-    const key = fresh()
-    await granted(store, key, 'a')
+    const key = uniqueName()
+    await acquireOrThrow(store, key, 'a')
     const lock = await lockRow(key)
     const busy = await pool.connect()
-    const refused = errorOf(store.release(grantOf(key, 'a'), { timeoutMs: HOUR_MS }))
+    const refused = errorOf(store.release(makeGrant(key, 'a'), { timeoutMs: HOUR_MS }))
     await waitUntil('the wait for a connection', () => pool.waitingCount > 0)
     clock.skip(HOUR_MS - 500)
     busy.release()
@@ -506,14 +519,14 @@ describe('rows that another transaction has locked', () => {
 
   it.concurrent('every operation rejects in time with outcome none, and the error names pg_locks', async () => {
     const store = bench.store({ clock: lenientClock() })
-    const key = fresh()
-    await granted(store, key, 'a')
+    const key = uniqueName()
+    await acquireOrThrow(store, key, 'a')
     const lock = await lockRow(key)
     const call = { timeoutMs: 3_000 }
     const errors = await Promise.all(
       [
-        store.acquire(request(key, 'b'), call),
-        store.release(grantOf(key, 'a'), call),
+        store.acquire(makeAcquireRequest(key, 'b'), call),
+        store.release(makeGrant(key, 'a'), call),
         store.withdraw(key, 'b', call),
         store.renew([{ key, claim: 'a', ttlMs: 1 }], call),
         store.revoke(key, {}, call),
@@ -522,36 +535,36 @@ describe('rows that another transaction has locked', () => {
     for (const error of errors)
       expect(error).toMatchObject({ outcome: 'none', message: expect.stringMatching(/pg_locks/) })
     await lock.end()
-    expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+    expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
   })
 })
 
 describe('pools', () => {
-  const bench = Bench.here()
+  const bench = PostgresFixture.forSuite()
 
   it.concurrent('without a free connection a call rejects in time with outcome none and names the pool; later calls work', async () => {
     const pool = bench.pool({ max: 2 })
     const store = bench.store({}, pool)
-    await granted(store, fresh(), 'a')
+    await acquireOrThrow(store, uniqueName(), 'a')
     const taken = await Promise.all([pool.connect(), pool.connect()])
-    expect(await errorOf(store.acquire(request(fresh(), 'a'), { timeoutMs: 200 }))).toMatchObject({
+    expect(await errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'a'), { timeoutMs: 200 }))).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/pool/),
     })
     for (const connection of taken) connection.release()
-    await granted(store, fresh(), 'a')
+    await acquireOrThrow(store, uniqueName(), 'a')
     expect(pool.waitingCount).toBe(0)
   })
 
   it.concurrent('with one connection a waiting client leaves it to others', async () => {
     const [near, far] = [bench.store({}, bench.pool({ max: 1 })), bench.store()]
     const client = createLeases({ store: near, closeStore: false })
-    const key = fresh()
-    await granted(far, key, 'a')
+    const key = uniqueName()
+    await acquireOrThrow(far, key, 'a')
     const second = client.acquire(key, { waitMs: 30_000 })
     await waitUntil('the queue', async () => (await far.inspect(key))?.waiters.length === 1)
-    await granted(near, fresh(), 'b')
-    await far.release(grantOf(key, 'a'))
+    await acquireOrThrow(near, uniqueName(), 'b')
+    await far.release(makeGrant(key, 'a'))
     await (await second).release()
     await shut(client)
   })
@@ -559,7 +572,7 @@ describe('pools', () => {
   it.concurrent('with one connection, in use by a long transaction, a renewal fails and the lease survives', async () => {
     const pool = bench.pool({ max: 1 })
     const client = createLeases({ store: bench.store({}, pool), closeStore: false })
-    const lease = await client.acquire(fresh(), { ttlMs: 60_000, callTimeoutMs: 300, waitMs: 30_000 })
+    const lease = await client.acquire(uniqueName(), { ttlMs: 60_000, callTimeoutMs: 300, waitMs: 30_000 })
     const tx = await pool.connect()
     await tx.query('begin')
     expect(await errorOf(lease.renew())).toBeDefined()
@@ -574,11 +587,11 @@ describe('pools', () => {
     const { default: pg } = await import('pg')
     const pool = new pg.Pool({ connectionString: bench.server.url, application_name: 'idle' })
     const store = postgresStore(pool)
-    await granted(store, fresh(), 'a')
+    await acquireOrThrow(store, uniqueName(), 'a')
     await untilIdle(pool)
     await bench.server.sql("select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'idle'")
     await waitUntil('its end', () => pool.totalCount === 0)
-    await granted(store, fresh(), 'b')
+    await acquireOrThrow(store, uniqueName(), 'b')
     await store.close()
     await pool.end()
   })
@@ -587,7 +600,7 @@ describe('pools', () => {
     const dying = bench.closing(await dyingServer(bench.server.port))
     const store = bench.store({ migrate: false }, bench.pool({}, bench.by(dying)))
     for (let i = 0; i < 3; i++)
-      expect(await errorOf(store.acquire(request(fresh(), 'a')))).toMatchObject({ code: 'STORE_ERROR' })
+      expect(await errorOf(store.acquire(makeAcquireRequest(uniqueName(), 'a')))).toMatchObject({ code: 'STORE_ERROR' })
     expect(dying.greeted()).toBeGreaterThan(2)
   })
 })

@@ -1,10 +1,10 @@
 // Compares the PL/pgSQL functions with the protocol in TypeScript.
 import { describe, it } from 'vitest'
 import { sameAsProtocol } from '../../shared/histories.js'
-import { Bench } from '../harness.js'
+import { PostgresFixture } from '../harness.js'
 
 describe('the functions in the database', () => {
-  const bench = Bench.here()
+  const bench = PostgresFixture.forSuite()
 
   it('give the same answers as protocol/protocol.ts in random histories', async () => {
     const store = bench.store()

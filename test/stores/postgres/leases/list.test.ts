@@ -1,14 +1,14 @@
 // What a listing reads and transfers.
 import { expect, it } from 'vitest'
-import { Bench, fresh, granted, grantOf } from '../harness.js'
+import { acquireOrThrow, makeGrant, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 it('a listing transfers no free keys', async () => {
   const [store, proxy] = [bench.store(), await bench.proxy()]
   const free = Array.from({ length: 300 }, (_, i) => `order ${i}`)
-  await Promise.all(['held', ...free].map((key) => granted(store, key, 'a')))
-  await Promise.all(free.map((key) => store.release(grantOf(key, 'a'))))
+  await Promise.all(['held', ...free].map((key) => acquireOrThrow(store, key, 'a')))
+  await Promise.all(free.map((key) => store.release(makeGrant(key, 'a'))))
   const keys: string[] = []
   for await (const { key } of bench.store({}, bench.pool({}, bench.by(proxy))).list()) keys.push(key)
   expect(keys).toEqual(['held'])
@@ -16,9 +16,9 @@ it('a listing transfers no free keys', async () => {
 })
 
 it('a listing omits a free key that only remembers a withdrawn claim', async () => {
-  const store = bench.store({ table: fresh('listed') })
+  const store = bench.store({ table: uniqueName('listed') })
   await store.install()
-  for (const key of ['held', 'withdrawn']) await granted(store, key, 'a')
+  for (const key of ['held', 'withdrawn']) await acquireOrThrow(store, key, 'a')
   await store.withdraw('withdrawn', 'a')
   const keys: string[] = []
   for await (const { key } of store.list()) keys.push(key)
@@ -31,7 +31,7 @@ const cases = ['job/', 'j%_\\', 'jöb😀'].flatMap((prefix) => [
 ])
 
 it.each(cases)('a listing reads only the keys with its prefix: %j', async ({ prefix, hasRowSecurity }) => {
-  const [table, pool] = [fresh('listed'), bench.pool({ max: 1 })]
+  const [table, pool] = [uniqueName('listed'), bench.pool({ max: 1 })]
   await bench.store({ table }).install()
   await pool.query(
     `insert into ${table} (key, token) select start || n, n from unnest('{a,jz,z}'::text[]) start, generate_series(1, 2000) n`,
@@ -58,11 +58,11 @@ it.each(cases)('a listing reads only the keys with its prefix: %j', async ({ pre
 })
 
 it('a prefix may end with the last character of a database encoding other than UTF8', async () => {
-  const name = fresh('latin')
+  const name = uniqueName('latin')
   await bench.server.sql(`create database ${name} encoding 'LATIN1' template template0 lc_collate 'C' lc_ctype 'C'`)
   const store = bench.store({}, bench.pool({}, bench.server.url.replace(/postgres$/, name)))
   for (const prefix of ['ÿ', '~ÿ']) {
-    await granted(store, `${prefix}ÿ`, 'a')
+    await acquireOrThrow(store, `${prefix}ÿ`, 'a')
     const keys: string[] = []
     for await (const { key } of store.list({ prefix })) keys.push(key)
     expect(keys).toEqual([`${prefix}ÿ`])

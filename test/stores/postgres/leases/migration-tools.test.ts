@@ -3,13 +3,13 @@ import pg from 'pg'
 import { expect, it, onTestFinished } from 'vitest'
 import { postgresFence, postgresRecords, postgresStore } from '../../../../src/stores/postgres/index.js'
 import { FILTERED, migrate, TOOLS, type Tool } from '../../shared/sql/migration-tools.js'
-import { Bench, fresh, granted } from '../harness.js'
+import { acquireOrThrow, PostgresFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 /** Installs Holdfast in a new database, takes a lease, and runs the tool. Returns whether all of that is left. */
 async function survives(tool: Tool, schema: string, settings = {}): Promise<boolean> {
-  const database = fresh('shop')
+  const database = uniqueName('shop')
   await bench.server.sql(`create database ${database}`)
   const DATABASE_URL = `postgres://postgres@127.0.0.1:${bench.server.port}/${database}`
   const pool = new pg.Pool({ connectionString: DATABASE_URL })
@@ -18,7 +18,7 @@ async function survives(tool: Tool, schema: string, settings = {}): Promise<bool
     await Promise.all([store.close(), records.close()])
     await pool.end()
   })
-  await granted(store, 'report', 'first')
+  await acquireOrThrow(store, 'report', 'first')
   await records.install()
   await postgresFence({ schema }).install(pool)
   const relations = async (pattern: string) =>

@@ -4,9 +4,17 @@ import { expect, it, onTestFinished, vi } from 'vitest'
 import type { PostgresStore } from '../../../../src/stores/postgres/index.js'
 import { Pruner } from '../../../../src/stores/shared/pruning.js'
 import { waitUntil } from '../../../servers/postgres.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, request, untilIdle } from '../harness.js'
+import {
+  acquireOrThrow,
+  HOUR_MS,
+  makeAcquireRequest,
+  makeGrant,
+  PostgresFixture,
+  uniqueName,
+  untilIdle,
+} from '../harness.js'
 
-const bench = Bench.here({ settings: ['autovacuum=off'] })
+const bench = PostgresFixture.forSuite({ settings: ['autovacuum=off'] })
 
 const ADDED_ROWS = 5_000
 /** Postgres caches a plan after five executions. */
@@ -14,17 +22,17 @@ const ROUNDS_TO_CACHE = 7
 
 /** Runs each operation on a new key, with and without other claims. */
 async function useKey(store: PostgresStore, pool: pg.Pool, limit: number): Promise<void> {
-  const key = fresh()
-  await granted(store, key, 'alone', { limit })
-  await store.release(grantOf(key, 'alone'))
-  await granted(store, key, 'first', { limit })
-  await store.acquire(request(key, 'waiter', { queue: { pollMs: HOUR_MS } }))
+  const key = uniqueName()
+  await acquireOrThrow(store, key, 'alone', { limit })
+  await store.release(makeGrant(key, 'alone'))
+  await acquireOrThrow(store, key, 'first', { limit })
+  await store.acquire(makeAcquireRequest(key, 'waiter', { queue: { pollMs: HOUR_MS } }))
   await pool.query(`select holdfast_lease_v2_look($1, 'watcher', '1000')`, [key])
   await store.inspect(key)
-  for (const last of [false, true]) await store.renew([{ ...grantOf(key, 'first'), ttlMs: HOUR_MS, last }])
-  await store.release(grantOf(key, 'first'))
+  for (const last of [false, true]) await store.renew([{ ...makeGrant(key, 'first'), ttlMs: HOUR_MS, last }])
+  await store.release(makeGrant(key, 'first'))
   await store.withdraw(key, 'waiter')
-  await granted(store, key, 'second', { limit })
+  await acquireOrThrow(store, key, 'second', { limit })
   await store.revoke(key, { force: true })
 }
 

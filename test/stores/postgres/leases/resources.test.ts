@@ -2,9 +2,9 @@
 import type pg from 'pg'
 import { it } from 'vitest'
 import { expectBoundedResources } from '../../shared/resources.js'
-import { Bench } from '../harness.js'
+import { PostgresFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 
 const rowsIn = async (session: pg.PoolClient | pg.Pool, from: string): Promise<number> =>
   Number((await session.query(`select count(*) from ${from}`)).rows[0].count)

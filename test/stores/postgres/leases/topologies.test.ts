@@ -7,10 +7,18 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { fixed } from '../../../../src/client/retry.js'
 import { createLeases } from '../../../../src/index.js'
 import { postgresFence, postgresSchema, postgresStore } from '../../../../src/stores/postgres/index.js'
-import { PgBouncer, PostgresServer, pass, waitUntil } from '../../../servers/postgres.js'
+import { PgBouncer, PostgresServer, realSleep, waitUntil } from '../../../servers/postgres.js'
 import { programPath } from '../../../servers/programs.js'
 import { clientKinds, pgPool } from '../clients.js'
-import { Bench, errorOf, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import {
+  acquireOrThrow,
+  errorOf,
+  HOUR_MS,
+  makeAcquireRequest,
+  makeGrant,
+  PostgresFixture,
+  uniqueName,
+} from '../harness.js'
 
 describe('a standby', () => {
   /** A primary with a standby of the given kind. */
@@ -41,26 +49,26 @@ describe('a standby', () => {
     const before = pgPool(primary.url)
     const old = postgresStore(before, { listen: false })
     const [kept, ended, lost] = ['kept', 'ended', 'lost']
-    const keptToken = await granted(old, kept, 'a')
-    const endedToken = await granted(old, ended, 'a')
-    await old.release(grantOf(ended, 'a'))
-    await granted(old, 'more', 'a') // a release does not wait for the disk, this grant does for both
+    const keptToken = await acquireOrThrow(old, kept, 'a')
+    const endedToken = await acquireOrThrow(old, ended, 'a')
+    await old.release(makeGrant(ended, 'a'))
+    await acquireOrThrow(old, 'more', 'a') // a release does not wait for the disk, this grant does for both
     await caughtUp()
-    expect(await errorOf(postgresStore(pgPool(standby.url)).acquire(request('x', 'a')))).toMatchObject({
+    expect(await errorOf(postgresStore(pgPool(standby.url)).acquire(makeAcquireRequest('x', 'a')))).toMatchObject({
       outcome: 'none',
       message: expect.stringMatching(/standby/),
     })
     await standby.sql("alter system set primary_conninfo = ''")
     await standby.restart() // Postgres 12 reads this setting only at startup. Nothing is replicated from here on.
-    const lostToken = await granted(old, lost, 'a')
-    const lostToo = await granted(old, 'lost too', 'a')
+    const lostToken = await acquireOrThrow(old, lost, 'a')
+    const lostToo = await acquireOrThrow(old, 'lost too', 'a')
     await primary.kill()
     await standby.promote()
 
     const after = pgPool(standby.url)
     const store = postgresStore(after, { listen: false })
-    expect(await store.acquire(request(kept, 'b'))).toMatchObject({ is: 'held', token: keptToken })
-    const again = await granted(store, lost, 'b') // the grant of "a" was not replicated: two clients hold the lease
+    expect(await store.acquire(makeAcquireRequest(kept, 'b'))).toMatchObject({ is: 'held', token: keptToken })
+    const again = await acquireOrThrow(store, lost, 'b') // the grant of "a" was not replicated: two clients hold the lease
     expect(again).toBeGreaterThan(lostToken) // by the server's clock
     const fence = postgresFence()
     await fence.install(after)
@@ -68,7 +76,7 @@ describe('a standby', () => {
       const tx = await after.connect()
       try {
         await tx.query('begin')
-        await fence.admit(tx, grantOf(lost, claim, token))
+        await fence.admit(tx, makeGrant(lost, claim, token))
         await tx.query('commit')
       } finally {
         tx.release(true)
@@ -79,8 +87,8 @@ describe('a standby', () => {
 
     // The limit: if the new primary's clock is an hour behind, tokens of keys that it does not know are smaller.
     standby.setClock(-3_600)
-    expect(await granted(store, ended, 'b')).toBe(endedToken + 1) // a replicated key
-    expect(await granted(store, 'lost too', 'b')).toBeLessThan(lostToo) // an unknown key: fences that have seen the lost token refuse this one
+    expect(await acquireOrThrow(store, ended, 'b')).toBe(endedToken + 1) // a replicated key
+    expect(await acquireOrThrow(store, 'lost too', 'b')).toBeLessThan(lostToo) // an unknown key: fences that have seen the lost token refuse this one
     await Promise.all([before.end(), after.end()])
     await Promise.all([primary.stop(), standby.stop()])
   })
@@ -96,7 +104,7 @@ describe('a standby', () => {
       const left = new AbortController()
       const watch = store.watch?.('k', { claim: 'a', signal: left.signal })[Symbol.asyncIterator]()
       const wakeUp = watch?.next()
-      await pass(2_000) // at least five attempts
+      await realSleep(2_000) // at least five attempts
       const here = () => standby.sql("select from pg_stat_activity where application_name = 'waits'")
       // One of the pool, one for the attempt. The backend of an earlier attempt may still be exiting.
       await waitUntil('two connections at most', async () => (await here()).length <= 2)
@@ -114,14 +122,14 @@ describe('a standby', () => {
     const { primary, standby } = await pair('sync')
     const before = pgPool(primary.url)
     const old = postgresStore(before, { listen: false })
-    const keys = Array.from({ length: 50 }, () => fresh())
-    const tokens = await Promise.all(keys.map((key) => granted(old, key, 'a')))
+    const keys = Array.from({ length: 50 }, () => uniqueName())
+    const tokens = await Promise.all(keys.map((key) => acquireOrThrow(old, key, 'a')))
     await primary.kill()
     await standby.promote()
     const after = pgPool(standby.url)
     const store = postgresStore(after, { listen: false })
     // The promoted server has no synchronous standby that it would wait for.
-    const answers = await Promise.all(keys.map((key) => store.acquire(request(key, 'b'))))
+    const answers = await Promise.all(keys.map((key) => store.acquire(makeAcquireRequest(key, 'b'))))
     expect(answers.map(({ is, token }) => [is, token])).toEqual(tokens.map((token) => ['held', token]))
     expect(await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))).toEqual(
       keys.map(() => ({ is: 'renewed', ttlMs: HOUR_MS })),
@@ -132,7 +140,7 @@ describe('a standby', () => {
 })
 
 describe('PgBouncer in transaction mode', () => {
-  const bench = Bench.here()
+  const bench = PostgresFixture.forSuite()
   let bouncer: PgBouncer
   beforeAll(async () => {
     bouncer = await PgBouncer.start(bench.server, 5)
@@ -152,7 +160,7 @@ describe('PgBouncer in transaction mode', () => {
           await client.hold('one', { waitMs: 60_000, retry: fixed({ delayMs: 20 }) }, async () => {
             most = Math.max(most, ++inside)
             rounds++
-            await pass(1)
+            await realSleep(1)
             inside--
           })
         }
@@ -183,28 +191,28 @@ describe('PgBouncer in transaction mode', () => {
       closeStore: false,
       onEvent: (event) => event.type === 'watch-failed' && heard.push(event.cause),
     })
-    const key = fresh()
+    const key = uniqueName()
     const other = bench.store({ listen: false })
-    await granted(other, key, 'a')
+    await acquireOrThrow(other, key, 'a')
     const lease = client.acquire(key, { waitMs: 60_000 })
     await waitUntil('the event', () => heard.length > 0)
     expect(heard[0]).toMatchObject({ outcome: 'none', message: expect.stringMatching(/receives no notifications/) })
-    await other.release(grantOf(key, 'a'))
+    await other.release(makeGrant(key, 'a'))
     await (await lease).release()
     await client.close()
   })
 })
 
 describe('a server whose clock is changed', () => {
-  const bench = Bench.here({ clock: true })
+  const bench = PostgresFixture.forSuite({ clock: true })
 
   it('forward by an hour: leases expire, the next renewal reports the loss, and tokens rise', async () => {
     const store = bench.store()
     const client = createLeases({ store, closeStore: false })
-    const key = fresh()
+    const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: 600_000 })
     bench.server.setClock(3_600)
-    const next = await granted(store, key, 'b')
+    const next = await acquireOrThrow(store, key, 'b')
     expect(next).toBeGreaterThan(lease.token)
     expect(await errorOf(lease.renew())).toMatchObject({ reason: 'taken' })
     expect(lease.signal.aborted).toBe(true)
@@ -213,26 +221,26 @@ describe('a server whose clock is changed', () => {
 
   it('back by two hours: leases stay held, and the tokens of all keys go on rising', async () => {
     const store = bench.store()
-    const [held, free] = [fresh(), fresh()]
-    const many = [fresh(), fresh(), fresh()] // which share a batch
-    await granted(store, held, 'a', { ttlMs: 60_000 })
-    const before = await granted(store, free, 'a')
-    await store.release(grantOf(free, 'a'))
-    const manyBefore = await Promise.all(many.map((key) => granted(store, key, 'a')))
-    await Promise.all(many.map((key) => store.release(grantOf(key, 'a'))))
+    const [held, free] = [uniqueName(), uniqueName()]
+    const many = [uniqueName(), uniqueName(), uniqueName()] // which share a batch
+    await acquireOrThrow(store, held, 'a', { ttlMs: 60_000 })
+    const before = await acquireOrThrow(store, free, 'a')
+    await store.release(makeGrant(free, 'a'))
+    const manyBefore = await Promise.all(many.map((key) => acquireOrThrow(store, key, 'a')))
+    await Promise.all(many.map((key) => store.release(makeGrant(key, 'a'))))
     const pruning = bench.store({ table: 'pruned' })
-    const pruned = await granted(pruning, 'k', 'a')
-    await pruning.release(grantOf('k', 'a'))
+    const pruned = await acquireOrThrow(pruning, 'k', 'a')
+    await pruning.release(makeGrant('k', 'a'))
     expect(await pruning.prune({ olderThanMs: 0 })).toBe(1)
     bench.server.setClock(-3_600)
-    expect(await granted(pruning, 'k', 'b')).toBe(pruned + 1)
-    expect(await store.acquire(request(held, 'b'))).toMatchObject({ is: 'held' })
+    expect(await acquireOrThrow(pruning, 'k', 'b')).toBe(pruned + 1)
+    expect(await store.acquire(makeAcquireRequest(held, 'b'))).toMatchObject({ is: 'held' })
     expect(await store.renew([{ key: held, claim: 'a', ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
-    expect(await granted(store, free, 'b')).toBe(before + 1)
-    const manyAfter = await Promise.all(many.map((key) => granted(store, key, 'b')))
+    expect(await acquireOrThrow(store, free, 'b')).toBe(before + 1)
+    const manyAfter = await Promise.all(many.map((key) => acquireOrThrow(store, key, 'b')))
     expect(manyAfter).toEqual(manyBefore.map((token) => token + 1))
-    await store.release(grantOf(held, 'a'))
-    await granted(store, held, 'b')
+    await store.release(makeGrant(held, 'a'))
+    await acquireOrThrow(store, held, 'b')
   })
 
   it('daylight saving does not change the expiry of a lease', async () => {
@@ -242,13 +250,13 @@ describe('a server whose clock is changed', () => {
     const naiveHours: unknown[] = []
     // The clocks change in Berlin at these times, in March and in October.
     for (const at of ['2027-03-28T01:00:00Z', '2027-10-31T01:00:00Z']) {
-      const key = fresh()
+      const key = uniqueName()
       const changeInSeconds = Math.round((Date.parse(at) - Date.now()) / 1_000)
       bench.server.setClock(changeInSeconds - 60)
-      await granted(store, key, 'a', { ttlMs: 600_000 })
+      await acquireOrThrow(store, key, 'a', { ttlMs: 600_000 })
       const until = await one("select (localtimestamp + interval '600 s')::text")
       bench.server.setClock(changeInSeconds + 1)
-      expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'held' })
+      expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held' })
       expect(await store.renew([{ key, claim: 'a', ttlMs: 600_000 }])).toMatchObject([{ is: 'renewed' }])
       expect((await store.inspect(key))?.remainingMs).toBeLessThanOrEqual(600_000)
       naiveHours.push(await one(`select round(extract(epoch from timestamp '${until}' - localtimestamp) / 3600)::int`))
@@ -273,7 +281,7 @@ describe('a server whose clock is changed', () => {
 })
 
 describe('fifty processes with an empty database', () => {
-  const bench = Bench.here()
+  const bench = PostgresFixture.forSuite()
 
   it('create the tables at the same time without an error, and each key has one holder', async () => {
     const program = fileURLToPath(new URL('worker.mjs', import.meta.url))

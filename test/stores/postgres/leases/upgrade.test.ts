@@ -6,9 +6,9 @@ import { postgresFence, postgresRecords } from '../../../../src/stores/postgres/
 import { waitUntil } from '../../../servers/postgres.js'
 import { limitCases } from '../../shared/sql/limit-cases.js'
 import { continueLeases, continueRecords, storedGrant } from '../../shared/sql/version-1.js'
-import { Bench, errorOf, fresh, granted, untilIdle } from '../harness.js'
+import { acquireOrThrow, errorOf, PostgresFixture, uniqueName, untilIdle } from '../harness.js'
 
-const bench = Bench.here()
+const bench = PostgresFixture.forSuite()
 /** Keeps the free key of the stored sample from being pruned. */
 const CENTURY_MS = 100 * 365 * 86_400_000
 const golden = readFileSync(new URL('../golden/version-1.sql', import.meta.url), 'utf8')
@@ -46,7 +46,7 @@ it.each(['unchanged', 'after install()'])('leases, fences and idempotency record
 })
 
 async function version1() {
-  const database = fresh('version_1')
+  const database = uniqueName('version_1')
   await bench.server.sql(`create database ${database}`)
   const url = bench.server.url.replace(/postgres$/, database)
   const pool = bench.pool({ max: 4 }, url)
@@ -75,11 +75,11 @@ it('tables of version 1, and the table that the upgrade adds, are closed to the 
   const anon = bench.pool({ options: '-c role=anon' }, url)
   // Each new store tries once, and gives up if the tables are in use.
   await waitUntil('the table is closed', async () => {
-    await granted(bench.store({}, pool), fresh(), 'a')
+    await acquireOrThrow(bench.store({}, pool), uniqueName(), 'a')
     await untilIdle(pool)
     return errorOf(anon.query('select from holdfast_lease'))
   })
-  await granted(bench.store({}, pool), 'k', 'a', { limit: 2 })
+  await acquireOrThrow(bench.store({}, pool), 'k', 'a', { limit: 2 })
   expect(await errorOf(anon.query('select from holdfast_lease_holder'))).toMatchObject({ code: '42501' })
 })
 
@@ -88,9 +88,9 @@ it('the upgrade gives up while a backup has locked the tables, and succeeds afte
   const store = bench.store({}, pool)
   const backup = await pool.connect()
   await backup.query('begin; lock table holdfast_lease_waiter in access share mode')
-  const error = await errorOf(granted(store, 'k', 'a', { limit: 2 }))
+  const error = await errorOf(acquireOrThrow(store, 'k', 'a', { limit: 2 }))
   await backup.query('rollback')
   backup.release()
   expect(error).toMatchObject({ outcome: 'none', permanent: false })
-  await granted(store, 'k', 'a', { limit: 2 })
+  await acquireOrThrow(store, 'k', 'a', { limit: 2 })
 })

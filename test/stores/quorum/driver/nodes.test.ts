@@ -10,7 +10,7 @@ import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { sqliteStore } from '../../../../src/stores/sqlite/index.js'
 import { faultyStore, VirtualClock } from '../../../../src/testing/index.js'
 import { Gate } from '../../../cache/gate.js'
-import { isGranted, show, world } from '../world.js'
+import { createVirtualQuorum, isGranted, show } from '../world.js'
 
 const stores = (n: number) => Array.from({ length: n }, () => memoryStore())
 
@@ -43,32 +43,34 @@ describe('quorumStore refuses', () => {
   })
 
   it('two nodes on one server are refused at the first use, and never both counted', async () => {
-    const { client, servers, holders, clock } = world(2)
+    const { client, servers, holders, clock } = createVirtualQuorum(2)
     const one = client({ indexes: [0, 1, 0] })
-    one.cut(1)
+    one.hangConnections(1)
     const first = await one.acquire('a')
     expect(first, show(first)).toMatchObject({ code: 'INVALID_ARGUMENT', option: 'stores[2]' })
     expect(await one.acquire('b')).toMatchObject({ code: 'INVALID_ARGUMENT' })
-    expect((await one.ask(one.store.renew([{ key: 'k', claim: 'a', ttlMs: 1 }]))).answer).toMatchObject({
-      code: 'INVALID_ARGUMENT',
-    })
+    expect((await one.advanceUntilSettled(one.store.renew([{ key: 'k', claim: 'a', ttlMs: 1 }]))).answer).toMatchObject(
+      {
+        code: 'INVALID_ARGUMENT',
+      },
+    )
     await clock.advance(1_000)
     expect(await holders()).toEqual([undefined, undefined])
     expect(servers).toHaveLength(2)
   })
 
   it('a node that cannot report its server id is accepted, but does not count until it does', async () => {
-    const { client } = world(3)
+    const { client } = createVirtualQuorum(3)
     const one = client()
     let down = true
-    const to = one.to[2] as LeaseStore
+    const to = one.connections[2] as LeaseStore
     Object.assign(to, { serverId: async () => (down ? Promise.reject(new Error('down')) : 'server 2') })
     expect(isGranted(await one.acquire('a'))).toBe(true)
-    expect(one.to[2]?.callsOf('acquire')).toHaveLength(0)
+    expect(one.connections[2]?.callsOf('acquire')).toHaveLength(0)
     down = false
-    expect(await one.released('a')).toBe('released')
+    expect(await one.release('a')).toBe('released')
     expect(isGranted(await one.acquire('b'))).toBe(true)
-    expect(one.to[2]?.callsOf('acquire')).toHaveLength(1)
+    expect(one.connections[2]?.callsOf('acquire')).toHaveLength(1)
   })
 })
 
@@ -180,11 +182,11 @@ describe('the server id', () => {
 
 describe('members', () => {
   it('two clients whose lists of nodes differ by one still exclude each other', async () => {
-    const { client } = world(4)
+    const { client } = createVirtualQuorum(4)
     const old = client({ indexes: [0, 1, 2] })
     const grown = client()
     expect(isGranted(await old.acquire('a'))).toBe(true)
-    grown.cut(0)
+    grown.hangConnections(0)
     expect(isGranted(await grown.acquire('b'))).toBe(false)
     expect(isGranted(await grown.acquire('c'))).toBe(false)
   })
@@ -192,10 +194,15 @@ describe('members', () => {
 
 describe('capabilities', () => {
   it('a quorum refuses a limit, although each of its nodes honours it', async () => {
-    const one = world(3).client()
-    expect([...one.to, one.store].map(({ capabilities }) => capabilities.limit)).toEqual([true, true, true, false])
+    const one = createVirtualQuorum(3).client()
+    expect([...one.connections, one.store].map(({ capabilities }) => capabilities.limit)).toEqual([
+      true,
+      true,
+      true,
+      false,
+    ])
     expect(await one.acquire('a', { limit: 2 })).toMatchObject({ code: 'INVALID_ARGUMENT', option: 'limit' })
-    expect(one.to.flatMap((node) => node.callsOf('acquire'))).toEqual([])
+    expect(one.connections.flatMap((node) => node.callsOf('acquire'))).toEqual([])
   })
 
   it('a quorum has the capabilities common to its nodes, and from three nodes on survives a failover', () => {
@@ -236,11 +243,11 @@ describe('capabilities', () => {
 
 describe('records', () => {
   it('a key is shown as held only if a majority has it, and is listed once', async () => {
-    const { client, servers } = world(3)
+    const { client, servers } = createVirtualQuorum(3)
     const one = client()
     await servers[0]?.connect().acquire(one.request('x', { key: 'minority' }))
     await one.granted('a', { key: 'held' })
-    const look = async (key: string) => (await one.ask(one.store.inspect(key))).answer
+    const look = async (key: string) => (await one.advanceUntilSettled(one.store.inspect(key))).answer
     expect(await look('minority')).toMatchObject({ state: 'free', remainingMs: 0 })
     expect(await look('held')).toMatchObject({ state: 'held', claim: 'a' })
     expect(await look('never')).toBeNull()
@@ -249,12 +256,12 @@ describe('records', () => {
       for await (const { key } of one.store.list({ free })) keys.push(key)
       return keys
     }
-    expect((await one.ask(listed())).answer).toEqual(['held'])
-    expect((await one.ask(listed(true))).answer).toEqual(['held', 'minority'])
-    one.cut(2)
-    expect((await one.ask(listed())).answer).toEqual(['held', 'minority']) // node 2 may have it
-    one.cut(1)
-    expect((await one.ask(listed())).answer).toMatchObject({ code: 'STORE_ERROR' })
+    expect((await one.advanceUntilSettled(listed())).answer).toEqual(['held'])
+    expect((await one.advanceUntilSettled(listed(true))).answer).toEqual(['held', 'minority'])
+    one.hangConnections(2)
+    expect((await one.advanceUntilSettled(listed())).answer).toEqual(['held', 'minority']) // node 2 may have it
+    one.hangConnections(1)
+    expect((await one.advanceUntilSettled(listed())).answer).toMatchObject({ code: 'STORE_ERROR' })
   })
 
   it('remainingMs is the time for which a majority keeps the lease', async () => {

@@ -3,7 +3,7 @@ import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
-import { fresh, grantOf, request } from '../../redis/harness.js'
+import { makeAcquireRequest, makeGrant, uniqueName } from '../../redis/harness.js'
 import { granted } from '../harness.js'
 import { Masters } from '../masters.js'
 
@@ -41,21 +41,21 @@ describe.each([
   it('three such servers grant a lease as a quorum', async () => {
     const [one, two] = [0, 0].map(() => quorumWithout(fields, [0, 1, 2]))
     if (one === undefined || two === undefined) throw new Error('two clients')
-    const key = fresh()
+    const key = uniqueName()
     const token = await granted(one, key, 'a')
-    expect(await two.acquire(request(key, 'b'))).toMatchObject({ is: 'held' })
-    expect(await one.release(grantOf(key, 'a', token))).toEqual({ is: 'released' })
+    expect(await two.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held' })
+    expect(await one.release(makeGrant(key, 'a', token))).toEqual({ is: 'released' })
   })
 })
 
 it('a server that is listed twice is refused by its run_id where INFO lacks master_replid', async () => {
   const store = quorumWithout(['master_replid'], [0, 0, 0])
-  await expect(store.acquire(request(fresh(), 'a'))).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
+  await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject({ code: 'INVALID_ARGUMENT' })
 })
 
 it('waitAfterLossMs with servers whose INFO lacks uptime_in_seconds fails with a message that names the field', async () => {
   const store = quorumWithout(['uptime_in_seconds'], [0, 1, 2], 1_000)
-  await expect(store.acquire(request(fresh(), 'a'))).rejects.toMatchObject({
+  await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject({
     permanent: true,
     message: expect.stringMatching(/uptime_in_seconds.*waitAfterLossMs/),
   })

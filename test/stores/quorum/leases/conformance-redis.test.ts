@@ -5,7 +5,7 @@ import { systemRandom } from '../../../../src/core/random.js'
 import { type LeaseStore, systemClock } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
-import { pass } from '../../../servers/redis.js'
+import { realSleep } from '../../../servers/redis.js'
 import { conformanceOnServer } from '../../../testing/conformance/on-server.js'
 import { ownConformance } from '../../../testing/conformance/renewed-ttl.js'
 import { type Connected, clientKind, clientKinds } from '../../redis/clients.js'
@@ -43,7 +43,7 @@ for (const [count, kind] of quorums) {
           index === slow ? lagging(node, systemClock, systemRandom) : node
         // No case is about a node's timeout, and forty at a time on a busy machine make any node slow.
         const quorum = (of: typeof nodes) => quorumStore(of.map(connect), { nodeTimeoutMs: 20_000 })
-        return { store: quorum(nodes), open: () => quorum(open()), passMs: pass, ttlMs: 4_000, prune }
+        return { store: quorum(nodes), open: () => quorum(open()), passMs: realSleep, ttlMs: 4_000, prune }
       },
       cases: ownConformance.filter(({ needs = [] }) => !needs.includes('fair')),
       complete: true,

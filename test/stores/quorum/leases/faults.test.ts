@@ -2,46 +2,49 @@
 import { describe, expect, it } from 'vitest'
 import { createLeases, fixed, StoreError } from '../../../../src/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
-import { expectedWarnings } from '../../../core/expected-warnings.js'
-import { expectStoreError, NODE_TIMEOUT_MS, TTL_MS, tokenAt, world } from '../world.js'
+import { captureWarningsWithCode } from '../../../core/expected-warnings.js'
+import { createVirtualQuorum, expectStoreError, NODE_TIMEOUT_MS, TTL_MS, tokenAt } from '../world.js'
 
 describe('closed right after a release', () => {
   it('close waits until a slow node has received the release', async () => {
-    const { client, clock, holders } = world(3)
+    const { client, clock, holders } = createVirtualQuorum(3)
     const one = client({ closeStores: true })
-    one.to[2]?.always('acquire', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
+    one.connections[2]?.always('acquire', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
     await one.granted('a')
-    expect(await one.released('a')).toBe('released')
-    const { tookMs } = await one.ask(one.store.close())
+    expect(await one.release('a')).toBe('released')
+    const { tookMs } = await one.advanceUntilSettled(one.store.close())
     expect(tookMs).toBe(NODE_TIMEOUT_MS / 2)
     await clock.advance(1)
     expect(await holders()).toEqual([undefined, undefined, undefined])
   })
 
   it('close waits for a hung node for at most one node timeout', async () => {
-    const { client } = world(3)
+    const { client } = createVirtualQuorum(3)
     const one = client({ closeStores: true })
-    one.cut(2)
+    one.hangConnections(2)
     await one.granted('a')
-    expect(await one.released('a')).toBe('released')
-    expect((await one.ask(one.store.close())).tookMs).toBe(NODE_TIMEOUT_MS)
+    expect(await one.release('a')).toBe('released')
+    expect((await one.advanceUntilSettled(one.store.close())).tookMs).toBe(NODE_TIMEOUT_MS)
   })
 })
 
 describe('with some of five nodes hung', () => {
   it.each([1, 2])('%i hung: acquires, renews, refuses and releases without a wait', async (hung) => {
-    const { client, clock, holders } = world(5)
+    const { client, clock, holders } = createVirtualQuorum(5)
     const one = client()
-    one.cut(...[1, 3].slice(0, hung))
+    one.hangConnections(...[1, 3].slice(0, hung))
     for (let round = 0; round < 3; round++) {
       const claim = `a${round}`
-      expect(await one.ask(one.store.acquire(one.request(claim)))).toMatchObject({
+      expect(await one.advanceUntilSettled(one.store.acquire(one.request(claim)))).toMatchObject({
         answer: { is: 'granted' },
         tookMs: 0,
       })
-      expect(await one.ask(one.store.acquire(one.request('b')))).toMatchObject({ answer: { is: 'held' }, tookMs: 0 })
+      expect(await one.advanceUntilSettled(one.store.acquire(one.request('b')))).toMatchObject({
+        answer: { is: 'held' },
+        tookMs: 0,
+      })
       expect(await one.renewed(claim)).toBe('renewed')
-      expect(await one.released(claim)).toBe('released')
+      expect(await one.release(claim)).toBe('released')
       await clock.advance(3 * NODE_TIMEOUT_MS)
     }
     one.heal(1, 3)
@@ -50,13 +53,13 @@ describe('with some of five nodes hung', () => {
   })
 
   it('3 hung: every operation is unknown within one node timeout, and never "held"', async () => {
-    const { client, clock } = world(5)
+    const { client, clock } = createVirtualQuorum(5)
     const one = client()
     await one.granted('a')
     await clock.advance(1)
-    one.cut(0, 1, 2)
+    one.hangConnections(0, 1, 2)
     for (const claim of ['a', 'b']) {
-      const { answer, tookMs } = await one.ask(one.store.acquire(one.request(claim)))
+      const { answer, tookMs } = await one.advanceUntilSettled(one.store.acquire(one.request(claim)))
       expectStoreError(answer, 'unknown') // of "b" as well: those that hung may have granted it
       expect(tookMs).toBe(NODE_TIMEOUT_MS)
     }
@@ -67,15 +70,15 @@ describe('with some of five nodes hung', () => {
       () => one.store.withdraw('k', 'a'),
       () => one.store.release({ key: 'k', claim: 'a', token: 1, holder: 'a' }),
     ]
-    for (const operation of operations) expectStoreError((await one.ask(operation())).answer, 'unknown')
+    for (const operation of operations) expectStoreError((await one.advanceUntilSettled(operation())).answer, 'unknown')
   })
 
   it('1 hung and 1 taken by a rival: the outcome is unknown, and the claim is withdrawn', async () => {
-    const { client, clock, servers, holders } = world(3)
+    const { client, clock, servers, holders } = createVirtualQuorum(3)
     await servers[0]?.connect().acquire(client().request('rival'))
     const one = client()
-    one.to[2]?.next('acquire', { dropAfter: true }) // applied, but the reply is lost
-    const { answer } = await one.ask(one.store.acquire(one.request('a')))
+    one.connections[2]?.next('acquire', { dropAfter: true }) // applied, but the reply is lost
+    const { answer } = await one.advanceUntilSettled(one.store.acquire(one.request('a')))
     expectStoreError(answer, 'unknown')
     expect(String(answer)).toContain('1 granted, 1 held by others')
     await clock.advance(5 * NODE_TIMEOUT_MS)
@@ -84,10 +87,10 @@ describe('with some of five nodes hung', () => {
   })
 
   it('a hung node is waited for during at most a third of the call timeout', async () => {
-    const { client } = world(3)
+    const { client } = createVirtualQuorum(3)
     const one = client()
-    one.cut(1, 2)
-    const { answer, tookMs } = await one.ask(one.store.acquire(one.request('a'), { timeoutMs: 93 }))
+    one.hangConnections(1, 2)
+    const { answer, tookMs } = await one.advanceUntilSettled(one.store.acquire(one.request('a'), { timeoutMs: 93 }))
     expectStoreError(answer, 'unknown')
     expect(tookMs).toBeCloseTo(30, 5)
   })
@@ -95,91 +98,91 @@ describe('with some of five nodes hung', () => {
 
 describe('a node that throws', () => {
   it('an error of a node counts neither as a grant nor as a refusal', async () => {
-    const { client, servers } = world(3)
+    const { client, servers } = createVirtualQuorum(3)
     const one = client()
     const two = client()
     await servers[0]?.connect().acquire(two.request('rival'))
-    one.to[1]?.next('acquire', { dropBefore: 'error' })
-    one.to[2]?.next('acquire', { dropBefore: 'error' })
+    one.connections[1]?.next('acquire', { dropBefore: 'error' })
+    one.connections[2]?.next('acquire', { dropBefore: 'error' })
     expectStoreError(await one.acquire('a'), 'none')
-    one.to[1]?.next('acquire', { fail: new Error('broken') })
-    one.to[2]?.next('acquire', { fail: new Error('broken') })
+    one.connections[1]?.next('acquire', { fail: new Error('broken') })
+    one.connections[2]?.next('acquire', { fail: new Error('broken') })
     const answer = await one.acquire('b')
     expectStoreError(answer, 'unknown')
     expect(String(answer)).toContain('node 1 (server 1) failed during an acquire: broken')
   })
 
   it.each([0, 1, 2])('a held key is reported as held although node %i fails at once', async (down) => {
-    const { client } = world(3)
+    const { client } = createVirtualQuorum(3)
     await client().granted('b')
     const one = client()
-    one.to[down]?.always('acquire', { dropBefore: 'error' })
-    for (const [index, to] of one.to.entries())
+    one.connections[down]?.always('acquire', { dropBefore: 'error' })
+    for (const [index, to] of one.connections.entries())
       if (index !== down) to.always('acquire', { delayAfterMs: 5 * index + 1 })
     expect(await one.acquire('a')).toMatchObject({ is: 'held', because: 'held', holder: 'holder of b' })
   })
 
   it('the outcome is none if no majority can have applied the acquire, and otherwise unknown', async () => {
-    const { client, holders, clock } = world(3)
+    const { client, holders, clock } = createVirtualQuorum(3)
     const one = client()
-    for (const to of one.to) to.next('acquire', { dropBefore: 'error' })
+    for (const to of one.connections) to.next('acquire', { dropBefore: 'error' })
     expectStoreError(await one.acquire('a'), 'none')
-    one.to[0]?.next('acquire', { dropBefore: 'error' })
-    one.to[1]?.next('acquire', { dropBefore: 'error' })
+    one.connections[0]?.next('acquire', { dropBefore: 'error' })
+    one.connections[1]?.next('acquire', { dropBefore: 'error' })
     expectStoreError(await one.acquire('b'), 'none')
     await clock.advance(1)
     expect(await holders()).toEqual([undefined, undefined, undefined])
-    for (const to of one.to) to.next('acquire', { dropAfter: 'error' })
+    for (const to of one.connections) to.next('acquire', { dropAfter: 'error' })
     expectStoreError(await one.acquire('c'), 'unknown')
     expect(await holders()).toEqual(['c', 'c', 'c'])
     expect(await one.acquire('c')).toMatchObject({ is: 'granted' })
   })
 
   it('an error about the request itself is passed on unchanged', async () => {
-    const { client } = world(3)
+    const { client } = createVirtualQuorum(3)
     const one = client()
     const wrong = new (await import('../../../../src/index.js')).InvalidArgumentError('key', 'k', 'must be nicer')
-    for (const to of one.to) to.next('acquire', { fail: wrong })
+    for (const to of one.connections) to.next('acquire', { fail: wrong })
     expect(await one.acquire('a')).toBe(wrong)
   })
 })
 
 describe('late answers', () => {
   it('a grant that arrives after the refusal is undone', async () => {
-    const { client, clock, servers } = world(3)
+    const { client, clock, servers } = createVirtualQuorum(3)
     const two = client()
-    two.cut(2)
+    two.hangConnections(2)
     await two.granted('b')
     const one = client()
-    one.to[2]?.next('acquire', { delayBeforeMs: NODE_TIMEOUT_MS / 2 })
+    one.connections[2]?.next('acquire', { delayBeforeMs: NODE_TIMEOUT_MS / 2 })
     expect(await one.acquire('a')).toMatchObject({ is: 'held', because: 'held' })
     await clock.advance(NODE_TIMEOUT_MS)
     expect(await servers[2]?.holder()).toBeUndefined()
-    expect(one.to[2]?.callsOf('release')).toHaveLength(1)
+    expect(one.connections[2]?.callsOf('release')).toHaveLength(1)
   })
 
   it('a grant that arrives after the timeout is undone, which ends the claim', async () => {
-    const { client, clock, servers } = world(5)
+    const { client, clock, servers } = createVirtualQuorum(5)
     const two = client()
-    two.cut(3, 4)
+    two.hangConnections(3, 4)
     await two.granted('b')
     const one = client()
-    one.to[4]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
+    one.connections[4]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
     expect(await one.acquire('a')).toMatchObject({ is: 'held', because: 'held' })
     await clock.advance(5 * NODE_TIMEOUT_MS)
     expect([await servers[3]?.holder(), await servers[4]?.holder()]).toEqual([undefined, undefined])
     expect(await one.acquire('a')).toMatchObject({ is: 'held', because: 'ended' })
-    await two.released('b')
+    await two.release('b')
     expect(await one.acquire('c')).toMatchObject({ is: 'granted' })
   })
 
   it('a late vote for an earlier attempt is undone when the later attempt is refused', async () => {
-    const { client, clock, servers } = world(3)
+    const { client, clock, servers } = createVirtualQuorum(3)
     const two = client()
     await two.granted('b')
     const one = client()
-    for (const index of [0, 1]) one.to[index]?.next('acquire', {}, { delayAfterMs: 50 })
-    one.to[2]?.next('acquire', { delayBeforeMs: 30, delayAfterMs: 5 }, { delayAfterMs: 40 })
+    for (const index of [0, 1]) one.connections[index]?.next('acquire', {}, { delayAfterMs: 50 })
+    one.connections[2]?.next('acquire', { delayBeforeMs: 30, delayAfterMs: 5 }, { delayAfterMs: 40 })
     const answers = [one.store.acquire(one.request('a')), one.store.acquire(one.request('a'))]
     await clock.advance(20)
     await two.store.release({ key: 'k', claim: 'b', token: 1, holder: 'b' })
@@ -189,79 +192,79 @@ describe('late answers', () => {
   })
 
   it('a node whose vote is being undone does not count for the claim', async () => {
-    const { client, clock } = world(3)
+    const { client, clock } = createVirtualQuorum(3)
     const two = client()
-    two.cut(2)
+    two.hangConnections(2)
     await two.granted('b')
     const one = client()
-    one.to[2]?.next('acquire', { delayBeforeMs: 5 })
-    one.to[2]?.always('withdraw', { delayBeforeMs: 50 })
+    one.connections[2]?.next('acquire', { delayBeforeMs: 5 })
+    one.connections[2]?.always('withdraw', { delayBeforeMs: 50 })
     expect(await one.acquire('a')).toMatchObject({ is: 'held', because: 'held' })
     await clock.advance(10)
     await two.store.release({ key: 'k', claim: 'b', token: 1, holder: 'b' })
-    one.cut(0)
+    one.hangConnections(0)
     expect(await one.acquire('a')).toMatchObject({ is: 'held', because: 'ended' })
-    expect(one.to[2]?.callsOf('acquire')).toHaveLength(1)
+    expect(one.connections[2]?.callsOf('acquire')).toHaveLength(1)
   })
 
   it('a vote whose release is lost is withdrawn, until the node confirms it', async () => {
-    const { client, clock, servers } = world(3)
+    const { client, clock, servers } = createVirtualQuorum(3)
     const two = client()
-    two.cut(2)
+    two.hangConnections(2)
     await two.granted('b')
     const one = client()
-    one.to[2]?.next('acquire', { delayBeforeMs: 5 })
-    one.to[2]?.next('release', { dropBefore: true })
-    one.to[2]?.next('withdraw', { dropBefore: 'error' })
+    one.connections[2]?.next('acquire', { delayBeforeMs: 5 })
+    one.connections[2]?.next('release', { dropBefore: true })
+    one.connections[2]?.next('withdraw', { dropBefore: 'error' })
     expect(await one.acquire('a')).toMatchObject({ is: 'held' })
     await clock.advance(1_000)
     expect(await servers[2]?.inspect()).toMatchObject({ state: 'free', changes: 1 })
-    expect(one.to[2]?.callsOf('withdraw')).toHaveLength(2)
+    expect(one.connections[2]?.callsOf('withdraw')).toHaveLength(2)
   })
 
   it('a grant that comes after the release is refused', async () => {
-    const { client, clock, servers } = world(3)
+    const { client, clock, servers } = createVirtualQuorum(3)
     const one = client()
-    one.to[2]?.next('acquire', { delayBeforeMs: TTL_MS / 2 })
+    one.connections[2]?.next('acquire', { delayBeforeMs: TTL_MS / 2 })
     await one.granted('a')
-    expect(await one.released('a')).toBe('released')
+    expect(await one.release('a')).toBe('released')
     await clock.advance(TTL_MS)
     expect(await servers[2]?.inspect()).toBeNull()
   })
 
   it('a release waits for an unanswered acquire on the same node', async () => {
-    const { client, clock, servers } = world(3)
+    const { client, clock, servers } = createVirtualQuorum(3)
     const one = client()
-    one.to[2]?.next('acquire', { delayBeforeMs: NODE_TIMEOUT_MS / 2 })
+    one.connections[2]?.next('acquire', { delayBeforeMs: NODE_TIMEOUT_MS / 2 })
     await one.granted('a')
-    expect(await one.released('a')).toBe('released')
-    expect(one.to[2]?.callsOf('release')).toHaveLength(0)
+    expect(await one.release('a')).toBe('released')
+    expect(one.connections[2]?.callsOf('release')).toHaveLength(0)
     await clock.advance(NODE_TIMEOUT_MS)
     expect(await servers[2]?.inspect()).toMatchObject({ state: 'free', changes: 1 })
-    expect(one.to[2]?.callsOf('release')).toHaveLength(1)
-    expect(one.to[2]?.callsOf('withdraw')).toHaveLength(0)
+    expect(one.connections[2]?.callsOf('release')).toHaveLength(1)
+    expect(one.connections[2]?.callsOf('withdraw')).toHaveLength(0)
   })
 
   it('a release that has waited too long is replaced by a withdrawal', async () => {
-    const { client, clock, servers } = world(3)
+    const { client, clock, servers } = createVirtualQuorum(3)
     const one = client()
-    one.to[2]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
-    one.to[2]?.always('withdraw', { delayAfterMs: 5 * NODE_TIMEOUT_MS })
+    one.connections[2]?.next('acquire', { delayBeforeMs: 3 * NODE_TIMEOUT_MS })
+    one.connections[2]?.always('withdraw', { delayAfterMs: 5 * NODE_TIMEOUT_MS })
     await one.granted('a')
-    expect(await one.released('a')).toBe('released')
+    expect(await one.release('a')).toBe('released')
     await clock.advance(4 * NODE_TIMEOUT_MS)
     expect(await servers[2]?.holder()).toBeUndefined()
-    expect(one.to[2]?.callsOf('release')).toHaveLength(0)
+    expect(one.connections[2]?.callsOf('release')).toHaveLength(0)
   })
 
   it('an acquire that is withdrawn midway is not granted by its earlier votes', async () => {
-    const { client, clock, holders } = world(3)
+    const { client, clock, holders } = createVirtualQuorum(3)
     const one = client()
-    for (const index of [1, 2]) one.to[index]?.next('acquire', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
+    for (const index of [1, 2]) one.connections[index]?.next('acquire', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
     const answer = one.store.acquire(one.request('a'))
     await clock.settle()
     await one.store.withdraw('k', 'a')
-    expect((await one.ask(answer)).answer).toMatchObject({ is: 'held', because: 'ended' })
+    expect((await one.advanceUntilSettled(answer)).answer).toMatchObject({ is: 'held', because: 'ended' })
     await clock.advance(TTL_MS / 2)
     expect(await holders()).toEqual([undefined, undefined, undefined])
   })
@@ -269,7 +272,7 @@ describe('late answers', () => {
 
 describe('healing', () => {
   it('a node that restarted empty gets the lease and its token at the next renewal', async () => {
-    const { client, servers, holders, clock } = world(3)
+    const { client, servers, holders, clock } = createVirtualQuorum(3)
     const one = client()
     const grant = await one.granted('a', { meta: { job: 1 } })
     servers[1]?.restartEmpty()
@@ -284,50 +287,50 @@ describe('healing', () => {
   })
 
   it('no node is healed without a renewal by a majority, or after the lease has ended', async () => {
-    const { client, servers, clock } = world(5)
+    const { client, servers, clock } = createVirtualQuorum(5)
     const one = client()
     await one.granted('a')
     servers[0]?.restartEmpty()
-    one.cut(2, 3, 4)
+    one.hangConnections(2, 3, 4)
     expect(await one.renewed('a')).toBe('unknown')
     await clock.advance(1)
     expect(await servers[0]?.holder()).toBeUndefined()
     one.heal(2, 3, 4)
-    one.to[0]?.next('renew', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
+    one.connections[0]?.next('renew', { delayAfterMs: NODE_TIMEOUT_MS / 2 })
     expect(await one.renewed('a')).toBe('renewed')
-    expect(await one.released('a')).toBe('released')
+    expect(await one.release('a')).toBe('released')
     await clock.advance(NODE_TIMEOUT_MS)
     expect(await servers[0]?.holder()).toBeUndefined()
   })
 
   it('a healing request that arrives after the lease has ended is undone', async () => {
-    const { client, servers, clock } = world(3)
+    const { client, servers, clock } = createVirtualQuorum(3)
     const one = client({ nodeTimeoutMs: 2 * TTL_MS })
     await one.granted('a')
     servers[1]?.restartEmpty()
-    one.to[1]?.always('acquire', { delayBeforeMs: 1.5 * TTL_MS })
+    one.connections[1]?.always('acquire', { delayBeforeMs: 1.5 * TTL_MS })
     expect(await one.renewed('a')).toBe('renewed')
     await clock.advance(1.6 * TTL_MS)
     expect(await servers[1]?.inspect()).toMatchObject({ state: 'free', changes: 1 })
   })
 
   it('a queued healing request is dropped when its lease ends', async () => {
-    const { client, servers, clock } = world(3)
+    const { client, servers, clock } = createVirtualQuorum(3)
     const one = client()
     const keys = Array.from({ length: 20 }, (_, i) => `k${i}`)
     for (const key of keys) await one.store.acquire(one.request('a', { key }))
     servers[1]?.restartEmpty()
-    one.to[1]?.always('acquire', { delayBeforeMs: 10 })
+    one.connections[1]?.always('acquire', { delayBeforeMs: 10 })
     await one.store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: TTL_MS })))
     await one.store.release({ key: 'k19', claim: 'a', token: 1, holder: 'a' })
     await clock.advance(1_000)
-    const healed = one.to[1]?.callsOf('acquire').map(({ request }) => request.key) ?? []
+    const healed = one.connections[1]?.callsOf('acquire').map(({ request }) => request.key) ?? []
     expect(healed.filter((key) => key === 'k18')).toHaveLength(2)
     expect(healed.filter((key) => key === 'k19')).toHaveLength(1)
   })
 
   it('healing waits while a rival has the node, and skips a revoked lease', async () => {
-    const { client, servers, clock, holders } = world(3)
+    const { client, servers, clock, holders } = createVirtualQuorum(3)
     const one = client()
     await one.granted('a')
     servers[1]?.restartEmpty()
@@ -336,7 +339,7 @@ describe('healing', () => {
     await clock.advance(1)
     expect(await holders()).toEqual(['a', 'x', 'a'])
     servers[1]?.restartEmpty()
-    expect((await one.ask(one.store.revoke('k'))).answer).toMatchObject({ claim: 'a' })
+    expect((await one.advanceUntilSettled(one.store.revoke('k'))).answer).toMatchObject({ claim: 'a' })
     expect(await one.renewed('a')).toBe('lost: revoked')
     await clock.advance(1)
     expect(await servers[1]?.holder()).toBeUndefined()
@@ -345,9 +348,9 @@ describe('healing', () => {
   })
 
   it('an adopted lease is healed with the greatest token of a majority', async () => {
-    const { client, servers, holders, clock } = world(5)
+    const { client, servers, holders, clock } = createVirtualQuorum(5)
     const one = client()
-    one.cut(4)
+    one.hangConnections(4)
     const grant = await one.granted('a', { meta: { job: 1 }, tokenFloor: 2 ** 51 })
     // This node has a smaller token for the claim, as if only the first round had reached it.
     await servers[4]?.connect().acquire(one.request('a', { tokenFloor: 1, meta: { job: 1 } }))
@@ -357,39 +360,39 @@ describe('healing', () => {
     await clock.advance(1)
     expect(await holders()).toEqual(['a', 'a', 'a', 'a', 'a'])
     expect(await servers[0]?.inspect()).toMatchObject({ token: grant.token, holder: 'holder of a', meta: { job: 1 } })
-    expect(other.to[1]?.callsOf('inspect')).toHaveLength(1)
+    expect(other.connections[1]?.callsOf('inspect')).toHaveLength(1)
     servers[1]?.restartEmpty()
     expect(await other.renewed('a')).toBe('renewed')
     await clock.advance(1)
     expect(await tokenAt(servers[1])).toBe(grant.token)
-    expect(other.to[1]?.callsOf('inspect')).toHaveLength(1) // the token was read once
+    expect(other.connections[1]?.callsOf('inspect')).toHaveLength(1) // the token was read once
   })
 
   it('an adopted lease is not healed if it ends, is revoked, or cannot be read from a majority', async () => {
-    const { client, servers, clock } = world(3)
+    const { client, servers, clock } = createVirtualQuorum(3)
     const one = client()
     const other = client()
     await one.granted('a')
     servers[0]?.restartEmpty()
-    for (const to of other.to) to.next('inspect', { delayAfterMs: 20 })
+    for (const to of other.connections) to.next('inspect', { delayAfterMs: 20 })
     expect(await other.renewed('a')).toBe('renewed')
-    expect(await other.released('a')).toBe('released')
+    expect(await other.release('a')).toBe('released')
     await clock.advance(NODE_TIMEOUT_MS)
     expect(await servers[0]?.inspect()).toBeNull()
 
     await one.granted('b')
     servers[0]?.restartEmpty()
-    for (const to of other.to) to.next('inspect', { delayBeforeMs: 20 })
+    for (const to of other.connections) to.next('inspect', { delayBeforeMs: 20 })
     expect(await other.renewed('b')).toBe('renewed')
     await servers[1]?.connect().revoke('k')
     await clock.advance(NODE_TIMEOUT_MS)
     expect(await servers[0]?.holder()).toBeUndefined()
 
-    const more = world(3)
+    const more = createVirtualQuorum(3)
     await more.client().granted('c')
     const adopter = more.client()
     more.servers[0]?.restartEmpty()
-    adopter.to[1]?.next('inspect', { dropBefore: true })
+    adopter.connections[1]?.next('inspect', { dropBefore: true })
     expect(await adopter.renewed('c')).toBe('renewed')
     await more.clock.advance(2 * NODE_TIMEOUT_MS)
     expect(await more.servers[0]?.holder()).toBeUndefined()
@@ -399,15 +402,15 @@ describe('healing', () => {
   })
 
   it('a thousand leases are healed a few at a time', async () => {
-    const { client, servers, clock } = world(3)
+    const { client, servers, clock } = createVirtualQuorum(3)
     const one = client()
     const keys = Array.from({ length: 1000 }, (_, i) => `k${i}`)
     for (const key of keys) await one.store.acquire(one.request('a', { key }))
     servers[1]?.restartEmpty()
-    const before = one.to[1]?.callsOf('acquire').length ?? 0
-    one.to[1]?.always('acquire', { delayBeforeMs: 10 })
-    await one.ask(one.store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: TTL_MS }))))
-    const under = () => (one.to[1]?.callsOf('acquire').length ?? 0) - before
+    const before = one.connections[1]?.callsOf('acquire').length ?? 0
+    one.connections[1]?.always('acquire', { delayBeforeMs: 10 })
+    await one.advanceUntilSettled(one.store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: TTL_MS }))))
+    const under = () => (one.connections[1]?.callsOf('acquire').length ?? 0) - before
     expect(under()).toBeGreaterThan(0)
     expect(under()).toBeLessThan(50)
     await clock.advance(1_000)
@@ -419,9 +422,9 @@ describe('healing', () => {
 describe('a node that restarted without its data', () => {
   /** `a` holds on a bare majority, one node of which comes back empty. */
   const bareMajority = async (waitAfterLossMs: number) => {
-    const made = world(3)
+    const made = createVirtualQuorum(3)
     const one = made.client({ waitAfterLossMs })
-    one.cut(2)
+    one.hangConnections(2)
     await one.granted('a')
     made.servers[1]?.restartEmpty()
     const two = made.client({ waitAfterLossMs })
@@ -447,39 +450,39 @@ describe('a node that restarted without its data', () => {
 
 describe('a recently restarted node', () => {
   it('a restarted node does not count in renewals until waitAfterLossMs has passed', async () => {
-    const { client, servers, clock } = world(3)
+    const { client, servers, clock } = createVirtualQuorum(3)
     const one = client({ waitAfterLossMs: TTL_MS })
     await one.granted('a')
     servers[1]?.restartEmpty()
-    one.cut(2)
+    one.hangConnections(2)
     expect(await one.renewed('a')).toBe('unknown') // of nodes 0 and 1 only 0 has a vote
     one.heal(2)
     for (let round = 0; round < 4; round++) {
       await clock.advance(TTL_MS / 3)
       expect(await one.renewed('a')).toBe('renewed')
     }
-    one.cut(2)
+    one.hangConnections(2)
     expect(await one.renewed('a')).toBe('renewed') // healed, and up for longer than a ttl
   })
 })
 
 describe('tokens', () => {
   it('a grant takes one round when the nodes agree on a token, even one ahead of the local clock', async () => {
-    const { client, clock } = world(3)
+    const { client, clock } = createVirtualQuorum(3)
     const one = client()
     let last = 0
     for (const claim of ['a', 'b', 'c']) {
       const { token } = await one.granted(claim, { tokenFloor: 2 ** 52 })
       expect(token).toBeGreaterThan(last)
       last = token
-      await one.released(claim)
+      await one.release(claim)
       await clock.advance(1)
     }
-    for (const to of one.to) expect(to.callsOf('acquire')).toHaveLength(3)
+    for (const to of one.connections) expect(to.callsOf('acquire')).toHaveLength(3)
   })
 
   it('tokens follow the wall clock, so they rise after every node has lost its data', async () => {
-    const { client, clock, servers } = world(3)
+    const { client, clock, servers } = createVirtualQuorum(3)
     const first = await client().granted('a')
     for (const server of servers) server.restartEmpty()
     await clock.advance(1)
@@ -488,7 +491,7 @@ describe('tokens', () => {
   })
 
   it('the token is written back again when a greater one arrives late', async () => {
-    const { client, servers, clock } = world(5)
+    const { client, servers, clock } = createVirtualQuorum(5)
     const one = client()
     for (const [index, floor] of [
       [0, 2 ** 51],
@@ -497,9 +500,9 @@ describe('tokens', () => {
       await servers[index]?.connect().acquire(one.request('x', { tokenFloor: floor }))
       await servers[index]?.connect().withdraw('k', 'x')
     }
-    one.to[1]?.next('acquire', { delayBeforeMs: 10 })
-    for (const index of [2, 3, 4]) one.to[index]?.next('acquire', {}, { delayBeforeMs: 20 })
-    one.cut(4)
+    one.connections[1]?.next('acquire', { delayBeforeMs: 10 })
+    for (const index of [2, 3, 4]) one.connections[index]?.next('acquire', {}, { delayBeforeMs: 20 })
+    one.hangConnections(4)
     const { token } = await one.granted('a')
     await clock.advance(NODE_TIMEOUT_MS)
     const at = await Promise.all(servers.map(tokenAt))
@@ -509,7 +512,7 @@ describe('tokens', () => {
 
 describe('under the client', () => {
   const clientOn = (nodes: number) => {
-    const made = world(nodes)
+    const made = createVirtualQuorum(nodes)
     let seed = 0
     const process = () => {
       const one = made.client()
@@ -523,7 +526,7 @@ describe('under the client', () => {
   it('a client holds, renews, hands over and releases while one node hangs', async () => {
     const { process, clock, holders } = clientOn(3)
     const { one, leases } = process()
-    one.cut(0)
+    one.hangConnections(0)
     const first = await clock.advanceUntil(leases.acquire('k'))
     const second = leases.acquire('k', { waitMs: 60_000 })
     await clock.advance(5 * TTL_MS)
@@ -539,11 +542,11 @@ describe('under the client', () => {
   })
 
   it('when a majority hangs, the lease is lost at its deadline and acquires get StoreError', async () => {
-    const warnings = expectedWarnings('HOLDFAST_LEASE_LOST')
+    const warnings = captureWarningsWithCode('HOLDFAST_LEASE_LOST')
     const { process, clock } = clientOn(3)
     const { one, leases } = process()
     const lease = await clock.advanceUntil(leases.acquire('k'))
-    one.cut(0, 1)
+    one.hangConnections(0, 1)
     await clock.advance(TTL_MS)
     expect(lease.held).toBe(false)
     expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
@@ -557,7 +560,7 @@ describe('under the client', () => {
     async (maxAttempts) => {
       const { process, clock } = clientOn(3)
       const { one, leases } = process()
-      for (const index of [0, 1]) one.to[index]?.always('any', { dropBefore: 'error' })
+      for (const index of [0, 1]) one.connections[index]?.always('any', { dropBefore: 'error' })
       const retry = fixed({ delayMs: 50, maxAttempts })
       expect(await clock.advanceUntil(leases.acquire('k', { retry }).catch((error: unknown) => error))).toBeInstanceOf(
         StoreError,
@@ -568,7 +571,7 @@ describe('under the client', () => {
   it('two competing clients keep getting the lease while one node stays down', async () => {
     const { process, clock } = clientOn(3)
     const [a, b] = [process(), process()]
-    for (const { one } of [a, b]) one.cut(2)
+    for (const { one } of [a, b]) one.hangConnections(2)
     const tokens: number[] = []
     const work = async ({ leases }: typeof a) => {
       for (let round = 0; round < 10; round++)
@@ -586,7 +589,7 @@ describe('under the client', () => {
     const first = await clock.advanceUntil(leases.acquire('k'))
     const second = leases.acquire('k')
     await clock.settle()
-    for (const to of one.to) to.next('acquire', { dropAfter: true })
+    for (const to of one.connections) to.next('acquire', { dropAfter: true })
     await clock.advanceUntil(first.release())
     const next = await clock.advanceUntil(second)
     expect(next.token).toBeGreaterThan(first.token)

@@ -4,7 +4,7 @@ import { createLeases, type Lease } from '../../../../src/index.js'
 import { memoryStore } from '../../../../src/stores/memory/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { faultyStore, VirtualClock } from '../../../../src/testing/index.js'
-import { type Client, NODE_TIMEOUT_MS, TTL_MS, world } from '../world.js'
+import { type Client, createVirtualQuorum, NODE_TIMEOUT_MS, TTL_MS } from '../world.js'
 
 const LATENCY_MS = 5
 
@@ -13,7 +13,7 @@ function contend(rivals: readonly Client[]) {
   let on = true
   const granted: string[] = []
   const ask = async (one: Client, name: string) => {
-    for (const to of one.to) to.always('any', { delayBeforeMs: LATENCY_MS, delayAfterMs: LATENCY_MS })
+    for (const to of one.connections) to.always('any', { delayBeforeMs: LATENCY_MS, delayAfterMs: LATENCY_MS })
     for (let round = 0; on; round++) {
       const claim = `${name}.${round}`
       const answer = await one.store.acquire(one.request(claim)).catch(() => undefined)
@@ -36,7 +36,7 @@ describe('nodes that restart empty, one after the other, while others ask for th
   it.each([1, 3])(
     'with %i rivals, each node is healed soon after the next renewal, and no rival gets the lease',
     async (count) => {
-      const { client, clock, servers, holders } = world(3)
+      const { client, clock, servers, holders } = createVirtualQuorum(3)
       const leases = createLeases({ store: client().store, clock, ttlMs: 2_000, renewEveryMs: 1_000 })
       const lease: Lease = await clock.advanceUntil(leases.acquire('k'))
       const { claim } = lease.grant
@@ -56,7 +56,7 @@ describe('nodes that restart empty, one after the other, while others ask for th
 
 describe('a claim whose vote was undone on a node', () => {
   it('the client continues with a new claim, so that its lease includes every node', async () => {
-    const { client, clock, servers, holders } = world(3)
+    const { client, clock, servers, holders } = createVirtualQuorum(3)
     const holder = client()
     await holder.granted('a')
     await clock.advance(1)
@@ -64,7 +64,7 @@ describe('a claim whose vote was undone on a node', () => {
     const leases = createLeases({ store: client().store, clock, ttlMs: TTL_MS })
     const waiting = leases.acquire('k', { waitMs: 5 * TTL_MS })
     await clock.advance(TTL_MS / 2) // node 0 has voted for the waiter, and the votes were undone
-    await holder.released('a')
+    await holder.release('a')
     const lease = await clock.advanceUntil(waiting)
     await clock.advance(1)
     expect(await holders()).toEqual(Array(3).fill(lease.grant.claim))
@@ -92,11 +92,11 @@ describe('leases of ten years that replace each other', () => {
   const ttlMs = 3_650 * 86_400_000
 
   it('a node that missed one replacement gets the next, so that another node may fail', async () => {
-    const { client, clock, holders } = world(3)
+    const { client, clock, holders } = createVirtualQuorum(3)
     await client().granted('0', { ttlMs })
     for (const down of [0, 1, 2]) {
       const cutOff = client()
-      cutOff.to[down]?.always('any', { dropBefore: 'error' })
+      cutOff.connections[down]?.always('any', { dropBefore: 'error' })
       await cutOff.granted(`missed by ${down}`, { ttlMs, replaces: `${down}` })
       await clock.advance(1_000)
       await client().granted(`${down + 1}`, { ttlMs, replaces: `missed by ${down}` })
@@ -106,9 +106,9 @@ describe('leases of ten years that replace each other', () => {
   })
 
   it('healing of a replaced lease leaves the newer one alone, and stops', async () => {
-    const { client, clock, holders } = world(3)
+    const { client, clock, holders } = createVirtualQuorum(3)
     const first = client()
-    first.to[0]?.next('acquire', { dropBefore: 'error' })
+    first.connections[0]?.next('acquire', { dropBefore: 'error' })
     await first.granted('old', { ttlMs })
     await clock.advance(2)
     await client().granted('new', { ttlMs, replaces: 'old' })
@@ -117,10 +117,10 @@ describe('leases of ten years that replace each other', () => {
   })
 
   it('healing does not replace a short lease on a node, but waits for its end', async () => {
-    const { client, clock, servers, holders } = world(3)
+    const { client, clock, servers, holders } = createVirtualQuorum(3)
     const one = client()
     await servers[0]?.connect().acquire(one.request('short'))
-    one.to[0]?.next('acquire', { dropBefore: 'error' })
+    one.connections[0]?.next('acquire', { dropBefore: 'error' })
     await clock.advance(1_000)
     await one.granted('long', { ttlMs })
     await clock.advance(1_000)
@@ -130,10 +130,10 @@ describe('leases of ten years that replace each other', () => {
   })
 
   it('healing does not replace its own claim on a node that has it with a smaller token', async () => {
-    const { client, clock, servers, holders } = world(3)
+    const { client, clock, servers, holders } = createVirtualQuorum(3)
     const one = client()
     await servers[0]?.connect().acquire(one.request('a', { ttlMs }))
-    one.to[0]?.next('acquire', { dropBefore: 'error' })
+    one.connections[0]?.next('acquire', { dropBefore: 'error' })
     await clock.advance(1_000)
     const { token } = await one.granted('a', { ttlMs })
     await clock.advance(1_000)

@@ -2,14 +2,14 @@
 import { expect, it } from 'vitest'
 import { createLeases, type LeaseStore } from '../../../../src/index.js'
 import { checkConformance, conformance } from '../../../../src/testing/index.js'
-import { NODE_TIMEOUT_MS, world } from '../world.js'
+import { createVirtualQuorum, NODE_TIMEOUT_MS } from '../world.js'
 
 const LATE_MS = 20
 
 it('a refused claim whose vote was undone on a lagging node has ended, and the holder keeps the key', async () => {
-  const { client, clock, holders } = world(3)
+  const { client, clock, holders } = createVirtualQuorum(3)
   const one = client()
-  one.to[0]?.next('acquire', { delayBeforeMs: LATE_MS })
+  one.connections[0]?.next('acquire', { delayBeforeMs: LATE_MS })
   await one.granted('b')
   expect(await one.acquire('a')).toMatchObject({ because: 'held', holder: 'holder of b' })
   expect(await one.acquire('a')).toMatchObject({ because: 'ended', holder: '' })
@@ -18,21 +18,21 @@ it('a refused claim whose vote was undone on a lagging node has ended, and the h
 })
 
 it('a waiting client whose claim has ended on a lagging node gets the key with a new claim', async () => {
-  const { client, clock } = world(3)
+  const { client, clock } = createVirtualQuorum(3)
   const [holder, waiter] = [client(), client()]
-  holder.to[0]?.next('acquire', { delayBeforeMs: LATE_MS })
+  holder.connections[0]?.next('acquire', { delayBeforeMs: LATE_MS })
   await holder.granted('b')
   const waiting = createLeases({ store: waiter.store, clock }).acquire('k')
   await clock.advance(2 * LATE_MS)
-  await holder.released('b')
+  await holder.release('b')
   const { grant } = await clock.advanceUntil(waiting)
-  expect(grant.claim).not.toBe(waiter.to[0]?.callsOf('acquire')[0]?.request.claim)
+  expect(grant.claim).not.toBe(waiter.connections[0]?.callsOf('acquire')[0]?.request.claim)
 })
 
 /** Runs `G1-keys-are-independent`. On one node, the acquire of claim a overtakes that of the holder b. */
 async function overtaken(change: (store: LeaseStore) => LeaseStore): Promise<string> {
-  const { client, clock } = world(3)
-  const { store, to } = client()
+  const { client, clock } = createVirtualQuorum(3)
+  const { store, connections: to } = client()
   to[0]?.next('acquire', {}, { delayBeforeMs: LATE_MS })
   const target = { store: change(store), passMs: (ms: number) => clock.advance(ms) }
   const cases = conformance.filter(({ id }) => id === 'G1-keys-are-independent')
@@ -58,7 +58,7 @@ it('the conformance suite rejects a quorum that ends every refused claim', async
 
 /** Claim a holds the key on three nodes. Node 0 has granted it late, with a higher token than the majority. */
 async function withHigherToken() {
-  const { client, servers } = world(3)
+  const { client, servers } = createVirtualQuorum(3)
   const { token } = await client().granted('a')
   const reader = client()
   await servers[0]?.connect().acquire(reader.request('a', { tokenFloor: token + 5 }))
@@ -69,23 +69,29 @@ it.each(['inspect', 'revoke'] as const)(
   '%s shows the granted token, although a node with another responds first',
   async (operation) => {
     const { reader, token } = await withHigherToken()
-    reader.to[2]?.always(operation, { delayAfterMs: LATE_MS })
-    expect((await reader.ask(reader.store[operation]('k'))).answer).toMatchObject({ claim: 'a', token })
+    reader.connections[2]?.always(operation, { delayAfterMs: LATE_MS })
+    expect((await reader.advanceUntilSettled(reader.store[operation]('k'))).answer).toMatchObject({ claim: 'a', token })
   },
 )
 
 it('inspect does not show a lease as revoked if a late revocation has reached only one node', async () => {
-  const { client, servers } = world(3)
+  const { client, servers } = createVirtualQuorum(3)
   const one = client()
   await one.granted('a')
   await servers[0]?.connect().revoke('k')
-  one.to[2]?.always('inspect', { delayAfterMs: LATE_MS })
-  expect((await one.ask(one.store.inspect('k'))).answer).toMatchObject({ claim: 'a', revoked: false })
+  one.connections[2]?.always('inspect', { delayAfterMs: LATE_MS })
+  expect((await one.advanceUntilSettled(one.store.inspect('k'))).answer).toMatchObject({ claim: 'a', revoked: false })
 })
 
 it('if two nodes disagree about the token, only the first inspect waits for a hung third node', async () => {
   const { reader } = await withHigherToken()
-  reader.cut(2)
-  expect(await reader.ask(reader.store.inspect('k'))).toMatchObject({ answer: { claim: 'a' }, tookMs: NODE_TIMEOUT_MS })
-  expect(await reader.ask(reader.store.inspect('k'))).toMatchObject({ answer: { claim: 'a' }, tookMs: 0 })
+  reader.hangConnections(2)
+  expect(await reader.advanceUntilSettled(reader.store.inspect('k'))).toMatchObject({
+    answer: { claim: 'a' },
+    tookMs: NODE_TIMEOUT_MS,
+  })
+  expect(await reader.advanceUntilSettled(reader.store.inspect('k'))).toMatchObject({
+    answer: { claim: 'a' },
+    tookMs: 0,
+  })
 })

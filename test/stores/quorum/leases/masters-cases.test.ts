@@ -10,12 +10,12 @@ import {
 } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
-import { cli, pass, RedisCluster, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisCluster, RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
 import { clientKind } from '../../redis/clients.js'
-import { fresh, grantedBriefly, grantOf, HOUR_MS, request } from '../../redis/harness.js'
+import { grantedBriefly, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../../redis/harness.js'
 import { claimsOf, granted, PATIENT, Quorums } from '../harness.js'
 
-const quorums = Quorums.here(5)
+const quorums = Quorums.forSuite(5)
 const failure = <T>(asked: Promise<T>) =>
   asked.then(
     (answer) => answer as unknown,
@@ -26,7 +26,7 @@ describe('nodes that are one server', () => {
   /** Expects an error that names both nodes, as soon as both have reported their server id. */
   async function expectRefused(store: LeaseStore, first: number, second: number): Promise<void> {
     const error = await waitUntil('the refusal', async () => {
-      const answer = await failure(store.acquire(request(fresh(), 'a')))
+      const answer = await failure(store.acquire(makeAcquireRequest(uniqueName(), 'a')))
       return answer instanceof InvalidArgumentError ? answer : undefined
     })
     expect(error).toMatchObject({ option: `stores[${second}]` })
@@ -76,10 +76,10 @@ describe('nodes that are one server', () => {
     const clients = quorums.masters.ports.slice(0, 3).map((port) => new Redis({ port }))
     const nodes = () => clients.map((client, i) => redisStore(client, { prefix: `of ${i}:` }))
     const open = () => quorumStore(nodes(), { nodeTimeoutMs: 10_000 })
-    const key = fresh()
+    const key = uniqueName()
     const token = await granted(open(), key, 'a')
-    expect(await open().acquire(request(key, 'b'))).toMatchObject({ is: 'held' })
-    expect(await open().release(grantOf(key, 'a', token))).toEqual({ is: 'released' })
+    expect(await open().acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held' })
+    expect(await open().release(makeGrant(key, 'a', token))).toEqual({ is: 'released' })
     for (const client of clients) client.disconnect()
   })
 })
@@ -87,7 +87,7 @@ describe('nodes that are one server', () => {
 describe('with one node of five hung', () => {
   it('a release wakes a waiter that never polls', async () => {
     const [one, two] = [await quorums.reach(), await quorums.reach()]
-    const key = fresh()
+    const key = uniqueName()
     const token = await granted(one.store, key, 'a')
     await waitUntil('the lease on all nodes', async () =>
       (await claimsOf(one.nodes, key)).every((claim) => claim === 'a'),
@@ -108,7 +108,7 @@ describe('with one node of five hung', () => {
     const wakeUps = store.watch?.(key, { claim: 'b', signal: new AbortController().signal })[Symbol.asyncIterator]()
     await wakeUps?.next()
     await waitUntil('four subscriptions', () => taken.filter((count) => count > 0).length === 4)
-    await one.store.release(grantOf(key, 'a', token))
+    await one.store.release(makeGrant(key, 'a', token))
     expect(await wakeUps?.next()).toMatchObject({ done: false })
     two.proxies[3]?.heal()
     await store.close()
@@ -122,14 +122,14 @@ describe('with one node of five hung', () => {
       store,
       onEvent: (event) => void events.push(event),
     })
-    await (await leases.acquire(fresh())).release()
+    await (await leases.acquire(uniqueName())).release()
     proxies[2]?.hang()
     for (const proxy of proxies.slice(3)) proxy.slow(15, 'toClient')
-    const key = fresh()
+    const key = uniqueName()
     for (let round = 0; round < 20; round++) {
       const lease = await leases.acquire(key, { waitMs: 30_000 })
       const renewal = lease.renew().catch(() => {})
-      if (round % 2 === 0) await pass(5)
+      if (round % 2 === 0) await realSleep(5)
       await lease.release()
       await renewal
     }
@@ -144,7 +144,7 @@ describe('of five masters', () => {
   it('a lease survives broken connections to a majority, and is renewed afterwards', async () => {
     const { store, proxies } = await quorums.reach()
     const leases = createLeases({ ...PATIENT, store, renewEveryMs: 400 })
-    const lease = await leases.acquire(fresh())
+    const lease = await leases.acquire(uniqueName())
     for (let round = 0; round < 3; round++) {
       for (const proxy of proxies.slice(round, round + 3)) proxy.cut()
       await lease.renew().catch(() => {})
@@ -163,10 +163,12 @@ describe('of five masters', () => {
   it('a former holder cannot renew, release or shorten the next lease', async () => {
     const [one, two] = [await quorums.reach(), await quorums.reach()]
     const { key, token: first } = await grantedBriefly(one.store, 'a', 1_000)
-    const second = await waitUntil('the next grant', () => granted(two.store, key, fresh('b')).catch(() => undefined))
+    const second = await waitUntil('the next grant', () =>
+      granted(two.store, key, uniqueName('b')).catch(() => undefined),
+    )
     expect(second).toBeGreaterThan(first)
     const before = await two.store.inspect(key)
-    const release = await one.store.release(grantOf(key, 'a', first))
+    const release = await one.store.release(makeGrant(key, 'a', first))
     expect(release).toMatchObject({ is: 'lost', reason: expect.stringMatching(/^(taken|expired)$/) })
     // Either answer is possible, since nodes that the next holder has not reached may still have the old lease.
     const [renewal] = await one.store.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])
@@ -175,7 +177,7 @@ describe('of five masters', () => {
     expect((await two.store.inspect(key))?.remainingMs).toBeLessThanOrEqual(HOUR_MS) // not the two hours of the renewal
     const { key: expired, token } = await grantedBriefly(one.store, 'a', 1_000)
     await waitUntil('the expiry', async () => (await claimsOf(one.nodes, expired)).every((claim) => !claim))
-    expect(await one.store.release(grantOf(expired, 'a', token))).toEqual({ is: 'lost', reason: 'expired' })
+    expect(await one.store.release(makeGrant(expired, 'a', token))).toEqual({ is: 'lost', reason: 'expired' })
   })
 })
 
@@ -185,9 +187,9 @@ describe('permanent errors', () => {
     const ports = quorums.masters.ports.slice(0, 3)
     const connected = await Promise.all(
       ports.map(async (port, index) => {
-        const user = fresh('user')
+        const user = uniqueName('user')
         const missing = index < count ? [right] : []
-        await cli(port, 'acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all', ...missing)
+        await redisCli(port, 'acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all', ...missing)
         return clientKind('ioredis 6').standalone(port, { username: user, password: 'pw' })
       }),
     )
@@ -201,12 +203,12 @@ describe('permanent errors', () => {
   // Without INFO a node does not say which server it is, and so has no vote.
   it.each(['-evalsha', '-info'])('a waiting caller fails at once when a majority lacks a right (%s)', async (right) => {
     const { store, close } = await withoutRight(2, right)
-    await expect(store.acquire(request(fresh(), 'a'))).rejects.toMatchObject({
+    await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject({
       permanent: true,
       message: expect.stringContaining('the ACL needs'),
     })
     const leases = createLeases({ ...PATIENT, store, closeStore: true })
-    const asked = leases.acquire(fresh(), { waitMs: Number.POSITIVE_INFINITY })
+    const asked = leases.acquire(uniqueName(), { waitMs: Number.POSITIVE_INFINITY })
     await expect(asked).rejects.toMatchObject({ permanent: true })
     await leases.close()
     await close()
@@ -214,13 +216,13 @@ describe('permanent errors', () => {
 
   it('an error is not permanent when only a minority lacks a right', async () => {
     const { store, close } = await withoutRight(1, '-evalsha')
-    const key = fresh()
+    const key = uniqueName()
     await granted(store, key, 'a')
     const port = quorums.masters.ports[2] ?? 0
-    await cli(port, 'config', 'set', 'min-replicas-to-write', '1')
-    await expect(store.acquire(request(fresh(), 'b'))).rejects.toMatchObject({ permanent: false })
-    await cli(port, 'config', 'set', 'min-replicas-to-write', '0')
-    await granted(store, fresh(), 'c')
+    await redisCli(port, 'config', 'set', 'min-replicas-to-write', '1')
+    await expect(store.acquire(makeAcquireRequest(uniqueName(), 'b'))).rejects.toMatchObject({ permanent: false })
+    await redisCli(port, 'config', 'set', 'min-replicas-to-write', '0')
+    await granted(store, uniqueName(), 'c')
     await close()
   })
 })

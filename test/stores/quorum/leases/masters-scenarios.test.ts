@@ -3,8 +3,8 @@ import { describe, expect, it, vi } from 'vitest'
 import { systemClock } from '../../../../src/index.js'
 import type { Granted, LeaseStore, Refused } from '../../../../src/protocol/contract.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
-import { pass, waitUntil } from '../../../servers/redis.js'
-import { fresh, grantOf, HOUR_MS, request } from '../../redis/harness.js'
+import { realSleep, waitUntil } from '../../../servers/redis.js'
+import { HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../../redis/harness.js'
 import { claimsOf, granted, Quorums, type Reach } from '../harness.js'
 import type { MakeQuorum } from '../world.js'
 import { good, naive, naiveQuorum } from './naive.js'
@@ -13,14 +13,14 @@ vi.setConfig({ maxConcurrency: 20 })
 
 type Answer = Granted | Refused | Error
 const ask = (store: LeaseStore, key: string, claim: string, ttlMs = HOUR_MS): Promise<Answer> =>
-  store.acquire(request(key, claim, { ttlMs })).catch((error: Error) => error)
+  store.acquire(makeAcquireRequest(key, claim, { ttlMs })).catch((error: Error) => error)
 const isGranted = (answer: Answer) => !(answer instanceof Error) && answer.is === 'granted'
 
-const quorums = Quorums.here(5)
+const quorums = Quorums.forSuite(5)
 const reach = async (make: MakeQuorum, nodeTimeoutMs: number, nodes = 5): Promise<Reach> => {
   const made = await quorums.reach({ nodeTimeoutMs }, quorums.masters.ports.slice(0, nodes), make)
   for (const node of made.nodes) await node.inspect('warm-up')
-  await ask(made.store, fresh('warm-up'), 'warm-up')
+  await ask(made.store, uniqueName('warm-up'), 'warm-up')
   return made
 }
 const cut = ({ proxies }: Reach, ...indexes: number[]) => {
@@ -43,7 +43,7 @@ const scenarios: Scenario[] = [
       const [one, two] = [await reach(make, 4_000), await reach(make, 10_000)]
       cut(one, 2, 3, 4)
       cut(two, 0, 1)
-      const key = fresh()
+      const key = uniqueName()
       expect(isGranted(await ask(one.store, key, 'a'))).toBe(false)
       expect(isGranted(await ask(two.store, key, 'b'))).toBe(true)
     },
@@ -55,12 +55,12 @@ const scenarios: Scenario[] = [
       const [one, two] = [await reach(make, 4_000, 4), await reach(make, 4_000, 4)]
       cut(one, 0, 1)
       cut(two, 2, 3)
-      const key = fresh()
+      const key = uniqueName()
       const answers = [await ask(one.store, key, 'a'), await ask(two.store, key, 'b')]
       expect(answers.filter(isGranted)).toEqual([])
       const three = await reach(make, 10_000, 4)
       cut(three, 3)
-      expect(isGranted(await ask(three.store, fresh(), 'c'))).toBe(true)
+      expect(isGranted(await ask(three.store, uniqueName(), 'c'))).toBe(true)
     },
   },
   {
@@ -68,7 +68,7 @@ const scenarios: Scenario[] = [
     flaw: 'withdraws nothing',
     async run(make) {
       const [holder, other] = [await reach(make, 10_000), await reach(make, 10_000)]
-      const key = fresh()
+      const key = uniqueName()
       cut(holder, 3, 4)
       expect(isGranted(await ask(holder.store, key, 'holder'))).toBe(true)
       for (const index of [0, 1, 2]) other.proxies[index]?.slow(100, 'toClient') // the votes of 3 and 4 come first
@@ -81,14 +81,14 @@ const scenarios: Scenario[] = [
     flaw: 'writes nothing back',
     async run(make) {
       const one = await reach(make, 10_000, 3)
-      const key = fresh()
+      const key = uniqueName()
       const far = 2 ** 52
-      await one.nodes[0]?.acquire(request(key, 'x', { tokenFloor: far }))
+      await one.nodes[0]?.acquire(makeAcquireRequest(key, 'x', { tokenFloor: far }))
       await one.nodes[0]?.withdraw(key, 'x')
       one.proxies[2]?.hang()
       const first = await granted(one.store, key, 'a')
       expect(first).toBeGreaterThan(far)
-      await one.store.release(grantOf(key, 'a', first))
+      await one.store.release(makeGrant(key, 'a', first))
       const two = await reach(make, 10_000, 3)
       two.proxies[0]?.hang()
       await waitUntil('the release', async () => (await two.nodes[1]?.inspect(key))?.state === 'free')
@@ -101,7 +101,7 @@ const scenarios: Scenario[] = [
     async run(make) {
       const one = await reach(make, 10_000)
       for (const proxy of one.proxies.slice(0, 3)) proxy.slow(600, 'toClient')
-      expect(await ask(one.store, fresh(), 'a', 500)).toMatchObject({ code: 'STORE_ERROR' })
+      expect(await ask(one.store, uniqueName(), 'a', 500)).toMatchObject({ code: 'STORE_ERROR' })
     },
   },
   {
@@ -111,7 +111,7 @@ const scenarios: Scenario[] = [
       const one = await reach(make, 12_000)
       cut(one, 1)
       const startMs = systemClock.monoMs()
-      expect(isGranted(await ask(one.store, fresh(), 'a'))).toBe(true)
+      expect(isGranted(await ask(one.store, uniqueName(), 'a'))).toBe(true)
       expect(systemClock.monoMs() - startMs).toBeLessThan(10_000) // not one node timeout
     },
   },
@@ -121,7 +121,7 @@ const scenarios: Scenario[] = [
     restarts: true,
     async run(make) {
       const one = await reach(make, 10_000)
-      const key = fresh()
+      const key = uniqueName()
       await granted(one.store, key, 'a')
       await waitUntil('the grant everywhere', async () =>
         (await claimsOf(one.nodes, key)).every((claim) => claim === 'a'),
@@ -135,7 +135,7 @@ const scenarios: Scenario[] = [
         return outcomes[0]?.is === 'unknown' ? undefined : outcomes
       })
       expect(outcome).toMatchObject({ is: 'lost' })
-      await pass(100) // time for any healing in the background
+      await realSleep(100) // time for any healing in the background
       expect(await claimsOf(one.nodes.slice(0, 3), key)).toEqual([undefined, undefined, undefined])
     },
   },
@@ -159,10 +159,10 @@ describe('clients that ask at the same moment', () => {
     const rivals = await Promise.all(parts.map(() => reach(quorumStore, 10_000, masters)))
     for (const [i, { proxies }] of rivals.entries())
       for (const [index, proxy] of proxies.entries()) if (!parts[i]?.includes(index)) proxy.slow(60, 'toServer')
-    const key = fresh()
+    const key = uniqueName()
     // Whether the first round has a winner depends on timing. refusals.test.ts checks that in virtual time.
     const winners = await waitUntil('a winner', async () => {
-      const claims = rivals.map(() => fresh('claim'))
+      const claims = rivals.map(() => uniqueName('claim'))
       const answers = await Promise.all(rivals.map(({ store }, i) => ask(store, key, claims[i] ?? '')))
       const granted = claims.filter((_, i) => isGranted(answers[i] as Answer))
       return granted.length > 0 ? granted : undefined

@@ -3,8 +3,8 @@
 // faults.test.ts checks in virtual time how long calls take while nodes hang.
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { createLeases, LeaseLostError, type LeaseStore, StaleTokenError } from '../../../../src/index.js'
-import { cli, pass, waitUntil } from '../../../servers/redis.js'
-import { fresh, grantOf, HOUR_MS, request } from '../../redis/harness.js'
+import { realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
+import { HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../../redis/harness.js'
 import { claimsOf, expectSound, granted, PATIENT, Quorums, Registers, type Work, workOn } from '../harness.js'
 
 const failure = <T>(asked: Promise<T>) =>
@@ -14,7 +14,7 @@ const failure = <T>(asked: Promise<T>) =>
   )
 
 describe('five masters', () => {
-  const quorums = Quorums.here(5)
+  const quorums = Quorums.forSuite(5)
   let registers: Registers
   let straight: LeaseStore[]
   beforeAll(async () => {
@@ -63,22 +63,22 @@ describe('five masters', () => {
 
   it.each([1, 2])('%i hung: clients continue, and no lease is left there afterwards', async (count) => {
     const hung = [1, 3].slice(0, count)
-    const key = fresh()
+    const key = uniqueName()
     const { store, nodes } = await quorums.reach({ nodeTimeoutMs: 20_000 })
     await granted(store, key, 'warm-up')
     // The slowest node is needed for the next majority, and may not have received the acquire and release yet.
     await grantedEverywhere(nodes, key, 'warm-up')
-    await store.release(grantOf(key, 'warm-up'))
+    await store.release(makeGrant(key, 'warm-up'))
     await waitUntil('the release on every node', async () => (await kept(key)).every((claim) => claim === undefined))
     await freeze(...hung)
     try {
       const token = await granted(store, key, 'a')
-      expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'held', holder: 'holder of a' })
+      expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held', holder: 'holder of a' })
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       expect(await store.inspect(key)).toMatchObject({ claim: 'a', token })
-      expect(await store.release(grantOf(key, 'a', token))).toEqual({ is: 'released' })
-      const contended = fresh()
-      await expectSound(contended, await contend(contended, () => pass(1_000)), registers)
+      expect(await store.release(makeGrant(key, 'a', token))).toEqual({ is: 'released' })
+      const contended = uniqueName()
+      await expectSound(contended, await contend(contended, () => realSleep(1_000)), registers)
     } finally {
       thaw(...hung)
     }
@@ -86,15 +86,15 @@ describe('five masters', () => {
   })
 
   it('3 hung: an acquire gets StoreError, and the holder loses the lease at its deadline', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const { store } = await quorums.reach({ nodeTimeoutMs: 300 })
     const leases = createLeases({ store, closeStore: false, ttlMs: 2_000 })
     const lease = await leases.acquire(key, { waitMs: 30_000 })
     await freeze(0, 1, 2)
     try {
-      expect(await failure(store.acquire(request(key, 'b')))).toMatchObject({ code: 'STORE_ERROR' })
-      expect(await failure(store.acquire(request(fresh(), 'b')))).toMatchObject({ code: 'STORE_ERROR' })
-      expect(await failure(leases.acquire(fresh(), { waitMs: 500 }))).toMatchObject({ code: 'STORE_ERROR' })
+      expect(await failure(store.acquire(makeAcquireRequest(key, 'b')))).toMatchObject({ code: 'STORE_ERROR' })
+      expect(await failure(store.acquire(makeAcquireRequest(uniqueName(), 'b')))).toMatchObject({ code: 'STORE_ERROR' })
+      expect(await failure(leases.acquire(uniqueName(), { waitMs: 500 }))).toMatchObject({ code: 'STORE_ERROR' })
       await waitUntil('the loss', () => lease.signal.aborted)
       expect(lease.signal.reason).toMatchObject({ reason: 'deadline' })
     } finally {
@@ -110,14 +110,14 @@ describe('five masters', () => {
     '%i killed and back without data: held all the time, and healed with its token at the next renewal',
     async (count) => {
       const lost = [2, 4].slice(0, count)
-      const key = fresh()
+      const key = uniqueName()
       const { store, nodes } = await quorums.reach()
       const leases = createLeases({ ...PATIENT, store, renewEveryMs: 500 })
       const lease = await leases.acquire(key)
       await grantedEverywhere(nodes, key, lease.grant.claim)
       await restartEmpty(...lost)
       const other = await quorums.reach()
-      expect(await other.store.acquire(request(key, 'thief'))).toMatchObject({ is: 'held' })
+      expect(await other.store.acquire(makeAcquireRequest(key, 'thief'))).toMatchObject({ is: 'held' })
       await waitUntil(
         'the healing',
         async () => (await kept(key).catch(() => [])).filter((claim) => claim === lease.grant.claim).length === 5,
@@ -127,7 +127,7 @@ describe('five masters', () => {
       expect(lease.held).toBe(true)
       await lease.release()
       await leases.close()
-      const contended = fresh()
+      const contended = uniqueName()
       // The node returns only after the leases with its vote have ended. A bare majority could not afford the loss.
       const work = await contend(contended, async (progress) => {
         await quorums.masters.at(0).kill()
@@ -139,7 +139,7 @@ describe('five masters', () => {
   )
 
   it('when a majority loses its data, the holder learns of the loss, tokens still rise, and the fence holds', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const { store, nodes } = await quorums.reach()
     const leases = createLeases({ ...PATIENT, store })
     const first = await leases.acquire(key)
@@ -166,20 +166,20 @@ describe('five masters', () => {
   })
 
   it('with waitAfterLossMs, restarted nodes have no vote for a key that they have lost', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const { store, nodes } = await quorums.reach()
     await granted(store, key, 'first')
     await grantedEverywhere(nodes, key, 'first')
     await restartEmpty(0, 1, 2)
     const other = await quorums.reach({ waitAfterLossMs: HOUR_MS })
-    expect(await failure(other.store.acquire(request(key, 'early')))).toMatchObject({
+    expect(await failure(other.store.acquire(makeAcquireRequest(key, 'early')))).toMatchObject({
       code: 'STORE_ERROR',
       outcome: 'none',
     })
   })
 
   it('with waitAfterLossMs, a majority that loses its data admits the next holder only after the TTL', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const ttlMs = 1_000
     const [one, other] = [await quorums.reach(), await quorums.reach({ waitAfterLossMs: ttlMs })]
     const leases = createLeases({ store: one.store, closeStore: false, ttlMs, renew: false })
@@ -206,17 +206,17 @@ describe('five masters', () => {
       for (const [index, proxy] of few.proxies.entries()) if (index < 3) on ? proxy.hang() : proxy.heal()
       for (const [index, proxy] of many.proxies.entries()) if (index >= 3) on ? proxy.hang() : proxy.heal()
     }
-    const key = fresh()
-    await waitUntil('a first grant', () => granted(few.store, fresh(), 'a').catch(() => undefined))
-    await granted(many.store, fresh(), 'a')
+    const key = uniqueName()
+    await waitUntil('a first grant', () => granted(few.store, uniqueName(), 'a').catch(() => undefined))
+    await granted(many.store, uniqueName(), 'a')
     cut(true)
-    expect(await failure(few.store.acquire(request(key, 'few')))).toMatchObject({ code: 'STORE_ERROR' })
+    expect(await failure(few.store.acquire(makeAcquireRequest(key, 'few')))).toMatchObject({ code: 'STORE_ERROR' })
     const token = await granted(many.store, key, 'many')
     expect(await many.store.renew([{ key, claim: 'many', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
     cut(false)
-    const again = () => failure(few.store.acquire(request(key, fresh('claim'))))
+    const again = () => failure(few.store.acquire(makeAcquireRequest(key, uniqueName('claim'))))
     await waitUntil('"held"', async () => ((await again()) as { because?: string }).because === 'held')
-    expect(await many.store.release(grantOf(key, 'many', token))).toEqual({ is: 'released' })
+    expect(await many.store.release(makeGrant(key, 'many', token))).toEqual({ is: 'released' })
     const leases = createLeases({ ...PATIENT, store: few.store })
     const next = await leases.acquire(key, { waitMs: 30_000 })
     expect(next.token).toBeGreaterThan(token)
@@ -224,7 +224,7 @@ describe('five masters', () => {
   })
 
   it('competing clients stay exclusive while partitions come and go', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const work: Work = { periods: [], grants: [], lateTokens: [] }
     const ending = new AbortController()
     const processes = await Promise.all([0, 1, 2].map(() => quorums.reach({ nodeTimeoutMs: 200 })))
@@ -239,7 +239,7 @@ describe('five masters', () => {
         second?.swallowReplies()
         if (round % 4 === 3) third?.cut()
       }
-      await pass(250)
+      await realSleep(250)
     }
     for (const { proxies } of processes) for (const proxy of proxies) proxy.heal()
     const before = work.grants.length
@@ -250,30 +250,30 @@ describe('five masters', () => {
   })
 
   it('a refused claim whose requests reach a node late is withdrawn there as well', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const holder = await quorums.reach()
     const token = await granted(holder.store, key, 'holder')
     await waitUntil('the grant everywhere', async () => (await kept(key)).every((claim) => claim === 'holder'))
     const late = await quorums.reach()
-    await granted(late.store, fresh(), 'warm-up')
+    await granted(late.store, uniqueName(), 'warm-up')
     late.proxies[4]?.hang('toServer')
-    expect(await late.store.acquire(request(key, 'late'))).toMatchObject({ is: 'held' })
-    await holder.store.release(grantOf(key, 'holder', token))
+    expect(await late.store.acquire(makeAcquireRequest(key, 'late'))).toMatchObject({ is: 'held' })
+    await holder.store.release(makeGrant(key, 'holder', token))
     await waitUntil('the release', async () => (await kept(key)).every((claim) => claim === undefined))
     late.proxies[4]?.heal() // the acquire arrives at a node that is free by now, and its withdrawal after it
     await waitUntil('the withdrawal', async () => {
-      const answer = await straight[4]?.acquire(request(key, 'late'))
+      const answer = await straight[4]?.acquire(makeAcquireRequest(key, 'late'))
       return answer?.is === 'held' && answer.because === 'ended'
     })
     expect(await kept(key)).not.toContain('late')
   })
 
   it('an acquire whose majority answers after the ttl is over fails, and nothing of it is left', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const { store, proxies } = await quorums.reach({ nodeTimeoutMs: 20_000 })
-    await granted(store, fresh(), 'warm-up')
+    await granted(store, uniqueName(), 'warm-up')
     for (const proxy of proxies.slice(0, 3)) proxy.slow(900, 'toClient')
-    const answer = await failure(store.acquire(request(key, 'slow', { ttlMs: 700 })))
+    const answer = await failure(store.acquire(makeAcquireRequest(key, 'slow', { ttlMs: 700 })))
     expect(answer).toMatchObject({ code: 'STORE_ERROR', outcome: 'unknown' }) // it was granted, for a while
     const leases = createLeases({ ...PATIENT, store, ttlMs: 60_000, callTimeoutMs: 15_000 })
     const lease = await leases.acquire(key, { waitMs: 30_000 })
@@ -285,18 +285,18 @@ describe('five masters', () => {
   })
 
   it('a node that is read-only is no vote, three are a StoreError, and the lease is kept meanwhile', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const { store } = await quorums.reach()
     const leases = createLeases({ ...PATIENT, store })
     const lease = await leases.acquire(key)
     const readOnly = (index: number, on: boolean) =>
-      cli(quorums.masters.at(index).port, 'config', 'set', 'min-replicas-to-write', on ? '1' : '0')
+      redisCli(quorums.masters.at(index).port, 'config', 'set', 'min-replicas-to-write', on ? '1' : '0')
     try {
       await readOnly(0, true)
       expect(await lease.renew()).toBeUndefined()
       await readOnly(1, true)
       await readOnly(2, true)
-      const answer = await failure(store.acquire(request(fresh(), 'b')))
+      const answer = await failure(store.acquire(makeAcquireRequest(uniqueName(), 'b')))
       expect(answer).toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
       expect(String(answer)).toContain('NOREPLICAS')
       expect(lease.held).toBe(true)
@@ -309,17 +309,17 @@ describe('five masters', () => {
   })
 
   it('SCRIPT FLUSH on one node and on all is not noticed', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const { store } = await quorums.reach()
     const flush = (...indexes: number[]) =>
-      Promise.all(indexes.map((index) => cli(quorums.masters.at(index).port, 'script', 'flush')))
+      Promise.all(indexes.map((index) => redisCli(quorums.masters.at(index).port, 'script', 'flush')))
     const token = await granted(store, key, 'a')
     await flush(0)
     expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
     await flush(0, 1, 2, 3, 4)
     expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
     await flush(0, 1, 2, 3, 4)
-    expect(await store.release(grantOf(key, 'a', token))).toEqual({ is: 'released' })
+    expect(await store.release(makeGrant(key, 'a', token))).toEqual({ is: 'released' })
     expect(await granted(store, key, 'b')).toBeGreaterThan(token)
   })
 })

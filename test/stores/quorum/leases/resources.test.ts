@@ -1,11 +1,11 @@
 // The resources that the masters of a quorum hold for a long-running process.
 import { it } from 'vitest'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
-import { Bench } from '../../redis/harness.js'
+import { RedisFixture } from '../../redis/harness.js'
 import { resourcesOf } from '../../redis/resources.js'
 import { expectBoundedResources } from '../../shared/resources.js'
 
-const masters = [Bench.here(), Bench.here(), Bench.here()]
+const masters = [RedisFixture.forSuite(), RedisFixture.forSuite(), RedisFixture.forSuite()]
 
 // A quorum subscribes to one channel for each awaited key, and unsubscribes after ten idle seconds.
 it('after many keys and waits, each master of a quorum holds few connections, channels and scripts', async () => {

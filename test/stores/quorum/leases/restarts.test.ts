@@ -1,9 +1,9 @@
 // What `waitAfterLossMs` answers after three of five nodes have restarted without their data, in virtual time.
 import { expect, it } from 'vitest'
-import { expectStoreError, TTL_MS, world } from '../world.js'
+import { createVirtualQuorum, expectStoreError, TTL_MS } from '../world.js'
 
 async function lostByMajority() {
-  const { clock, client, servers } = world(5, undefined, { waitAfterLossMs: TTL_MS })
+  const { clock, client, servers } = createVirtualQuorum(5, undefined, { waitAfterLossMs: TTL_MS })
   await client().granted('a')
   await clock.advance(1)
   for (const server of servers.slice(0, 3)) server.restartEmpty()

@@ -4,7 +4,7 @@ import { describe, expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { seededRandom } from '../../../../src/testing/index.js'
-import { type MakeQuorum, world } from '../world.js'
+import { createVirtualQuorum, type MakeQuorum } from '../world.js'
 import { good, naiveQuorum } from './naive.js'
 
 const WORK_MS = 100
@@ -20,7 +20,7 @@ interface Split {
 
 /** When each client was granted, in ms since the start, and the greatest number of concurrent holders. */
 async function contend({ nodes, near, fartherMs, seed }: Split, make: MakeQuorum = quorumStore) {
-  const { clock, client } = world(nodes, make, { nodeTimeoutMs: 1_000 })
+  const { clock, client } = createVirtualQuorum(nodes, make, { nodeTimeoutMs: 1_000 })
   const startMs = clock.monoMs()
   const grantedMs: number[] = []
   let [inside, most] = [0, 0]
@@ -33,7 +33,7 @@ async function contend({ nodes, near, fartherMs, seed }: Split, make: MakeQuorum
     inside--
   }
   const ends = near.map((indexes, i) => {
-    const { store, to } = client({ random: seededRandom(seed * 10 + i) })
+    const { store, connections: to } = client({ random: seededRandom(seed * 10 + i) })
     for (const [index, node] of to.entries())
       if (!indexes.includes(index)) node.always('acquire', { delayBeforeMs: fartherMs[i] ?? 0 })
     const leases = createLeases({ store, clock, random: seededRandom(seed * 100 + i), ttlMs: 5_000 })

@@ -13,8 +13,8 @@ import {
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { LONG_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
-import { printedWarnings } from '../../../core/printed.js'
-import { cli, FAILOVER_TEST_MS, RedisCluster, RedisReplication, RedisServer } from '../../../servers/redis.js'
+import { captureWarnings } from '../../../core/printed.js'
+import { FAILOVER_TEST_MS, RedisCluster, RedisReplication, RedisServer, redisCli } from '../../../servers/redis.js'
 import { waitUntil } from '../../../servers/waiting.js'
 import { clientKind, clientKinds } from '../clients.js'
 
@@ -121,7 +121,7 @@ describe.each(clientKinds)('with $name', (kind) => {
     const writer = open(await kind.cluster(cluster))
     await writer.cache.invalidateTag('all')
     await writer.becomeIdle()
-    for (const { port } of cluster.nodes) await cli(port, 'client', 'kill', 'type', 'normal')
+    for (const { port } of cluster.nodes) await redisCli(port, 'client', 'kill', 'type', 'normal')
     await waitUntil('a status', () => writer.tick().then(() => writer.statuses().length > 0))
   })
 
@@ -159,7 +159,7 @@ it(
 )
 
 it('one failover with twelve busy namespaces prints no warning', async () => {
-  const [printed, address] = [printedWarnings(), await movingAddress()]
+  const [printed, address] = [captureWarnings(), await movingAddress()]
   const { cache, clock, link, statuses } = open(await clientKind('ioredis 6').standalone(address.port))
   const namespaces = range(12).map((i) => cache.namespace(`rows${i}`, { load: new Table().load }))
   const readAll = () => Promise.all(namespaces.map((rows) => rows.get(1)))

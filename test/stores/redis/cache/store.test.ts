@@ -8,8 +8,8 @@ import { redisCacheStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { tcpProxy } from '../../../../src/testing/proxy.js'
 import { LONG_MS, openCache, range, Table, versionOf } from '../../../cache/helpers.js'
-import { cli, FAILOVER_TEST_MS, RedisCluster, RedisReplication, RedisServer } from '../../../servers/redis.js'
-import { pass, waitUntil } from '../../../servers/waiting.js'
+import { FAILOVER_TEST_MS, RedisCluster, RedisReplication, RedisServer, redisCli } from '../../../servers/redis.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { type Connected, clientKind, repeatingClient } from '../clients.js'
 
 const ENTRY = 'holdfast:cache:{rows:1}'
@@ -46,7 +46,7 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
     const loads = { running: 0, most: 0, stop: false }
     const load = async (id: number) => {
       loads.most = Math.max(loads.most, ++loads.running)
-      await pass(20)
+      await realSleep(20)
       loads.running--
       return table.read(id)
     }
@@ -92,17 +92,17 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
     const { cache, table, rows, settings, cachedVersion } = await open(kind.standalone(port))
     const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
     await Promise.all([rows.get(1), tagged.get(1)])
-    await cli(port, 'config', 'set', 'maxmemory', '1')
+    await redisCli(port, 'config', 'set', 'maxmemory', '1')
     expect(await versionOf(rows.get(2))).toBe(1)
     expect([await cachedVersion(1), table.loads]).toEqual([1, 3])
     await cache.namespace('new', { consistency: 'strong' }).update(1, async () => {})
     await rows.update(1, async () => table.write(1))
     await cache.invalidateTag('all')
-    expect(await cli(port, 'exists', ENTRY)).toBe('0')
+    expect(await redisCli(port, 'exists', ENTRY)).toBe('0')
     expect(cache.events).toMatchObject([
       { type: 'store-full', cause: { message: expect.stringMatching(/^(?!.*lease).*maxmemory/) } },
     ])
-    await cli(port, 'config', 'set', 'maxmemory', '0')
+    await redisCli(port, 'config', 'set', 'maxmemory', '0')
     expect([await cachedVersion(1), await versionOf(tagged.get(1))]).toEqual([2, 2])
   })
 
@@ -112,7 +112,7 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
       const { servers, connecting, node, replica } = await (topology === 'Cluster' ? inCluster() : throughSentinel())
       const { table, rows, cachedVersion } = await open(connecting, QUICK)
       await cachedVersion(1)
-      await waitUntil('replication', async () => (await cli(replica.port, 'keys', ENTRY)) === ENTRY)
+      await waitUntil('replication', async () => (await redisCli(replica.port, 'keys', ENTRY)) === ENTRY)
       await node.kill()
       await rows.update(1, async () => table.write(1))
       expect(await versionOf(rows.get(1))).toBe(2)
@@ -129,7 +129,7 @@ describe.each(['ioredis 6', 'node-redis 6'].map(clientKind))('with $name', (kind
     store.subscribe(() => {})()
     await store.probe()
     // The application's connection remains, and the one that asks.
-    await expect.poll(() => cli(port, 'info', 'clients'), { timeout: LONG_MS }).toContain('connected_clients:2')
+    await expect.poll(() => redisCli(port, 'info', 'clients'), { timeout: LONG_MS }).toContain('connected_clients:2')
   })
 
   async function inCluster() {
@@ -158,9 +158,9 @@ describe('in Redis', () => {
     const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
     const commandsOf = async (call: () => Promise<unknown>) => {
       for (const _ of range(2)) await call()
-      await cli(port, 'config', 'resetstat')
+      await redisCli(port, 'config', 'resetstat')
       await call()
-      return (await cli(port, 'info', 'commandstats')).match(/(?<=cmdstat_)(mget|eval\w*):calls=\d+/g)
+      return (await redisCli(port, 'info', 'commandstats')).match(/(?<=cmdstat_)(mget|eval\w*):calls=\d+/g)
     }
     expect(await commandsOf(() => rows.get(1))).toEqual(['mget:calls=1'])
     expect(await commandsOf(() => rows.getMany(range(100)))).toEqual(['mget:calls=1'])
@@ -182,12 +182,12 @@ describe('in Redis', () => {
   it('an entry is one key with an expiry and a header of at most 40 bytes', async () => {
     const { port, table, rows } = await setUp()
     await rows.get(1)
-    expect(await cli(port, 'keys', `${ENTRY}*`)).toBe(ENTRY)
-    expect((await cli(port, 'get', ENTRY)).split('\n')).toEqual([
+    expect(await redisCli(port, 'keys', `${ENTRY}*`)).toBe(ENTRY)
+    expect((await redisCli(port, 'get', ENTRY)).split('\n')).toEqual([
       expect.stringMatching(/^1 .{1,37}$/),
       JSON.stringify(table.read(1)),
     ])
-    expect(Number(await cli(port, 'pttl', ENTRY))).toBeGreaterThan(400_000)
+    expect(Number(await redisCli(port, 'pttl', ENTRY))).toBeGreaterThan(400_000)
   })
 
   it.each([
@@ -197,7 +197,7 @@ describe('in Redis', () => {
     ['lpush', 'a list'],
   ])('a key written by %s "%s" is a miss, and is replaced', async (command, text) => {
     const { port, rows } = await setUp()
-    await cli(port, command, ENTRY, text)
+    await redisCli(port, command, ENTRY, text)
     expect([await versionOf(rows.get(1)), await versionOf(rows.get(1)), rows.stats.hits]).toEqual([1, 1, 1])
   })
 
@@ -215,8 +215,8 @@ describe('in Redis', () => {
     const strong = cache.namespace('rows', { consistency: 'strong', writeTimeoutMs: 600_000 })
     await expect(strong.update(2, () => Promise.reject(new Error('lost')))).rejects.toThrow('lost')
     const expires: Record<string, boolean> = {}
-    for (const key of (await cli(port, 'keys', '*')).split('\n')) {
-      expires[key.replace('holdfast:cache:', '')] = (await cli(port, 'pttl', key)) !== '-1'
+    for (const key of (await redisCli(port, 'keys', '*')).split('\n')) {
+      expires[key.replace('holdfast:cache:', '')] = (await redisCli(port, 'pttl', key)) !== '-1'
     }
     expect(expires).toEqual({
       '{rows:1}': true,
@@ -237,7 +237,7 @@ describe('in Redis', () => {
     await tagged.get(1)
     table.write(1)
     await cache.invalidateTag('all')
-    expect(await cli(port, 'del', 'holdfast:cache:{meta}:tags', 'holdfast:cache:{meta}:tag:all')).toBe('2')
+    expect(await redisCli(port, 'del', 'holdfast:cache:{meta}:tags', 'holdfast:cache:{meta}:tag:all')).toBe('2')
     await tagged.get(2)
     expect(await versionOf(tagged.get(1))).toBe(2)
   })
@@ -245,7 +245,7 @@ describe('in Redis', () => {
   it('the first load with a tag is discarded if version 0.2 has invalidated any tag meanwhile', async () => {
     const { port, cache, table, settings } = await setUp()
     const tagged = cache.namespace('tagged', { ...settings, tags: () => ['all'] })
-    await tagged.get(1, (id) => cli(port, 'incr', 'holdfast:cache:{meta}:tags').then(() => table.load(id)))
+    await tagged.get(1, (id) => redisCli(port, 'incr', 'holdfast:cache:{meta}:tags').then(() => table.load(id)))
     expect(tagged.stats.discardedLoads).toBe(1)
   })
 
@@ -278,7 +278,7 @@ describe('in Redis', () => {
   it('a user without the right to use channels reads eventual values, which are fresh after 800 ms', async () => {
     const { port } = await started(RedisServer.start())
     const commands = 'evalsha eval mget get set del incr persist pttl pexpireat hget hmget hgetall hset hdel time info'
-    await cli(
+    await redisCli(
       port,
       'acl',
       'setuser',

@@ -8,7 +8,7 @@ import { createDriver } from '../../../../src/stores/redis/driver/client.js'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisCacheStore, redisStore } from '../../../../src/stores/redis/index.js'
 import { RedisCluster } from '../../../servers/redis.js'
-import { fresh, granted, grantOf, HOUR_MS } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeGrant, uniqueName } from '../harness.js'
 
 let cluster: RedisCluster
 beforeAll(async () => {
@@ -27,15 +27,15 @@ describe.each([
     return client
   }
   /** So many keys that every node gets several. */
-  const manyKeys = () => Array.from({ length: 40 }, () => fresh())
+  const manyKeys = () => Array.from({ length: 40 }, () => uniqueName())
 
   it('with auto-pipelining, leases are acquired and released during and after the move of a slot', async () => {
     const store = redisStore(connect())
     const keys = manyKeys()
     const useAll = async () => {
-      const claim = fresh()
-      await Promise.all(keys.map((key) => granted(store, key, claim)))
-      const results = await Promise.all(keys.map((key) => store.release(grantOf(key, claim))))
+      const claim = uniqueName()
+      await Promise.all(keys.map((key) => acquireOrThrow(store, key, claim)))
+      const results = await Promise.all(keys.map((key) => store.release(makeGrant(key, claim))))
       expect(results).toEqual(keys.map(() => ({ is: 'released' })))
     }
     await useAll()
@@ -63,7 +63,7 @@ describe.each([
   it('with auto-pipelining, a rejected command fails alone, and its neighbors run exactly once', async () => {
     const client = connect()
     const driver = createDriver(client)
-    const key = fresh()
+    const key = uniqueName()
     await client.set(key, '0')
     const results = await Promise.allSettled([
       driver.send(key, ['incr', key]),

@@ -3,8 +3,8 @@ import { expect, it } from 'vitest'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import { UNRESPONSIVE_AFTER_MS } from '../../../../src/stores/shared/connection-replacer.js'
 import { clientKind } from '../clients.js'
-import { granted, grantOf, HOUR_MS } from '../harness.js'
-import { connectionOf, startServer } from './recovery.js'
+import { acquireOrThrow, HOUR_MS, makeGrant } from '../harness.js'
+import { openConnection, startServer } from './recovery.js'
 
 const block = (ms: number) => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms)
 const nextTurn = () => new Promise((resolve) => setImmediate(resolve))
@@ -13,8 +13,8 @@ it('renewals that are in flight while a job blocks the event loop for six second
   const { port } = await startServer(test)
   const holders = await Promise.all(
     ['ioredis 6', 'node-redis 6'].map(async (name) => {
-      const store = redisStore(connectionOf(() => clientKind(name).create.standalone(port), test))
-      const grant = grantOf(name, 'a', await granted(store, name, 'a'))
+      const store = redisStore(openConnection(() => clientKind(name).create.standalone(port), test))
+      const grant = makeGrant(name, 'a', await acquireOrThrow(store, name, 'a'))
       const renew = () => store.renew([{ ...grant, ttlMs: HOUR_MS }])
       await renew() // loads the script
       return renew

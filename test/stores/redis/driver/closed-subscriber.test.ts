@@ -5,7 +5,7 @@ import type { Socket } from 'node:net'
 import { expect, it } from 'vitest'
 import { systemClock } from '../../../../src/core/clock.js'
 import { createDriver } from '../../../../src/stores/redis/driver/client.js'
-import { cli, isRedis6, RedisServer } from '../../../servers/redis.js'
+import { isRedis6, RedisServer, redisCli } from '../../../servers/redis.js'
 import { clientKind } from '../clients.js'
 import { quiet, started } from './recovery.js'
 
@@ -22,7 +22,7 @@ it.skipIf(await isRedis6())(
     test.onTestFinished(close)
     const subscriber = createDriver(client).subscriber(true, { onMessage: quiet, onUp: quiet })
     await subscriber.subscribe('key')
-    const [, port] = / addr=\S+:(\d+) /.exec(await cli(server.port, 'client', 'list', 'type', 'pubsub')) ?? []
+    const [, port] = / addr=\S+:(\d+) /.exec(await redisCli(server.port, 'client', 'list', 'type', 'pubsub')) ?? []
     const socket = sockets.find(({ localPort }) => localPort === Number(port))
     await server.freeze()
     expect(socket?.destroyed).toBe(false)

@@ -15,10 +15,10 @@ import {
 } from '../../../../src/stores/redis/index.js'
 import { openCache, range, Table, versionOf } from '../../../cache/helpers.js'
 import { intercepting } from '../../../fence/prune-cases.js'
-import { asks, ran } from '../../../idempotency/record-cases.js'
-import { cli, type RedisCluster, RedisServer } from '../../../servers/redis.js'
+import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
+import { type RedisCluster, RedisServer, redisCli } from '../../../servers/redis.js'
 import { clientKind, clientKinds } from '../clients.js'
-import { fresh, granted, grantOf, HOUR_MS } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeGrant, uniqueName } from '../harness.js'
 
 let server: RedisServer
 beforeAll(async () => {
@@ -58,29 +58,31 @@ describe.each(clients)('a Cluster behind one address, $name', ({ kind, as }) => 
   afterAll(() => close?.())
 
   it('40 leases that are acquired, renewed, listed, released and pruned together are all served', async () => {
-    const store = redisStore(client, { prefix: `${fresh('many')}:` })
+    const store = redisStore(client, { prefix: `${uniqueName('many')}:` })
     const keys = Array.from({ length: 40 }, (_, i) => `job-${i}`)
-    await Promise.all(keys.map((key) => granted(store, key, 'a')))
+    await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const renewed = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
     expect(renewed.filter(({ is }) => is !== 'renewed')).toEqual([])
     const listed: string[] = []
     for await (const { key, state } of store.list()) if (state === 'held') listed.push(key)
     expect(listed).toHaveLength(40)
-    const released = await Promise.all(keys.map((key) => store.release(grantOf(key, 'a'))))
+    const released = await Promise.all(keys.map((key) => store.release(makeGrant(key, 'a'))))
     expect(released.filter(({ is }) => is !== 'released')).toEqual([])
     expect(await store.prune({ olderThanMs: 0 })).toBe(40)
     await store.close()
   })
 
   it('40 idempotency records that are begun together all run', async () => {
-    const records = redisRecords(client, { prefix: `${fresh('records')}:` })
-    const begun = await Promise.all(Array.from({ length: 40 }, (_, i) => ran(records, asks({ key: `order-${i}` }))))
+    const records = redisRecords(client, { prefix: `${uniqueName('records')}:` })
+    const begun = await Promise.all(
+      Array.from({ length: 40 }, (_, i) => ran(records, makeBeginRequest({ key: `order-${i}` }))),
+    )
     expect(begun.map(({ attempt }) => attempt)).toEqual(new Array(40).fill(1))
   })
 
   it('40 cache entries are invalidated and read together', async () => {
     const [cache, table] = [
-      openCache({ store: redisCacheStore(client, { prefix: `${fresh('cache')}:` }) }),
+      openCache({ store: redisCacheStore(client, { prefix: `${uniqueName('cache')}:` }) }),
       new Table(),
     ]
     const rows = cache.namespace('rows', { load: table.load, ttlMs: HOUR_MS })
@@ -90,24 +92,24 @@ describe.each(clients)('a Cluster behind one address, $name', ({ kind, as }) => 
   })
 
   it('a fence keeps an older token out, and a client for Clusters finds the same fence', async () => {
-    const prefix = `${fresh('fence')}:`
+    const prefix = `${uniqueName('fence')}:`
     const fence = redisFence(client, { prefix })
-    const key = fresh()
+    const key = uniqueName()
     await fence.install()
-    await fence.set(grantOf(key, 'b', token + 1), key, 'b')
-    await expect(fence.set(grantOf(key, 'a', token), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
-    await expect(fence.set(grantOf(key, 'b', token + 1), 'elsewhere', 'b')).rejects.toThrow('must be in the slot')
+    await fence.set(makeGrant(key, 'b', token + 1), key, 'b')
+    await expect(fence.set(makeGrant(key, 'a', token), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+    await expect(fence.set(makeGrant(key, 'b', token + 1), 'elsewhere', 'b')).rejects.toThrow('must be in the slot')
     const cluster = new Cluster([{ port: server.port }])
     const same = redisFence(cluster, { prefix })
-    await expect(same.set(grantOf(key, 'a', token), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+    await expect(same.set(makeGrant(key, 'a', token), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
     cluster.disconnect()
   })
 
   it('a fence without install() keeps an older token out', async () => {
-    const fence = redisFence(client, { prefix: `${fresh('fence')}:`, birthMark: false })
-    const key = fresh()
-    await fence.set(grantOf(key, 'b', token), key, 'b')
-    await expect(fence.set(grantOf(key, 'a', token - 1), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+    const fence = redisFence(client, { prefix: `${uniqueName('fence')}:`, birthMark: false })
+    const key = uniqueName()
+    await fence.set(makeGrant(key, 'b', token), key, 'b')
+    await expect(fence.set(makeGrant(key, 'a', token - 1), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
   })
 })
 
@@ -121,7 +123,7 @@ describe('the limit of 3,999 arguments that ElastiCache Serverless has', () => {
   }
 
   it('a cache reads and invalidates 4,200 tags on a Cluster within the limit of arguments', async () => {
-    const { store, largest } = await measuredStore(`${fresh('cache')}:`)
+    const { store, largest } = await measuredStore(`${uniqueName('cache')}:`)
     const [cache, table, ids] = [openCache({ store }), new Table(), range(140)]
     const tagsOf = (id: number) => range(30).map((n) => `${id}/${n}`)
     const rows = cache.namespace('rows', { load: table.load, ttlMs: HOUR_MS, tags: (_, id) => tagsOf(id) })
@@ -133,7 +135,7 @@ describe('the limit of 3,999 arguments that ElastiCache Serverless has', () => {
   })
 
   it('each operation of a cache on a full batch in one slot stays within the limit of arguments', async () => {
-    const { store, largest } = await measuredStore(`{${fresh('cache')}}:`)
+    const { store, largest } = await measuredStore(`{${uniqueName('cache')}}:`)
     const names = range(NAMES_PER_CALL_MAX).map((id) => `{rows:${id}}`)
     const offer = { kind: 'replace', shape: 'v1', version: '1', tags: [], ttlMs: HOUR_MS, payload: '1' } as const
     const offers = names.map((name): Invalidation => ({ ...offer, name }))
@@ -152,13 +154,13 @@ describe('the limit of 3,999 arguments that ElastiCache Serverless has', () => {
 
 describe('a user who may not run some commands', () => {
   async function userWithout(...commands: string[]) {
-    const user = { username: fresh('user'), password: 'secret' }
+    const user = { username: uniqueName('user'), password: 'secret' }
     // Redis 6 cannot forbid a single subcommand, but it can allow the others.
     const others = ['cluster|info', 'cluster|myid', 'cluster|slots'].filter((command) => !commands.includes(command))
     const forbid = (command: string) =>
       command.startsWith('cluster|') ? ['-cluster', ...others.map((other) => `+${other}`)] : [`-${command}`]
     const rules = ['on', '>secret', '~*', '&*', '+@all', ...commands.flatMap(forbid)]
-    expect(await cli(server.port, 'acl', 'setuser', user.username, ...rules)).toBe('OK')
+    expect(await redisCli(server.port, 'acl', 'setuser', user.username, ...rules)).toBe('OK')
     return user
   }
 
@@ -167,13 +169,13 @@ describe('a user who may not run some commands', () => {
     [['scan'], 'STORE_ERROR'],
     [['eval', 'evalsha'], 'STORE_ERROR'],
   ])('without %j, a listing through a client for Clusters gives %j', async (commands, expected) => {
-    const prefix = `${fresh('listed')}:`
+    const prefix = `${uniqueName('listed')}:`
     const open = (redisOptions = {}) => {
       const cluster = new Cluster([{ host: '127.0.0.1', port: server.port }], { redisOptions })
       onTestFinished(() => cluster.disconnect())
       return redisStore(cluster, { prefix })
     }
-    await granted(open(), 'job', 'a')
+    await acquireOrThrow(open(), 'job', 'a')
     const store = open(await userWithout(...commands))
     const listing = async () => {
       const keys: string[] = []
@@ -196,10 +198,10 @@ it('a grant that waits for replicas is written although the Cluster has forgotte
   const { client, close } = await clientKind('node-redis 6').cluster({ ports: [server.port] } as RedisCluster)
   onTestFinished(close)
   const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 1 })
-  const key = fresh()
+  const key = uniqueName()
   await store.inspect(key)
-  await cli(server.port, 'script', 'flush')
-  await expect(granted(store, key, 'a')).rejects.toThrow('1 replicas had to confirm it')
+  await redisCli(server.port, 'script', 'flush')
+  await expect(acquireOrThrow(store, key, 'a')).rejects.toThrow('1 replicas had to confirm it')
   expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
   await store.close()
 })

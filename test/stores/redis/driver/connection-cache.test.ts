@@ -5,9 +5,18 @@ import { redisCacheStore, redisStore } from '../../../../src/stores/redis/index.
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { loadModules } from '../../../cache/simulation/library.js'
 import { freePort } from '../../../servers/ports.js'
-import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
 import { clientKind } from '../clients.js'
-import { connectionOf, lockerOn, quiet, RESUME_MS, started, startProxy, startServer, succeeds } from './recovery.js'
+import {
+  createLockProbe,
+  openConnection,
+  quiet,
+  RECOVERY_TIMEOUT_MS,
+  started,
+  startProxy,
+  startServer,
+  succeeds,
+} from './recovery.js'
 
 /** Returns the first value that is read through the new client. */
 async function readAfterFailover(name: string, cacheStoreOn: typeof redisCacheStore, test: TestContext) {
@@ -15,24 +24,24 @@ async function readAfterFailover(name: string, cacheStoreOn: typeof redisCacheSt
   const replica = await started(RedisServer.replicaOf(primary), test)
   const target = { port: primary.port }
   const { port } = await startProxy(target, test)
-  const storeRedis = connectionOf(() => clientKind(name).create.standalone(port), test)
+  const storeRedis = openConnection(() => clientKind(name).create.standalone(port), test)
   // This clock stands still, so the cache keeps trusting the status that it has read.
   const cache = createCache({ store: cacheStoreOn(storeRedis), clock: new VirtualClock(), onEvent: quiet })
   let row = 'stale'
   const users = cache.namespace('users', { ttlMs: 600_000, load: (_: number) => row })
   await users.get(1)
-  await waitUntil('the entry on the replica', async () => (await cli(replica.port, 'keys', '*users*1*')) !== '')
+  await waitUntil('the entry on the replica', async () => (await redisCli(replica.port, 'keys', '*users*1*')) !== '')
 
-  await cli(replica.port, 'replicaof', 'no', 'one')
+  await redisCli(replica.port, 'replicaof', 'no', 'one')
   row = 'fresh'
   await users.invalidate(1) // reaches only the old primary
   target.port = replica.port
-  await cli(primary.port, 'replicaof', '127.0.0.1', String(await freePort()))
-  await succeeds(lockerOn(redisStore(storeRedis), test, RESUME_MS), 'after the failover')
+  await redisCli(primary.port, 'replicaof', '127.0.0.1', String(await freePort()))
+  await succeeds(createLockProbe(redisStore(storeRedis), test, RECOVERY_TIMEOUT_MS), 'after the failover')
   return await users.get(1)
 }
 
-describe.concurrent('the cache on redisConnection', { timeout: 2 * RESUME_MS }, () => {
+describe.concurrent('the cache on redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () => {
   it.for(['ioredis 6', 'node-redis 6'])('%s: a new client returns no invalidated value', async (name, test) => {
     test.expect(await readAfterFailover(name, redisCacheStore, test)).toBe('fresh')
   })

@@ -9,17 +9,17 @@ import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { type RedisConnection, redisCacheStore, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { UNRESPONSIVE_AFTER_MS } from '../../../../src/stores/shared/connection-replacer.js'
 import { freePort } from '../../../servers/ports.js'
-import { cli, RedisCluster, RedisReplication, type RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisCluster, RedisReplication, type RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
 import { RedisAddress } from '../../../servers/redis-address.js'
 import { clientKind, clientKinds } from '../clients.js'
-import { fresh, HOUR_MS, request } from '../harness.js'
+import { HOUR_MS, makeAcquireRequest, uniqueName } from '../harness.js'
 import {
-  connectionOf,
+  createLockProbe,
   expectRecovery,
   leasesWithoutPolling,
-  lockerOn,
+  openConnection,
   quiet,
-  RESUME_MS,
+  RECOVERY_TIMEOUT_MS,
   startAddress,
   started,
   startProxy,
@@ -32,18 +32,18 @@ vi.setConfig({ maxConcurrency: 32 })
 const LIBRARIES = ['ioredis 6', 'node-redis 6']
 
 const connectionTo = (name: string, port: number, test: TestContext) =>
-  connectionOf(() => clientKind(name).create.standalone(port), test)
+  openConnection(() => clientKind(name).create.standalone(port), test)
 
 /** Returns a function that takes a lock, calls `once` and caches a value. It returns false after a miss. */
 function allFeaturesOn(storeRedis: RedisConnection, test: TestContext, tag = ''): () => Promise<boolean> {
-  const lock = lockerOn(redisStore(storeRedis, { prefix: `${tag}lock:` }), test)
+  const lock = createLockProbe(redisStore(storeRedis, { prefix: `${tag}lock:` }), test)
   const records = redisRecords(storeRedis, { prefix: `${tag}record:` })
   const cache = createCache({ store: redisCacheStore(storeRedis), onEvent: quiet })
   test.onTestFinished(() => cache.close().catch(quiet))
   let loads = 0
   const rows = cache.namespace('rows', { load: (_: string) => ++loads })
   return async () => {
-    const key = fresh()
+    const key = uniqueName()
     await lock()
     await once(records, { key, fingerprint: 'same', callTimeoutMs: 1_000 }, () => true)
     const first = await rows.get(key)
@@ -72,7 +72,7 @@ async function slowUplink(port: number, bytesPerSecond: number, test: TestContex
   return uplink
 }
 
-describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
+describe.concurrent('redisConnection', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () => {
   it.for(clientKinds)(
     '$name: all features resume after a failover at one address and after silence',
     async (kind, test) => {
@@ -85,14 +85,14 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     '%s: locks resume after both events in a Cluster of one shard at one address',
     async (name, test) => {
       const address = await startAddress(test, RedisAddress.clustered())
-      await expectRecovery([address], lockerOn(redisStore(connectionTo(name, address.proxy.port, test)), test))
+      await expectRecovery([address], createLockProbe(redisStore(connectionTo(name, address.proxy.port, test)), test))
     },
   )
 
   it('a quorum resumes after both events on all its nodes', async (test) => {
     const addresses = await Promise.all([1, 2, 3].map(() => startAddress(test)))
     const nodes = addresses.map(({ proxy }) => redisStore(connectionTo('ioredis 6', proxy.port, test)))
-    await expectRecovery(addresses, lockerOn(quorumStore(nodes), test))
+    await expectRecovery(addresses, createLockProbe(quorumStore(nodes), test))
   })
 
   it.for(LIBRARIES)('%s: after a failover, a release wakes a waiter that had subscribed before', async (name, test) => {
@@ -100,10 +100,10 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     const storeRedis = connectionTo(name, address.proxy.port, test)
     const lease = await leasesWithoutPolling(storeRedis).acquire('key')
     const waiting = leasesWithoutPolling(storeRedis).acquire('key')
-    const isSubscribed = async () => (await cli(address.primary.port, 'pubsub', 'channels')) !== ''
+    const isSubscribed = async () => (await redisCli(address.primary.port, 'pubsub', 'channels')) !== ''
     await waitUntil('the subscription', isSubscribed)
     await address.failOver()
-    await succeeds(lockerOn(redisStore(storeRedis), test), 'after the failover')
+    await succeeds(createLockProbe(redisStore(storeRedis), test), 'after the failover')
     await waitUntil('the subscription on the new primary', isSubscribed)
     await lease.release()
     test.expect((await waiting).token).toBeGreaterThan(lease.token)
@@ -114,7 +114,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     await hung.freeze()
     const target = { port: hung.port }
     const proxy = await startProxy(target, test)
-    const acquiring = redisStore(connectionTo(name, proxy.port, test)).acquire(request('key', 'a'))
+    const acquiring = redisStore(connectionTo(name, proxy.port, test)).acquire(makeAcquireRequest('key', 'a'))
     await waitUntil('the first connection', () => proxy.counts.accepted === 1)
     target.port = healthy.port
     test.expect(await acquiring).toMatchObject({ is: 'granted' })
@@ -126,7 +126,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     const store = redisStore(connectionTo(name, proxy.port, test))
     await store.inspect('connected')
     proxy.halfOpen('server')
-    await test.expect(store.acquire(request('key', 'a'))).rejects.toMatchObject({ outcome: 'unknown' })
+    await test.expect(store.acquire(makeAcquireRequest('key', 'a'))).rejects.toMatchObject({ outcome: 'unknown' })
     test.expect(await store.inspect('key')).toBeNull()
   })
 
@@ -136,9 +136,9 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
       const server = await startServer(test)
       const proxy = await startProxy(server, test)
       const ports = [proxy.port]
-      const storeRedis = connectionOf(() => clientKind(name).create.standalone(ports.pop() ?? server.port), test)
+      const storeRedis = openConnection(() => clientKind(name).create.standalone(ports.pop() ?? server.port), test)
       await redisRecords(storeRedis).inspect('connected')
-      const lock = lockerOn(redisStore(storeRedis), test)
+      const lock = createLockProbe(redisStore(storeRedis), test)
       proxy.swallowReplies()
       // On a slow machine, the client can already have been replaced, so that this call bypasses the proxy.
       const settled = vi.fn()
@@ -154,7 +154,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     const ports = [first.port]
     const create = () =>
       clientKind('ioredis 5').create.standalone(ports.pop() ?? second.port, { maxRetriesPerRequest: null })
-    const store = redisStore(connectionOf(create, test))
+    const store = redisStore(openConnection(create, test))
     await store.inspect('connected')
     await first.kill()
     await test.expect(store.inspect('key')).rejects.toThrow('Connection is closed')
@@ -165,8 +165,8 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     ['node-redis 6', { socket: { reconnectStrategy: false } }],
   ])('%s: a client that has given up is replaced', async ([name, options], test) => {
     const server = await startServer(test)
-    const lock = lockerOn(
-      redisStore(connectionOf(() => clientKind(name).create.standalone(server.port, options), test)),
+    const lock = createLockProbe(
+      redisStore(openConnection(() => clientKind(name).create.standalone(server.port, options), test)),
       test,
     )
     await succeeds(lock, 'at first')
@@ -184,12 +184,12 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     )
     const storeRedis = connectionTo(name, uplink.port, test)
     const records = redisRecords(storeRedis)
-    const options = { fingerprint: 'same', callTimeoutMs: RESUME_MS, ttlMs: HOUR_MS }
+    const options = { fingerprint: 'same', callTimeoutMs: RECOVERY_TIMEOUT_MS, ttlMs: HOUR_MS }
     await once(records, { ...options, key: 'small' }, () => 'loads the scripts')
     await once(records, { ...options, key: 'large' }, () => result)
     test.expect(await once(records, { ...options, key: 'large' }, () => 'ran again')).toBe(result)
     test.expect(uplink.bytes).toBeLessThan(2 * result.length)
-    await lockerOn(redisStore(storeRedis), test, RESUME_MS)()
+    await createLockProbe(redisStore(storeRedis), test, RECOVERY_TIMEOUT_MS)()
   })
 
   it.for(LIBRARIES)(
@@ -198,7 +198,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
       const replication = await started(RedisReplication.start(), test)
       const [primary, replica] = replication.servers as [RedisServer, RedisServer]
       const work = allFeaturesOn(
-        connectionOf(() => clientKind(name).create.sentinel(replication), test),
+        openConnection(() => clientKind(name).create.sentinel(replication), test),
         test,
       )
       await succeeds(work, 'at first')
@@ -211,7 +211,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     const cluster = await started(RedisCluster.start({ replicas: true }), test)
     const { node, replica } = await cluster.shardOf(hashSlot('{lost}'))
     const work = allFeaturesOn(
-      connectionOf(() => clientKind(name).create.cluster(cluster), test),
+      openConnection(() => clientKind(name).create.cluster(cluster), test),
       test,
       '{lost}',
     )
@@ -225,7 +225,7 @@ describe.concurrent('redisConnection', { timeout: 4 * RESUME_MS }, () => {
     const seeds = [{ ports: [await freePort()] }]
     const create = () => clientKind('node-redis 6').create.cluster(seeds.pop() ?? cluster)
     test
-      .expect(await redisStore(connectionOf(create, test)).acquire(request('key', 'a')))
+      .expect(await redisStore(openConnection(create, test)).acquire(makeAcquireRequest('key', 'a')))
       .toMatchObject({ is: 'granted' })
   })
 })

@@ -17,15 +17,15 @@ import {
   redisStore,
 } from '../../../../src/stores/redis/index.js'
 import { freePort } from '../../../servers/ports.js'
-import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
 import { clientKind, clientKinds } from '../clients.js'
-import { granted, HOUR_MS } from '../harness.js'
+import { acquireOrThrow, HOUR_MS } from '../harness.js'
 import {
-  connectionOf,
-  lockerOn,
+  createLockProbe,
   messageOfFailure,
+  openConnection,
   quiet,
-  RESUME_MS,
+  RECOVERY_TIMEOUT_MS,
   startAddress,
   started,
   startProxy,
@@ -40,13 +40,13 @@ const printed = (value: unknown) => inspect(value, { depth: 9, showHidden: true 
 
 /** The first error of a lock, of `once` and of the cache, each on its own connection. */
 async function firstErrors(create: () => RedisClient, test: TestContext): Promise<string[]> {
-  const [forLock, forOnce, forCache] = [1, 2, 3].map(() => connectionOf(create, test))
+  const [forLock, forOnce, forCache] = [1, 2, 3].map(() => openConnection(create, test))
   const events: CacheEvent[] = []
   const store = redisCacheStore(forCache as never)
   const cache = createCache({ store, storeTimeoutMs: 3_000, onEvent: (event) => events.push(event) })
   test.onTestFinished(() => cache.close().catch(quiet))
   const errors = await Promise.all([
-    lockerOn(redisStore(forLock as never), test, 3_000)().catch((error) => error),
+    createLockProbe(redisStore(forLock as never), test, 3_000)().catch((error) => error),
     once(redisRecords(forOnce as never), { key: 'key', fingerprint: 'same', callTimeoutMs: 3_000 }, quiet).catch(
       (error) => error,
     ),
@@ -62,25 +62,25 @@ async function firstErrors(create: () => RedisClient, test: TestContext): Promis
 /** On a busy machine, a call can time out before its client has learnt the cause. So the calls are repeated. */
 async function expectFirstErrors(create: () => RedisClient, cause: string | RegExp, test: TestContext): Promise<void> {
   let messages: string[] = []
-  const endMonoMs = systemClock.monoMs() + RESUME_MS
+  const endMonoMs = systemClock.monoMs() + RECOVERY_TIMEOUT_MS
   do messages = await firstErrors(create, test)
   while (!messages.every((message) => message.match(cause)) && systemClock.monoMs() < endMonoMs)
   for (const message of messages) test.expect(message).toMatch(cause)
 }
 
-describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
+describe.concurrent('redisConnection', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () => {
   it.for(clientKinds)('$name: a connected client is refused, and stays open', async (kind, test) => {
     const { client, close } = await kind.standalone((await startServer(test)).port)
     test.onTestFinished(close)
-    await granted(redisStore(client), 'before', 'a')
+    await acquireOrThrow(redisStore(client), 'before', 'a')
     test.expect(() => redisConnection(client as never)).toThrow('create must be a function that returns a new client')
     test.expect(() => redisConnection(() => client)).toThrow('already in use')
-    await granted(redisStore(client), 'after', 'a')
+    await acquireOrThrow(redisStore(client), 'after', 'a')
   })
 
   it('a client that was returned before, a promise and a URL are refused', (test) => {
     const client = createClient()
-    connectionOf(() => client, test)
+    openConnection(() => client, test)
     test.expect(() => redisConnection(() => client)).toThrow('already in use')
     test.expect(() => redisConnection((async () => createClient()) as never)).toThrow('do not call connect()')
     const url = `redis://:${PASSWORD}@localhost` as never
@@ -97,8 +97,8 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
   })
 
   it('the fence refuses a connection, and the cache refuses one that reads from replicas', (test) => {
-    test.expect(() => redisFence(connectionOf(() => createClient(), test) as never)).toThrow('can lose updates')
-    const storeRedis = connectionOf(() => new Cluster([], { lazyConnect: true, scaleReads: 'slave' }), test)
+    test.expect(() => redisFence(openConnection(() => createClient(), test) as never)).toThrow('can lose updates')
+    const storeRedis = openConnection(() => new Cluster([], { lazyConnect: true, scaleReads: 'slave' }), test)
     test.expect(() => redisCacheStore(storeRedis)).toThrow('must read from the primary')
   })
 
@@ -109,12 +109,16 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
     const { port } = await startServer(test)
     const client = clientKind(row[0]).create.standalone(port, row[1])
     const connect = vi.spyOn(client as { connect(): unknown }, 'connect')
-    const records = redisRecords(connectionOf(() => client, test))
-    await cli(port, 'ping')
+    const records = redisRecords(openConnection(() => client, test))
+    await redisCli(port, 'ping')
     test.expect(connect).not.toHaveBeenCalled()
     test
       .expect(
-        await once(records, { key: 'key', fingerprint: 'same', ttlMs: HOUR_MS, callTimeoutMs: RESUME_MS }, () => 1),
+        await once(
+          records,
+          { key: 'key', fingerprint: 'same', ttlMs: HOUR_MS, callTimeoutMs: RECOVERY_TIMEOUT_MS },
+          () => 1,
+        ),
       )
       .toBe(1)
   })
@@ -133,11 +137,11 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
     const proxy = await startProxy(server, test)
     const storeRedis = redisConnection(() => kind.create.standalone(proxy.port))
     const store = redisStore(storeRedis)
-    await granted(store, 'key', 'a')
+    await acquireOrThrow(store, 'key', 'a')
     const leases = createLeases({ store, onEvent: quiet })
     test.onTestFinished(() => leases.close().catch(quiet))
     leases.acquire('key', { waitMs: HOUR_MS }).catch(quiet)
-    await waitUntil('the subscription', async () => (await cli(server.port, 'pubsub', 'channels')) !== '')
+    await waitUntil('the subscription', async () => (await redisCli(server.port, 'pubsub', 'channels')) !== '')
     storeRedis.close()
     storeRedis.close()
     await waitUntil('no open connection', () => proxy.counts.open === 0)
@@ -196,7 +200,7 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
   it.for(['ioredis 6', 'node-redis 6'])('%s: while the server is down, errors name the cause', async (name, test) => {
     const server = await startServer(test)
     const options = { maxRetriesPerRequest: 1, disableOfflineQueue: true }
-    const store = redisStore(connectionOf(() => clientKind(name).create.standalone(server.port, options), test))
+    const store = redisStore(openConnection(() => clientKind(name).create.standalone(server.port, options), test))
     await store.inspect('connected')
     await server.kill()
     await waitUntil('the cause', async () => /ECONNREFUSED/.test(await messageOfFailure(() => store.inspect('key'))))
@@ -211,13 +215,13 @@ describe.concurrent('redisConnection', { timeout: 2 * RESUME_MS }, () => {
       'DB index is out of range',
       test,
     )
-    test.expect(await cli(port, 'dbsize')).toBe('0')
+    test.expect(await redisCli(port, 'dbsize')).toBe('0')
   })
 
   it('if the function returns its first client again, the errors after a failover say so', async (test) => {
     const address = await startAddress(test)
     const client = new Redis(address.url)
-    const lock = lockerOn(redisStore(connectionOf(() => client, test)), test, RESUME_MS)
+    const lock = createLockProbe(redisStore(openConnection(() => client, test)), test, RECOVERY_TIMEOUT_MS)
     await lock()
     await address.failOver()
     const reason = /the function passed to redisConnection failed: create must return a new client/

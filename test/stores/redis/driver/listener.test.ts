@@ -11,15 +11,15 @@ import { FIRST_RESPONSE_TIMEOUT_MS } from '../../../../src/stores/shared/connect
 import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import {
-  cli,
   FAILOVER_TEST_MS,
   RedisCluster,
   RedisReplication,
   type RedisServer,
+  redisCli,
   waitUntil,
 } from '../../../servers/redis.js'
 import { type ClientKind, clientKind, clientKinds } from '../clients.js'
-import { Bench, fresh, granted, grantOf, request } from '../harness.js'
+import { acquireOrThrow, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 import { topologyKinds } from '../topology-kinds.js'
 
 interface Route {
@@ -61,9 +61,9 @@ class Listening {
 
   /** A key that `a` holds and `b` waits for. The subscription of `b` is in place. */
   async waitedFor(): Promise<string> {
-    const key = fresh()
-    await granted(this.store, key, 'a')
-    await this.store.acquire(request(key, 'b', { queue: { pollMs: 60_000 } }))
+    const key = uniqueName()
+    await acquireOrThrow(this.store, key, 'a')
+    await this.store.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))
     this.watch(key, 'b')
     const before = this.wakeUps
     await waitUntil('the first wake-up', () => this.wakeUps > before)
@@ -97,7 +97,7 @@ class Listening {
   }
 }
 
-const bench = Bench.here()
+const bench = RedisFixture.forSuite()
 let cluster: RedisCluster
 let replication: RedisReplication
 beforeAll(async () => {
@@ -155,15 +155,15 @@ describe.each(everyRoute)('%s, %s: the connection for wake-ups', (kind, topology
       proxy.refuse()
       proxy.cut()
     })
-    await here.store.release(grantOf(key, 'a')) // the message is lost
+    await here.store.release(makeGrant(key, 'a')) // the message is lost
     here.each((proxy) => proxy.heal())
     const before = here.wakeUps
     await here.comes('a wake-up after the reconnection', () => here.wakeUps > before)
-    await granted(here.store, key, 'b')
-    await here.store.acquire(request(key, 'c', { queue: { pollMs: 60_000 } }))
+    await acquireOrThrow(here.store, key, 'b')
+    await here.store.acquire(makeAcquireRequest(key, 'c', { queue: { pollMs: 60_000 } }))
     here.watch(key, 'c')
     const then = here.wakeUps
-    await here.store.release(grantOf(key, 'b'))
+    await here.store.release(makeGrant(key, 'b'))
     await here.comes('a wake-up by the new subscription', () => here.wakeUps > then)
     await here.end()
   })
@@ -173,7 +173,7 @@ describe.each(everyRoute)('%s, %s: the connection for wake-ups', (kind, topology
     const key = await here.waitedFor()
     const before = here.count('accepted')
     here.each((proxy) => proxy.halfOpen('server'))
-    await here.store.release(grantOf(key, 'a')) // the message is lost
+    await here.store.release(makeGrant(key, 'a')) // the message is lost
     const wakeUps = here.wakeUps
     await here.comes('another connection', () => here.count('accepted') > before)
     await here.comes('a wake-up by the new connection', () => here.wakeUps > wakeUps)
@@ -200,9 +200,9 @@ describe.each(everyRoute)('%s, %s: the connection for wake-ups', (kind, topology
 
   it('without waiters no connection for wake-ups is opened', async () => {
     const here = await listening()
-    const key = fresh()
-    await granted(here.store, key, 'a')
-    await here.store.release(grantOf(key, 'a'))
+    const key = uniqueName()
+    await acquireOrThrow(here.store, key, 'a')
+    await here.store.release(makeGrant(key, 'a'))
     expect(here.count('accepted')).toBe(0)
     await here.end()
   })
@@ -213,10 +213,10 @@ it.each(clientKinds)('$name: in a Cluster, a subscriber without sharding reports
   const onUp = vi.fn()
   const subscriber = createDriver(client).subscriber(false, { onUp, onMessage() {} })
   onTestFinished(() => subscriber.close())
-  for (const channel of [fresh(), fresh()]) {
+  for (const channel of [uniqueName(), uniqueName()]) {
     await subscriber.subscribe(channel)
     onUp.mockClear()
-    await Promise.all(cluster.ports.map((port) => cli(port, 'client', 'kill', 'type', 'pubsub')))
+    await Promise.all(cluster.ports.map((port) => redisCli(port, 'client', 'kill', 'type', 'pubsub')))
     await waitUntil('the report', () => onUp.mock.calls.length > 0)
   }
 })
@@ -236,7 +236,7 @@ describe.each(clientKinds)('$name: two stores on one client', ({ name }) => {
     const [one, other] = stores
     await one.store.close()
     const before = other.wakeUps
-    await other.store.release(grantOf(keys[1], 'a'))
+    await other.store.release(makeGrant(keys[1], 'a'))
     await other.comes('a wake-up after the other store has closed', () => other.wakeUps > before)
     await other.store.close()
     await waitUntil('the end of the connection', () => other.count('open') === 0)
@@ -250,7 +250,7 @@ describe.each(clientKinds)('$name: two stores on one client', ({ name }) => {
     await one.waitedFor()
     await other.store.inspect('checked')
     one.each((proxy) => proxy.halfOpen('server'))
-    other.watch(fresh(), 'a')
+    other.watch(uniqueName(), 'a')
     await clock.advance(FIRST_RESPONSE_TIMEOUT_MS)
     await other.comes('a wake-up by a new connection', () => other.wakeUps > 0, 5)
     expect(one.count('accepted')).toBe(2)
@@ -296,7 +296,7 @@ describe.each(ioredisRoutes)('%s, %s: a client with a command timeout', (kind, t
     const key = await here.waitedFor() // with a timeout there would be no subscription
     const accepted = here.count('accepted')
     const before = here.wakeUps
-    await here.store.release(grantOf(key, 'a'))
+    await here.store.release(makeGrant(key, 'a'))
     await here.comes('a wake-up', () => here.wakeUps > before)
     expect(here.count('accepted')).toBe(accepted)
     await here.end()
@@ -321,7 +321,7 @@ describe.concurrent.each(topologyKinds)('$name: the connection for wake-ups, thr
       const [primary, replica] = failing.servers as [RedisServer, RedisServer]
       await waitUntil(
         'the record on the replica',
-        async () => (await cli(replica.port, 'exists', `holdfast:${key}`)) === '1',
+        async () => (await redisCli(replica.port, 'exists', `holdfast:${key}`)) === '1',
       )
       const before = here.wakeUps
       await primary.kill()
@@ -330,7 +330,7 @@ describe.concurrent.each(topologyKinds)('$name: the connection for wake-ups, thr
       await waitUntil('an answer of the new primary', () => here.store.inspect(key).catch(() => undefined))
       await comes('a wake-up after the failover', () => here.wakeUps > before)
       const then = here.wakeUps
-      await waitUntil('the release', () => here.store.release(grantOf(key, 'a')).catch(() => undefined))
+      await waitUntil('the release', () => here.store.release(makeGrant(key, 'a')).catch(() => undefined))
       await comes('a wake-up from the new primary', () => here.wakeUps > then)
       expect(clock.monoMs() - startMs).toBeLessThan(5_000)
       await here.end()
@@ -341,7 +341,7 @@ describe.concurrent.each(topologyKinds)('$name: the connection for wake-ups, thr
 })
 
 describe('a wake-up', () => {
-  const bench = Bench.here()
+  const bench = RedisFixture.forSuite()
 
   it('a wake-up that arrives before the answer to the acquire is not lost', async () => {
     const proxy = await bench.proxy()
@@ -354,18 +354,18 @@ describe('a wake-up', () => {
     }
     const store = bench.closing(redisStore(client))
     const other = await bench.store()
-    const key = fresh()
+    const key = uniqueName()
     const ending = new AbortController()
     const woken = (claim: string) => store.watch(key, { claim, signal: ending.signal })[Symbol.asyncIterator]().next()
-    await granted(other, key, 'a')
-    await store.acquire(request(key, 'b', { queue: { pollMs: 60_000 } }))
+    await acquireOrThrow(other, key, 'a')
+    await store.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))
     await woken('b') // the channel is open from now on
     await store.withdraw(key, 'b')
 
     proxy.hang('toClient')
-    const refused = store.acquire(request(key, 'c', { queue: { pollMs: 60_000 } }))
+    const refused = store.acquire(makeAcquireRequest(key, 'c', { queue: { pollMs: 60_000 } }))
     await waitUntil('the place in the queue', async () => (await other.inspect(key))?.waiters.length === 1)
-    await other.release(grantOf(key, 'a'))
+    await other.release(makeGrant(key, 'a'))
     const listener = new Redis({ port: straight })
     await listener.publish(`holdfast:${key}`, '?') // messages arrive in order: the wake-up has been delivered
     listener.disconnect()
@@ -399,11 +399,11 @@ it('node-redis through Sentinel subscribes again after a refusal, and not when o
   const [port, events] = [await replication.primary(), { onUp: vi.fn(), onMessage: vi.fn() }]
   const subscriber = createDriver(client).subscriber(false, events)
   onTestFinished(() => subscriber.close())
-  await cli(port, 'acl', 'setuser', 'default', 'resetchannels', '&__sentinel__:hello')
+  await redisCli(port, 'acl', 'setuser', 'default', 'resetchannels', '&__sentinel__:hello')
   await expect(subscriber.subscribe('news')).rejects.toThrow('NOPERM')
-  await cli(port, 'acl', 'setuser', 'default', 'allchannels')
+  await redisCli(port, 'acl', 'setuser', 'default', 'allchannels')
   await subscriber.subscribe('news')
   ;(client as unknown as EventEmitter).emit('topology-change', { type: 'REPLICA_ADD' })
-  await cli(port, 'publish', 'news', 'hello')
+  await redisCli(port, 'publish', 'news', 'hello')
   await waitUntil('the message', () => events.onMessage.mock.calls.length > 0)
 })

@@ -6,9 +6,9 @@ import { deferred } from '../../../../src/core/deferred.js'
 import { redisFence, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
 import { FIRST_RESPONSE_TIMEOUT_MS } from '../../../../src/stores/shared/connection-replacer.js'
 import { VirtualClock } from '../../../../src/testing/index.js'
-import { cli, waitUntil } from '../../../servers/redis.js'
-import { grantOf, request } from '../harness.js'
-import { quiet, RESUME_MS, startProxy, startServer } from './recovery.js'
+import { redisCli, waitUntil } from '../../../servers/redis.js'
+import { makeAcquireRequest, makeGrant } from '../harness.js'
+import { quiet, RECOVERY_TIMEOUT_MS, startProxy, startServer } from './recovery.js'
 
 async function setUp(test: TestContext) {
   const server = await startServer(test)
@@ -27,7 +27,7 @@ async function setUp(test: TestContext) {
   return { server, client, loseFirstCommand }
 }
 
-describe.concurrent('the check of the server', { timeout: 2 * RESUME_MS }, () => {
+describe.concurrent('the check of the server', { timeout: 2 * RECOVERY_TIMEOUT_MS }, () => {
   it.for(['store', 'records', 'fence'] as const)(
     '%s: calls work after the first command was lost',
     async (name, test) => {
@@ -56,7 +56,10 @@ describe.concurrent('the check of the server', { timeout: 2 * RESUME_MS }, () =>
       await clock.advance(FIRST_RESPONSE_TIMEOUT_MS / 4)
       return connects.mock.calls.length > 0
     })
-    await waitUntil('the subscription', async () => (await cli(server.port, 'pubsub', 'channels')) === 'holdfast:key')
+    await waitUntil(
+      'the subscription',
+      async () => (await redisCli(server.port, 'pubsub', 'channels')) === 'holdfast:key',
+    )
   })
 })
 
@@ -66,7 +69,11 @@ it('concurrent first calls share one check of the server', async (test) => {
   test.onTestFinished(() => stopped.mockRestore())
   const sent = vi.spyOn(client, 'call')
   const store = redisStore(client)
-  await Promise.all([store.acquire(request('key', 'a')), store.release(grantOf('key', 'a')), store.inspect('key')])
+  await Promise.all([
+    store.acquire(makeAcquireRequest('key', 'a')),
+    store.release(makeGrant('key', 'a')),
+    store.inspect('key'),
+  ])
   test.expect(sent.mock.calls.filter(([name]) => name === 'info')).toHaveLength(1)
 })
 

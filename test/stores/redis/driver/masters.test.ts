@@ -6,11 +6,11 @@ import { afterAll, beforeAll, describe, expect, it, onTestFinished } from 'vites
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { type RedisClient, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
-import { A_WEEK, grantAt, OLD } from '../../../fence/prune-cases.js'
-import { cli, RedisCluster, RedisServer, waitUntil } from '../../../servers/redis.js'
-import { older } from '../../older-clients.js'
+import { grantWithToken, OLD_TOKEN, OLDER_THAN_A_WEEK } from '../../../fence/prune-cases.js'
+import { RedisCluster, RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
+import { requireOldClient } from '../../older-clients.js'
 import { clientKind, clientKinds } from '../clients.js'
-import { fresh, granted, grantOf } from '../harness.js'
+import { acquireOrThrow, makeGrant, uniqueName } from '../harness.js'
 
 const HOST = '127.0.0.1'
 const COUNT = 30
@@ -21,7 +21,7 @@ beforeAll(async () => {
 })
 afterAll(() => cluster?.stop())
 
-const onMasters = (...command: string[]) => Promise.all(cluster.ports.map((port) => cli(port, ...command)))
+const onMasters = (...command: string[]) => Promise.all(cluster.ports.map((port) => redisCli(port, ...command)))
 const keysOf = (prefix: string) => Array.from({ length: COUNT }, (_, i) => prefix + i)
 
 async function connect(kind = clientKind('ioredis 6')): Promise<RedisClient> {
@@ -39,7 +39,7 @@ function ioredisWith(options: object): Cluster {
 
 async function acquireAll(client: RedisClient, prefix: string): Promise<void> {
   const store = redisStore(client)
-  await Promise.all(keysOf(prefix).map((key) => granted(store, key, 'a')))
+  await Promise.all(keysOf(prefix).map((key) => acquireOrThrow(store, key, 'a')))
 }
 
 async function countListed(store: LeaseStore, prefix: string): Promise<number> {
@@ -52,7 +52,7 @@ async function countListed(store: LeaseStore, prefix: string): Promise<number> {
 async function dropNode(client: RedisClient, port: number): Promise<void> {
   const node = (client as Cluster).nodes().find(({ options }) => options.port === port)
   await node?.ping() // ioredis connects to a node at its first command
-  await cli(port, 'client', 'kill', 'type', 'normal')
+  await redisCli(port, 'client', 'kill', 'type', 'normal')
   await waitUntil('the closed connection', () => (client as Cluster).nodes().every((other) => other !== node))
 }
 
@@ -60,7 +60,7 @@ describe.each(['ioredis 6', 'ioredis 5'].map(clientKind))('$name', (kind) => {
   it.each(['NAME:', '{NAME}:', '{NAME:', '{}NAME:'])(
     'a listing of the prefix %s is complete after any master has closed its connections',
     async (form) => {
-      const [client, prefix] = [await connect(kind), form.replace('NAME', fresh())]
+      const [client, prefix] = [await connect(kind), form.replace('NAME', uniqueName())]
       await acquireAll(client, prefix)
       for (const port of cluster.ports) {
         await dropNode(client, port)
@@ -71,13 +71,13 @@ describe.each(['ioredis 6', 'ioredis 5'].map(clientKind))('$name', (kind) => {
 
   it('the store and the fence prune a master that has closed its connections', async () => {
     const client = await connect(kind)
-    const store = redisStore(client, { prefix: `${fresh('store')}:` })
-    const fence = redisFence(client, { prefix: `${fresh('fence')}:`, birthMark: false })
+    const store = redisStore(client, { prefix: `${uniqueName('store')}:` })
+    const fence = redisFence(client, { prefix: `${uniqueName('fence')}:`, birthMark: false })
     for (const key of keysOf('order:')) {
-      await store.release(grantOf(key, 'a', await granted(store, key, 'a')))
-      await fence.run(grantAt(key, OLD), { script: 'return 1' })
+      await store.release(makeGrant(key, 'a', await acquireOrThrow(store, key, 'a')))
+      await fence.run(grantWithToken(key, OLD_TOKEN), { script: 'return 1' })
     }
-    for (const prune of [() => store.prune({ olderThanMs: 0 }), () => fence.prune(A_WEEK)]) {
+    for (const prune of [() => store.prune({ olderThanMs: 0 }), () => fence.prune(OLDER_THAN_A_WEEK)]) {
       await dropNode(client, cluster.ports[0] as number)
       expect(await prune()).toBe(COUNT)
     }
@@ -96,12 +96,14 @@ it('a login that may use only some keys of a Cluster lists them, whatever the pr
 describe('a client that knows the replicas', () => {
   /** Returns the prefix of new leases. A Cluster announces a replica only after its first write. */
   async function replicatedLeases(): Promise<string> {
-    const prefix = `${fresh()}:`
+    const prefix = `${uniqueName()}:`
     await acquireAll(await connect(), prefix)
     await waitUntil('the replicas in CLUSTER SLOTS', async () => {
       // The nodes of this Cluster rarely exchange messages by themselves.
-      await Promise.all(cluster.replicas.map(({ port }) => cli(port, 'cluster', 'meet', HOST, `${cluster.ports[0]}`)))
-      const slots = (await cli(cluster.ports[0] as number, 'cluster', 'slots')).split('\n')
+      await Promise.all(
+        cluster.replicas.map(({ port }) => redisCli(port, 'cluster', 'meet', HOST, `${cluster.ports[0]}`)),
+      )
+      const slots = (await redisCli(cluster.ports[0] as number, 'cluster', 'slots')).split('\n')
       return cluster.replicas.every(({ port }) => slots.includes(String(port)))
     })
     return prefix
@@ -124,7 +126,7 @@ describe('a client that knows the replicas', () => {
     const store = redisStore(client)
     await acquireAll(client, prefix)
     expect(await countListed(store, prefix)).toBe(COUNT)
-    const ownReplicas = await cli(first, 'cluster', 'replicas', (await cluster.ownerOf(hashSlot(prefix))).id)
+    const ownReplicas = await redisCli(first, 'cluster', 'replicas', (await cluster.ownerOf(hashSlot(prefix))).id)
     for (const { port } of [...cluster.nodes, ...cluster.replicas]) {
       if (!ownReplicas.includes(`:${port}@`)) await dropNode(client, port)
     }
@@ -138,7 +140,7 @@ describe('a client that knows the replicas', () => {
   })
 
   it('with the oldest ioredis, concurrent listings of such a shard are complete or fail', async () => {
-    const count = await withOnlyTheReplica(older<typeof import('ioredis')>('ioredis').Cluster)
+    const count = await withOnlyTheReplica(requireOldClient<typeof import('ioredis')>('ioredis').Cluster)
     const results = await Promise.all([count(), count(), count()].map((listing) => listing.catch(String)))
     for (const result of results) expect(result).toBeOneOf([COUNT, expect.stringContaining('knows no primary')])
     expect(await count()).toBe(COUNT)
@@ -168,12 +170,12 @@ it('a listing includes a shard that is newer than its client, and fails while th
 
   const added = await RedisServer.start('--cluster-enabled', 'yes')
   onTestFinished(() => added.stop())
-  const [id, slot] = [await cli(added.port, 'cluster', 'myid'), String(hashSlot('new:added'))]
+  const [id, slot] = [await redisCli(added.port, 'cluster', 'myid'), String(hashSlot('new:added'))]
   await onMasters('flushall') // only an empty slot can change its owner without a migration
   await onMasters('cluster', 'meet', HOST, String(added.port))
-  await waitUntil('the new node', async () => (await cli(added.port, 'cluster', 'info')).includes('state:ok'))
-  await cli(added.port, 'cluster', 'setslot', slot, 'importing', (await cluster.ownerOf(Number(slot))).id)
-  await cli(added.port, 'cluster', 'setslot', slot, 'node', id)
+  await waitUntil('the new node', async () => (await redisCli(added.port, 'cluster', 'info')).includes('state:ok'))
+  await redisCli(added.port, 'cluster', 'setslot', slot, 'importing', (await cluster.ownerOf(Number(slot))).id)
+  await redisCli(added.port, 'cluster', 'setslot', slot, 'node', id)
   await waitUntil('the new shard', async () => (await onMasters('cluster', 'slots')).every((one) => one.includes(id)))
   await acquireAll(await connect(), '{new:added}')
   expect(await countAll()).toEqual(clients.map(() => COUNT))

@@ -7,7 +7,7 @@ import { createCluster as createCluster5 } from 'redis5'
 import { afterAll, beforeAll, it } from 'vitest'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { RedisServer } from '../../../servers/redis.js'
-import { fresh, granted, grantOf, waitInQueue } from '../harness.js'
+import { acquireOrThrow, makeGrant, uniqueName, waitInQueue } from '../harness.js'
 
 const host = '127.0.0.1'
 const password = 'secret'
@@ -35,10 +35,10 @@ it.each([
 ])('in a Cluster with a password a release wakes the next in the queue: %s', async (_, connect) => {
   const { client, close } = await connect()
   const store = redisStore(client)
-  const key = fresh()
-  await granted(store, key, 'a')
+  const key = uniqueName()
+  await acquireOrThrow(store, key, 'a')
   const waiter = await waitInQueue(client, key, 'b')
-  await store.release(grantOf(key, 'a'))
+  await store.release(makeGrant(key, 'a'))
   await waiter.token
   await waiter.close()
   await store.close()

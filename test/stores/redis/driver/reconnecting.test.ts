@@ -7,16 +7,16 @@ import type { CacheBackend } from '../../../../src/cache/backend/contract.js'
 import { createLeases } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { type RedisClient, redisCacheStore, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
-import { cli, type RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { type RedisReplication, RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
 import { RedisAddress } from '../../../servers/redis-address.js'
 import { clientKind } from '../clients.js'
-import { fresh } from '../harness.js'
+import { uniqueName } from '../harness.js'
 import {
+  createLockProbe,
   expectRecovery,
-  lockerOn,
   messageOfFailure,
   quiet,
-  RESUME_MS,
+  RECOVERY_TIMEOUT_MS,
   startAddress,
   startProxy,
   succeeds,
@@ -39,12 +39,12 @@ async function connectNodeRedis(options: object, { onTestFinished }: TestContext
   return client
 }
 
-describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
+describe.concurrent('an application', { timeout: 4 * RECOVERY_TIMEOUT_MS }, () => {
   it('with the options that version 1.3.0 advised, locks on ioredis recover from both events', async (test) => {
     const address = await startAddress(test)
     const reconnectOnError = (error: Error) => /\b(READONLY|MOVED)\b/.test(error.message)
     const client = connect(address.url, { socketTimeout: 5_000, reconnectOnError }, test)
-    await expectRecovery([address], lockerOn(redisStore(client), test))
+    await expectRecovery([address], createLockProbe(redisStore(client), test))
   })
 
   it('after the failover of a Cluster of one shard, the error of a default client names the remedy', async (test) => {
@@ -54,7 +54,7 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     await store.inspect('connected')
     await address.failOver()
     const remedy = /pass redisConnection.*MOVED/
-    test.expect(await messageOfFailure(lockerOn(store, test, 10_000))).toMatch(remedy)
+    test.expect(await messageOfFailure(createLockProbe(store, test, 10_000))).toMatch(remedy)
     const cacheStore = redisCacheStore(client) as CacheBackend
     test.expect(await messageOfFailure(() => cacheStore.read(['name']))).toMatch(remedy)
   })
@@ -98,10 +98,10 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     await redisStore(client).inspect('connected')
     await address.failOver()
     test
-      .expect(await messageOfFailure(lockerOn(redisStore(client), test, 10_000)))
+      .expect(await messageOfFailure(createLockProbe(redisStore(client), test, 10_000)))
       .toContain(`to find the new primary, ${remedy}`)
     address.silence()
-    test.expect(await messageOfFailure(lockerOn(redisStore(client), test))).toContain(`gone silent, ${remedy}`)
+    test.expect(await messageOfFailure(createLockProbe(redisStore(client), test))).toContain(`gone silent, ${remedy}`)
     test.expect(address.proxy.counts.accepted).toBe(1)
   })
 
@@ -133,7 +133,7 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
       test.onTestFinished(() => store.close().then(close))
       // Acquires use only that connection.
       const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
-      await expectRecovery([address], () => leases.tryAcquire(fresh()))
+      await expectRecovery([address], () => leases.tryAcquire(uniqueName()))
     },
   )
 
@@ -160,9 +160,9 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     store.acquire({ key: 'key', claim: 'a', holder: 'a', ttlMs: 60_000 }).catch(quiet)
     await waitUntil('the first connection', () => slow.counts.accepted === 1)
     target.port = dead.port
-    await waitUntil('the second connection', () => dead.counts.accepted === 1, RESUME_MS)
+    await waitUntil('the second connection', () => dead.counts.accepted === 1, RECOVERY_TIMEOUT_MS)
     slow.heal()
-    await succeeds(() => leases.tryAcquire(fresh()), 'on the first connection')
+    await succeeds(() => leases.tryAcquire(uniqueName()), 'on the first connection')
     await store.close()
     dead.heal()
     await waitUntil('both connections are closed', () => slow.counts.open + dead.counts.open === 0)
@@ -172,7 +172,7 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
     'on %s, a user who may not PING gets a new connection for replicas',
     async (name, test) => {
       const address = await startAddress(test)
-      await cli(address.primary.port, 'acl', 'setuser', 'app', 'on', '>secret', '~*', '&*', '+@all', '-ping')
+      await redisCli(address.primary.port, 'acl', 'setuser', 'app', 'on', '>secret', '~*', '&*', '+@all', '-ping')
       const { client, close } = await clientKind(name).standalone(address.proxy.port, {
         username: 'app',
         password: 'secret',
@@ -180,9 +180,9 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
       const store = redisStore(client, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
       const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
-      await succeeds(() => leases.tryAcquire(fresh()), 'at first')
+      await succeeds(() => leases.tryAcquire(uniqueName()), 'at first')
       address.silence()
-      await succeeds(() => leases.tryAcquire(fresh()), 'after the silence')
+      await succeeds(() => leases.tryAcquire(uniqueName()), 'after the silence')
     },
   )
 
@@ -198,9 +198,9 @@ describe.concurrent('an application', { timeout: 4 * RESUME_MS }, () => {
       const store = redisStore(client, { replicas: 1 })
       test.onTestFinished(() => store.close().then(close))
       const leases = createLeases({ store, callTimeoutMs: 2_000, ttlMs: 3_600_000, onEvent: quiet })
-      await succeeds(() => leases.tryAcquire(fresh()), 'at first')
+      await succeeds(() => leases.tryAcquire(uniqueName()), 'at first')
       address.silence()
-      await succeeds(() => leases.tryAcquire(fresh()), 'after the silence')
+      await succeeds(() => leases.tryAcquire(uniqueName()), 'after the silence')
     },
   )
 

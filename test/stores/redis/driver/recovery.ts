@@ -13,9 +13,9 @@ import { VirtualClock } from '../../../../src/testing/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
 import { RedisServer, waitUntil } from '../../../servers/redis.js'
 import { RedisAddress } from '../../../servers/redis-address.js'
-import { fresh, HOUR_MS } from '../harness.js'
+import { HOUR_MS, uniqueName } from '../harness.js'
 
-export const RESUME_MS = 60_000
+export const RECOVERY_TIMEOUT_MS = 60_000
 export const quiet = () => {}
 
 /** Stops the servers when the test has finished. */
@@ -38,17 +38,17 @@ export async function startProxy(target: { readonly port: number }, test: TestCo
   return proxy
 }
 
-export function connectionOf(create: () => RedisClient, { onTestFinished }: TestContext): RedisConnection {
+export function openConnection(create: () => RedisClient, { onTestFinished }: TestContext): RedisConnection {
   const connection = redisConnection(create)
   onTestFinished(() => connection.close())
   return connection
 }
 
 /** Returns a function that takes a new lock. */
-export function lockerOn(store: LeaseStore, test: TestContext, callTimeoutMs = 1_000): () => Promise<unknown> {
+export function createLockProbe(store: LeaseStore, test: TestContext, callTimeoutMs = 1_000): () => Promise<unknown> {
   const leases = createLeases({ store, callTimeoutMs, ttlMs: HOUR_MS, onEvent: quiet })
   test.onTestFinished(() => leases.close().catch(quiet))
-  return () => leases.tryAcquire(fresh()).then((lease) => lease?.release())
+  return () => leases.tryAcquire(uniqueName()).then((lease) => lease?.release())
 }
 
 /**
@@ -70,7 +70,7 @@ export const succeeds = (work: () => Promise<unknown>, when: string) =>
         (result) => result !== false,
         () => false,
       ),
-    RESUME_MS,
+    RECOVERY_TIMEOUT_MS,
   )
 
 export async function expectRecovery(addresses: readonly RedisAddress[], work: () => Promise<unknown>): Promise<void> {

@@ -7,9 +7,9 @@ import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { toStoreError } from '../../../../src/stores/redis/driver/failure.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
-import { cli, isRedis6, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { isRedis6, RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
 import { type ClientKind, clientKinds } from '../clients.js'
-import { granted, grantOf, request } from '../harness.js'
+import { acquireOrThrow, makeAcquireRequest, makeGrant } from '../harness.js'
 
 /** Loads a thousand keys in ten seconds or so, and answers after each 2 MB, which is 64 keys. */
 const SLOWLY_LOADED = ['--dbfilename', 'dump.rdb', '--key-load-delay', '10000', '--rdbcompression', 'no']
@@ -36,9 +36,9 @@ async function storeOn({ port }: RedisServer, kind: ClientKind): Promise<LeaseSt
 /** Every operation that writes fails with this advice, in the store and in the client. Key `a` is held by claim `a`. */
 async function expectRefused(store: LeaseStore, advice: string): Promise<void> {
   const refused = { outcome: 'none', permanent: false, message: expect.stringContaining(advice) }
-  await expect(store.acquire(request('b', 'b'))).rejects.toMatchObject(refused)
+  await expect(store.acquire(makeAcquireRequest('b', 'b'))).rejects.toMatchObject(refused)
   await expect(store.renew([{ key: 'a', claim: 'a', ttlMs: 7_200_000 }])).rejects.toMatchObject(refused)
-  await expect(store.release(grantOf('a', 'a'))).rejects.toMatchObject(refused)
+  await expect(store.release(makeGrant('a', 'a'))).rejects.toMatchObject(refused)
   await expect(store.withdraw('a', 'c')).rejects.toMatchObject(refused)
   await expect(store.revoke('a')).rejects.toMatchObject(refused)
   const leases = createLeases({ store, closeStore: false, callTimeoutMs: 10_000 })
@@ -64,39 +64,41 @@ describe.each(clientKinds)('$name', (kind) => {
   it('LOADING: the server is loading its data', async () => {
     const server = await started(...SLOWLY_LOADED)
     const store = await storeOn(server, kind)
-    await granted(store, 'a', 'a')
+    await acquireOrThrow(store, 'a', 'a')
     const fill = "for i = 1, 1000 do redis.call('SETRANGE', 'filler' .. i, 32767, 'x') end"
-    await cli(server.port, 'eval', fill, '0')
-    await cli(server.port, 'save')
+    await redisCli(server.port, 'eval', fill, '0')
+    await redisCli(server.port, 'save')
     await server.kill()
     await server.start()
-    expect(await cli(server.port, 'get', 'x')).toContain('LOADING')
-    await cli(server.port, 'config', 'set', 'key-load-delay', '1000') // the rest takes about a second
+    expect(await redisCli(server.port, 'get', 'x')).toContain('LOADING')
+    await redisCli(server.port, 'config', 'set', 'key-load-delay', '1000') // the rest takes about a second
     // ioredis keeps commands back until the server is ready; one that was connected before is answered.
-    const answer = await store.acquire(request('b', 'b')).catch((thrown: unknown) => thrown)
+    const answer = await store.acquire(makeAcquireRequest('b', 'b')).catch((thrown: unknown) => thrown)
     if (answer instanceof Error)
       expect(answer).toMatchObject({ outcome: 'none', message: expect.stringContaining('still loading its data') })
     else expect(answer).toMatchObject({ is: 'granted' })
-    await waitUntil('all its data', async () => !(await cli(server.port, 'get', 'x')).includes('LOADING'))
+    await waitUntil('all its data', async () => !(await redisCli(server.port, 'get', 'x')).includes('LOADING'))
     expect(await store.renew([{ key: 'a', claim: 'a', ttlMs: 7_200_000 }])).toMatchObject([{ is: 'renewed' }])
   })
 
   it('MASTERDOWN: a replica has lost its primary', async () => {
     const server = await started()
     const store = await storeOn(server, kind)
-    await granted(store, 'a', 'a')
-    await cli(server.port, 'config', 'set', 'replica-serve-stale-data', 'no')
-    await cli(server.port, 'replicaof', '127.0.0.1', '1')
+    await acquireOrThrow(store, 'a', 'a')
+    await redisCli(server.port, 'config', 'set', 'replica-serve-stale-data', 'no')
+    await redisCli(server.port, 'replicaof', '127.0.0.1', '1')
     await expectRefused(store, 'has lost its primary')
   })
 
   it('MISCONF: the server cannot save its data', async () => {
     const server = await started('--dbfilename', 'dump.rdb', '--save', '3600', '1')
     const store = await storeOn(server, kind)
-    await granted(store, 'a', 'a')
+    await acquireOrThrow(store, 'a', 'a')
     rmSync(server.folder, { recursive: true })
-    await cli(server.port, 'bgsave')
-    await waitUntil('the failure', async () => (await cli(server.port, 'info', 'persistence')).includes('status:err'))
+    await redisCli(server.port, 'bgsave')
+    await waitUntil('the failure', async () =>
+      (await redisCli(server.port, 'info', 'persistence')).includes('status:err'),
+    )
     await expectRefused(store, 'because it cannot save its data')
   })
 
@@ -104,19 +106,19 @@ describe.each(clientKinds)('$name', (kind) => {
   it.skipIf(onRedis6)('NOREPLICAS: fewer replicas are connected than min-replicas-to-write', async () => {
     const server = await started()
     const store = await storeOn(server, kind)
-    await granted(store, 'a', 'a')
-    await cli(server.port, 'config', 'set', 'min-replicas-to-write', '1')
+    await acquireOrThrow(store, 'a', 'a')
+    await redisCli(server.port, 'config', 'set', 'min-replicas-to-write', '1')
     await expectRefused(store, 'min-replicas-to-write')
   })
 
   it('BUSY: a script of another client does not end', async () => {
     const server = await started('--lua-time-limit', '50')
     const store = await storeOn(server, kind)
-    await granted(store, 'a', 'a')
-    const busy = cli(server.port, 'eval', 'while true do end', '0').catch(() => {})
-    await waitUntil('the busy server', async () => (await cli(server.port, 'get', 'x')).startsWith('BUSY'))
+    await acquireOrThrow(store, 'a', 'a')
+    const busy = redisCli(server.port, 'eval', 'while true do end', '0').catch(() => {})
+    await waitUntil('the busy server', async () => (await redisCli(server.port, 'get', 'x')).startsWith('BUSY'))
     await expectRefused(store, 'SCRIPT KILL')
-    await cli(server.port, 'script', 'kill')
+    await redisCli(server.port, 'script', 'kill')
     await busy
   })
 })

@@ -4,9 +4,9 @@ import { Redis } from 'ioredis'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { type RedisClient, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
-import { asks } from '../../../idempotency/record-cases.js'
+import { makeBeginRequest } from '../../../idempotency/record-cases.js'
 import { RedisServer } from '../../../servers/redis.js'
-import { request } from '../harness.js'
+import { makeAcquireRequest } from '../harness.js'
 
 let servers: RedisServer[]
 beforeAll(async () => {
@@ -35,14 +35,15 @@ const keys = Array.from({ length: 20 }, (_, i) => `order:${i}`)
 
 it('behind a sharding proxy, locks with a hash tag that were granted in a batch refuse a second holder', async () => {
   const store = redisStore(sharding(), { prefix: '{locks}:' })
-  const first = await Promise.all(keys.map((key) => store.acquire(request(key, 'a'))))
+  const first = await Promise.all(keys.map((key) => store.acquire(makeAcquireRequest(key, 'a'))))
   expect(first.map(({ is }) => is)).toEqual(keys.map(() => 'granted'))
-  for (const key of keys) expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'held' })
+  for (const key of keys) expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'held' })
 })
 
 it('behind a sharding proxy, records with a hash tag that were begun in a batch do not run again', async () => {
   const records = redisRecords(sharding(), { prefix: '{records}:' })
-  const first = await Promise.all(keys.map((key) => records.begin(asks({ key, claim: 'a' }))))
+  const first = await Promise.all(keys.map((key) => records.begin(makeBeginRequest({ key, claim: 'a' }))))
   expect(first.map(({ is }) => is)).toEqual(keys.map(() => 'run'))
-  for (const key of keys) expect(await records.begin(asks({ key, claim: 'b' }))).toMatchObject({ is: 'running' })
+  for (const key of keys)
+    expect(await records.begin(makeBeginRequest({ key, claim: 'b' }))).toMatchObject({ is: 'running' })
 })

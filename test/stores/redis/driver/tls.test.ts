@@ -7,7 +7,7 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { Authority, type TlsServers, tlsCluster, tlsSentinels } from '../../../servers/redis-tls.js'
 import type { Connected } from '../clients.js'
-import { fresh, granted, grantOf, HOUR_MS, waitInQueue } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeGrant, uniqueName, waitInQueue } from '../harness.js'
 
 const host = '127.0.0.1'
 let authority: Authority
@@ -97,12 +97,12 @@ describe.each([
     async (_name, connect) => {
       const { client, close } = await connect(servers.ports, authority.tls)
       const store = redisStore(client)
-      for (const key of Array.from({ length: 6 }, () => fresh())) {
+      for (const key of Array.from({ length: 6 }, () => uniqueName())) {
         // six keys: on each shard of a Cluster some
-        await granted(store, key, 'a')
+        await acquireOrThrow(store, key, 'a')
         expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
         const waiter = await waitInQueue(client, key, 'b')
-        await store.release(grantOf(key, 'a'))
+        await store.release(makeGrant(key, 'a'))
         await waiter.token
         await waiter.close()
       }

@@ -10,12 +10,19 @@ import { toStoreError } from '../../../../src/stores/redis/driver/failure.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
 import { freePort } from '../../../servers/ports.js'
-import { cli, isRedis6, pass, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { isRedis6, RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
 import { clientKind, clientKinds } from '../clients.js'
-import { Bench, forbiddenInScript, fresh, granted, grantOf, request } from '../harness.js'
+import {
+  acquireOrThrow,
+  forbiddenInScript,
+  makeAcquireRequest,
+  makeGrant,
+  RedisFixture,
+  uniqueName,
+} from '../harness.js'
 
-const bench = Bench.here()
-const on = (...command: string[]) => cli(bench.port, ...command)
+const bench = RedisFixture.forSuite()
+const on = (...command: string[]) => redisCli(bench.port, ...command)
 const host = '127.0.0.1'
 const none = (message: RegExp) => ({ outcome: 'none', message: expect.stringMatching(message) })
 const quiet = <Client extends { on(event: 'error', listener: () => void): unknown }>(client: Client): Client => {
@@ -26,16 +33,20 @@ const quiet = <Client extends { on(event: 'error', listener: () => void): unknow
 describe('a client that cannot be used at the moment', () => {
   it('a client that is not ready and has no offline queue: ioredis', async () => {
     const client = quiet(new Redis({ port: bench.port, enableOfflineQueue: false }))
-    await expect(redisStore(client).acquire(request('a', 'a'))).rejects.toMatchObject(none(/wait until it is ready/))
+    await expect(redisStore(client).acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(
+      none(/wait until it is ready/),
+    )
     await waitUntil('the connection', () => client.status === 'ready')
-    await granted(redisStore(client), fresh(), 'a')
+    await acquireOrThrow(redisStore(client), uniqueName(), 'a')
     client.disconnect()
   })
 
   it('a client that is not ready and has no offline queue: node-redis', async () => {
     const client = quiet(createClient({ socket: { host, port: 1 }, disableOfflineQueue: true }))
     const connecting = client.connect().catch(() => {})
-    await expect(redisStore(client).acquire(request('a', 'a'))).rejects.toMatchObject(none(/client is not connected/))
+    await expect(redisStore(client).acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(
+      none(/client is not connected/),
+    )
     client.destroy()
     await connecting
   })
@@ -50,7 +61,7 @@ describe('a client that cannot be used at the moment', () => {
   ])('a client that was never connected: the %s of node-redis', async (_, make) => {
     const store = redisStore(make())
     const refused = none(/await client\.connect\(\)/)
-    await expect(store.acquire(request('a', 'a'))).rejects.toMatchObject(refused)
+    await expect(store.acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(refused)
     await expect(store.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).rejects.toMatchObject(refused)
     await expect(store.list()[Symbol.asyncIterator]().next()).rejects.toMatchObject(refused)
     const ending = new AbortController()
@@ -64,9 +75,9 @@ describe('a client that cannot be used at the moment', () => {
     const client = quiet(createClient({ socket: { host, port: bench.port }, commandsQueueMaxLength: 8 }))
     await client.connect()
     const store = redisStore(client)
-    await granted(store, fresh(), 'a')
+    await acquireOrThrow(store, uniqueName(), 'a')
     const answers = await Promise.allSettled(
-      Array.from({ length: 30 }, () => store.acquire(request(fresh(), fresh('claim')))),
+      Array.from({ length: 30 }, () => store.acquire(makeAcquireRequest(uniqueName(), uniqueName('claim')))),
     )
     const refused = answers.filter(({ status }) => status === 'rejected')
     expect(refused.length).toBeGreaterThan(0)
@@ -80,7 +91,9 @@ describe('a client that cannot be used at the moment', () => {
     const client = quiet(new Redis({ port: bench.port }))
     await client.ping() // its first commands, seen by the monitor before ioredis takes it for one, would confuse ioredis
     const monitor = quiet(await client.monitor())
-    await expect(redisStore(monitor).acquire(request('a', 'a'))).rejects.toMatchObject(none(/client\.duplicate\(\)/))
+    await expect(redisStore(monitor).acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(
+      none(/client\.duplicate\(\)/),
+    )
     monitor.disconnect()
     client.disconnect()
   })
@@ -89,20 +102,22 @@ describe('a client that cannot be used at the moment', () => {
     const client = quiet(createClient({ RESP: 2, socket: { host, port: bench.port } }))
     await client.connect()
     const store = redisStore(client as unknown as RedisClient)
-    await granted(store, fresh(), 'a')
+    await acquireOrThrow(store, uniqueName(), 'a')
     await client.subscribe('something', () => {})
-    await expect(store.acquire(request(fresh(), 'a'))).rejects.toMatchObject(none(/client\.duplicate\(\)/))
+    await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(
+      none(/client\.duplicate\(\)/),
+    )
     client.destroy()
   })
 
   it('a client in the middle of a MULTI', async () => {
     const client = quiet(new Redis({ port: bench.port }))
     const store = redisStore(client)
-    await granted(store, fresh(), 'a')
+    await acquireOrThrow(store, uniqueName(), 'a')
     await client.multi({ pipeline: false })
     const refused = { outcome: 'unknown', message: expect.stringMatching(/MULTI.*client\.duplicate\(\)/) }
-    await expect(store.acquire(request('a', 'a'))).rejects.toMatchObject(refused)
-    await expect(store.release(grantOf('a', 'a'))).rejects.toMatchObject(refused)
+    await expect(store.acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject(refused)
+    await expect(store.release(makeGrant('a', 'a'))).rejects.toMatchObject(refused)
     await expect(store.withdraw('a', 'a')).rejects.toMatchObject(refused)
     await expect(store.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).rejects.toMatchObject(refused)
     await expect(store.inspect('a')).rejects.toMatchObject(refused)
@@ -114,18 +129,18 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
   const endless = { waitMs: Number.POSITIVE_INFINITY }
 
   it.each(clientKinds)('a missing right ends a wait at once: $name', async (kind) => {
-    const user = fresh('user')
+    const user = uniqueName('user')
     await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all', '-evalsha')
     const { client, close } = await kind.standalone(bench.port, { username: user, password: 'pw' })
     const leases = createLeases({ store: redisStore(client) })
     const refused = { permanent: true, message: expect.stringContaining('the user is missing privileges') }
-    await expect(leases.acquire(fresh(), endless)).rejects.toMatchObject(refused)
+    await expect(leases.acquire(uniqueName(), endless)).rejects.toMatchObject(refused)
     await leases.close()
     await close()
   })
 
   it('a missing right for one key of a batch does not end the wait for another key', async () => {
-    const user = fresh('user')
+    const user = uniqueName('user')
     await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~holdfast:mine*', '&*', '+@all')
     const { client, close } = await clientKind('ioredis 6').standalone(bench.port, { username: user, password: 'pw' })
     const leases = createLeases({ store: redisStore(client), prefix: '' })
@@ -137,7 +152,7 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
   })
 
   it('a client that has not authenticated stops waiting at once', async () => {
-    const user = fresh('user')
+    const user = uniqueName('user')
     await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all')
     const client = quiet(new Redis({ port: bench.port, username: user, password: 'pw' }))
     await client.ping()
@@ -146,7 +161,7 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
       await client.call('reset')
       const leases = createLeases({ store: redisStore(client) })
       const refused = { permanent: true, message: expect.stringContaining('the client has not authenticated') }
-      await expect(leases.acquire(fresh(), endless)).rejects.toMatchObject(refused)
+      await expect(leases.acquire(uniqueName(), endless)).rejects.toMatchObject(refused)
       await leases.close()
     } finally {
       client.disconnect()
@@ -157,7 +172,7 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
   })
 
   it('a value that Holdfast did not write ends a wait at once', async () => {
-    const key = fresh()
+    const key = uniqueName()
     await on('set', `holdfast:${key}`, 'another program')
     const leases = createLeases({ store: await bench.store() })
     await expect(leases.acquire(key, endless)).rejects.toMatchObject({ permanent: true, outcome: 'none' })
@@ -179,7 +194,7 @@ describe('a permanent error ends a wait at once (StoreError.permanent)', () => {
 describe('a user that lacks a right', () => {
   const noRight = none(/the ACL needs \+evalsha/)
   const withoutRight = async (kind: (typeof clientKinds)[number], ...rules: string[]) => {
-    const user = fresh('user')
+    const user = uniqueName('user')
     await on('acl', 'setuser', user, 'reset', 'on', '>pw', '~*', '&*', '+@all', ...rules)
     const store = redisStore(
       bench.closing(await kind.standalone(bench.port, { username: user, password: 'pw' })).client,
@@ -193,28 +208,28 @@ describe('a user that lacks a right', () => {
       const inScript = await forbiddenInScript()
       for (const rule of ['-evalsha', '-time', '-get -getrange', '-set']) {
         const store = await withoutRight(kind, ...rule.split(' '))
-        await expect(store.acquire(request(fresh(), 'a')), rule).rejects.toMatchObject(
+        await expect(store.acquire(makeAcquireRequest(uniqueName(), 'a')), rule).rejects.toMatchObject(
           rule === '-evalsha' ? noRight : inScript,
         )
       }
       const elsewhere = await withoutRight(kind, 'resetkeys', '~other:*')
-      await expect(elsewhere.acquire(request(fresh(), 'a'))).rejects.toMatchObject(noRight)
+      await expect(elsewhere.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(noRight)
       for (const rules of [['-publish'], ['resetchannels', '&other:*']]) {
-        const key = fresh()
+        const key = uniqueName()
         const store = await withoutRight(kind, ...rules)
-        await granted(store, key, 'a')
-        await store.acquire(request(key, 'b', { queue: { pollMs: 60_000 } }))
-        await expect(store.release(grantOf(key, 'a')), rules[0]).rejects.toMatchObject(inScript)
+        await acquireOrThrow(store, key, 'a')
+        await store.acquire(makeAcquireRequest(key, 'b', { queue: { pollMs: 60_000 } }))
+        await expect(store.release(makeGrant(key, 'a')), rules[0]).rejects.toMatchObject(inScript)
         expect(await store.inspect(key)).toMatchObject({ state: 'held', claim: 'a' }) // nothing was done
       }
       for (const rules of [['-subscribe'], ['resetchannels', '&other:*']]) {
         const unsubscribed = await withoutRight(kind, ...rules)
         const wakeUps = unsubscribed
-          .watch(fresh(), { claim: 'b', signal: new AbortController().signal })
+          .watch(uniqueName(), { claim: 'b', signal: new AbortController().signal })
           [Symbol.asyncIterator]()
         await expect(wakeUps.next(), rules[0]).rejects.toMatchObject(noRight)
       }
-      for (const rule of ['-info', '-scan']) await granted(await withoutRight(kind, rule), fresh(), 'a') // needs neither
+      for (const rule of ['-info', '-scan']) await acquireOrThrow(await withoutRight(kind, rule), uniqueName(), 'a') // needs neither
       const withoutScan = await withoutRight(kind, '-scan')
       await expect(withoutScan.list()[Symbol.asyncIterator]().next()).rejects.toMatchObject(inScript)
     },
@@ -222,17 +237,17 @@ describe('a user that lacks a right', () => {
 
   it.each(clientKinds)('the rights that the error names are enough for every operation: $name', async (kind) => {
     const refused = await withoutRight(kind, '-evalsha')
-    const { message } = (await refused.acquire(request(fresh(), 'a')).catch((error) => error)) as Error
+    const { message } = (await refused.acquire(makeAcquireRequest(uniqueName(), 'a')).catch((error) => error)) as Error
     const rights = /the ACL needs (.*), and/.exec(message)?.[1]?.split(' ') ?? []
     const unknown = (await isRedis6()) ? ['+spublish', '+ssubscribe', '+sunsubscribe'] : []
     const store = await withoutRight(kind, '-@all', ...rights.filter((right) => !unknown.includes(right)))
-    const [lone, busy] = [fresh(), fresh()]
-    for (const key of [lone, busy]) await granted(store, key, 'a')
-    await store.acquire(request(busy, 'b', { queue: { pollMs: 60_000 } }))
+    const [lone, busy] = [uniqueName(), uniqueName()]
+    for (const key of [lone, busy]) await acquireOrThrow(store, key, 'a')
+    await store.acquire(makeAcquireRequest(busy, 'b', { queue: { pollMs: 60_000 } }))
     expect(await store.renew([{ key: lone, claim: 'a', ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
-    for (const key of [lone, busy]) expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+    for (const key of [lone, busy]) expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
     await store.withdraw(busy, 'b')
-    await granted(store, busy, 'c')
+    await acquireOrThrow(store, busy, 'c')
     expect(await store.revoke(busy, { force: true })).toMatchObject({ claim: 'c' })
     const listed: string[] = []
     for await (const { key } of store.list({ free: true })) listed.push(key)
@@ -246,7 +261,7 @@ describe('a user that lacks a right', () => {
     'without the right to SUBSCRIBE a client emits watch-failed, and acquires by polling: $name',
     async (kind) => {
       const events: LeaseEvent[] = []
-      const key = fresh()
+      const key = uniqueName()
       const holder = createLeases({ store: await bench.store({}, kind), closeStore: false })
       const unsubscribed = createLeases({
         store: await withoutRight(kind, '-subscribe'),
@@ -272,7 +287,7 @@ describe('load on a server that cannot serve', () => {
     const clock = new VirtualClock()
     const leases = createLeases({ store: redisStore(client, { clock }), clock })
     await (await leases.acquire('warm')).release()
-    await cli(server.port, 'replicaof', host, String(await freePort()))
+    await redisCli(server.port, 'replicaof', host, String(await freePort()))
     const looking = quiet(new Redis({ port: server.port }))
     await looking.ping() // its first commands, seen by the monitor before ioredis takes it for one, would confuse ioredis
     const monitor = quiet(await looking.monitor())
@@ -322,15 +337,15 @@ describe('load on a server that cannot serve', () => {
       const proxy = await bench.proxy()
       const { client, close } = await kind.standalone(proxy.port)
       const leases = createLeases({ store: redisStore(client) })
-      await (await leases.acquire(fresh())).release()
-      const held = await leases.acquire(fresh(), { ttlMs: 60_000 })
+      await (await leases.acquire(uniqueName())).release()
+      const held = await leases.acquire(uniqueName(), { ttlMs: 60_000 })
       const waiting = Array.from({ length: 50 }, () => leases.acquire(held.key, { waitMs: 30_000 }))
-      const others = Array.from({ length: 50 }, () => fresh())
+      const others = Array.from({ length: 50 }, () => uniqueName())
       proxy.refuse()
       proxy.cut()
       const before = proxy.counts.accepted
       const asking = others.map((key) => leases.acquire(key, { waitMs: 30_000 }))
-      await pass(2_000)
+      await realSleep(2_000)
       expect(proxy.counts.accepted - before).toBeLessThan(60)
       const sentBefore = proxy.counts.bytesToServer
       proxy.heal()

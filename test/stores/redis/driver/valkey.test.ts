@@ -3,10 +3,10 @@
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, expect, it, onTestFinished } from 'vitest'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
-import { place } from '../../../cli/harness.js'
-import { inProcess } from '../../../cli/in-process.js'
-import { cli, RedisServer, useValkey } from '../../../servers/redis.js'
-import { fresh, granted } from '../harness.js'
+import { createWorkspace } from '../../../cli/harness.js'
+import { runCliInProcess } from '../../../cli/in-process.js'
+import { RedisServer, redisCli, useValkey } from '../../../servers/redis.js'
+import { acquireOrThrow, uniqueName } from '../harness.js'
 
 let server: RedisServer
 beforeAll(async () => {
@@ -15,7 +15,7 @@ beforeAll(async () => {
 })
 afterAll(() => server?.stop())
 
-const otherScript = () => cli(server.port, 'eval', "return redis.call('INCR', KEYS[1])", '1', fresh())
+const otherScript = () => redisCli(server.port, 'eval', "return redis.call('INCR', KEYS[1])", '1', uniqueName())
 
 function connect(changeInfo: (text: string) => string): RedisClient {
   const redis = new Redis(server.port, '127.0.0.1')
@@ -30,8 +30,8 @@ function connect(changeInfo: (text: string) => string): RedisClient {
 }
 
 it('the store recognizes the mode of Valkey, and keeps the token floor in the slot of the key', async () => {
-  await granted(redisStore(connect(String), { prefix: 'named:' }), 'report', 'a')
-  expect(await cli(server.port, 'keys', 'named:?floor*')).toMatch(/^named:.floor\{\w+\}$/)
+  await acquireOrThrow(redisStore(connect(String), { prefix: 'named:' }), 'report', 'a')
+  expect(await redisCli(server.port, 'keys', 'named:?floor*')).toMatch(/^named:.floor\{\w+\}$/)
   expect(await otherScript()).toBe('1')
 })
 
@@ -39,13 +39,13 @@ it.each(['hidden:', '{hidden}:', 'hidden{}:', 'hidden{:', 'hidden{}{tag}:'])(
   'if Valkey hides its mode, a lock with the prefix %s works, and so do the scripts of other programs',
   async (prefix) => {
     const client = connect((text) => text.replace('_mode:cluster', '_mode:standalone'))
-    await granted(redisStore(client, { prefix }), 'report', 'a')
+    await acquireOrThrow(redisStore(client, { prefix }), 'report', 'a')
     expect(await otherScript()).toBe('1')
   },
 )
 
 it('doctor with a redis: URL finds all rights on Valkey, and leaves the scripts of other programs working', async () => {
-  const { stdout } = await inProcess(place(), 'doctor', '--store', `redis://127.0.0.1:${server.port}`)
+  const { stdout } = await runCliInProcess(createWorkspace(), 'doctor', '--store', `redis://127.0.0.1:${server.port}`)
   expect(stdout).toContain('has sufficient permissions')
   expect(await otherScript()).toBe('1')
 })

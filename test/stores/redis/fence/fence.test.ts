@@ -2,13 +2,13 @@
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { InvalidArgumentError, StaleTokenError } from '../../../../src/core/errors.js'
 import { type RedisFence, redisFence, redisStore } from '../../../../src/stores/redis/index.js'
-import { A_WEEK, grantAt, OLD } from '../../../fence/prune-cases.js'
-import { cli, RedisCluster } from '../../../servers/redis.js'
+import { grantWithToken, OLD_TOKEN, OLDER_THAN_A_WEEK } from '../../../fence/prune-cases.js'
+import { RedisCluster, redisCli } from '../../../servers/redis.js'
 import { clientKinds } from '../clients.js'
-import { Bench, fresh, granted, grantOf } from '../harness.js'
+import { acquireOrThrow, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
-const on = (...command: string[]) => cli(bench.port, ...command)
+const bench = RedisFixture.forSuite()
+const on = (...command: string[]) => redisCli(bench.port, ...command)
 
 /** Tokens that follow the clock, and are bigger than the birth mark. */
 const base = Date.now() * 1000 + 3_600_000_000
@@ -21,9 +21,9 @@ describe.each(clientKinds)('$name', (kind) => {
   })
 
   it('a fence admits a bigger token, refuses a smaller one, and an equal one of another claim', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const write = (token: number, claim: string) =>
-      fence.set(grantOf(key, claim, base + token), key, `${token}${claim}`)
+      fence.set(makeGrant(key, claim, base + token), key, `${token}${claim}`)
     await write(9, 'a')
     await write(9, 'a')
     await expect(write(9, 'b')).rejects.toBeInstanceOf(StaleTokenError)
@@ -36,8 +36,8 @@ describe.each(clientKinds)('$name', (kind) => {
   })
 
   it('del, set with a ttl, and run refuse an old token', async () => {
-    const key = fresh()
-    const grant = grantOf(key, 'a', base)
+    const key = uniqueName()
+    const grant = makeGrant(key, 'a', base)
     await fence.set(grant, key, 1, { ttlMs: 600_000 })
     expect(Number(await on('pttl', key))).toBeGreaterThan(500_000)
     expect(
@@ -46,8 +46,8 @@ describe.each(clientKinds)('$name', (kind) => {
     expect(await fence.run(grant, { script: 'return nil' })).toBe(null)
     expect(await fence.run(grant, { script: 'return #KEYS + #ARGV' })).toBe(0)
     await on('script', 'flush')
-    expect(await fence.del(grant, [key, fresh()])).toBe(1)
-    await fence.set(grantOf(key, 'b', base + 1), key, 'b')
+    expect(await fence.del(grant, [key, uniqueName()])).toBe(1)
+    await fence.set(makeGrant(key, 'b', base + 1), key, 'b')
     await expect(fence.del(grant, key)).rejects.toBeInstanceOf(StaleTokenError)
     await expect(fence.run(grant, { script: "redis.call('SET', KEYS[1], 'x')", keys: [key] })).rejects.toBeInstanceOf(
       StaleTokenError,
@@ -56,7 +56,7 @@ describe.each(clientKinds)('$name', (kind) => {
   })
 
   it("an error of the application's script reaches the caller, with an unknown outcome", async () => {
-    const grant = grantOf(fresh(), 'a', base)
+    const grant = makeGrant(uniqueName(), 'a', base)
     for (const script of ["return redis.call('NO SUCH')", 'error("mine")', "return redis.error_reply('MINE no')"]) {
       await expect(fence.run(grant, { script }), script).rejects.toMatchObject({
         outcome: 'unknown',
@@ -69,9 +69,9 @@ describe.each(clientKinds)('$name', (kind) => {
   it.each(['insufficient funds', 'OUT_OF_STOCK', 'DENIED by the bank', 'BUSY account', 'The queue is full'])(
     'a script that writes and then returns the error "%s" is named as the cause, with an unknown outcome',
     async (text) => {
-      const key = fresh()
+      const key = uniqueName()
       const script = "redis.call('SET', KEYS[1], 'written') return { err = ARGV[1] }"
-      await expect(fence.run(grantOf(key, 'a', base), { script, keys: [key], args: [text] })).rejects.toMatchObject({
+      await expect(fence.run(makeGrant(key, 'a', base), { script, keys: [key], args: [text] })).rejects.toMatchObject({
         code: 'STORE_ERROR',
         outcome: 'unknown',
         permanent: false,
@@ -83,21 +83,21 @@ describe.each(clientKinds)('$name', (kind) => {
   )
 
   it('del deletes 9,000 keys at once, and accepts an empty list', async () => {
-    const [key, held] = [fresh(), fresh()]
-    const grant = grantOf(held, 'a', base)
+    const [key, held] = [uniqueName(), uniqueName()]
+    const grant = makeGrant(held, 'a', base)
     const keys = Array.from({ length: 9_000 }, (_, i) => `${key}:${i}`)
     await fence.set(grant, keys[8_999] ?? '', 'x')
     expect(await fence.del(grant, keys)).toBe(1)
     expect(await fence.del(grant, [])).toBe(0)
-    await fence.set(grantOf(held, 'b', base + 1), key, 'b')
+    await fence.set(makeGrant(held, 'b', base + 1), key, 'b')
     await expect(fence.del(grant, [])).rejects.toBeInstanceOf(StaleTokenError)
   })
 
   it('a value that Holdfast did not write is left alone, and the fenced write fails', async () => {
-    const prefix = `${fresh('fences')}:`
+    const prefix = `${uniqueName('fences')}:`
     const own = redisFence(await bench.client(kind), { prefix })
-    const key = fresh()
-    const write = () => own.set(grantOf(key, 'a', base), key, 'a')
+    const key = uniqueName()
+    const write = () => own.set(makeGrant(key, 'a', base), key, 'a')
     for (const [name, ...command] of [
       ['birth', 'set', 'of another application'],
       ['birth', 'rpush', 'of another application'],
@@ -119,10 +119,10 @@ describe.each(clientKinds)('$name', (kind) => {
   })
 
   it('of 1,000 concurrent writes the one with the biggest token stays', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const writes = Array.from({ length: 1_000 }, (_, i) => {
       const token = base + ((i * 7_919) % 1_000)
-      return fence.set(grantOf(key, `claim ${token}`, token), key, String(token)).catch(() => {})
+      return fence.set(makeGrant(key, `claim ${token}`, token), key, String(token)).catch(() => {})
     })
     await Promise.all(writes)
     expect(await on('get', key)).toBe(String(base + 999))
@@ -135,52 +135,52 @@ describe('a dataset that was lost', () => {
     const fence = redisFence(client)
     const store = redisStore(client)
     await fence.install()
-    const [old, key] = [fresh(), fresh()]
-    const token = await granted(store, old, 'a')
-    await fence.set(grantOf(old, 'a', token), key, 'a')
+    const [old, key] = [uniqueName(), uniqueName()]
+    const token = await acquireOrThrow(store, old, 'a')
+    await fence.set(makeGrant(old, 'a', token), key, 'a')
     await on('flushall')
-    await expect(fence.set(grantOf(old, 'a', token), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
-    const next = await granted(store, old, 'b')
-    await fence.set(grantOf(old, 'b', next), key, 'b')
+    await expect(fence.set(makeGrant(old, 'a', token), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+    const next = await acquireOrThrow(store, old, 'b')
+    await fence.set(makeGrant(old, 'b', next), key, 'b')
     expect(await on('get', key)).toBe('b')
   })
 
   it('after FLUSHALL and another install, the fence admits the first new token, and still refuses old ones', async () => {
     const [fence, store] = [redisFence(await bench.client()), await bench.store()]
-    const newGrant = async (key = fresh()) => grantOf(key, 'a', await granted(store, key, 'a'))
+    const newGrant = async (key = uniqueName()) => makeGrant(key, 'a', await acquireOrThrow(store, key, 'a'))
     await fence.install()
     const old = await newGrant()
     await on('flushall')
     await fence.install()
-    await fence.set(await newGrant(), fresh(), 'new')
-    await expect(fence.set(old, fresh(), 'old')).rejects.toBeInstanceOf(StaleTokenError)
+    await fence.set(await newGrant(), uniqueName(), 'new')
+    await expect(fence.set(old, uniqueName(), 'old')).rejects.toBeInstanceOf(StaleTokenError)
   })
 
   it('a token older than the dataset is refused with an error that says so, and what to do', async () => {
-    const fence = redisFence(await bench.client(), { prefix: `${fresh('fences')}:` })
-    const key = fresh()
+    const fence = redisFence(await bench.client(), { prefix: `${uniqueName('fences')}:` })
+    const key = uniqueName()
     const old = Date.now() * 1_000 - 60_000_000
     const refused = { code: 'STALE_TOKEN', message: expect.stringMatching(/not called before.*call install\(\) again/) }
-    await expect(fence.set(grantOf(key, 'a', old), key, 'a')).rejects.toMatchObject(refused)
-    await fence.set(grantOf(key, 'a', base), key, 'a')
-    await expect(fence.set(grantOf(key, 'a', old), key, 'a')).rejects.toThrow(`has admitted token ${base}`)
+    await expect(fence.set(makeGrant(key, 'a', old), key, 'a')).rejects.toMatchObject(refused)
+    await fence.set(makeGrant(key, 'a', base), key, 'a')
+    await expect(fence.set(makeGrant(key, 'a', old), key, 'a')).rejects.toThrow(`has admitted token ${base}`)
   })
 
   it('tokens that are counters, as those of etcd, NATS and Kubernetes, are admitted in their order', async () => {
     const fence = redisFence(await bench.client())
     await fence.install()
-    const key = fresh()
-    await fence.set(grantOf(key, 'a', 2), key, 'a')
-    await expect(fence.set(grantOf(key, 'b', 1), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
-    await expect(fence.set(grantOf(key, 'b', 2), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
-    await fence.set(grantOf(key, 'b', 3), key, 'b')
+    const key = uniqueName()
+    await fence.set(makeGrant(key, 'a', 2), key, 'a')
+    await expect(fence.set(makeGrant(key, 'b', 1), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
+    await expect(fence.set(makeGrant(key, 'b', 2), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
+    await fence.set(makeGrant(key, 'b', 3), key, 'b')
   })
 
   it('without a birth mark the fence admits any token after a loss of its data', async () => {
     const fence = redisFence(await bench.client(), { birthMark: false })
-    const key = fresh()
-    await fence.set(grantOf(key, 'a', 1), key, 'a')
-    await expect(fence.set(grantOf(key, 'b', 1), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
+    const key = uniqueName()
+    await fence.set(makeGrant(key, 'a', 1), key, 'a')
+    await expect(fence.set(makeGrant(key, 'b', 1), key, 'b')).rejects.toBeInstanceOf(StaleTokenError)
   })
 })
 
@@ -188,7 +188,7 @@ describe('bad input', () => {
   it('a wrong argument is refused before any command', async () => {
     const client = await bench.client()
     const fence = redisFence(client)
-    const grant = grantOf('a', 'a', 7)
+    const grant = makeGrant('a', 'a', 7)
     const wrong = [
       () => fence.set({ ...grant, token: Number.NaN }, 'k', 'v'),
       () => fence.set({ ...grant, token: '7' as never }, 'k', 'v'),
@@ -209,7 +209,7 @@ describe('bad input', () => {
   it('the error names the wrong argument', async () => {
     const client = await bench.client()
     const fence = redisFence(client)
-    const grant = grantOf(fresh(), 'a', base)
+    const grant = makeGrant(uniqueName(), 'a', base)
     const script = 'return 1'
     const wrong: [option: string, call: () => Promise<unknown>][] = [
       ...[undefined, null, Number.NaN, true, 1n, {}, Buffer.from('v')].map(
@@ -231,7 +231,7 @@ describe('bad input', () => {
 
 it('a fence runs more different scripts than the 500 that it remembers', async () => {
   const fence = redisFence(await bench.client(), { birthMark: false })
-  const grant = grantOf(fresh(), 'a', base)
+  const grant = makeGrant(uniqueName(), 'a', base)
   const numbers = [...Array(501).keys(), 0]
   expect(await Promise.all(numbers.map((n) => fence.run(grant, { script: `return ${n}` })))).toEqual(numbers)
 })
@@ -245,10 +245,15 @@ describe('in a Cluster', () => {
 
   it.each(clientKinds)('prune reaches all masters of a Cluster: $name', async (kind) => {
     const { client, close } = await kind.cluster(cluster)
-    const fence = redisFence(client, { prefix: `${fresh('fence')}:`, birthMark: false })
+    const fence = redisFence(client, { prefix: `${uniqueName('fence')}:`, birthMark: false })
     const resources = [...Array.from({ length: 40 }, (_, i) => `order:${i}`), 'x}:of:order:1']
-    await Promise.all(resources.map((resource) => fence.run(grantAt(resource, OLD), { script: 'return 1' })))
-    expect([await fence.prune({ ...A_WEEK, prefix: 'order:' }), await fence.prune(A_WEEK)]).toEqual([40, 1])
+    await Promise.all(
+      resources.map((resource) => fence.run(grantWithToken(resource, OLD_TOKEN), { script: 'return 1' })),
+    )
+    expect([
+      await fence.prune({ ...OLDER_THAN_A_WEEK, prefix: 'order:' }),
+      await fence.prune(OLDER_THAN_A_WEEK),
+    ]).toEqual([40, 1])
     await close()
   })
 
@@ -257,13 +262,13 @@ describe('in a Cluster', () => {
     const fence = redisFence(client)
     await fence.install()
     for (const name of ['invoice', 'a}b', '{', '{}', '{x}y', 'ä']) {
-      const resource = fresh(name)
+      const resource = uniqueName(name)
       const key = /[{}]/.test(resource) ? resource : `{${resource}}:paid`
-      await fence.set(grantOf(resource, 'a', base), key, 'a')
-      await fence.set(grantOf(resource, 'b', base + 1), key, 'b')
-      await expect(fence.set(grantOf(resource, 'a', base), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
+      await fence.set(makeGrant(resource, 'a', base), key, 'a')
+      await fence.set(makeGrant(resource, 'b', base + 1), key, 'b')
+      await expect(fence.set(makeGrant(resource, 'a', base), key, 'a')).rejects.toBeInstanceOf(StaleTokenError)
     }
-    await expect(fence.set(grantOf('invoice', 'a', base), 'elsewhere', 'a')).rejects.toThrow(
+    await expect(fence.set(makeGrant('invoice', 'a', base), 'elsewhere', 'a')).rejects.toThrow(
       'must be in the slot of its resource',
     )
     await close()

@@ -2,14 +2,20 @@
 import type { Redis } from 'ioredis'
 import { expect, it, onTestFinished } from 'vitest'
 import { redisFence } from '../../../../src/stores/redis/index.js'
-import { A_WEEK, grantAt, intercepting, OLD, pruneCases } from '../../../fence/prune-cases.js'
-import { cli, RedisServer } from '../../../servers/redis.js'
-import { Bench, fresh } from '../harness.js'
+import {
+  definePruneTests,
+  grantWithToken,
+  intercepting,
+  OLD_TOKEN,
+  OLDER_THAN_A_WEEK,
+} from '../../../fence/prune-cases.js'
+import { RedisServer, redisCli } from '../../../servers/redis.js'
+import { RedisFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = RedisFixture.forSuite()
 
-pruneCases(async () => {
-  const [redis, prefix] = [(await bench.client()) as Redis, `[${fresh('fence')}]:`]
+definePruneTests(async () => {
+  const [redis, prefix] = [(await bench.client()) as Redis, `[${uniqueName('fence')}]:`]
   const [fence, start] = [redisFence(redis, { prefix }), `${prefix}of:`]
   await redis.set(`${prefix}birth`, '1.0')
   return {
@@ -27,12 +33,12 @@ pruneCases(async () => {
 it('prune works on a full Redis, and keeps the birth mark, the keys of another fence, and foreign values', async () => {
   const redis = (await bench.client()) as Redis
   const [fence, other] = [redisFence(redis, { prefix: 'f:' }), redisFence(redis, { prefix: 'f:2:', birthMark: false })]
-  await redis.mset('f:birth', `${OLD}.0`, 'f:of:text', String(OLD))
+  await redis.mset('f:birth', `${OLD_TOKEN}.0`, 'f:of:text', String(OLD_TOKEN))
   await redis.lpush('f:of:list', 'a')
-  for (const one of [fence, other]) await one.set(grantAt('order', OLD), 'state', 'paid')
+  for (const one of [fence, other]) await one.set(grantWithToken('order', OLD_TOKEN), 'state', 'paid')
   await redis.config('SET', 'maxmemory', 1)
   onTestFinished(async () => void (await redis.config('SET', 'maxmemory', 0)))
-  expect(await fence.prune(A_WEEK)).toBe(1)
+  expect(await fence.prune(OLDER_THAN_A_WEEK)).toBe(1)
   expect(await redis.exists('f:birth', 'f:of:text', 'f:of:list', 'f:2:of:order')).toBe(4)
 })
 
@@ -41,7 +47,8 @@ it('prune works on a Cluster behind one address that does not say that it is a C
   const redis = (await bench.client(undefined, server.port)) as Redis
   onTestFinished(() => server.stop())
   onTestFinished(() => redis.disconnect())
-  for (const key of ['a', 'b']) await redisFence(redis, { birthMark: false }).set(grantAt(key, OLD), key, 'paid')
-  await cli(server.port, 'acl', 'setuser', 'default', '-info')
-  expect(await redisFence(redis).prune(A_WEEK)).toBe(2)
+  for (const key of ['a', 'b'])
+    await redisFence(redis, { birthMark: false }).set(grantWithToken(key, OLD_TOKEN), key, 'paid')
+  await redisCli(server.port, 'acl', 'setuser', 'default', '-info')
+  expect(await redisFence(redis).prune(OLDER_THAN_A_WEEK)).toBe(2)
 })

@@ -4,9 +4,9 @@ import { expect, it } from 'vitest'
 import { memoryStore } from '../../../../src/stores/memory/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisFence } from '../../../../src/stores/redis/index.js'
-import { Bench, granted, grantOf } from '../harness.js'
+import { acquireOrThrow, makeGrant, RedisFixture } from '../harness.js'
 
-const bench = Bench.here()
+const bench = RedisFixture.forSuite()
 const shared = memoryStore()
 const quorum = bench.closing(quorumStore([memoryStore(), memoryStore(), memoryStore()], { nodeTimeoutMs: 5_000 }))
 
@@ -21,7 +21,7 @@ it.each([
     const fence = redisFence(redis)
     await fence.install()
     const store = storeOf()
-    const grant = grantOf('report', `claim ${i}`, await granted(store, 'report', `claim ${i}`))
+    const grant = makeGrant('report', `claim ${i}`, await acquireOrThrow(store, 'report', `claim ${i}`))
     await fence.set(grant, 'report', i)
     expect(await redis.get('report')).toBe(String(i))
     await store.release(grant)

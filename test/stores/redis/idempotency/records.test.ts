@@ -4,9 +4,9 @@ import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { redisRecords } from '../../../../src/stores/redis/index.js'
 import { goldenRecords, readsGolden } from '../../../idempotency/golden.js'
 import { sameAsProtocol } from '../../../idempotency/histories.js'
-import { asks, ran } from '../../../idempotency/record-cases.js'
+import { makeBeginRequest, ran } from '../../../idempotency/record-cases.js'
 import { runRecordCases } from '../../../idempotency/run-cases.js'
-import { cli, RedisCluster, RedisServer } from '../../../servers/redis.js'
+import { RedisCluster, RedisServer, redisCli } from '../../../servers/redis.js'
 import { type Connected, clientKind, repeatingClient } from '../clients.js'
 
 /** A record begins with a marker, its state, and the expiries of the run and the record in µs. */
@@ -24,7 +24,7 @@ end`
 /** Moves the expiries of the records with this prefix back, as if this time had passed. */
 async function age(servers: RedisServer | RedisCluster, prefix: string, ms: number): Promise<void> {
   for (const port of servers instanceof RedisCluster ? servers.ports : [servers.port]) {
-    await cli(port, 'eval', AGE, '0', prefix, `${ms}`)
+    await redisCli(port, 'eval', AGE, '0', prefix, `${ms}`)
   }
 }
 
@@ -120,29 +120,37 @@ describe('redis records', () => {
 
   it('go on when the server has lost its scripts', async () => {
     const records = redisRecords(connected.client)
-    const request = asks({ key: 'flushed' })
+    const request = makeBeginRequest({ key: 'flushed' })
     await ran(records, request)
-    await cli(server.port, 'script', 'flush')
+    await redisCli(server.port, 'script', 'flush')
     expect(await records.extend(request, 60_000, 60_000)).toBe('extended')
-    await cli(server.port, 'script', 'flush')
+    await redisCli(server.port, 'script', 'flush')
     expect(await records.finish(request, { is: 'returned', text: '1' }, 60_000)).toBe('recorded')
   })
 
   it('leave a value alone that another client wrote', async () => {
-    await cli(server.port, 'set', 'holdfast-record:foreign', 'mine')
-    await cli(server.port, 'lpush', 'holdfast-record:list', 'mine')
+    await redisCli(server.port, 'set', 'holdfast-record:foreign', 'mine')
+    await redisCli(server.port, 'lpush', 'holdfast-record:list', 'mine')
     const records = redisRecords(connected.client)
     for (const key of ['foreign', 'list']) {
-      await expect(records.begin(asks({ key }))).rejects.toMatchObject({ code: 'STORE_ERROR', outcome: 'none' })
+      await expect(records.begin(makeBeginRequest({ key }))).rejects.toMatchObject({
+        code: 'STORE_ERROR',
+        outcome: 'none',
+      })
       await expect(records.inspect(key)).rejects.toMatchObject({ code: 'STORE_ERROR' })
     }
-    expect(await cli(server.port, 'get', 'holdfast-record:foreign')).toBe('mine')
+    expect(await redisCli(server.port, 'get', 'holdfast-record:foreign')).toBe('mine')
   })
 
   it('keep the holder and the times of each claim when the claims are concurrent', async () => {
     const records = redisRecords(connected.client)
     const requests = [1, 1, 2, 2, 1, 3].map((hours, i) =>
-      asks({ key: `together ${i}`, holder: `holder ${i % 2}`, fingerprint: `f${i}`, ttlMs: hours * 3_600_000 }),
+      makeBeginRequest({
+        key: `together ${i}`,
+        holder: `holder ${i % 2}`,
+        fingerprint: `f${i}`,
+        ttlMs: hours * 3_600_000,
+      }),
     )
     await Promise.all(requests.map((request) => ran(records, request)))
     for (const { key, holder, fingerprint, ttlMs } of requests) {
@@ -153,38 +161,38 @@ describe('redis records', () => {
 
   it('replay a result when the server has no free memory, and refuse a new key', async () => {
     const records = redisRecords(connected.client)
-    const request = asks({ key: 'before full' })
+    const request = makeBeginRequest({ key: 'before full' })
     await ran(records, request)
     await records.finish(request, { is: 'returned', text: '1' }, 60_000)
-    await cli(server.port, 'config', 'set', 'maxmemory', '1')
+    await redisCli(server.port, 'config', 'set', 'maxmemory', '1')
     try {
-      expect(await records.begin(asks({ key: 'before full' }))).toMatchObject({ is: 'done' })
-      await expect(records.begin(asks({ key: 'when full' }))).rejects.toMatchObject({ outcome: 'none' })
+      expect(await records.begin(makeBeginRequest({ key: 'before full' }))).toMatchObject({ is: 'done' })
+      await expect(records.begin(makeBeginRequest({ key: 'when full' }))).rejects.toMatchObject({ outcome: 'none' })
     } finally {
-      await cli(server.port, 'config', 'set', 'maxmemory', '0')
+      await redisCli(server.port, 'config', 'set', 'maxmemory', '0')
     }
   })
 
   it('go by themselves when their retention is over, and not before', async () => {
     const records = redisRecords(connected.client)
-    const request = asks({ key: 'kept', ttlMs: 100_000, retentionMs: 5_000_000 })
+    const request = makeBeginRequest({ key: 'kept', ttlMs: 100_000, retentionMs: 5_000_000 })
     await ran(records, request)
-    const running = Number(await cli(server.port, 'pttl', 'holdfast-record:kept'))
+    const running = Number(await redisCli(server.port, 'pttl', 'holdfast-record:kept'))
     expect(running).toBeGreaterThan(5_000_000)
     expect(running).toBeLessThanOrEqual(5_100_000)
     await records.finish(request, { is: 'returned', text: '1' }, 9_000_000)
-    expect(Number(await cli(server.port, 'pttl', 'holdfast-record:kept'))).toBeGreaterThan(8_900_000)
+    expect(Number(await redisCli(server.port, 'pttl', 'holdfast-record:kept'))).toBeGreaterThan(8_900_000)
   })
 
   it('say when too few replicas have confirmed', async () => {
     const records = redisRecords(connected.client, { replicas: 1, replicasTimeoutMs: 50 })
-    await expect(records.begin(asks({ key: 'unconfirmed' }))).rejects.toMatchObject({ outcome: 'unknown' })
+    await expect(records.begin(makeBeginRequest({ key: 'unconfirmed' }))).rejects.toMatchObject({ outcome: 'unknown' })
   })
 
   it('refuse calls after close', async () => {
     const records = redisRecords(connected.client)
     await records.close()
-    await expect(records.begin(asks())).rejects.toMatchObject({
+    await expect(records.begin(makeBeginRequest())).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringContaining('these records are closed'),
     })

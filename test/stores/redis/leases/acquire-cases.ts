@@ -1,7 +1,7 @@
 // Pitfalls of acquiring a lock and of waiting for it: lost and late replies, lost messages, waiters that have left the
 // queue.
 
-import { cli, pass } from '../../../servers/redis.js'
+import { realSleep, redisCli } from '../../../servers/redis.js'
 import { check, comes, outcome, type ServerCase } from './case.js'
 
 const unclear = (error: unknown) => (error as { code?: string } | undefined)?.code === 'STORE_ERROR'
@@ -47,7 +47,7 @@ export const acquireCases: ServerCase[] = [
       proxy.swallowReplies()
       const asked = outcome(near.acquire('k', { ttlMs: 60_000, waitMs: stage.soonMs }), 40_000)
       await comes('the acquire never arrived', async () => (await stage.inspect('k')).held)
-      await pass(1_200) // the timeout is over
+      await realSleep(1_200) // the timeout is over
       proxy.heal()
       const { error } = await asked
       check(error === undefined, `mistook its own lease for that of another: ${error}`)
@@ -155,7 +155,7 @@ export const acquireCases: ServerCase[] = [
       const client = await stage.client({ listenPort: messages.port })
       const waiting = client.acquire('k', { waitMs: 50_000, wait: 'for a message' })
       await comes('the waiter never subscribed', () => messages.counts.bytesToClient > 0)
-      await cli(stage.server.port, 'del', stage.keyOf('k'))
+      await redisCli(stage.server.port, 'del', stage.keyOf('k'))
       await outcome(lease.release())
       await outcome(waiting, stage.soonMs, 'went on sleeping while the key was free')
     },

@@ -4,7 +4,7 @@ import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
 import { type RedisClient, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { pass, type RedisCluster, RedisServer } from '../../../servers/redis.js'
+import { type RedisCluster, RedisServer, realSleep } from '../../../servers/redis.js'
 import type { ClientKind } from '../clients.js'
 
 /** Enough for a step on a busy machine, and less than the ttls that a case must not wait for. */
@@ -197,7 +197,7 @@ export async function outcome<T>(
     (value) => ({ value }),
     (error: Error) => ({ error }),
   )
-  return (await Promise.race([settled, pass(withinMs)])) ?? fail(late)
+  return (await Promise.race([settled, realSleep(withinMs)])) ?? fail(late)
 }
 
 /** Waits until a condition holds. `why`: the error when it does not. */
@@ -209,6 +209,6 @@ export async function comes(
   const untilMs = performance.now() + withinMs
   while (!(await condition())) {
     if (performance.now() > untilMs) fail(why)
-    await pass(10)
+    await realSleep(10)
   }
 }

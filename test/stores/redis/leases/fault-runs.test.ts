@@ -3,9 +3,9 @@
 // there were two holders at once.
 import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it, vi } from 'vitest'
-import { pass, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisServer, realSleep, waitUntil } from '../../../servers/redis.js'
 import { clientKind } from '../clients.js'
-import { fresh } from '../harness.js'
+import { uniqueName } from '../harness.js'
 import { type FaultRun, faultRuns, World } from './fault-runs.js'
 import { Registers } from './registers.js'
 
@@ -24,7 +24,7 @@ afterAll(async () => {
 
 async function play({ args = [], ttlMs = 60_000, renewEveryMs = ttlMs / 2, happen }: FaultRun, kind: string) {
   const world = await World.start(clientKind(kind), args)
-  const registers = new Registers(data, fresh('register'))
+  const registers = new Registers(data, uniqueName('register'))
   let ended = false
   try {
     const lease = await (await world.leases(world.proxy.port)).acquire('k', {
@@ -36,7 +36,7 @@ async function play({ args = [], ttlMs = 60_000, renewEveryMs = ttlMs / 2, happe
     const writes = (async () => {
       while (lease.held && !stopped) {
         await registers.write(lease)
-        await pass(20)
+        await realSleep(20)
       }
     })()
     await registers.write(lease)
@@ -88,7 +88,7 @@ describe('lost replies', () => {
     'one holder at a time, when an acquire, a handover and a release lose their replies: %s',
     async (kind) => {
       const world = await World.start(clientKind(kind), [])
-      const registers = new Registers(data, fresh('register'))
+      const registers = new Registers(data, uniqueName('register'))
       const [near, far] = [await world.leases(world.proxy.port), await world.leases()]
       await (await near.acquire('warm')).release()
       const options = { ttlMs: 30_000, callTimeoutMs: 500, waitMs: 30_000 }
@@ -96,7 +96,7 @@ describe('lost replies', () => {
         world.proxy.swallowReplies()
         const done = work()
         await waitUntil('the request at the server', arrived)
-        await pass(600) // longer than its timeout
+        await realSleep(600) // longer than its timeout
         world.proxy.heal()
         return await done
       }

@@ -3,7 +3,7 @@
 import { createLeases, type Leases } from '../../../../src/index.js'
 import { type RedisStore, redisStore } from '../../../../src/stores/redis/index.js'
 import { type TcpProxy, tcpProxy } from '../../../../src/testing/proxy.js'
-import { cli, pass, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
 import type { ClientKind, Connected } from '../clients.js'
 
 export interface FaultRun {
@@ -61,7 +61,7 @@ export class World {
   /** Gives up after 5 s, since a client may try for ever to connect to a server that was killed. */
   async #connect(port: number): Promise<Connected> {
     const connecting = this.#kind.standalone(port)
-    const connected = await Promise.race([connecting, pass(5_000)])
+    const connected = await Promise.race([connecting, realSleep(5_000)])
     if (connected !== undefined) return connected
     connecting.then(
       ({ close }) => close(),
@@ -71,7 +71,7 @@ export class World {
   }
 
   on(...command: string[]): Promise<string> {
-    return cli(this.server.port, ...command)
+    return redisCli(this.server.port, ...command)
   }
 
   atEnd(close: () => unknown): void {
@@ -89,7 +89,7 @@ export class World {
 async function aRenewal({ server }: World): Promise<void> {
   let before = Number.POSITIVE_INFINITY
   await waitUntil('a renewal', async () => {
-    const leftMs = Number(await cli(server.port, 'pttl', 'holdfast:k'))
+    const leftMs = Number(await redisCli(server.port, 'pttl', 'holdfast:k'))
     const isRenewed = leftMs > before
     before = leftMs
     return isRenewed
@@ -155,14 +155,14 @@ export const faultRuns: readonly FaultRun[] = [
     async happen(world) {
       const replica = await RedisServer.start('--replicaof', '127.0.0.1', String(world.server.port))
       world.atEnd(() => replica.stop())
-      await waitUntil('the record there', async () => (await cli(replica.port, 'exists', 'holdfast:k')) === '1')
+      await waitUntil('the record there', async () => (await redisCli(replica.port, 'exists', 'holdfast:k')) === '1')
       // Replication is asynchronous. If the replica lacked a confirmed renewal, the lease would expire there too early.
       world.proxy.hang()
       await world.on('set', 'last write', '')
-      await waitUntil('all renewals there', async () => (await cli(replica.port, 'exists', 'last write')) === '1')
+      await waitUntil('all renewals there', async () => (await redisCli(replica.port, 'exists', 'last write')) === '1')
       world.port = replica.port
       await world.server.kill()
-      await cli(replica.port, 'replicaof', 'no', 'one')
+      await redisCli(replica.port, 'replicaof', 'no', 'one')
     },
   },
   {
@@ -182,7 +182,7 @@ export const faultRuns: readonly FaultRun[] = [
     renewEveryMs: 500,
     async happen({ server }) {
       await server.freeze()
-      await pass(3_500)
+      await realSleep(3_500)
       server.thaw()
     },
   },
@@ -193,7 +193,7 @@ export const faultRuns: readonly FaultRun[] = [
     renewEveryMs: 500,
     async happen({ proxy }) {
       proxy.hang()
-      await pass(3_500)
+      await realSleep(3_500)
       proxy.heal()
     },
   },
@@ -204,7 +204,7 @@ export const faultRuns: readonly FaultRun[] = [
     renewEveryMs: 200,
     async happen(world, release) {
       world.proxy.swallowReplies()
-      await pass(1_500)
+      await realSleep(1_500)
       world.proxy.heal()
       await release()
     },
@@ -227,10 +227,10 @@ export const faultRuns: readonly FaultRun[] = [
     async happen({ proxy }, release) {
       for (let i = 0; i < 6; i++) {
         if (i % 2 === 0) proxy.swallowReplies()
-        await pass(150)
+        await realSleep(150)
         proxy.cut()
         proxy.heal()
-        await pass(150)
+        await realSleep(150)
       }
       await release()
     },
@@ -242,7 +242,7 @@ export const faultRuns: readonly FaultRun[] = [
     renewEveryMs: 200,
     async happen(world, release) {
       await world.on('replicaof', '127.0.0.1', '1')
-      await pass(1_500)
+      await realSleep(1_500)
       await world.on('replicaof', 'no', 'one')
       await aRenewal(world)
       await release()

@@ -6,14 +6,14 @@ import { describe, expect, it } from 'vitest'
 import { LeaseHeldError, LeaseLostError, StoreError } from '../../../../src/core/errors.js'
 import { createLeases } from '../../../../src/index.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
-import { cli, pass, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisServer, realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { clientKinds } from '../clients.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 
 describe.each(clientKinds)('$name', (kind) => {
-  const bench = Bench.here()
-  const on = (...command: string[]) => cli(bench.port, ...command)
+  const bench = RedisFixture.forSuite()
+  const on = (...command: string[]) => redisCli(bench.port, ...command)
 
   /** A client whose connection goes through a proxy, and one that goes straight. */
   async function through() {
@@ -24,27 +24,27 @@ describe.each(clientKinds)('$name', (kind) => {
 
   it('every operation works after SCRIPT FLUSH', async () => {
     const store = await bench.store({}, kind)
-    const key = fresh()
+    const key = uniqueName()
     const flushed = async <T>(work: Promise<T> | (() => Promise<T>)) => {
       await on('script', 'flush')
       return await (typeof work === 'function' ? work() : work)
     }
-    await flushed(() => granted(store, key, 'a'))
+    await flushed(() => acquireOrThrow(store, key, 'a'))
     expect(await flushed(() => store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }]))).toMatchObject([{ is: 'renewed' }])
     expect(await flushed(() => store.inspect(key))).toMatchObject({ claim: 'a' })
     expect(await flushed(() => store.revoke(key))).toMatchObject({ claim: 'a' })
     await flushed(() => store.withdraw(key, 'a'))
-    await flushed(() => granted(store, key, 'b'))
-    expect(await flushed(() => store.release(grantOf(key, 'b')))).toEqual({ is: 'released' })
+    await flushed(() => acquireOrThrow(store, key, 'b'))
+    expect(await flushed(() => store.release(makeGrant(key, 'b')))).toEqual({ is: 'released' })
     expect(await flushed(() => store.prune({ olderThanMs: 0 }))).toBeGreaterThanOrEqual(0)
-    const keys = Array.from({ length: 5 }, () => fresh())
-    await flushed(() => Promise.all(keys.map((one) => granted(store, one, 'a'))))
+    const keys = Array.from({ length: 5 }, () => uniqueName())
+    await flushed(() => Promise.all(keys.map((one) => acquireOrThrow(store, one, 'a'))))
   })
 
   it('a holder whose record is lost learns it at its next renewal, and the next token is bigger', async () => {
     const store = await bench.store({}, kind)
     const client = createLeases({ store, closeStore: false })
-    const key = fresh()
+    const key = uniqueName()
     const lease = await client.acquire(key, { ttlMs: 30_000 })
     await on('flushall')
     await expect(lease.renew()).rejects.toMatchObject({ reason: 'expired' })
@@ -57,15 +57,15 @@ describe.each(clientKinds)('$name', (kind) => {
 
   it('an acquire, a renewal and a release whose replies are lost succeed when they are repeated', async () => {
     const { proxy, near, far } = await through()
-    const key = fresh()
-    await granted(near, fresh(), 'warm')
+    const key = uniqueName()
+    await acquireOrThrow(near, uniqueName(), 'warm')
 
     proxy.swallowReplies()
-    const lost = near.acquire(request(key, 'a')).catch((error: unknown) => error)
+    const lost = near.acquire(makeAcquireRequest(key, 'a')).catch((error: unknown) => error)
     const token = await waitUntil('the grant', async () => (await far.inspect(key))?.token)
     proxy.heal()
     await lost // it is rejected, or the driver repeats it
-    expect(await granted(near, key, 'a')).toBe(token)
+    expect(await acquireOrThrow(near, key, 'a')).toBe(token)
 
     proxy.swallowReplies()
     const renewal = near.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }]).catch((error: unknown) => error)
@@ -75,18 +75,18 @@ describe.each(clientKinds)('$name', (kind) => {
     expect(await near.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
 
     proxy.swallowReplies()
-    const release = near.release(grantOf(key, 'a')).catch((error: unknown) => error)
+    const release = near.release(makeGrant(key, 'a')).catch((error: unknown) => error)
     await waitUntil('the release', async () => (await far.inspect(key))?.state === 'free')
     proxy.heal()
     await release
-    expect(await near.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+    expect(await near.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
   })
 
   it('an acquire during which the connection breaks has an unknown outcome, unless the driver repeats it', async () => {
     const { proxy, near } = await through()
-    await granted(near, fresh(), 'warm')
+    await acquireOrThrow(near, uniqueName(), 'warm')
     proxy.hang()
-    const asked = near.acquire(request(fresh(), 'a')).catch((error: unknown) => error)
+    const asked = near.acquire(makeAcquireRequest(uniqueName(), 'a')).catch((error: unknown) => error)
     proxy.cut()
     proxy.heal()
     const answer = await asked
@@ -96,23 +96,23 @@ describe.each(clientKinds)('$name', (kind) => {
 
   it('a handover whose reply is lost succeeds when it is repeated, and leaves one holder', async () => {
     const { proxy, near, far } = await through()
-    const key = fresh()
-    const first = await granted(near, key, 'a')
+    const key = uniqueName()
+    const first = await acquireOrThrow(near, key, 'a')
     proxy.swallowReplies()
-    const lost = near.acquire(request(key, 'b', { replaces: 'a' })).catch((error: unknown) => error)
+    const lost = near.acquire(makeAcquireRequest(key, 'b', { replaces: 'a' })).catch((error: unknown) => error)
     await waitUntil('the handover', async () => (await far.inspect(key))?.claim === 'b')
     proxy.heal()
     await lost
-    expect(await granted(near, key, 'b', { replaces: 'a' })).toBeGreaterThan(first)
-    expect(await far.acquire(request(key, 'c'))).toMatchObject({ is: 'held', holder: 'holder of b' })
-    expect(await far.acquire(request(key, 'a'))).toMatchObject({ because: 'ended' })
+    expect(await acquireOrThrow(near, key, 'b', { replaces: 'a' })).toBeGreaterThan(first)
+    expect(await far.acquire(makeAcquireRequest(key, 'c'))).toMatchObject({ is: 'held', holder: 'holder of b' })
+    expect(await far.acquire(makeAcquireRequest(key, 'a'))).toMatchObject({ because: 'ended' })
   })
 
   it('when the server hangs during a hold, the signal aborts at the deadline', async () => {
     const { proxy, near } = await through()
     const clock = skippingClock()
     const client = createLeases({ store: near, closeStore: false, clock })
-    const lease = await client.acquire(fresh(), { ttlMs: HOUR_MS, marginMs: 300_000 })
+    const lease = await client.acquire(uniqueName(), { ttlMs: HOUR_MS, marginMs: 300_000 })
     proxy.hang()
     clock.skip(HOUR_MS - 300_000)
     await waitUntil('the loss', () => lease.signal.aborted)
@@ -129,17 +129,17 @@ describe.each(clientKinds)('$name', (kind) => {
     listens.slow(10) // a subscription reaches the server after 10 ms, and is confirmed after 20 ms
     for (let releaseAfterMs = 0; releaseAfterMs <= 30; releaseAfterMs += 5) {
       const [holder, waiter] = [redisStore(client), bench.closing(redisStore(client))]
-      const key = fresh()
-      await granted(holder, key, 'a')
-      const asks = request(key, 'b', { queue: { pollMs: HOUR_MS } })
+      const key = uniqueName()
+      await acquireOrThrow(holder, key, 'a')
+      const asks = makeAcquireRequest(key, 'b', { queue: { pollMs: HOUR_MS } })
       expect(await waiter.acquire(asks)).toMatchObject({ is: 'held' })
       const wakeUps = waiter.watch(key, { claim: 'b', signal: new AbortController().signal })
       // Asks when it is woken, and never by itself: a wake-up that is lost is waited for until the test times out.
       const waiting = (async () => {
         for await (const _ of wakeUps) if ((await waiter.acquire(asks)).is === 'granted') return
       })()
-      await pass(releaseAfterMs)
-      await holder.release(grantOf(key, 'a'))
+      await realSleep(releaseAfterMs)
+      await holder.release(makeGrant(key, 'a'))
       await waiting
     }
   })
@@ -152,7 +152,7 @@ describe('one server', () => {
     client.on('error', () => {})
     const store = redisStore(client)
     const leases = createLeases({ store })
-    const key = fresh()
+    const key = uniqueName()
     const lease = await leases.acquire(key, { ttlMs: HOUR_MS, renewEveryMs: 300 })
     await server.kill()
     await server.start()
@@ -187,8 +187,8 @@ describe('one server', () => {
     const server = await RedisServer.start('--maxmemory', '3mb', '--maxmemory-policy', 'allkeys-random')
     const client = new Redis({ port: server.port })
     const store = redisStore(client)
-    const token = await granted(store, 'a', 'a')
-    await cli(
+    const token = await acquireOrThrow(store, 'a', 'a')
+    await redisCli(
       server.port,
       'eval',
       "for i = 1, 30000 do redis.call('set', 'filler' .. i, string.rep('x', 100)) end",
@@ -198,7 +198,7 @@ describe('one server', () => {
       for (let n = 0; n < 500; n++) client.set(`more ${i} ${n}`, 'x'.repeat(200)).catch(() => {})
     }
     expect(await store.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).toEqual([{ is: 'lost', reason: 'expired' }])
-    expect(await granted(store, 'a', 'b')).toBeGreaterThan(token)
+    expect(await acquireOrThrow(store, 'a', 'b')).toBeGreaterThan(token)
     client.disconnect()
     await server.stop()
   })

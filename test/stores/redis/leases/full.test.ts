@@ -4,9 +4,9 @@ import { once } from '../../../../src/idempotency/index.js'
 import { createLeases, type LeaseStore } from '../../../../src/index.js'
 import { quorumStore } from '../../../../src/stores/quorum/index.js'
 import { redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
-import { cli, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
 import { type Connected, clientKind } from '../clients.js'
-import { fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName } from '../harness.js'
 
 const FULL = { message: expect.stringContaining('has reached maxmemory') }
 
@@ -21,7 +21,7 @@ afterAll(async () => {
   await Promise.all(servers.map((server) => server.stop()))
 })
 
-const onAll = (...command: string[]) => Promise.all(servers.map(({ port }) => cli(port, ...command)))
+const onAll = (...command: string[]) => Promise.all(servers.map(({ port }) => redisCli(port, ...command)))
 const fill = () => onAll('config', 'set', 'maxmemory', '1')
 afterEach(() => onAll('config', 'set', 'maxmemory', '0'))
 
@@ -41,7 +41,7 @@ const STORES: [string, () => LeaseStore][] = [
 async function expectRenewedAndReleased(store: LeaseStore, key: string, claim: string): Promise<void> {
   expect(await store.renew([{ key, claim, ttlMs: 2 * HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
   expect((await store.inspect(key))?.remainingMs).toBeGreaterThan(HOUR_MS)
-  expect(await store.release(grantOf(key, claim))).toEqual({ is: 'released' })
+  expect(await store.release(makeGrant(key, claim))).toEqual({ is: 'released' })
 }
 
 describe.each(STORES)('on %s that is full', (name, open) => {
@@ -57,28 +57,28 @@ describe.each(STORES)('on %s that is full', (name, open) => {
     ['a lease with meta', { meta: { a: 1 } }],
   ])('%s is renewed and released, and a new one is refused', async (_, options) => {
     const { store } = start()
-    const key = fresh()
-    await granted(store, key, 'a', options)
+    const key = uniqueName()
+    await acquireOrThrow(store, key, 'a', options)
     await fill()
     await expectRenewedAndReleased(store, key, 'a')
-    await expect(store.acquire(request(key, 'b'))).rejects.toMatchObject(FULL)
+    await expect(store.acquire(makeAcquireRequest(key, 'b'))).rejects.toMatchObject(FULL)
   })
 
   it('a claim is withdrawn, and a lease is revoked', async () => {
     const { store } = start()
-    const [withdrawn, revoked, late] = [fresh(), fresh(), fresh()]
-    await Promise.all([granted(store, withdrawn, 'a'), granted(store, revoked, 'a')])
+    const [withdrawn, revoked, late] = [uniqueName(), uniqueName(), uniqueName()]
+    await Promise.all([acquireOrThrow(store, withdrawn, 'a'), acquireOrThrow(store, revoked, 'a')])
     await fill()
     await Promise.all([store.withdraw(withdrawn, 'a'), store.withdraw(late, 'a')])
     await store.revoke(revoked, { force: true })
     await onAll('config', 'set', 'maxmemory', '0')
-    await Promise.all([granted(store, withdrawn, 'b'), granted(store, revoked, 'b')])
-    expect(await store.acquire(request(late, 'a'))).toMatchObject({ because: 'ended' })
+    await Promise.all([acquireOrThrow(store, withdrawn, 'b'), acquireOrThrow(store, revoked, 'b')])
+    expect(await store.acquire(makeAcquireRequest(late, 'a'))).toMatchObject({ because: 'ended' })
   })
 
   it('a key is released although its next local waiter is refused', async () => {
     const { leases } = start()
-    const key = fresh()
+    const key = uniqueName()
     const first = await leases.acquire(key)
     // Another ttl keeps the client from handing the lease over by itself.
     const waiting = leases.acquire(key, { ttlMs: HOUR_MS, waitMs: HOUR_MS })
@@ -90,7 +90,7 @@ describe.each(STORES)('on %s that is full', (name, open) => {
 
   it("a schedule records its run's outcome", async () => {
     const { store, leases } = start()
-    const job = fresh()
+    const job = uniqueName()
     leases.schedule(job, 100, fill)
     await waitUntil('the outcome', async () => Object((await store.inspect(`${job}#last`))?.meta).run?.outcome === 'ok')
     await leases.close()
@@ -100,8 +100,8 @@ describe.each(STORES)('on %s that is full', (name, open) => {
   if (name === 'one server') {
     it.each([2, 60])('%i holders of a semaphore renew and release', async (limit) => {
       const { store } = start()
-      const key = fresh()
-      for (let i = 0; i < limit; i++) await granted(store, key, `c${i}`, { limit })
+      const key = uniqueName()
+      for (let i = 0; i < limit; i++) await acquireOrThrow(store, key, `c${i}`, { limit })
       await fill()
       for (let i = 0; i < limit; i++) await expectRenewedAndReleased(store, key, `c${i}`)
     })
@@ -111,8 +111,8 @@ describe.each(STORES)('on %s that is full', (name, open) => {
 it.each(['pexpire', 'del'])('a full server renews and releases for a user without the right to %s', async (command) => {
   await onAll('acl', 'setuser', 'default', `-${command}`)
   onTestFinished(async () => void (await onAll('acl', 'setuser', 'default', `+${command}`)))
-  const [store, key] = [redisStore(client()), fresh()]
-  await granted(store, key, 'a')
+  const [store, key] = [redisStore(client()), uniqueName()]
+  await acquireOrThrow(store, key, 'a')
   await fill()
   await expectRenewedAndReleased(store, key, 'a')
 })
@@ -120,16 +120,16 @@ it.each(['pexpire', 'del'])('a full server renews and releases for a user withou
 describe('on a full server, a run of once', () => {
   it('stores its result, and a new key is refused', async () => {
     const records = redisRecords(client())
-    const run = { key: fresh(), fingerprint: 'f' }
+    const run = { key: uniqueName(), fingerprint: 'f' }
     const result = 'x'.repeat(10_000)
     expect(await once(records, run, () => fill().then(() => result))).toBe(result)
     expect(await once(records, run, () => 'again')).toBe(result)
-    await expect(once(records, { ...run, key: fresh(), waitMs: 0 }, () => 1)).rejects.toMatchObject(FULL)
+    await expect(once(records, { ...run, key: uniqueName(), waitMs: 0 }, () => 1)).rejects.toMatchObject(FULL)
   })
 
   it('is extended and withdrawn', async () => {
     const records = redisRecords(client())
-    const run = { key: fresh(), claim: 'a' }
+    const run = { key: uniqueName(), claim: 'a' }
     await records.begin({
       ...run,
       fingerprint: 'f',

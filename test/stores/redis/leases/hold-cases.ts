@@ -1,6 +1,6 @@
 // Pitfalls of holding and releasing a lock: renewals during the release, short and long outages, errors of the work.
 
-import { cli, pass } from '../../../servers/redis.js'
+import { realSleep, redisCli } from '../../../servers/redis.js'
 import { type CaseLease, check, comes, outcome, type ServerCase } from './case.js'
 
 /** The reason for which the lease was reported lost, if it was. */
@@ -28,9 +28,9 @@ export const holdCases: ServerCase[] = [
       const released = lease.release()
       proxy.heal()
       await released
-      await cli(stage.server.port, 'config', 'resetstat')
-      await pass(1_500) // three times as long as to the next renewal
-      const stats = await cli(stage.server.port, 'info', 'commandstats')
+      await redisCli(stage.server.port, 'config', 'resetstat')
+      await realSleep(1_500) // three times as long as to the next renewal
+      const stats = await redisCli(stage.server.port, 'info', 'commandstats')
       await (await client.acquire('later')).release() // these replies follow that of any renewal
       check(lossOf(lease) === undefined, `a released lease was reported lost: ${lossOf(lease)}`)
       check(!/cmdstat_(evalsha|pexpire)/.test(stats), 'a renewal followed the release')
@@ -49,7 +49,7 @@ export const holdCases: ServerCase[] = [
       const asked = outcome(client.acquire('k', { ttlMs: 60_000, signal: controller.signal }), 30_000)
       await comes('the acquire never arrived', async () => (await stage.inspect('k')).held)
       controller.abort()
-      await pass(50)
+      await realSleep(50)
       proxy.heal()
       await asked
       await comes(
@@ -89,7 +89,7 @@ export const holdCases: ServerCase[] = [
           proxy.cut()
         }
         // Timers fire in order, even after a stall. So a renewal begins in the first wait, and times out in the second.
-        for (const ms of [500, 1_500]) await pass(ms)
+        for (const ms of [500, 1_500]) await realSleep(ms)
         proxy.heal()
         await stage.renewal('k', 'the lease was lost by a short outage')
         check(lease.held && !lease.signal.aborted, 'the lease was lost by a short outage')
@@ -141,7 +141,7 @@ export const holdCases: ServerCase[] = [
     async run(stage) {
       const client = await stage.client({ callTimeoutMs: 10_000 }) // Only the release's reply reveals the loss.
       const held = client.hold('k', { ttlMs: 30_000 }, async () => {
-        await cli(stage.server.port, 'del', stage.keyOf('k'))
+        await redisCli(stage.server.port, 'del', stage.keyOf('k'))
         return 42
       })
       const { error } = await outcome(held)

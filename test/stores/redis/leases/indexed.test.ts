@@ -13,12 +13,12 @@ import {
   parseReleaseReply,
   parseRenewReply,
 } from '../../../../src/stores/redis/leases/reply.js'
-import { cli } from '../../../servers/redis.js'
+import { redisCli } from '../../../servers/redis.js'
 import { sameAsProtocol } from '../../shared/histories.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 import { age, enlarge, isIndexed } from './records.js'
 
-const bench = Bench.here()
+const bench = RedisFixture.forSuite()
 const SOAK = process.env.HOLDFAST_SOAK === '1'
 const queue = { pollMs: HOUR_MS }
 const names = (what: string, length: number) => Array.from({ length }, (_, i) => `${what} ${i}`)
@@ -26,7 +26,7 @@ const names = (what: string, length: number) => Array.from({ length }, (_, i) =>
 const setUp = async () => ({
   store: await bench.store(),
   redis: (await bench.client()) as unknown as Redis,
-  key: fresh(),
+  key: uniqueName(),
 })
 
 type Store = Pick<LeaseStore, 'acquire' | 'renew' | 'release' | 'withdraw' | 'inspect'>
@@ -55,12 +55,12 @@ function olderStore(redis: Redis): Store {
 describe('an indexed record', () => {
   it('a refusal has the time of the soonest expiry, if all holders repeat their acquire in the same batch', async () => {
     const { store, redis, key } = await setUp()
-    const ask = (claim: string) => store.acquire(request(key, claim, { holder: 'one', limit: 2 }))
+    const ask = (claim: string) => store.acquire(makeAcquireRequest(key, claim, { holder: 'one', limit: 2 }))
     for (const claim of ['a', 'b']) await ask(claim)
     await enlarge(redis, key)
     expect(await isIndexed(redis, key)).toBe(true)
     // The first operation goes alone, and the others form a batch.
-    const answers = await Promise.all([granted(store, fresh(), 'alone'), ask('a'), ask('b'), ask('c')])
+    const answers = await Promise.all([acquireOrThrow(store, uniqueName(), 'alone'), ask('a'), ask('b'), ask('c')])
     expect(answers.at(-1)).toMatchObject({ is: 'held', remainingMs: expect.closeTo(HOUR_MS, -5) })
   })
 
@@ -114,10 +114,11 @@ describe('an indexed record', () => {
       const holder = pick(state.shared)?.claim ?? (state.claim || 'nobody')
       const ttlMs = (1 + (n % 3)) * HOUR_MS
       // Operations of one turn share a batch.
-      const together = (claim: string, limit = 1) => acquire(request(key, claim, { holder: 'one', limit, queue }))
+      const together = (claim: string, limit = 1) =>
+        acquire(makeAcquireRequest(key, claim, { holder: 'one', limit, queue }))
       if (kind < 4) {
         for (const claim of names(`${i} together`, 5))
-          asks.set(claim, request(key, claim, { limit: pick(limits), queue }))
+          asks.set(claim, makeAcquireRequest(key, claim, { limit: pick(limits), queue }))
         await Promise.all(names(`${i} together`, 5).map((claim) => together(claim, pick(limits))))
       } else if (kind < 10) {
         await Promise.all(
@@ -128,18 +129,18 @@ describe('an indexed record', () => {
         )
       } else if (kind < 14) {
         const release = (claim: string) =>
-          check(protocol.release(state, claim, nowMs), store.release(grantOf(key, claim)))
+          check(protocol.release(state, claim, nowMs), store.release(makeGrant(key, claim)))
         await Promise.all(state.shared.slice(n % 3, 6).map(({ claim }) => release(claim)))
       } else if (kind < 70) {
         const claim = `claim ${++claims}`
         const meta = n % 50 === 0 ? 'x'.repeat(n % 3_000) : null
-        asks.set(claim, request(key, claim, { limit: pick(limits), ttlMs, meta, queue }))
+        asks.set(claim, makeAcquireRequest(key, claim, { limit: pick(limits), ttlMs, meta, queue }))
         await acquire(asks.get(claim) as AcquireRequest)
       } else if (kind < 125) {
         const waiter = pick(kind < 115 ? state.queue.slice(0, 3) : state.queue)
-        await acquire(asks.get(waiter?.claim ?? '') ?? request(key, 'nobody'))
+        await acquire(asks.get(waiter?.claim ?? '') ?? makeAcquireRequest(key, 'nobody'))
       } else if (kind < 170) {
-        await check(protocol.release(state, holder, nowMs), store.release(grantOf(key, holder)))
+        await check(protocol.release(state, holder, nowMs), store.release(makeGrant(key, holder)))
       } else if (kind < 185) {
         const renewing = store.renew([{ key, claim: holder, ttlMs }]).then(([outcome]) => outcome)
         await check(protocol.renew(state, { claim: holder, ttlMs }, nowMs), renewing)
@@ -157,32 +158,32 @@ describe('an indexed record', () => {
 
   it('becomes plain again when its entries are gone, and Redis keeps it for its longest lease', async () => {
     const { store, redis, key } = await setUp()
-    for (const claim of names('claim', 60)) await granted(store, key, claim, { limit: 100, ttlMs: 600_000 })
+    for (const claim of names('claim', 60)) await acquireOrThrow(store, key, claim, { limit: 100, ttlMs: 600_000 })
     await store.renew([{ key, claim: 'claim 7', ttlMs: 5 * HOUR_MS }])
     expect(await isIndexed(redis, key)).toBe(true)
     expect(await redis.pttl(store.prefix + key)).toBeGreaterThan(5 * HOUR_MS)
-    for (const claim of names('claim', 60)) await store.release(grantOf(key, claim))
+    for (const claim of names('claim', 60)) await store.release(makeGrant(key, claim))
     expect((await redis.getBuffer(store.prefix + key))?.[0]).toBe(0xf1)
   })
 
   it('works for a user without the right to GETRANGE', async () => {
     const { store, redis, key } = await setUp()
-    await cli(bench.port, 'acl', 'setuser', 'older', 'on', '>pw', '~*', '&*', '+@all', '-getrange')
+    await redisCli(bench.port, 'acl', 'setuser', 'older', 'on', '>pw', '~*', '&*', '+@all', '-getrange')
     const client = new Redis({ port: bench.port, username: 'older', password: 'pw' })
     bench.closing({ close: () => client.disconnect() })
     const limited = bench.closing(redisStore(client))
-    for (const claim of names('first', 50)) await granted(store, key, claim, { limit: 70 })
+    for (const claim of names('first', 50)) await acquireOrThrow(store, key, claim, { limit: 70 })
     expect(await isIndexed(redis, key)).toBe(true)
-    for (const claim of names('second', 20)) await granted(limited, key, claim, { limit: 70 })
-    expect(await limited.acquire(request(key, 'next', { limit: 70 }))).toMatchObject({ because: 'held' })
-    await granted(limited, `${key} lock`, 'a')
-    expect(await limited.release(grantOf(`${key} lock`, 'a'))).toEqual({ is: 'released' })
+    for (const claim of names('second', 20)) await acquireOrThrow(limited, key, claim, { limit: 70 })
+    expect(await limited.acquire(makeAcquireRequest(key, 'next', { limit: 70 }))).toMatchObject({ because: 'held' })
+    await acquireOrThrow(limited, `${key} lock`, 'a')
+    expect(await limited.release(makeGrant(`${key} lock`, 'a'))).toEqual({ is: 'released' })
   })
 
   it.each([1, 16, 100])('is shared with version 0.2.0, in the order of the queue: limit %i', async (limit) => {
     const { store, redis, key } = await setUp()
     const older = olderStore(redis)
-    const ask = (by: Store, claim: string) => by.acquire(request(key, claim, { limit, queue }))
+    const ask = (by: Store, claim: string) => by.acquire(makeAcquireRequest(key, claim, { limit, queue }))
     const claims = names('claim', limit + 60)
     for (const claim of claims) await ask(store, claim)
     for (const [i, next] of claims.slice(limit, limit + 12).entries()) {
@@ -197,7 +198,7 @@ describe('an indexed record', () => {
       expect(await ask(await by(0), next)).toMatchObject({ because: 'held' })
       expect(await ask(await by(1), 'gave up 3')).toMatchObject({ because: 'ended' })
       expect(await (await by(2)).renew([{ key, claim: ending, ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-      expect(await (await by(0)).release(grantOf(key, ending))).toEqual({ is: 'released' })
+      expect(await (await by(0)).release(makeGrant(key, ending))).toEqual({ is: 'released' })
       expect(await ask(await by(1), claims[limit + i + 1] as string)).toMatchObject({ is: 'held' })
       expect(await ask(await by(2), next)).toMatchObject({ is: 'granted' })
       const record = await (await by(0)).inspect(key)
@@ -229,15 +230,16 @@ describe('the cost of a call', () => {
   ])('is about the same with 1,000 %s as with 50', async (_, sceneOf) => {
     const store = await bench.store()
     async function cost({ limit, waiters, ended }: ReturnType<typeof sceneOf>) {
-      const key = fresh()
-      const ask = (n: number) => store.acquire(request(key, `claim ${n}`, { limit, queue, holder: 'this process' }))
+      const key = uniqueName()
+      const ask = (n: number) =>
+        store.acquire(makeAcquireRequest(key, `claim ${n}`, { limit, queue, holder: 'this process' }))
       await Promise.all(Array.from({ length: limit + waiters }, (_, n) => ask(n)))
       await Promise.all(names('gave up', ended).map((claim) => store.withdraw(key, claim)))
       let oldest = 0
       return costOf(async () => {
         await ask(oldest + limit + waiters)
         await store.renew([{ key, claim: `claim ${oldest}`, ttlMs: HOUR_MS }])
-        await store.release(grantOf(key, `claim ${oldest}`))
+        await store.release(makeGrant(key, `claim ${oldest}`))
         expect(await ask(oldest++ + limit)).toMatchObject({ is: 'granted' })
       })
     }

@@ -3,15 +3,15 @@ import type { Redis } from 'ioredis'
 import { describe, expect, it } from 'vitest'
 import { redisFence } from '../../../../src/stores/redis/index.js'
 import { sameAsProtocol } from '../../shared/histories.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 import { age } from './records.js'
 
 describe('limit in Redis', () => {
-  const bench = Bench.here()
+  const bench = RedisFixture.forSuite()
   const setUp = async (options = {}) => ({
     store: await bench.store(options),
     redis: (await bench.client()) as unknown as Redis,
-    key: fresh(),
+    key: uniqueName(),
   })
 
   it('random histories, with and without limits, get the same answers as from the memory store', async () => {
@@ -23,36 +23,36 @@ describe('limit in Redis', () => {
   it('a record has the format that older versions refuse only while it has shared holders', async () => {
     const { store, redis, key } = await setUp()
     const format = async () => (await redis.getBuffer(store.prefix + key))?.[0]
-    await granted(store, key, 'a', { limit: 1 })
+    await acquireOrThrow(store, key, 'a', { limit: 1 })
     expect(await format()).toBe(0xf1)
-    await store.acquire(request(key, 'b', { limit: 2, queue: { pollMs: HOUR_MS } }))
+    await store.acquire(makeAcquireRequest(key, 'b', { limit: 2, queue: { pollMs: HOUR_MS } }))
     expect(await format()).toBe(0xf2)
-    await store.release(grantOf(key, 'a'))
-    await granted(store, key, 'b', { limit: 2 })
+    await store.release(makeGrant(key, 'a'))
+    await acquireOrThrow(store, key, 'b', { limit: 2 })
     expect(await format()).toBe(0xf3)
-    await store.release(grantOf(key, 'b'))
+    await store.release(makeGrant(key, 'b'))
     expect(await format()).toBe(0xf1)
   })
 
   it('Redis keeps the record for the longest lease, although a later holder has a short one', async () => {
     const { store, redis, key } = await setUp({ retentionMs: 0 })
-    await granted(store, key, 'long', { limit: 2 })
-    await granted(store, key, 'short', { limit: 2, ttlMs: 10 })
+    await acquireOrThrow(store, key, 'long', { limit: 2 })
+    await acquireOrThrow(store, key, 'short', { limit: 2, ttlMs: 10 })
     expect(await redis.pttl(store.prefix + key)).toBeGreaterThan(HOUR_MS / 2)
   })
 
   it('1,000 claims hold a key, the next is refused, and a forced revocation ends them all', async () => {
     const { store, key } = await setUp()
     const claims = Array.from({ length: 1_000 }, (_, i) => `claim ${i}`)
-    for (const claim of claims) await granted(store, key, claim, { limit: 1_000 })
-    expect(await store.acquire(request(key, 'next', { limit: 1_000 }))).toMatchObject({ because: 'held' })
+    for (const claim of claims) await acquireOrThrow(store, key, claim, { limit: 1_000 })
+    expect(await store.acquire(makeAcquireRequest(key, 'next', { limit: 1_000 }))).toMatchObject({ because: 'held' })
     expect((await store.revoke(key, { force: true }))?.holders?.map(({ claim }) => claim)).toEqual(claims)
-    expect(await store.acquire(request(key, 'alone'))).toMatchObject({ is: 'granted' })
+    expect(await store.acquire(makeAcquireRequest(key, 'alone'))).toMatchObject({ is: 'granted' })
   })
 
   it('the fence refuses a grant with a limit, and writes nothing', async () => {
     const { redis, key } = await setUp()
-    await expect(redisFence(redis).set({ ...grantOf(key, 'a'), limit: 2 }, key, 'x')).rejects.toThrow(/grant\.limit/)
+    await expect(redisFence(redis).set({ ...makeGrant(key, 'a'), limit: 2 }, key, 'x')).rejects.toThrow(/grant\.limit/)
     expect(await redis.exists(key)).toBe(0)
   })
 })

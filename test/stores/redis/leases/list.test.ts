@@ -3,10 +3,10 @@ import type { Redis } from 'ioredis'
 import { expect, it } from 'vitest'
 import { systemRandom } from '../../../../src/core/random.js'
 import { redisRecords } from '../../../../src/stores/redis/index.js'
-import { asks } from '../../../idempotency/record-cases.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { makeBeginRequest } from '../../../idempotency/record-cases.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = RedisFixture.forSuite()
 
 it('a listing transfers neither free keys nor cache entries, and shows a free key with waiters', async () => {
   const store = await bench.store()
@@ -17,16 +17,16 @@ it('a listing transfers neither free keys nor cache entries, and shows a free ke
     for await (const { key } of store.list()) keys.push(key)
     return { keys, bytes: (await sentBytes()) - before }
   }
-  await granted(store, 'held', 'a')
-  await granted(store, 'shared', 'a', { limit: 2 })
-  await granted(store, 'waited for', 'a')
-  await store.acquire(request('waited for', 'b', { queue: { pollMs: HOUR_MS } }))
-  await store.release(grantOf('waited for', 'a'))
+  await acquireOrThrow(store, 'held', 'a')
+  await acquireOrThrow(store, 'shared', 'a', { limit: 2 })
+  await acquireOrThrow(store, 'waited for', 'a')
+  await store.acquire(makeAcquireRequest('waited for', 'b', { queue: { pollMs: HOUR_MS } }))
+  await store.release(makeGrant('waited for', 'a'))
   const few = await listing()
 
   const orders = Array.from({ length: 600 }, (_, i) => `order ${i}`)
-  await Promise.all(orders.map((key, i) => granted(store, key, 'a', i % 2 === 0 ? {} : { meta: i })))
-  await Promise.all(orders.map((key) => store.release(grantOf(key, 'a'))))
+  await Promise.all(orders.map((key, i) => acquireOrThrow(store, key, 'a', i % 2 === 0 ? {} : { meta: i })))
+  await Promise.all(orders.map((key) => store.release(makeGrant(key, 'a'))))
   await redis.mset(orders.flatMap((key) => [`holdfast:cache:${key}`, 'x'.repeat(100)]))
   const many = await listing()
   expect(many.keys).toEqual(['held', 'shared', 'waited for'])
@@ -42,14 +42,14 @@ it.each([
   ['a large result', { is: 'returned', text: 'x'.repeat(200_000) }],
   ['a large error', { is: 'threw', text: 'x'.repeat(200_000) }],
 ] as const)('a store treats the idempotency record of %s under its prefix as a foreign value', async (_, end) => {
-  const prefix = `${fresh('shop')}:`
+  const prefix = `${uniqueName('shop')}:`
   const redis = (await bench.client()) as unknown as Redis
   const [store, records] = [await bench.store({ prefix }), redisRecords(redis, { prefix })]
-  const order = asks({ key: 'order', claim: systemRandom.claim() })
+  const order = makeBeginRequest({ key: 'order', claim: systemRandom.claim() })
   await (end === 'withdrawn' ? records.withdraw(order) : records.begin(order))
   if (typeof end === 'object') await records.finish(order, end, HOUR_MS)
   const stored = await redis.getBuffer(`${prefix}order`)
-  await granted(store, 'report', 'a', { limit: 2 })
+  await acquireOrThrow(store, 'report', 'a', { limit: 2 })
 
   for (const free of [false, true]) {
     const keys: string[] = []
@@ -58,9 +58,9 @@ it.each([
   }
   expect(await store.prune({ olderThanMs: 0 })).toBe(0)
   const calls = [
-    () => store.acquire(request('order', 'a')),
+    () => store.acquire(makeAcquireRequest('order', 'a')),
     () => store.inspect('order'),
-    () => store.release(grantOf('order', 'a')),
+    () => store.release(makeGrant('order', 'a')),
     () => store.withdraw('order', 'a'),
     () => store.revoke('order', { force: true }),
   ]

@@ -18,10 +18,10 @@ import {
   StoreError,
 } from '../../../../src/index.js'
 import { redisFence, redisStore } from '../../../../src/stores/redis/index.js'
-import { cli, pass, waitUntil } from '../../../servers/redis.js'
+import { realSleep, redisCli, waitUntil } from '../../../servers/redis.js'
 import { skippingClock } from '../../../servers/skipping-clock.js'
 import { clientKind } from '../clients.js'
-import { Bench, fresh, HOUR_MS } from '../harness.js'
+import { HOUR_MS, RedisFixture, uniqueName } from '../harness.js'
 
 /** A store that records each operation that is sent. */
 function noting(store: LeaseStore) {
@@ -41,9 +41,9 @@ function noting(store: LeaseStore) {
 }
 
 describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
-  const bench = Bench.here()
+  const bench = RedisFixture.forSuite()
   const kind = clientKind(name)
-  const on = (...command: string[]) => cli(bench.port, ...command)
+  const on = (...command: string[]) => redisCli(bench.port, ...command)
   const full = (key: string) => `holdfast:${key}`
 
   /** A client as in a process of its own, with its calls to the store, and the proxy of its connection. */
@@ -54,14 +54,14 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
     const patient = { ttlMs: 120_000, callTimeoutMs: 20_000, waitMs: 30_000 }
     const leases = createLeases({ store: calls.store, closeStore: false, ...patient, ...options })
     bench.closing({ close: () => leases.close({ drainMs: 0 }).catch(() => {}) })
-    await (await leases.acquire(fresh())).release()
+    await (await leases.acquire(uniqueName())).release()
     return { leases, proxy, calls }
   }
 
   /** A key that another process holds. */
   async function taken(ttlMs = HOUR_MS) {
     const { leases } = await process()
-    return leases.acquire(fresh(), { ttlMs })
+    return leases.acquire(uniqueName(), { ttlMs })
   }
 
   it('try once: tryAcquire gives a lease, or null when the key is held, and rejects when Redis fails', async () => {
@@ -70,11 +70,11 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
     const before = calls.of('acquire').length
     expect(await leases.tryAcquire(key)).toBeNull()
     expect(calls.of('acquire').length - before).toBe(1)
-    const lease = await leases.tryAcquire(fresh())
+    const lease = await leases.tryAcquire(uniqueName())
     expect(lease?.held).toBe(true)
     await lease?.release()
     await on('config', 'set', 'maxmemory', '1')
-    await expect(leases.tryAcquire(fresh())).rejects.toBeInstanceOf(StoreError)
+    await expect(leases.tryAcquire(uniqueName())).rejects.toBeInstanceOf(StoreError)
     await on('config', 'set', 'maxmemory', '0')
   })
 
@@ -111,7 +111,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
     expect(seen[0]?.remainingMs).toBeGreaterThan(30_000)
     seen.length = 0
     await on('replicaof', '127.0.0.1', '1')
-    await expect(leases.acquire(fresh(), { retry })).rejects.toBeInstanceOf(StoreError)
+    await expect(leases.acquire(uniqueName(), { retry })).rejects.toBeInstanceOf(StoreError)
     await on('replicaof', 'no', 'one')
     expect(seen.map(({ attempt, holder }) => [attempt, holder])).toEqual([
       [1, undefined],
@@ -125,7 +125,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
     const clock = skippingClock()
     const { leases, proxy, calls } = await process({ clock })
     const look = await bench.store()
-    const key = fresh()
+    const key = uniqueName()
     proxy.swallowReplies()
     const asked = leases.acquire(key, { ttlMs: HOUR_MS, callTimeoutMs: 60_000, waitMs: HOUR_MS })
     const token = await waitUntil('the grant', async () => (await look.inspect(key))?.token)
@@ -141,13 +141,13 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   it('a release that timed out is completed in the background, and an answered one is not repeated', async () => {
     const { leases, proxy, calls } = await process()
     const look = await bench.store()
-    const lease = await leases.acquire(fresh(), { ttlMs: 60_000, callTimeoutMs: 600 })
+    const lease = await leases.acquire(uniqueName(), { ttlMs: 60_000, callTimeoutMs: 600 })
     proxy.hang()
     await lease.release() // never rejects, and ends with the call timeout
     expect(lease.held).toBe(false)
     proxy.heal()
     await waitUntil('the end of the lease', async () => (await look.inspect(lease.key))?.state === 'free')
-    const lost = await leases.acquire(fresh(), { ttlMs: 60_000 })
+    const lost = await leases.acquire(uniqueName(), { ttlMs: 60_000 })
     await on('del', full(lost.key))
     await lost.release()
     await lost.release()
@@ -158,7 +158,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   it('unlock and refresh compare the owner: after its ttl a holder cannot change the lease of the next', async () => {
     const look = await bench.store()
     const { leases } = await process()
-    const late = await leases.acquire(fresh(), { ttlMs: 400, renew: false })
+    const late = await leases.acquire(uniqueName(), { ttlMs: 400, renew: false })
     await waitUntil('the end of the ttl', async () => (await look.inspect(late.key))?.state === 'free')
     const next = await (await process()).leases.acquire(late.key, { ttlMs: 60_000, renew: false })
     await expect(late.renew()).rejects.toBeInstanceOf(LeaseLostError)
@@ -174,7 +174,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   it('automatic refresh: at an interval, with a timeout, repeated at once after a timeout; renew: false turns it off', async () => {
     const clock = skippingClock()
     const { leases, proxy, calls } = await process({ clock })
-    const lease = await leases.acquire(fresh(), { ttlMs: HOUR_MS, renewEveryMs: 600_000, callTimeoutMs: 120_000 })
+    const lease = await leases.acquire(uniqueName(), { ttlMs: HOUR_MS, renewEveryMs: 600_000, callTimeoutMs: 120_000 })
     /** Skips, and counts the renewals after a round trip, by which time the timers that were due have fired. */
     const renewalsAfter = async (ms: number) => {
       clock.skip(ms)
@@ -194,7 +194,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
     expect(lease.held).toBe(true)
     await lease.release()
     const before = calls.of('renew').length
-    const manual = await leases.acquire(fresh(), { ttlMs: HOUR_MS, renew: false })
+    const manual = await leases.acquire(uniqueName(), { ttlMs: HOUR_MS, renew: false })
     expect(await renewalsAfter(0.75 * HOUR_MS)).toBe(before)
     expect(await renewalsAfter(0.25 * HOUR_MS)).toBe(before)
     expect(manual.held).toBe(false)
@@ -205,7 +205,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
     const next = await process()
     const fence = redisFence(await bench.client(kind))
     await fence.install()
-    const key = fresh()
+    const key = uniqueName()
     const row = `{${key}}:row`
     const steps: string[] = []
     let mine: Grant | undefined
@@ -215,7 +215,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
       for (let step = 1; ; step++) {
         signal.throwIfAborted()
         steps.push(`step ${step}`)
-        await pass(20)
+        await realSleep(20)
       }
     }
     const compensated = leases.hold(key, { renewEveryMs: 200 }, work).catch(async (error: unknown) => {
@@ -239,7 +239,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
   it('two-stage locking: of 20 callers in a process one asks Redis, and each gets its own token', async () => {
     const { leases, calls } = await process()
     const other: Leases = (await process()).leases
-    const key = fresh()
+    const key = uniqueName()
     const first = await other.acquire(key)
     const before = calls.of('acquire').length
     const tokens: number[] = []
@@ -247,12 +247,12 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
     const work = async ({ token }: { token: number }) => {
       expect(++inside).toBe(1)
       tokens.push(token)
-      await pass(5)
+      await realSleep(5)
       inside--
     }
     const all = Array.from({ length: 20 }, () => leases.hold(key, work))
     await waitUntil('the first to wait', () => calls.of('acquire').length > before)
-    await pass(300)
+    await realSleep(300)
     expect(calls.of('acquire').length - before).toBeLessThan(10) // not twenty, although it polls each second
     const beforeRelease = calls.of('acquire').length
     await first.release()
@@ -265,7 +265,7 @@ describe.each(['ioredis 6', 'node-redis 6'])('%s', (name) => {
 
   it('sharing a result: ten callers of coalesce get the result of one run', async () => {
     const { leases } = await process()
-    const key = fresh()
+    const key = uniqueName()
     let runs = 0
     const results = await Promise.all(Array.from({ length: 10 }, () => leases.coalesce(key, async () => ++runs)))
     expect(results).toEqual(results.map(() => 1))

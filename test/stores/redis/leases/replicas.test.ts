@@ -5,10 +5,10 @@ import { once } from '../../../../src/idempotency/index.js'
 import { createLeases } from '../../../../src/index.js'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
-import { asks } from '../../../idempotency/record-cases.js'
-import { cli, RedisCluster, RedisReplication, RedisServer, waitUntil } from '../../../servers/redis.js'
+import { makeBeginRequest } from '../../../idempotency/record-cases.js'
+import { RedisCluster, RedisReplication, RedisServer, redisCli, waitUntil } from '../../../servers/redis.js'
 import { type ClientKind, type Connected, clientKind, clientKinds } from '../clients.js'
-import { Bench, fresh, granted, grantOf, HOUR_MS, request } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 
 interface Topology {
   readonly name: string
@@ -47,10 +47,13 @@ const unconfirmed = { outcome: 'unknown', message: expect.stringContaining('1 re
 
 /** The id of the connection that is blocked in WAIT, as soon as there is one. */
 const blockedInWait = (port: number) =>
-  waitUntil('a WAIT', async () => /^id=(\d+) .* flags=b .* cmd=wait /m.exec(await cli(port, 'client', 'list'))?.[1])
+  waitUntil(
+    'a WAIT',
+    async () => /^id=(\d+) .* flags=b .* cmd=wait /m.exec(await redisCli(port, 'client', 'list'))?.[1],
+  )
 
 /** Ends a WAIT as its timeout does. A short timeout could end it before the test is ready. */
-const timeOutWait = async (port: number) => cli(port, 'client', 'unblock', await blockedInWait(port), 'timeout')
+const timeOutWait = async (port: number) => redisCli(port, 'client', 'unblock', await blockedInWait(port), 'timeout')
 
 describe.each(topologies)('$name without a replica that answers', ({ start }) => {
   let servers: Awaited<ReturnType<Topology['start']>>
@@ -58,17 +61,17 @@ describe.each(topologies)('$name without a replica that answers', ({ start }) =>
     servers = await start()
   })
   afterAll(() => servers?.stop())
-  const connections = async () => (await cli(servers.port, 'client', 'list', 'type', 'normal')).split('\n').length
+  const connections = async () => (await redisCli(servers.port, 'client', 'list', 'type', 'normal')).split('\n').length
 
   it.each(clientKinds)("commands of the application's client are answered while a grant waits: $name", async (kind) => {
     const { client, close } = await servers.connect(kind)
     const application = redisStore(client) // sends on the same client, and waits for no replica
-    await granted(application, fresh(), 'a')
+    await acquireOrThrow(application, uniqueName(), 'a')
     const before = await connections()
     const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 30_000 })
-    const key = fresh()
+    const key = uniqueName()
     let waits = true
-    const grant = store.acquire(request(key, 'a')).finally(() => {
+    const grant = store.acquire(makeAcquireRequest(key, 'a')).finally(() => {
       waits = false
     })
     const refused = expect(grant).rejects.toMatchObject(unconfirmed)
@@ -83,18 +86,18 @@ describe.each(topologies)('$name without a replica that answers', ({ start }) =>
 })
 
 describe('one server without a replica', () => {
-  const bench = Bench.here()
+  const bench = RedisFixture.forSuite()
 
   it("commands of the application's client are answered while an idempotency record waits", async () => {
     const client = await bench.client()
-    await redisRecords(client).begin(asks({ key: 'warm' })) // an unknown script would take a second WAIT
+    await redisRecords(client).begin(makeBeginRequest({ key: 'warm' })) // an unknown script would take a second WAIT
     const records = bench.closing(redisRecords(client, { replicas: 1, replicasTimeoutMs: 30_000 }))
     let waits = true
-    const begun = records.begin(asks()).finally(() => {
+    const begun = records.begin(makeBeginRequest()).finally(() => {
       waits = false
     })
     const refused = expect(begun).rejects.toMatchObject(unconfirmed)
-    await waitUntil('the record', () => records.inspect(asks().key))
+    await waitUntil('the record', () => records.inspect(makeBeginRequest().key))
     expect(waits).toBe(true)
     await timeOutWait(bench.port)
     await refused
@@ -102,55 +105,58 @@ describe('one server without a replica', () => {
 
   it('a store that is closed while a grant waits closes its own connection after the answer', async () => {
     const client = await bench.client()
-    await granted(redisStore(client), fresh(), 'a') // an unknown script would take a second WAIT
+    await acquireOrThrow(redisStore(client), uniqueName(), 'a') // an unknown script would take a second WAIT
     const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 30_000 })
-    const refused = expect(store.acquire(request(fresh(), 'a'))).rejects.toMatchObject(unconfirmed)
+    const refused = expect(store.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject(unconfirmed)
     const id = await blockedInWait(bench.port)
     const closing = store.close()
     await timeOutWait(bench.port)
     await Promise.all([refused, closing])
-    await waitUntil('the end of the connection', async () => (await cli(bench.port, 'client', 'list', 'id', id)) === '')
+    await waitUntil(
+      'the end of the connection',
+      async () => (await redisCli(bench.port, 'client', 'list', 'id', id)) === '',
+    )
   })
 
   it.each(['ioredis 6', 'node-redis 6'].map(clientKind))(
     'a key ends up free after the withdrawals of two failed calls of once have overtaken their claims: $name',
     async (kind) => {
       const client = await bench.client(kind)
-      await redisRecords(client).begin(asks({ key: fresh() })) // an unknown script would take a second WAIT
+      await redisRecords(client).begin(makeBeginRequest({ key: uniqueName() })) // an unknown script would take a second WAIT
       const records = bench.closing(redisRecords(client, { replicas: 1, replicasTimeoutMs: HOUR_MS }))
-      records.begin(asks({ key: fresh() })).catch(() => {})
+      records.begin(makeBeginRequest({ key: uniqueName() })).catch(() => {})
       const id = await blockedInWait(bench.port)
       const [withdraw, work] = [vi.spyOn(records, 'withdraw'), vi.fn()]
-      const options = { key: fresh(), fingerprint: 'f', ttlMs: HOUR_MS, callTimeoutMs: 100 }
+      const options = { key: uniqueName(), fingerprint: 'f', ttlMs: HOUR_MS, callTimeoutMs: 100 }
       for (const _ of [1, 2]) await expect(once(records, options, work)).rejects.toMatchObject({ outcome: 'unknown' })
       await waitUntil('both withdrawals', () => new Set(withdraw.mock.calls.map(([{ claim }]) => claim)).size === 2)
       await Promise.all(withdraw.mock.results.map(({ value }) => value))
 
       await waitUntil('the end of the run without an owner', async () => {
-        const wasBlocked = (await cli(bench.port, 'client', 'unblock', id, 'timeout')) === '1'
+        const wasBlocked = (await redisCli(bench.port, 'client', 'unblock', id, 'timeout')) === '1'
         return !wasBlocked && (await records.inspect(options.key))?.state === 'free'
       })
       expect(work).not.toHaveBeenCalled()
-      expect(await redisRecords(client).begin(asks({ key: options.key }))).toMatchObject({ is: 'run' })
+      expect(await redisRecords(client).begin(makeBeginRequest({ key: options.key }))).toMatchObject({ is: 'run' })
     },
   )
 
   it('with node-redis, acquire fails permanently if the user may not run WAIT', async () => {
-    await cli(bench.port, 'acl', 'setuser', 'no-wait', 'on', '>secret', '~*', '&*', '+@all', '-wait')
+    await redisCli(bench.port, 'acl', 'setuser', 'no-wait', 'on', '>secret', '~*', '&*', '+@all', '-wait')
     const user = { username: 'no-wait', password: 'secret' }
     const { client } = bench.closing(await clientKind('node-redis 6').standalone(bench.port, user))
     const leases = bench.closing(createLeases({ store: redisStore(client, { replicas: 1 }), waitMs: HOUR_MS }))
     const forbidden = { permanent: true, message: expect.stringMatching(/NOPERM.*'wait'/) }
-    await expect(leases.acquire(fresh())).rejects.toMatchObject(forbidden)
+    await expect(leases.acquire(uniqueName())).rejects.toMatchObject(forbidden)
   })
 
   it('a grant is written if the user may not run CLIENT INFO', async () => {
-    await cli(bench.port, 'acl', 'setuser', 'limited', 'on', '>secret', '~*', '&*', '+@all', '-client')
+    await redisCli(bench.port, 'acl', 'setuser', 'limited', 'on', '>secret', '~*', '&*', '+@all', '-client')
     const user = { username: 'limited', password: 'secret' }
     const { client } = bench.closing(await clientKind('ioredis 6').standalone(bench.port, user))
     const store = bench.closing(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
-    const key = fresh()
-    await expect(store.acquire(request(key, 'a'))).rejects.toMatchObject(unconfirmed)
+    const key = uniqueName()
+    await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject(unconfirmed)
     expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
   })
 
@@ -160,8 +166,8 @@ describe('one server without a replica', () => {
     client.call = (...command: unknown[]) =>
       command[0] === 'client' ? Promise.reject(new Error('Connection is closed.')) : call(...command)
     const store = bench.closing(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
-    const key = fresh()
-    await expect(store.acquire(request(key, 'a'))).rejects.toThrow('Connection is closed')
+    const key = uniqueName()
+    await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toThrow('Connection is closed')
     expect(await store.inspect(key)).toBeNull()
   })
 
@@ -169,8 +175,8 @@ describe('one server without a replica', () => {
     const client = await bench.client(kind)
     await (client as unknown as { select(database: number): Promise<unknown> }).select(3)
     const store = bench.closing(redisStore(client, { replicas: 1, replicasTimeoutMs: 1 }))
-    const key = fresh()
-    await expect(store.acquire(request(key, 'a'))).rejects.toMatchObject(unconfirmed)
+    const key = uniqueName()
+    await expect(store.acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject(unconfirmed)
     expect(await store.inspect(key)).toMatchObject({ claim: 'a' })
   })
 })
@@ -183,18 +189,18 @@ describe('one server with a replica', () => {
       const { client, close } = await kind.standalone(primary.port)
       const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
       const hurried = redisStore(client, { replicas: 1, replicasTimeoutMs: 200 })
-      const key = fresh()
-      const token = await granted(store, key, 'a')
+      const key = uniqueName()
+      const token = await acquireOrThrow(store, key, 'a')
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       await replica.freeze()
-      await expect(hurried.acquire(request(fresh(), 'b'))).rejects.toMatchObject({
+      await expect(hurried.acquire(makeAcquireRequest(uniqueName(), 'b'))).rejects.toMatchObject({
         outcome: 'unknown',
         message: expect.stringContaining('1 replicas had to confirm it'),
       })
       const renewal = hurried.renew([{ key, claim: 'a', ttlMs: 2 * HOUR_MS }])
       await expect(renewal).rejects.toMatchObject({ outcome: 'unknown' })
       replica.thaw()
-      expect(await granted(store, key, 'a')).toBe(token)
+      expect(await acquireOrThrow(store, key, 'a')).toBe(token)
       await close()
     }
     await Promise.all([primary.stop(), replica.stop()])
@@ -205,17 +211,18 @@ describe('Sentinel with a replica', () => {
   it('through Sentinel each grant and renewal waits for the replica', async () => {
     const replication = await RedisReplication.start()
     const [primary, replica] = replication.servers as [RedisServer, RedisServer]
-    const offsetOf = async (field: RegExp) => Number(field.exec(await cli(primary.port, 'info', 'replication'))?.[1])
+    const offsetOf = async (field: RegExp) =>
+      Number(field.exec(await redisCli(primary.port, 'info', 'replication'))?.[1])
     for (const kind of clientKinds) {
       const { client, close } = await kind.sentinel(replication)
       const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
-      const keys = Array.from({ length: 12 }, () => fresh())
-      await Promise.all(keys.map((key) => granted(store, key, 'a')))
-      for (const key of keys) expect(await cli(replica.port, 'exists', `holdfast:${key}`), kind.name).toBe('1')
+      const keys = Array.from({ length: 12 }, () => uniqueName())
+      await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
+      for (const key of keys) expect(await redisCli(replica.port, 'exists', `holdfast:${key}`), kind.name).toBe('1')
       const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
       expect(renewals.every(({ is }) => is === 'renewed')).toBe(true)
       const needsTwo = redisStore(client, { replicas: 2, replicasTimeoutMs: 30_000 })
-      const refused = expect(needsTwo.acquire(request(fresh(), 'a')), kind.name).rejects.toMatchObject({
+      const refused = expect(needsTwo.acquire(makeAcquireRequest(uniqueName(), 'a')), kind.name).rejects.toMatchObject({
         outcome: 'unknown',
         message: expect.stringContaining('2 replicas had to confirm it within 30000 ms (1 did)'),
       })
@@ -224,7 +231,7 @@ describe('Sentinel with a replica', () => {
       await waitUntil('the confirmation', async () => (await offsetOf(/slave0:.*offset=(\d+)/)) >= written)
       await timeOutWait(primary.port)
       await refused
-      for (const key of keys) expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+      for (const key of keys) expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
       await close()
     }
     await replication.stop()
@@ -241,13 +248,13 @@ describe('a Cluster with replicas', () => {
   it.each(clientKinds)('in a Cluster a grant waits for the replica of its shard: $name', async (kind) => {
     const { client, close } = await kind.cluster(cluster)
     const store = redisStore(client, { replicas: 1, replicasTimeoutMs: 10_000 })
-    const keys = Array.from({ length: 12 }, () => fresh())
-    await Promise.all(keys.map((key) => granted(store, key, 'a')))
+    const keys = Array.from({ length: 12 }, () => uniqueName())
+    await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const renewals = await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS })))
     expect(renewals.every(({ is }) => is === 'renewed')).toBe(true)
     for (const replica of cluster.replicas) await replica.freeze()
     const hurried = redisStore(client, { replicas: 1, replicasTimeoutMs: 100 })
-    await expect(hurried.acquire(request(fresh(), 'a'))).rejects.toMatchObject({
+    await expect(hurried.acquire(makeAcquireRequest(uniqueName(), 'a'))).rejects.toMatchObject({
       outcome: 'unknown',
       message: expect.stringContaining('1 replicas had to confirm it'),
     })
@@ -257,14 +264,14 @@ describe('a Cluster with replicas', () => {
 
   it.each(clientKinds)('in a Cluster grants and renewals are confirmed while their slot moves: $name', async (kind) => {
     const { client, close } = await kind.cluster(cluster)
-    const prefix = `{${fresh()}}:`
+    const prefix = `{${uniqueName()}}:`
     const store = redisStore(client, { prefix, replicas: 1, replicasTimeoutMs: 10_000 })
-    const key = fresh()
-    const token = await granted(store, key, 'a')
+    const key = uniqueName()
+    const token = await acquireOrThrow(store, key, 'a')
     const works = async () => {
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
-      expect(await granted(store, key, 'a')).toBe(token)
-      await granted(store, fresh(), 'a')
+      expect(await acquireOrThrow(store, key, 'a')).toBe(token)
+      await acquireOrThrow(store, uniqueName(), 'a')
     }
     await cluster.moveSlot(hashSlot(prefix), works) // the key has moved, its slot has not: ASK
     await works() // MOVED

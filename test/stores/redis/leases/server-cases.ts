@@ -1,7 +1,7 @@
 // Pitfalls of the server: it loses its scripts or its data, refuses writes as a replica, or puts keys into different
 // slots.
 
-import { cli, pass } from '../../../servers/redis.js'
+import { realSleep, redisCli } from '../../../servers/redis.js'
 import { type ClusterCase, check, comes, outcome, type ServerCase } from './case.js'
 
 export const clusterCases: ClusterCase[] = [
@@ -25,10 +25,10 @@ export const serverCases: ServerCase[] = [
     naive: /the release failed/,
     async run(stage) {
       const lease = await (await stage.client()).acquire('k', { ttlMs: 60_000 })
-      await cli(stage.server.port, 'script', 'flush')
+      await redisCli(stage.server.port, 'script', 'flush')
       const renewal = await outcome(lease.renew())
       check(renewal.error === undefined && !lease.signal.aborted, `the renewal failed: ${renewal.error}`)
-      await cli(stage.server.port, 'script', 'flush')
+      await redisCli(stage.server.port, 'script', 'flush')
       const { error } = await outcome(lease.release())
       check(error === undefined, `the release failed: ${error}`)
       check(!(await stage.inspect('k')).held, 'the key is still held')
@@ -39,7 +39,7 @@ export const serverCases: ServerCase[] = [
     naive: /was reported as .*locked by another/,
     async run(stage) {
       const client = await stage.client()
-      await cli(stage.server.port, 'replicaof', '127.0.0.1', '1')
+      await redisCli(stage.server.port, 'replicaof', '127.0.0.1', '1')
       const { error } = await outcome(client.acquire('k', { waitMs: 500 }))
       check(error !== undefined, 'granted by a replica')
       const { code } = error as { code?: string }
@@ -53,13 +53,15 @@ export const serverCases: ServerCase[] = [
       const { port } = stage.server
       const client = await stage.client()
       const lease = await (await stage.client()).acquire('held', { ttlMs: 600_000, renewEveryMs: 8_000 })
-      await cli(port, 'replicaof', '127.0.0.1', '1')
-      await cli(port, 'config', 'resetstat')
+      await redisCli(port, 'replicaof', '127.0.0.1', '1')
+      await redisCli(port, 'config', 'resetstat')
       const startedMs = performance.now()
       const waiters = Array.from({ length: 30 }, (_, i) => outcome(client.acquire(`k${i}`, { waitMs: 40_000 }), 50_000))
-      await pass(3_000)
+      await realSleep(3_000)
       let asked = 0
-      for (const [line] of (await cli(port, 'info', 'commandstats')).matchAll(/cmdstat_(?:set|evalsha|eval):.*/g)) {
+      for (const [line] of (await redisCli(port, 'info', 'commandstats')).matchAll(
+        /cmdstat_(?:set|evalsha|eval):.*/g,
+      )) {
         if (line.startsWith('cmdstat_set:')) asked += Number(/rejected_calls=(\d+)/.exec(line)?.[1])
         else asked += Number(/calls=(\d+)/.exec(line)?.[1])
       }
@@ -67,7 +69,7 @@ export const serverCases: ServerCase[] = [
       // 50, 100, 200, ... 2,000 ms, each shortened by up to a half: at most eight or so in three seconds.
       check(asked < 30 * 20, `${asked} commands in ${ms} ms by 30 waiters`)
       check(lease.held, 'the lease was lost, though the record was there all the time')
-      await cli(port, 'replicaof', 'no', 'one')
+      await redisCli(port, 'replicaof', 'no', 'one')
       await lease.renew()
       for (const { error } of await Promise.all(waiters))
         check(error === undefined, `a waiting client never got its key: ${error}`)
@@ -78,7 +80,7 @@ export const serverCases: ServerCase[] = [
     naive: /the next token is not bigger/,
     async run(stage) {
       const lease = await (await stage.client()).acquire('k', { ttlMs: 600_000, renewEveryMs: 1_000 })
-      await cli(stage.server.port, 'flushall')
+      await redisCli(stage.server.port, 'flushall')
       const next = await (await stage.client()).acquire('k', { ttlMs: 30_000 })
       check(next.token > lease.token, `the next token is not bigger: ${next.token} after ${lease.token}`)
       await comes('the old holder never learned of its loss', () => lease.signal.aborted && !lease.held)

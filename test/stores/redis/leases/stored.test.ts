@@ -6,10 +6,10 @@ import { Redis } from 'ioredis'
 import { afterAll, beforeAll, describe, expect, it } from 'vitest'
 import { StaleTokenError } from '../../../../src/core/errors.js'
 import { redisFence, redisRecords, redisStore } from '../../../../src/stores/redis/index.js'
-import { asks } from '../../../idempotency/record-cases.js'
+import { makeBeginRequest } from '../../../idempotency/record-cases.js'
 import { type RedisCluster, RedisServer } from '../../../servers/redis.js'
 import { clientKind } from '../clients.js'
-import { grantOf, request } from '../harness.js'
+import { makeAcquireRequest, makeGrant } from '../harness.js'
 
 type Stored = Readonly<Record<string, string>>
 const stored: { readonly standalone: Stored; readonly clustered: Stored } = JSON.parse(
@@ -71,11 +71,11 @@ describe('what commit 8c1611f stored in Redis', () => {
   it('leases: the holder renews and releases, another is refused, and the next token is bigger', async () => {
     const holders = { held: 'a', 'released, then held é {x}': 'b', 'with meta': 'a' }
     for (const [key, claim] of Object.entries(holders)) {
-      const refused = await store.acquire(request(key, 'other'))
+      const refused = await store.acquire(makeAcquireRequest(key, 'other'))
       expect(refused).toMatchObject({ is: 'held', because: 'held', holder: `holder of ${claim}` })
       expect(await store.renew([{ key, claim, ttlMs: 60_000 }])).toMatchObject([{ is: 'renewed' }])
-      expect(await store.release(grantOf(key, claim))).toEqual({ is: 'released' })
-      const next = await store.acquire(request(key, 'next'))
+      expect(await store.release(makeGrant(key, claim))).toEqual({ is: 'released' })
+      const next = await store.acquire(makeAcquireRequest(key, 'next'))
       expect(next.is === 'granted' && next.token > refused.token).toBe(true)
     }
   })
@@ -84,27 +84,29 @@ describe('what commit 8c1611f stored in Redis', () => {
     expect(await store.renew([{ key: 'revoked', claim: 'a', ttlMs: 60_000 }])).toEqual([
       { is: 'lost', reason: 'revoked' },
     ])
-    expect(await store.acquire(request('withdrawn', 'late'))).toMatchObject({ is: 'held', because: 'ended' })
-    expect(await store.acquire(request('released', 'a'))).toMatchObject({ is: 'held', because: 'ended' })
+    expect(await store.acquire(makeAcquireRequest('withdrawn', 'late'))).toMatchObject({ is: 'held', because: 'ended' })
+    expect(await store.acquire(makeAcquireRequest('released', 'a'))).toMatchObject({ is: 'held', because: 'ended' })
   })
 
   it('queues: a stored waiter wants the key alone, so a request with a limit does not pass it', async () => {
-    expect(await store.acquire(request('passed on', 'reader', { limit: 1_000 }))).toMatchObject({ because: 'reserved' })
+    expect(await store.acquire(makeAcquireRequest('passed on', 'reader', { limit: 1_000 }))).toMatchObject({
+      because: 'reserved',
+    })
   })
 
   it('queues: they are served in their order, also where the first has been notified of a release', async () => {
-    expect(await store.release(grantOf('waited for', 'a'))).toEqual({ is: 'released' })
+    expect(await store.release(makeGrant('waited for', 'a'))).toEqual({ is: 'released' })
     for (const key of ['waited for', 'passed on']) {
-      expect(await store.acquire(request(key, 'c'))).toMatchObject({ is: 'held', holder: 'holder of b' })
-      expect(await store.acquire(request(key, 'b'))).toMatchObject({ is: 'granted' })
-      expect(await store.release(grantOf(key, 'b'))).toEqual({ is: 'released' })
-      expect(await store.acquire(request(key, 'c'))).toMatchObject({ is: 'granted' })
+      expect(await store.acquire(makeAcquireRequest(key, 'c'))).toMatchObject({ is: 'held', holder: 'holder of b' })
+      expect(await store.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ is: 'granted' })
+      expect(await store.release(makeGrant(key, 'b'))).toEqual({ is: 'released' })
+      expect(await store.acquire(makeAcquireRequest(key, 'c'))).toMatchObject({ is: 'granted' })
     }
   })
 
   it('idempotency records: results are given again, a run goes on, and a run that crashed is unknown', async () => {
     const records = redisRecords(client)
-    const begin = (key: string, fingerprint = 'h1-abc') => records.begin(asks({ key, fingerprint }))
+    const begin = (key: string, fingerprint = 'h1-abc') => records.begin(makeBeginRequest({ key, fingerprint }))
     expect(await begin('returned')).toMatchObject({ is: 'done', end: { is: 'returned', text: '{"id":"é"}' } })
     expect(await begin('returned', 'other')).toMatchObject({ is: 'reused' })
     expect(await begin('threw')).toMatchObject({ is: 'done', end: { is: 'threw', text: '{"message":"no money"}' } })
@@ -117,7 +119,7 @@ describe('what commit 8c1611f stored in Redis', () => {
   })
 
   it('fences: the stored birth mark still refuses a counter, with an error that names the option', async () => {
-    const write = (options = {}) => redisFence(client, options).set(grantOf('counted', 'a', 7), 'counted', 'yes')
+    const write = (options = {}) => redisFence(client, options).set(makeGrant('counted', 'a', 7), 'counted', 'yes')
     const message = expect.stringContaining('birthMark: false')
     await expect(write()).rejects.toMatchObject({ code: 'STALE_TOKEN', message })
     await write({ birthMark: false })
@@ -129,7 +131,7 @@ describe('what commit 8c1611f stored in Redis', () => {
     await fence.install()
     const token = 1797831409582890
     const write = (claim: string, by: number, key = 'invoice') =>
-      fence.set(grantOf(key, claim, token + by), 'paid', claim)
+      fence.set(makeGrant(key, claim, token + by), 'paid', claim)
     await expect(write('b', -1)).rejects.toMatchObject({ code: 'STALE_TOKEN', admitted: token })
     await expect(write('b', 0)).rejects.toBeInstanceOf(StaleTokenError)
     await expect(write('b', -1_000_000, 'never fenced')).rejects.toBeInstanceOf(StaleTokenError)
@@ -143,9 +145,12 @@ it('what commit 8c1611f stored in a Cluster: the lease is held, and the fence re
   const server = await RedisServer.clustered()
   await load(server.port, stored.clustered)
   const { client, close } = await clientKind('ioredis 6').cluster({ ports: [server.port] } as RedisCluster)
-  expect(await redisStore(client).acquire(request('invoice', 'b'))).toMatchObject({ is: 'held', holder: 'holder of a' })
+  expect(await redisStore(client).acquire(makeAcquireRequest('invoice', 'b'))).toMatchObject({
+    is: 'held',
+    holder: 'holder of a',
+  })
   const fence = redisFence(client, { birthMark: false })
-  const older = grantOf('invoice', 'b', 1797831411864777)
+  const older = makeGrant('invoice', 'b', 1797831411864777)
   await expect(fence.set(older, '{invoice}:paid', 'no')).rejects.toBeInstanceOf(StaleTokenError)
   await close()
   await server.stop()

@@ -8,13 +8,13 @@ import { redisStore } from '../../../../src/stores/redis/index.js'
 import { tokenFloorKey } from '../../../../src/stores/redis/leases/token-floor.js'
 import { RedisServer, waitUntil } from '../../../servers/redis.js'
 import { clientKind } from '../clients.js'
-import { Bench, fresh, granted, grantedBriefly, grantOf, HOUR_MS } from '../harness.js'
+import { acquireOrThrow, grantedBriefly, HOUR_MS, makeGrant, RedisFixture, uniqueName } from '../harness.js'
 
-const bench = Bench.here()
+const bench = RedisFixture.forSuite()
 const HOUR_US = HOUR_MS * 1_000
 
 async function setUp() {
-  const prefix = `${fresh('prefix')}:`
+  const prefix = `${uniqueName('prefix')}:`
   const redis = (await bench.client()) as unknown as Redis
   /** The clock of the server cannot be set, so the floor gets the time of a grant before the step. */
   async function stepBackAnHour(): Promise<number> {
@@ -30,8 +30,8 @@ it('released keys are kept for minutes, and one floor with their highest token s
   const { store, redis, prefix } = await setUp()
   let token = 0
   for (const key of ['a', 'b', 'c']) {
-    token = await granted(store, key, 'a', { ttlMs: 30_000 })
-    await store.release(grantOf(key, 'a'))
+    token = await acquireOrThrow(store, key, 'a', { ttlMs: 30_000 })
+    await store.release(makeGrant(key, 'a'))
     expect(await redis.pttl(prefix + key)).toBeLessThanOrEqual(330_000)
     await redis.del(prefix + key)
   }
@@ -47,7 +47,7 @@ it.each([
   const { store, redis, prefix, stepBackAnHour } = await setUp()
   let last = await stepBackAnHour()
   for (const claim of ['a', 'b', 'c']) {
-    const token = await granted(store, 'key', claim, more)
+    const token = await acquireOrThrow(store, 'key', claim, more)
     expect(token).toBeGreaterThan(last)
     last = token
     await redis.del(`${prefix}key`)
@@ -56,27 +56,27 @@ it.each([
 
 it('after the clock has stepped back, a lower token that a quorum asks for does not lower the floor', async () => {
   const { store, stepBackAnHour } = await setUp()
-  const first = await granted(store, 'key', 'a')
-  await store.release(grantOf('key', 'a'))
+  const first = await acquireOrThrow(store, 'key', 'a')
+  await store.release(makeGrant('key', 'a'))
   const floor = await stepBackAnHour()
-  expect(await granted(store, 'key', 'b', { tokenFloor: first + 1 })).toBe(first + 1)
-  expect(await granted(store, 'other', 'a')).toBeGreaterThan(floor)
+  expect(await acquireOrThrow(store, 'key', 'b', { tokenFloor: first + 1 })).toBe(first + 1)
+  expect(await acquireOrThrow(store, 'other', 'a')).toBeGreaterThan(floor)
 })
 
 it('a node grants the token that a quorum asks for, unless a forgotten record may have had it', async () => {
   const { store } = await setUp()
-  const now = await granted(store, 'first', 'a')
-  expect(await granted(store, 'recent', 'a', { tokenFloor: now - 1e6 })).toBe(now - 1e6)
-  expect(await granted(store, 'old', 'a', { tokenFloor: now - HOUR_US })).toBeGreaterThan(now - 300e6)
-  expect(await granted(store, 'healed', 'a', { tokenFloor: now - HOUR_US, restores: true })).toBe(now - HOUR_US)
+  const now = await acquireOrThrow(store, 'first', 'a')
+  expect(await acquireOrThrow(store, 'recent', 'a', { tokenFloor: now - 1e6 })).toBe(now - 1e6)
+  expect(await acquireOrThrow(store, 'old', 'a', { tokenFloor: now - HOUR_US })).toBeGreaterThan(now - 300e6)
+  expect(await acquireOrThrow(store, 'healed', 'a', { tokenFloor: now - HOUR_US, restores: true })).toBe(now - HOUR_US)
 })
 
 it('a token far ahead of the clock does not raise the tokens of other keys', async () => {
   const { store } = await setUp()
-  const ahead = await granted(store, 'ahead', 'a', { tokenFloor: Date.now() * 1_000 + 2 * HOUR_US })
-  await store.release(grantOf('ahead', 'a'))
-  await granted(store, 'ahead', 'b')
-  expect(await granted(store, 'other', 'a')).toBeLessThan(ahead - HOUR_US)
+  const ahead = await acquireOrThrow(store, 'ahead', 'a', { tokenFloor: Date.now() * 1_000 + 2 * HOUR_US })
+  await store.release(makeGrant('ahead', 'a'))
+  await acquireOrThrow(store, 'ahead', 'b')
+  expect(await acquireOrThrow(store, 'other', 'a')).toBeLessThan(ahead - HOUR_US)
 })
 
 it('in a quorum, a client whose clock is behind gets a higher token after the records have expired', async () => {
@@ -94,7 +94,7 @@ it('in a quorum, a client whose clock is behind gets a higher token after the re
   await waitUntil('the records are gone', async () => {
     return (await Promise.all(clients.map((client) => client.exists(`holdfast:${key}`)))).every((count) => count === 0)
   })
-  expect(await granted(quorumOf(-HOUR_MS), key, 'b', { ttlMs: 30_000 })).toBeGreaterThan(first)
+  expect(await acquireOrThrow(quorumOf(-HOUR_MS), key, 'b', { ttlMs: 30_000 })).toBeGreaterThan(first)
 })
 
 it('in a Cluster each slot has its own floor, from the first acquire of a store', async () => {
@@ -102,7 +102,7 @@ it('in a Cluster each slot has its own floor, from the first acquire of a store'
   bench.closing({ close: () => server.stop() })
   const client = (await bench.client(clientKind('ioredis 6'), server.port)) as unknown as Redis
   const store = bench.closing(redisStore(client))
-  for (const key of ['{a}1', '{a}2', '{b}']) await granted(store, key, 'a')
+  for (const key of ['{a}1', '{a}2', '{b}']) await acquireOrThrow(store, key, 'a')
   const floors = (await client.keys('*floor*')).map(hashSlot)
   expect(floors.sort()).toEqual([hashSlot('a'), hashSlot('b')].sort())
   expect(tokenFloorKey('{}', '{}key', true)).toBe('')

@@ -8,17 +8,17 @@ import { createDriver } from '../../../../src/stores/redis/driver/client.js'
 import { hashSlot } from '../../../../src/stores/redis/driver/slot.js'
 import { redisStore } from '../../../../src/stores/redis/index.js'
 import {
-  cli,
   cliOrNothing,
   FAILOVER_TEST_MS,
   isRedis6,
   RedisCluster,
   RedisReplication,
   RedisServer,
+  redisCli,
   waitUntil,
 } from '../../../servers/redis.js'
 import { type ClientKind, type Connected, clientKind, clientKinds } from '../clients.js'
-import { fresh, granted, grantOf, HOUR_MS, request, waitInQueue } from '../harness.js'
+import { acquireOrThrow, HOUR_MS, makeAcquireRequest, makeGrant, uniqueName, waitInQueue } from '../harness.js'
 import { topologyKinds } from '../topology-kinds.js'
 
 describe('in a Cluster', () => {
@@ -41,46 +41,46 @@ describe('in a Cluster', () => {
     })
 
     it('a lease can be renewed, waited for and released while its slot moves to another node', async () => {
-      const key = fresh()
-      const first = await granted(store, key, 'a')
+      const key = uniqueName()
+      const first = await acquireOrThrow(store, key, 'a')
       await cluster.moveSlot(hashSlot(`holdfast:${key}`), async () => {
         // The key is on the other node already, which does not own the slot yet: ASK.
         expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       })
       expect(await store.renew([{ key, claim: 'a', ttlMs: HOUR_MS }])).toMatchObject([{ is: 'renewed' }])
       const waiter = await waitInQueue(connected.client, key, 'b')
-      expect(await store.release(grantOf(key, 'a'))).toEqual({ is: 'released' })
+      expect(await store.release(makeGrant(key, 'a'))).toEqual({ is: 'released' })
       expect(await waiter.token).toBeGreaterThan(first)
       await waiter.close()
     })
 
     it('the node that imports a slot creates no second token floor, which would make the migration fail', async () => {
-      const prefix = `{${fresh()}}:`
+      const prefix = `{${uniqueName()}}:`
       const own = redisStore(connected.client, { prefix })
-      const hasFloor = async (port: number) => (await cli(port, 'keys', `${prefix}?floor*`)) !== ''
-      await granted(own, 'before', 'a')
+      const hasFloor = async (port: number) => (await redisCli(port, 'keys', `${prefix}?floor*`)) !== ''
+      await acquireOrThrow(own, 'before', 'a')
       const acquireOnTarget = async () => {
-        await granted(own, 'during', 'a')
+        await acquireOrThrow(own, 'during', 'a')
         // A token raises the floor when it is less than a ms ahead of the clock. So let the clock catch up with a key.
         for (let round = 0; round < 10; round++) {
           const aheadMs = Date.now() + 20
           for (let options: object = { tokenFloor: aheadMs * 1_000 }; Date.now() <= aheadMs; options = {}) {
-            const claim = fresh()
-            await granted(own, 'ahead', claim, options)
-            await own.release(grantOf('ahead', claim))
+            const claim = uniqueName()
+            await acquireOrThrow(own, 'ahead', claim, options)
+            await own.release(makeGrant('ahead', claim))
           }
         }
         expect((await Promise.all(cluster.nodes.map(({ port }) => hasFloor(port)))).filter(Boolean)).toHaveLength(1)
       }
       await cluster.moveSlot(hashSlot(prefix), acquireOnTarget, 0)
-      await granted(own, 'after', 'a')
+      await acquireOrThrow(own, 'after', 'a')
       expect(await hasFloor((await cluster.ownerOf(hashSlot(prefix))).port)).toBe(true)
     })
 
     it('a listing shows a lease while its slot moves to another node', async () => {
-      const prefix = `${fresh()}:`
+      const prefix = `${uniqueName()}:`
       const own = redisStore(connected.client, { prefix })
-      await granted(own, 'moving', 'a')
+      await acquireOrThrow(own, 'moving', 'a')
       const listed: string[] = []
       await cluster.moveSlot(hashSlot(`${prefix}moving`), async () => {
         for await (const { key } of own.list()) listed.push(key)
@@ -89,17 +89,17 @@ describe('in a Cluster', () => {
     })
 
     it('a listing transfers neither the names of free keys nor those of cache entries', async () => {
-      const prefix = `${fresh()}:`
+      const prefix = `${uniqueName()}:`
       const own = redisStore(connected.client, { prefix })
       // Other traffic of the Cluster is far below the 60 kB of these names.
       const names = Array.from({ length: 150 }, (_, i) => `${i}`.padEnd(400, 'x'))
-      await Promise.all(['held', ...names].map((key) => granted(own, key, 'a')))
-      await Promise.all(names.map((key) => own.release(grantOf(key, 'a'))))
+      await Promise.all(['held', ...names].map((key) => acquireOrThrow(own, key, 'a')))
+      await Promise.all(names.map((key) => own.release(makeGrant(key, 'a'))))
       await Promise.all(
         names.map((key) => createDriver(connected.client).send(`${prefix}c:${key}`, ['set', `${prefix}c:${key}`, 'x'])),
       )
       const sentBytes = async () => {
-        const texts = await Promise.all(cluster.ports.map((port) => cli(port, 'info', 'stats')))
+        const texts = await Promise.all(cluster.ports.map((port) => redisCli(port, 'info', 'stats')))
         return texts.reduce((sum, text) => sum + Number(/total_net_output_bytes:(\d+)/.exec(text)?.[1]), 0)
       }
       const [before, listed] = [await sentBytes(), [] as string[]]
@@ -114,54 +114,56 @@ describe('in a Cluster', () => {
       ['half of the keys', 4],
       ['all keys', 100],
     ])('when %s of a slot have moved, every operation works on every lease in it', async (_, moved) => {
-      const prefix = `{${fresh()}}:`
+      const prefix = `{${uniqueName()}}:`
       const together = redisStore(connected.client, { prefix })
-      const keys = Array.from({ length: 8 }, () => fresh())
-      const tokens = await Promise.all(keys.map((key) => granted(together, key, 'a', { holder: 'me' })))
+      const keys = Array.from({ length: 8 }, () => uniqueName())
+      const tokens = await Promise.all(keys.map((key) => acquireOrThrow(together, key, 'a', { holder: 'me' })))
       const all = keys.map((key) => ({ key, claim: 'a', ttlMs: HOUR_MS }))
       const operations = async () => {
         expect((await together.renew(all)).map(({ is }) => is)).toEqual(all.map(() => 'renewed'))
-        const again = await Promise.all(keys.map((key) => granted(together, key, 'a', { holder: 'me' })))
+        const again = await Promise.all(keys.map((key) => acquireOrThrow(together, key, 'a', { holder: 'me' })))
         expect(again).toEqual(tokens)
         for (const key of keys) {
           expect(await together.inspect(key)).toMatchObject({ claim: 'a' })
-          expect(await together.acquire(request(key, 'b'))).toMatchObject({ because: 'held' })
+          expect(await together.acquire(makeAcquireRequest(key, 'b'))).toMatchObject({ because: 'held' })
         }
-        await granted(together, fresh(), 'a') // of a key that is not there yet
+        await acquireOrThrow(together, uniqueName(), 'a') // of a key that is not there yet
         const first = keys[0] ?? ''
-        tokens[0] = await granted(together, first, 'c', { replaces: 'a' })
-        tokens[0] = await granted(together, first, 'a2', { replaces: 'c' })
+        tokens[0] = await acquireOrThrow(together, first, 'c', { replaces: 'a' })
+        tokens[0] = await acquireOrThrow(together, first, 'a2', { replaces: 'c' })
         all[0] = { key: first, claim: 'a2', ttlMs: HOUR_MS }
         expect((await together.renew(all)).map(({ is }) => is)).toEqual(all.map(() => 'renewed'))
         const listed: string[] = []
         for await (const { key } of together.list()) listed.push(key)
         expect(listed).toEqual(expect.arrayContaining(keys))
         await together.withdraw(first, 'a2')
-        expect(await together.release(grantOf(keys[1] ?? '', 'a'))).toEqual({ is: 'released' })
+        expect(await together.release(makeGrant(keys[1] ?? '', 'a'))).toEqual({ is: 'released' })
         await together.revoke(keys[2] ?? '', { force: true })
-        const released = await Promise.all(keys.slice(3).map((key) => together.release(grantOf(key, 'a'))))
+        const released = await Promise.all(keys.slice(3).map((key) => together.release(makeGrant(key, 'a'))))
         expect(released.map(({ is }) => is)).toEqual(released.map(() => 'released'))
       }
       await cluster.moveSlot(hashSlot(prefix), operations, moved)
-      const after = await Promise.all(keys.map((key) => granted(together, key, 'z', { holder: 'me' })))
+      const after = await Promise.all(keys.map((key) => acquireOrThrow(together, key, 'z', { holder: 'me' })))
       expect(after.every((token, i) => token > (tokens[i] ?? 0))).toBe(true)
     })
 
     it('in a Cluster 210 leases with any names are acquired, renewed and released together', async () => {
       const names = ['{', '}', '{}', '{a}b', '}{', '{{x}}y', 'a{b}c{d}', 'ä{ö}', ' ', '{ }']
-      const keys = [...names, ...Array.from({ length: 200 }, () => fresh())].map((name) => `${fresh()}/${name}`)
-      const tokens = await Promise.all(keys.map((key) => granted(store, key, `claim of ${key}`)))
+      const keys = [...names, ...Array.from({ length: 200 }, () => uniqueName())].map(
+        (name) => `${uniqueName()}/${name}`,
+      )
+      const tokens = await Promise.all(keys.map((key) => acquireOrThrow(store, key, `claim of ${key}`)))
       expect(tokens.every(Number.isSafeInteger)).toBe(true)
       const outcomes = await store.renew(keys.map((key) => ({ key, claim: `claim of ${key}`, ttlMs: HOUR_MS })))
       expect(outcomes.every(({ is }) => is === 'renewed')).toBe(true)
-      const released = await Promise.all(keys.map((key) => store.release(grantOf(key, `claim of ${key}`))))
+      const released = await Promise.all(keys.map((key) => store.release(makeGrant(key, `claim of ${key}`))))
       expect(released.every(({ is }) => is === 'released')).toBe(true)
     })
 
     it('acquires work after SCRIPT FLUSH on one shard', async () => {
       for (const port of cluster.ports) {
-        await cli(port, 'script', 'flush')
-        await Promise.all(Array.from({ length: 10 }, () => granted(store, fresh(), 'a')))
+        await redisCli(port, 'script', 'flush')
+        await Promise.all(Array.from({ length: 10 }, () => acquireOrThrow(store, uniqueName(), 'a')))
       }
     })
   })
@@ -169,21 +171,21 @@ describe('in a Cluster', () => {
   it('with a prefix that has a part in braces, 256 renewals in a Cluster take two commands', async () => {
     const { client, close } = await clientKind('ioredis 6').cluster(cluster)
     const store = redisStore(client, { prefix: '{billing}:' })
-    const keys = Array.from({ length: 256 }, () => fresh())
-    await Promise.all(keys.map((key) => granted(store, key, 'a')))
+    const keys = Array.from({ length: 256 }, () => uniqueName())
+    await Promise.all(keys.map((key) => acquireOrThrow(store, key, 'a')))
     const { port } = await cluster.ownerOf(hashSlot('{billing}:'))
-    await cli(port, 'config', 'resetstat')
+    await redisCli(port, 'config', 'resetstat')
     await store.renew(keys.map((key) => ({ key, claim: 'a', ttlMs: 2 * HOUR_MS })))
-    expect(await cli(port, 'info', 'commandstats')).toContain('cmdstat_evalsha:calls=2,')
+    expect(await redisCli(port, 'info', 'commandstats')).toContain('cmdstat_evalsha:calls=2,')
     await store.close()
     await close()
   })
 
   it('a client of one node gets an error that names Cluster clients, for a key on another node', async () => {
-    const key = fresh()
+    const key = uniqueName()
     const owner = await cluster.ownerOf(hashSlot(`holdfast:${key}`))
     const client = new Redis({ port: cluster.ports.find((port) => port !== owner.port) ?? 0 })
-    await expect(redisStore(client).acquire(request(key, 'a'))).rejects.toMatchObject({
+    await expect(redisStore(client).acquire(makeAcquireRequest(key, 'a'))).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringContaining('this client talks to one node of a Cluster'),
     })
@@ -198,7 +200,7 @@ describe.concurrent('a Cluster with replicas', { timeout: FAILOVER_TEST_MS }, ()
     const { client, close } = await kind.cluster(cluster)
     const store = redisStore(client)
     const holds = createLeases({ store })
-    const key = fresh()
+    const key = uniqueName()
     const full = `holdfast:${key}`
     const { node, replica } = await cluster.shardOf(hashSlot(full))
     const lease = await holds.acquire(key, { ttlMs, renewEveryMs: 200 })
@@ -261,7 +263,7 @@ describe('a Cluster with a shard down', () => {
   it('CLUSTERDOWN becomes a StoreError with outcome none', async () => {
     const alone = await RedisServer.start('--cluster-enabled', 'yes', '--cluster-config-file', 'nodes.conf')
     const client = new Redis({ port: alone.port })
-    await expect(redisStore(client).acquire(request('a', 'a'))).rejects.toMatchObject({
+    await expect(redisStore(client).acquire(makeAcquireRequest('a', 'a'))).rejects.toMatchObject({
       outcome: 'none',
       message: expect.stringContaining('CLUSTER INFO'),
     })
@@ -278,13 +280,13 @@ describe('through Sentinel', { timeout: FAILOVER_TEST_MS }, () => {
       const connected = await kind.sentinel(replication)
       const store = redisStore(connected.client)
       const leases = createLeases({ store })
-      const key = fresh()
+      const key = uniqueName()
       const lease = await leases.acquire(key, { ttlMs: HOUR_MS, renewEveryMs: 200 })
       const waiter = await waitInQueue(connected.client, key, 'b')
       const [primary, replica] = replication.servers as [RedisServer, RedisServer]
       await waitUntil(
         'the record on the replica',
-        async () => (await cli(replica.port, 'exists', `holdfast:${key}`)) === '1',
+        async () => (await redisCli(replica.port, 'exists', `holdfast:${key}`)) === '1',
       )
       await primary.kill()
       await replication.failOverTo(replica)
@@ -309,12 +311,12 @@ describe('through Sentinel', { timeout: FAILOVER_TEST_MS }, () => {
     const primary = await RedisServer.start()
     const replica = await RedisServer.replicaOf(primary)
     const client = new Redis({ port: primary.port })
-    await cli(replica.port, 'replicaof', 'no', 'one') // it gets no writes from now on
-    const token = await granted(redisStore(client), 'a', 'a')
+    await redisCli(replica.port, 'replicaof', 'no', 'one') // it gets no writes from now on
+    const token = await acquireOrThrow(redisStore(client), 'a', 'a')
     const promoted = new Redis({ port: replica.port })
     const after = redisStore(promoted)
     expect(await after.renew([{ key: 'a', claim: 'a', ttlMs: 1_000 }])).toEqual([{ is: 'lost', reason: 'expired' }])
-    expect(await granted(after, 'a', 'b')).toBeGreaterThan(token)
+    expect(await acquireOrThrow(after, 'a', 'b')).toBeGreaterThan(token)
     client.disconnect()
     promoted.disconnect()
     await Promise.all([primary.stop(), replica.stop()])

@@ -3,7 +3,7 @@
 import { expect, it } from 'vitest'
 import { createLeases } from '../../../../src/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
-import { pass, waitUntil } from '../../../servers/waiting.js'
+import { realSleep, waitUntil } from '../../../servers/waiting.js'
 import { continueLeases } from './version-1.js'
 
 type Store = LeaseStore & { install(): Promise<void>; prune(options: { olderThanMs: number }): Promise<number> }
@@ -148,7 +148,7 @@ export function limitCases(open: () => Promise<Version1Database>): void {
         const work = async () => {
           taken += places
           most = Math.max(most, taken)
-          await pass(5)
+          await realSleep(5)
           taken -= places
         }
         await Promise.all(Array.from({ length: 12 }, () => leases.hold('k', { limit, waitMs: 50_000 }, work)))

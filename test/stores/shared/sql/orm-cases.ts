@@ -6,8 +6,8 @@ import type { TransactionRecords } from '../../../../src/idempotency/contract.js
 import { KeyReusedError, onceInTransaction } from '../../../../src/idempotency/index.js'
 import type { Grant, LeaseStore } from '../../../../src/protocol/contract.js'
 import type { OrmObject } from '../../../../src/stores/shared/sql/orms.js'
-import { printedWarnings } from '../../../core/printed.js'
-import { A_WEEK, OLD, RECENT } from '../../../fence/prune-cases.js'
+import { captureWarnings } from '../../../core/printed.js'
+import { OLD_TOKEN, OLDER_THAN_A_WEEK, RECENT_TOKEN } from '../../../fence/prune-cases.js'
 import { loadOrms, type Opened, type OrmName, type Place } from './opened-orm.js'
 
 interface Fence {
@@ -82,13 +82,13 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
     })
 
     it(`prune deletes and counts old resources through ${name}`, async () => {
-      const { key: prefix } = grant('order', 'a', OLD)
+      const { key: prefix } = grant('order', 'a', OLD_TOKEN)
       const order = (token: number, n: number) => ({ ...grant('order', 'a', token), key: prefix + n })
-      await writeUnder([OLD, OLD, RECENT].map(order), 'orders')
-      expect(await fence.prune(orm.db, { ...A_WEEK, prefix })).toBe(2)
-      await writeUnder(order(OLD - 1, 0), 'pruned')
-      await expect(writeUnder(order(OLD, 2), 'kept')).rejects.toBeInstanceOf(StaleTokenError)
-      expect(await subject.fence('never_installed').prune(orm.db, A_WEEK)).toBe(0)
+      await writeUnder([OLD_TOKEN, OLD_TOKEN, RECENT_TOKEN].map(order), 'orders')
+      expect(await fence.prune(orm.db, { ...OLDER_THAN_A_WEEK, prefix })).toBe(2)
+      await writeUnder(order(OLD_TOKEN - 1, 0), 'pruned')
+      await expect(writeUnder(order(OLD_TOKEN, 2), 'kept')).rejects.toBeInstanceOf(StaleTokenError)
+      expect(await subject.fence('never_installed').prune(orm.db, OLDER_THAN_A_WEEK)).toBe(0)
     })
 
     it(`an admission is rolled back with the transaction of ${name}`, async () => {
@@ -134,7 +134,7 @@ export function ormCases(names: readonly OrmName[], subject: Subject): void {
 
     it(`onceInTransaction commits its record with the writes of ${name}, or neither`, async () => {
       const records = subject.records(`records_${i}`)
-      const printed = printedWarnings()
+      const printed = captureWarnings()
       const result = { text: "it's ? and $1 \\ 🙂", n: TOKEN }
       const run = (row: string, { fails = false, fingerprint = 'f' } = {}) =>
         orm.transaction(async (tx, write) => {

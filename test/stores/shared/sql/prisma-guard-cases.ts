@@ -1,6 +1,6 @@
 // `guardPrisma` on a real server: no write outlives a rollback, and Prisma's ordinary transactions keep working.
 import { afterAll, afterEach, beforeAll, describe, expect, it, onTestFinished, vi } from 'vitest'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import type { Subject } from './late-statements.js'
 import { fresh, freshGrant, insert, isDeadlock, lockWaits } from './lock-waits.js'
 import { loadOrms, PRISMA_TIMEOUT_MS } from './opened-orm.js'
@@ -119,7 +119,7 @@ export function prismaGuardCases(engine: 'postgres' | 'mysql', subject: Subject)
         engine === 'postgres'
           ? (await import('../../../../src/stores/postgres/fence/fence.js')).postgresFence()
           : (await import('../../../../src/stores/mysql/fence/fence.js')).mysqlFence()
-      const [printed, counts] = [printedWarnings(), [] as number[]]
+      const [printed, counts] = [captureWarnings(), [] as number[]]
       for (const db of [guarded, guarded.$extends({}), unguarded.$extends({}), unguarded]) {
         await errorOf(db.$transaction((tx: Prisma) => fence[method](tx, freshGrant())))
         counts.push(printed.filter((text) => /^HOLDFAST_UNGUARDED_PRISMA: .*guardPrisma/.test(text)).length)

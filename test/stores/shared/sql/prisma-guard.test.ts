@@ -4,7 +4,7 @@ import pg from 'pg'
 import { expect, it } from 'vitest'
 import { hasRolledBack, isWriteStatement } from '../../../../src/stores/shared/sql/mysql-rollbacks.js'
 import { guardPrisma, warnIfUnguardedPrisma } from '../../../../src/stores/shared/sql/prisma-guard.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 
 class Adapter {
   readonly provider = 'postgres'
@@ -48,7 +48,7 @@ it("a tracer's patch of a guarded adapter runs once for each call", async () => 
 })
 
 it('a Prisma client without a driver adapter gets no warning, because it cannot have the guard', () => {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   warnIfUnguardedPrisma({ $queryRawUnsafe() {}, $executeRawUnsafe() {}, _engineConfig: {} })
   expect(printed).toEqual([])
 })

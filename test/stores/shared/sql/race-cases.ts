@@ -3,8 +3,8 @@
 import { beforeEach, describe, expect, it } from 'vitest'
 import type { Records } from '../../../../src/idempotency/index.js'
 import type { LeaseStore } from '../../../../src/protocol/contract.js'
-import { asks } from '../../../idempotency/record-cases.js'
-import { grantOf, HOUR_MS, request } from '../requests.js'
+import { makeBeginRequest } from '../../../idempotency/record-cases.js'
+import { HOUR_MS, makeAcquireRequest, makeGrant } from '../requests.js'
 import { withoutPruning } from '../without-pruning.js'
 import { fresh } from './lock-waits.js'
 
@@ -34,14 +34,15 @@ export function raceCases(engine: Engine): void {
   /** Keys that the claim `old` holds. */
   async function held(count: number, options: object = {}) {
     const [store, { key, each }] = [engine.store(), freshKeys(count)]
-    const acquire = (claim: string, more = {}) => each((one) => store.acquire(request(one, claim, more), PATIENT))
+    const acquire = (claim: string, more = {}) =>
+      each((one) => store.acquire(makeAcquireRequest(one, claim, more), PATIENT))
     expect(await acquire('old', options)).toMatchObject({ is: 'granted' })
     return {
       store,
       key,
       acquire,
       renew: () => each((one) => store.renew([{ key: one, claim: 'old', ttlMs: 3 * HOUR_MS }], PATIENT)),
-      release: () => each((one) => store.release(grantOf(one, 'old'), PATIENT)),
+      release: () => each((one) => store.release(makeGrant(one, 'old'), PATIENT)),
       /** Returns the answer of `call`, which must leave the new holder's lease unchanged. */
       async behindNewHolder<T>(call: () => Promise<T>): Promise<T> {
         const answer = await engine.overtaken(NEW_HOLDER, key, call)
@@ -85,7 +86,7 @@ export function raceCases(engine: Engine): void {
 
     it('a result is not recorded if the takeover by another run commits first', async () => {
       const [records, { key, each }] = [engine.records(), freshKeys(count)]
-      const runOf = (one: string) => asks({ key: one, claim: 'old', ttlMs: HOUR_MS, retentionMs: HOUR_MS })
+      const runOf = (one: string) => makeBeginRequest({ key: one, claim: 'old', ttlMs: HOUR_MS, retentionMs: HOUR_MS })
       expect(await each((one) => records.begin(runOf(one), PATIENT))).toMatchObject({ is: 'run' })
       const finish = () => each((one) => records.finish(runOf(one), { is: 'returned', text: '1' }, HOUR_MS, PATIENT))
       expect(await engine.overtaken("update holdfast_record set claim = 'next'", key, finish)).toBe('lost')

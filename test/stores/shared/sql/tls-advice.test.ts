@@ -12,7 +12,7 @@ import { removeFolder, serverFolder, serverUser } from '../../../servers/folders
 import { MysqlServer } from '../../../servers/mysql.js'
 import { PostgresServer } from '../../../servers/postgres.js'
 import { clientKinds } from '../../postgres/clients.js'
-import { errorOf, request } from '../../postgres/harness.js'
+import { errorOf, makeAcquireRequest } from '../../postgres/harness.js'
 
 const UNTRUSTED = { outcome: 'none', permanent: false, message: expect.stringContaining('NODE_EXTRA_CA_CERTS') }
 
@@ -41,7 +41,7 @@ afterAll(async () => {
 })
 
 const failureOf = (store: LeaseStore) =>
-  errorOf(store.acquire(request('report', 'a'), { timeoutMs: 60_000 })).finally(() => store.close())
+  errorOf(store.acquire(makeAcquireRequest('report', 'a'), { timeoutMs: 60_000 })).finally(() => store.close())
 
 describe.each(clientKinds)('Postgres through $name', ({ open }) => {
   function failureAt(url: string) {

@@ -8,7 +8,7 @@ import { StaleTokenError } from '../../../../src/core/errors.js'
 import { onceInTransaction } from '../../../../src/idempotency/index.js'
 import { sqliteFence, sqliteStore, sqliteTransactionRecords } from '../../../../src/stores/sqlite/index.js'
 import { VirtualClock } from '../../../../src/testing/clock.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { loadOrms, ORMS } from '../../shared/sql/opened-orm.js'
 import { ormCases } from '../../shared/sql/orm-cases.js'
 
@@ -75,7 +75,7 @@ describe.each([
 
   it('onceInTransaction returns without a promise, prunes old records, and warns of a dropped table', async () => {
     const orm = await open()
-    const printed = printedWarnings()
+    const printed = captureWarnings()
     const clock = new VirtualClock()
     const records = sqliteTransactionRecords({ clock })
     let runs = 0

@@ -2,9 +2,9 @@
 import { DatabaseSync } from '@photostructure/sqlite'
 import { expect, it, onTestFinished } from 'vitest'
 import { sqliteFence } from '../../../../src/stores/sqlite/index.js'
-import { pruneCases } from '../../../fence/prune-cases.js'
+import { definePruneTests } from '../../../fence/prune-cases.js'
 
-pruneCases(() => {
+definePruneTests(() => {
   const [db, fence] = [new DatabaseSync(':memory:'), sqliteFence()]
   onTestFinished(() => db.close())
   return {

@@ -3,7 +3,7 @@ import { mkdirSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import pg from 'pg'
 import { expect, it, onTestFinished } from 'vitest'
-import { ofPages, root } from '../../../../scripts/examples/found.js'
+import { docExamples, root } from '../../../../scripts/examples/found.js'
 import { createDatabase } from '../../../../scripts/examples/servers.js'
 import { PostgresServer } from '../../../servers/postgres.js'
 
@@ -12,7 +12,7 @@ const PAGE = 'docs/guides/tenant-schedules.md'
 it("each of a tenant's days gets one invoice, although runs are repeated, overlap or are left out", async () => {
   const file = join(root, '.cache/guides/invoices.mjs')
   mkdirSync(join(file, '..'), { recursive: true })
-  writeFileSync(file, ofPages.find(({ from, name }) => from === PAGE && name === 'invoices')?.code ?? '')
+  writeFileSync(file, docExamples.find(({ from, name }) => from === PAGE && name === 'invoices')?.code ?? '')
   const { bill } = await import(file)
   const postgres = await PostgresServer.start()
   onTestFinished(() => postgres.stop())

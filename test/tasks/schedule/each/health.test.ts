@@ -5,7 +5,7 @@ import { HealthReader } from '../../../../src/tasks/health/health-reader.js'
 import { detectProblems } from '../../../../src/tasks/health/problems.js'
 import { isTaskRegister } from '../../../../src/tasks/health/records.js'
 import type { FaultyStoreOptions } from '../../../../src/testing/index.js'
-import { expectedWarnings } from '../../../core/expected-warnings.js'
+import { captureWarningsWithCode } from '../../../core/expected-warnings.js'
 import type { Node } from '../../cluster.js'
 import { contextOf, MINUTE, SECOND } from '../../health/world.js'
 import { AT_10, Tenants } from './tenants.js'
@@ -226,7 +226,7 @@ describe('the health record of a set', () => {
 })
 
 it('a run that hangs for an hour after its entry is removed is a problem, because it keeps its permit', async () => {
-  const warnings = expectedWarnings('HOLDFAST_LIST_EMPTY')
+  const warnings = captureWarningsWithCode('HOLDFAST_LIST_EMPTY')
   const world = new Tenants()
   world.add('*/5 * * * *', 1)
   world.runMs = 70 * MINUTE

@@ -1,6 +1,6 @@
 // The warnings about the whole list of a set: its invalid rows, and an empty list. In virtual time.
 import { expect, it } from 'vitest'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { MINUTE, SECOND } from '../../health/world.js'
 import { AT_10, Tenants } from './tenants.js'
 
@@ -8,7 +8,7 @@ const NO_LISTENER = { onEvent: undefined }
 const range = (count: number): number[] => Array.from({ length: count }, (_, id) => id)
 
 function printedWith(code: string): () => string[] {
-  const printed = printedWarnings()
+  const printed = captureWarnings()
   return () => printed.filter((line) => line.startsWith(`HOLDFAST_${code}:`))
 }
 

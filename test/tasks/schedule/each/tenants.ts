@@ -11,7 +11,7 @@ import {
   scheduleEach,
 } from '../../../../src/index.js'
 import { type Node, untilAborted } from '../../cluster.js'
-import { MINUTE, pause, SECOND, sinceMidnight, World } from '../../health/world.js'
+import { MINUTE, ObservedCluster, pause, SECOND, sinceMidnight } from '../../health/world.js'
 
 export const AT_10 = '10 * * * *'
 const ROUTINE = ['acquired', 'waiting', 'renewed', 'released']
@@ -24,7 +24,7 @@ export interface Started {
   end?: 'finished' | 'aborted' | 'failed'
 }
 
-export class Tenants extends World {
+export class Tenants extends ObservedCluster {
   rows: ScheduleEntry[] = []
   list: () => unknown = () => this.rows
   runMs = SECOND

@@ -1,14 +1,14 @@
 // The warnings of `retryFailed` and `scheduleEach` in a program without a listener, in virtual time.
 import { expect, it } from 'vitest'
 import { fixed } from '../../../../src/index.js'
-import { printedWarnings } from '../../../core/printed.js'
+import { captureWarnings } from '../../../core/printed.js'
 import { MINUTE } from '../../health/world.js'
 import { AT_10, Tenants } from './tenants.js'
 
 const NO_LISTENER = { onEvent: undefined }
 
 it('a failed attempt names the next one, and only the last gives the command that repeats the run', async () => {
-  const [world, printed] = [new Tenants(), printedWarnings()]
+  const [world, printed] = [new Tenants(), captureWarnings()]
   world.add(AT_10, 1)
   world.fails = () => true
   world.worker({ retryFailed: fixed({ delayMs: 2 * MINUTE, maxAttempts: 2 }) }, NO_LISTENER)
@@ -20,7 +20,7 @@ it('a failed attempt names the next one, and only the last gives the command tha
 })
 
 it('a time that passes during a wait for a permit is blamed on the limit', async () => {
-  const [world, printed] = [new Tenants(), printedWarnings()]
+  const [world, printed] = [new Tenants(), captureWarnings()]
   world.add(AT_10, 'long')
   world.add('11,12 * * * *', 'short')
   world.runMs = 3 * MINUTE
@@ -30,7 +30,7 @@ it('a time that passes during a wait for a permit is blamed on the limit', async
 })
 
 it('an outage during a wait for a permit is blamed on the store, and not on the limit or the job', async () => {
-  const [world, printed] = [new Tenants(), printedWarnings()]
+  const [world, printed] = [new Tenants(), captureWarnings()]
   world.add('11,12 * * * *', 'short')
   const { network } = world.worker({ limit: 1 }, NO_LISTENER)
   await world.advanceTo(10.9 * MINUTE)
@@ -45,7 +45,7 @@ it('an outage during a wait for a permit is blamed on the store, and not on the 
 })
 
 it('a run that outlasts the time of finishOnShutdown gets the advice to raise drainMs', async () => {
-  const [world, printed] = [new Tenants(), printedWarnings()]
+  const [world, printed] = [new Tenants(), captureWarnings()]
   world.add(AT_10, 'long')
   world.runMs = 3 * MINUTE
   const { leases } = world.worker({ finishOnShutdown: true }, NO_LISTENER)
@@ -55,7 +55,7 @@ it('a run that outlasts the time of finishOnShutdown gets the advice to raise dr
 })
 
 it('a failing list is printed once a minute, and an invalid entry once', async () => {
-  const [world, printed] = [new Tenants(), printedWarnings()]
+  const [world, printed] = [new Tenants(), captureWarnings()]
   world.add('at noon', 7)
   world.worker({}, NO_LISTENER)
   await world.advanceTo(2.25 * MINUTE)

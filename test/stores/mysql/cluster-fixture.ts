@@ -9,11 +9,11 @@ export const rowsOf = async (db: Pick<Pool, 'query'>, sql: string, values?: unkn
   (await db.query<RowDataPacket[]>(sql, values))[0]
 
 /** A cluster for the tests of one `describe`. */
-export class ClusterBench {
+export class ClusterFixture {
   readonly cluster = new MysqlCluster()
 
-  static here(): ClusterBench {
-    const bench = new ClusterBench()
+  static forSuite(): ClusterFixture {
+    const bench = new ClusterFixture()
     beforeAll(() => bench.cluster.start())
     afterAll(() => bench.cluster.stop())
     return bench
